@@ -183,6 +183,7 @@ async fn a_chained_step_is_one_commit_and_enters_no_ready_index() {
         principal: Principal::system(),
         length: Span::from_secs(30),
         handlers: Arc::new([HandlerName::new("exec").unwrap()].into()),
+        request: None,
     };
     let mut claimed = world.claims.claim(&ask(&task, "s0", &worker)).await.unwrap();
     let before = spent(&redis).await;

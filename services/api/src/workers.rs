@@ -38,6 +38,8 @@ fn view(info: WorkerInfo) -> WorkerView {
         handlers: info.handlers.iter().map(ToString::to_string).collect(),
         running: info.load.map(|load| load.running),
         concurrency: info.load.map(|load| load.concurrency),
+        host: None,
+        pid: None,
     }
 }
 

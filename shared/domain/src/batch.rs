@@ -15,7 +15,7 @@ use crate::error::{CommandRejection, DecideError};
 use crate::event::{Change, Event};
 use crate::evolve::{event_time, evolve};
 use crate::ids::{HandlerName, Principal, Queue, StepId, WorkerId};
-use crate::record::{Key, Phase};
+use crate::record::{ClaimRequestId, Key, Phase};
 use crate::stage::{StagedCommit, stage};
 use crate::time::{Span, Time};
 use crate::view::{FollowUp, Savepoint, View};
@@ -85,6 +85,8 @@ pub struct ChainedClaim {
     pub length: Span,
     /// The handlers that the worker has.
     pub handlers: Arc<BTreeSet<HandlerName>>,
+    /// Identifies the claim request, so that a claim that never reached its worker can be found.
+    pub request: Option<ClaimRequestId>,
 }
 
 impl ChainedClaim {
@@ -96,7 +98,7 @@ impl ChainedClaim {
             worker: self.worker.clone(),
             length: self.length,
             handlers: Some(self.handlers.clone()),
-            request: None,
+            request: self.request.clone(),
         }
     }
 }

@@ -46,6 +46,8 @@ pub const ROUTING_KEY_HEADER: &str = "standfast-routing-key";
 /// Header that proves who first sent a message in [`REJECTED_QUEUE`], so that it can be sent
 /// again in that one's name; made by the intake, and good for that message alone.
 pub const SENDER_HEADER: &str = "standfast-sender";
+/// Header of a submission that names the queue to which the task's result is published.
+pub const RESULT_TO_HEADER: &str = "standfast-result-to";
 /// Header with the W3C trace context.
 pub const TRACEPARENT_HEADER: &str = "traceparent";
 

@@ -19,12 +19,15 @@
 //! serves at [`paths::OPENAPI`], and in `docs/API.md` with the right that it needs.
 
 pub mod artifacts;
+pub mod batches;
 pub mod bulk;
 pub mod bulk_rewinds;
 pub mod bulk_stops;
 pub mod checkpoints;
 pub mod children;
 pub mod claims;
+pub mod completions;
+pub mod connection;
 pub mod effects;
 pub mod events;
 pub mod explain;
@@ -36,6 +39,7 @@ pub mod logs;
 pub mod questions;
 pub mod queues;
 pub mod reports;
+pub mod results;
 pub mod rewinds;
 pub mod sessions;
 pub mod signals;

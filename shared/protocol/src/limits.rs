@@ -57,3 +57,9 @@ pub const ANNOUNCED_MAX: usize = 200;
 /// Bytes of artifacts that one attempt may put, those that it put in vain included: they stay in
 /// the blobs until their task is removed, and a worker in a loop must not fill the disk.
 pub const ARTIFACTS_PUT_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+/// Tasks in one batch submission or result request: the API processes them in under a second.
+pub const BATCH_TASKS_MAX: usize = 1_000;
+/// Bytes of a batch submission, which the API holds in memory.
+pub const BATCH_BYTES_MAX: usize = 16 << 20;
+/// Bytes of a frame on a worker's connection: room for the largest completion or claim.
+pub const FRAME_BYTES_MAX: usize = 32 << 20;

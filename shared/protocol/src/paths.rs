@@ -2,6 +2,12 @@
 
 /// Submit with POST, list with GET.
 pub const TASKS: &str = "/v1/tasks";
+/// Submits several tasks.
+pub const TASK_BATCH: &str = "/v1/tasks/batch";
+/// The result of a task.
+pub const RESULT: &str = "/v1/tasks/{id}/result";
+/// The results of several tasks.
+pub const RESULTS: &str = "/v1/results";
 /// One task.
 pub const TASK: &str = "/v1/tasks/{id}";
 /// The six questions of one task.
@@ -88,6 +94,8 @@ pub const WEBHOOK_ENABLE: &str = "/v1/webhooks/{name}/enable";
 pub const SESSION: &str = "/v1/session";
 /// POST announces a worker; GET lists those that live, [`crate::workers::WorkerList`].
 pub const WORKERS: &str = "/v1/workers";
+/// A worker's WebSocket connection.
+pub const WORKER_CONNECT: &str = "/v1/workers/connect";
 /// The queues, [`crate::queues::QueueList`].
 pub const QUEUES: &str = "/v1/queues";
 /// What tasks have come to, by kind, [`crate::reports::ReportPage`].

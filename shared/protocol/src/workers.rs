@@ -3,7 +3,66 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// A worker that lives.
+use crate::amqp::StepMessage;
+use crate::claims::AnnouncedHandler;
+use crate::is_false;
+
+/// Announces a worker. An announcement expires unless it is repeated.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = Announce)]
+#[non_exhaustive]
+pub struct Announcement {
+    /// The worker's ID. A worker chooses a new one each time its process starts.
+    pub worker: String,
+    /// The queues that it takes steps from.
+    pub queues: Vec<String>,
+    /// Its handlers.
+    pub handlers: Vec<AnnouncedHandler>,
+    /// The maximum number of concurrent attempts. Without it, the worker never counts as full.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub concurrency: Option<u32>,
+    /// The number of running attempts. The default is 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub running: Option<u32>,
+    /// Withdraws the announcement, because the worker is shutting down.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub leaving: bool,
+    /// The name of the worker's host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<String>,
+    /// The worker's process ID.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pid: Option<u32>,
+}
+
+/// Claims an attempt over HTTP.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = ClaimRequest)]
+#[non_exhaustive]
+pub struct ClaimPoll {
+    /// The worker's ID.
+    pub worker: String,
+    /// The queue to take a step from. Either `queue` or `queues` is required.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub queue: Option<String>,
+    /// Several queues to take a step from.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub queues: Vec<String>,
+    /// The worker's handlers. Only steps that use one of them are claimed.
+    pub handlers: Vec<String>,
+    /// How long to wait for a step, in milliseconds. Ignored with `step`.
+    #[serde(default)]
+    #[schema(maximum = 30000)]
+    pub wait_ms: u64,
+    /// The body of an AMQP step message, to claim only that step. If the response is 204, the
+    /// message is obsolete and can be acknowledged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub step: Option<StepMessage>,
+}
+
+/// A worker that is online.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct WorkerView {
     /// Its id; new at each start of its process.
@@ -24,6 +83,12 @@ pub struct WorkerView {
     /// How many it can run at once, if it says so.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub concurrency: Option<u32>,
+    /// The name of the worker's host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<String>,
+    /// The worker's process ID.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pid: Option<u32>,
 }
 
 /// The workers that live, by id.

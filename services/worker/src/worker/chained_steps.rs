@@ -104,6 +104,7 @@ impl WorkerService {
             principal: self.actor(),
             length: self.settings.claim_length,
             handlers: self.names.clone(),
+            request: None,
         }
     }
 }

@@ -135,6 +135,8 @@ impl ClaimService {
         };
         match Box::pin(self.assemble_attempt(&ask, done.records)).await {
             Ok(claimed) => Ok(Some(claimed)),
+            // The lease deferred the start, so nothing was claimed.
+            Err(EngineError::Refused(CommandRejection::Fenced { .. })) => Ok(None),
             Err(error) => {
                 // The outcome is stored; what cannot be read of the next step must not hide that.
                 tracing::warn!(task = %ask.task, step = %ask.step, %error, "step left to expire");

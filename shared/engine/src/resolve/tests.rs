@@ -85,6 +85,7 @@ fn whose_result_came_too_late_is_given_nothing_to_stay_with() {
         principal: Principal::local(),
         length: Span::from_secs(30),
         handlers: Arc::new([HandlerName::new("exec").expect("a name")].into()),
+        request: None,
     };
     let claims = ["late", "good"].map(|id| stay.claim(StepId::new(id).expect("a name"), 1));
     for (id, command) in (2..).zip(&claims) {
