@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use standfast_domain::decide::Command;
-use standfast_domain::event::Change;
+use standfast_domain::event::{Change, LateResult};
 use standfast_domain::hold::HoldReason;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::outcome::FailureClass;
@@ -147,7 +147,7 @@ async fn what_an_attempt_cost_counts_though_it_was_taken_from_its_worker() {
     let late = wait::until("its late result", async || {
         let events = world.events(&task).await;
         events.into_iter().find_map(|event| match event.change {
-            Change::LateResultRefused { attempt, class, cost_usd_micros, .. } => {
+            Change::LateResultRefused(LateResult { attempt, class, cost_usd_micros, .. }) => {
                 Some((attempt, class, cost_usd_micros))
             }
             _ => None,

@@ -99,6 +99,7 @@ async fn run(world: &TestInstallation, hook: &LosesAnswers, task: &TaskId, step:
     let claimed = world.claims.claim(&ask).await.unwrap();
     let loaded = hook.loads.load(Ordering::SeqCst) - before;
     let report = OutcomeReport::Succeeded {
+        result: None,
         output: json!(1),
         artifacts: vec![],
         cost: Amounts::default(),

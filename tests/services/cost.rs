@@ -43,6 +43,7 @@ fn ask(task: &TaskId, step: &str, worker: &WorkerId) -> StepClaimRequest {
 
 fn succeeded() -> OutcomeReport {
     OutcomeReport::Succeeded {
+        result: None,
         output: json!({ "n": 1 }),
         artifacts: vec![],
         cost: Amounts::default(),

@@ -177,6 +177,7 @@ impl DamagedInstallation {
         let step = StepId::new(step).unwrap();
         let at = standfast_domain::view::Attempt { step, attempt: state.attempt, epoch, worker };
         let outcome = OutcomeReport::Succeeded {
+            result: None,
             output: json!({ "n": 1 }),
             artifacts: vec![],
             cost: Amounts::default(),

@@ -1,6 +1,6 @@
 //! Attempts for workers outside: claim, heartbeat, complete, hand back.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,23 +9,19 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
-use serde_json::{Value, json};
-use standfast_domain::amounts::{Amounts, USD, is_counted, parse_amount};
+use serde_json::json;
 use standfast_domain::canonical::digest_hex;
-use standfast_domain::ids::{HandlerName, Meter, Queue, StepId, TaskId, WorkerId};
-use standfast_domain::outcome::FailureClass as Class;
+use standfast_domain::ids::{HandlerName, Queue, StepId, TaskId, WorkerId};
 use standfast_domain::plan::Uses;
 use standfast_domain::record::{Claim as StoredClaim, ClaimRequestId, Key, Record};
-use standfast_domain::time::{Span, Time};
-use standfast_domain::view::Attempt;
+use standfast_domain::time::Time;
 use standfast_engine::EngineError;
-use standfast_engine::claims::{
-    ClaimRenewal, ClaimedAttempt, OutcomeReport, ProgressUpdate, StepClaimRequest,
-};
+use standfast_engine::claims::{ClaimRenewal, ClaimedAttempt, ProgressUpdate, StepClaimRequest};
 use standfast_protocol::claims::{
-    Claim, ClaimRequest, CompleteBody, EndAttemptResponse, FailureClass, HandBackRequest,
-    HeartbeatBody, HeartbeatResponse, InputArtifact, Outcome, ReserveRequest,
+    Claim, ClaimRequest, EndAttemptResponse, HandBackRequest, HeartbeatBody, HeartbeatResponse,
+    InputArtifact, ReserveRequest,
 };
+use standfast_protocol::completions::Completion;
 use standfast_protocol::limits::{COMPLETE_BYTES_MAX, REQUEST_BYTES_MAX};
 use standfast_protocol::paths::{self, fill};
 use standfast_protocol::problem::ProblemKind;
@@ -33,12 +29,13 @@ use tokio::sync::broadcast;
 
 use crate::auth::{Authorized, Caller, required};
 use crate::change_listener::ChangeListener;
-use crate::extract::{self, PathParams, bad_parameter};
+use crate::extract::{self, PathParams};
 use crate::fence::{fence, fence_by, found_or_fenced, step_status};
+use crate::outcomes::{amounts, report};
 use crate::problems::ApiError;
 use crate::tasks::check_note;
 use crate::workers::{NameValidator, placed};
-use crate::{Api, effects, task_records, uploads};
+use crate::{Api, effects, task_records};
 
 /// Ready steps that are read at a time.
 const READY_MAX: usize = 500;
@@ -401,7 +398,7 @@ async fn renewal(api: &Api, renewed: &ClaimRenewal) -> Result<Json<HeartbeatResp
 }
 
 /// Ends an attempt with its outcome. The same outcome told twice is answered twice.
-#[utoipa::path(post, path = paths::COMPLETE, tag = "claims", request_body = CompleteBody,
+#[utoipa::path(post, path = paths::COMPLETE, tag = "claims", request_body = Completion,
     params(
         ("task" = String, Path, description = "the task"),
         ("step" = String, Path, description = "the step"),
@@ -414,67 +411,16 @@ pub(crate) async fn complete(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<EndAttemptResponse>, ApiError> {
-    let request: CompleteBody = extract::json(&headers, body, COMPLETE_BYTES_MAX).await?;
+    let request: Completion = extract::json(&headers, body, COMPLETE_BYTES_MAX).await?;
     let holder = (request.worker.as_str(), request.attempt, request.epoch);
     // Whoever holds a later attempt does not keep an earlier one from telling its cost.
     let of_it = |claim: &StoredClaim| claim.attempt == request.attempt;
     let (task, at) = fence_by(&api, &caller, &place, holder, of_it).await?;
-    let cost = amounts(&request.cost, "/cost")?;
-    let report = report(&api, &task, &at, request.outcome, &cost).await?;
-    let step = at.step.clone();
+    let report = report(&api, &task, &at, request).await?;
+    let (step, attempt) = (at.step.clone(), at.attempt);
     let actor = caller.principal().clone();
     found_or_fenced(&place, api.claims().complete(&task, at, report, actor).await)?;
-    step_status(&api, &task, &step, request.attempt).await
-}
-
-/// Reads amounts by name.
-fn amounts(given: &BTreeMap<String, Value>, at: &str) -> Result<Amounts, ApiError> {
-    let mut amounts = Vec::new();
-    for (name, value) in given {
-        let refuse = |message: String| Err(bad_parameter(&format!("{at}/{name}"), message));
-        match (Meter::new(name), parse_amount(value)) {
-            (Ok(_), _) if is_counted(name) => return refuse("is counted by itself".to_owned()),
-            (Ok(meter), Some(amount)) => amounts.push((meter, amount)),
-            (Ok(_), None) => return refuse(format!("expected an amount, found {value}")),
-            (Err(fault), _) => return refuse(fault.to_string()),
-        }
-    }
-    Ok(amounts.into_iter().collect())
-}
-
-/// Makes a report of an outcome; artifacts that it names must have been put.
-async fn report(
-    api: &Api,
-    task: &TaskId,
-    at: &Attempt,
-    outcome: Outcome,
-    cost: &Amounts,
-) -> Result<OutcomeReport, ApiError> {
-    // The older field tells the money alone.
-    let cost = |usd_micros| cost.with_usd(cost.get(USD).max(usd_micros));
-    Ok(match outcome {
-        Outcome::Succeeded { output, artifacts, cost_usd_micros, checkpoint, then } => {
-            extract::check_depth(&output, "/outcome/output")?;
-            let artifacts = uploads::completed_artifacts(api, task, at, artifacts).await?;
-            let then = Value::Array(then);
-            let cost = cost(cost_usd_micros);
-            OutcomeReport::Succeeded { output, artifacts, cost, checkpoint, then }
-        }
-        Outcome::Failed { class, message, retry_after_ms, output, cost_usd_micros, effect } => {
-            extract::check_depth(&output, "/outcome/output")?;
-            let class = match class {
-                FailureClass::Retryable => Class::Retryable,
-                FailureClass::Permanent => Class::Permanent,
-                FailureClass::RateLimited => Class::RateLimited,
-                FailureClass::Timeout => Class::Timeout,
-                FailureClass::Cancelled => Class::Cancelled,
-            };
-            let retry_after = retry_after_ms.map(Span::from_millis);
-            let effect = effects::declared_effect_end(effect)?;
-            let cost = cost(cost_usd_micros);
-            OutcomeReport::Failed { class, message, retry_after, output, cost, effect }
-        }
-    })
+    step_status(&api, &task, &step, attempt).await
 }
 
 /// Ends an attempt without an outcome; it is not charged.

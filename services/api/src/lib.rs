@@ -35,6 +35,7 @@ mod held_tasks;
 mod leases;
 mod list;
 mod logs;
+mod outcomes;
 mod present;
 mod problems;
 mod questions;

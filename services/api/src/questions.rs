@@ -8,9 +8,10 @@ use standfast_domain::decide::question;
 use standfast_domain::hold::{Hold, HoldReason};
 use standfast_domain::ids::StepId;
 use standfast_domain::permissions::{Permission, TaskPrincipals};
-use standfast_domain::plan::{OnExpiry, Uses};
+use standfast_domain::plan::{LiteralInput, OnExpiry, Uses};
 use standfast_domain::record::{AskState, Definition, Key, Record, StepState, StepStatus};
 use standfast_domain::time::Time;
+use standfast_engine::submission::checkable_input;
 use standfast_protocol::paths;
 use standfast_protocol::problem::ProblemKind;
 use standfast_protocol::questions::{Asked, InboxItem, InboxPage, InboxQuery, Question};
@@ -214,12 +215,13 @@ pub(crate) fn modification_faults(
     definition: &Definition,
     input: &Value,
 ) -> Vec<(String, String)> {
-    if !input.is_object() {
+    if !input.is_object() && definition.plan.literal != LiteralInput::All {
         return vec![(String::new(), "expected an object".to_owned())];
     }
     let Uses::Handler(handler) = &definition.plan.uses else { return Vec::new() };
     let (handlers, name) = (api.handlers(), handler.as_str());
-    let Some(mut faults) = handlers.check(name, input) else { return Vec::new() };
+    let checkable = |input| checkable_input(input, &definition.plan.literal);
+    let Some(mut faults) = handlers.check(name, &checkable(input)) else { return Vec::new() };
     let class = |with: &Value| handlers.effect_class(name, with);
     if faults.is_empty() && class(input) != class(&definition.plan.with) {
         let message = "it would have an effect of another class than the step's own input";

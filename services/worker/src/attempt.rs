@@ -277,6 +277,7 @@ impl RunningAttempt<'_> {
             attempt: claimed.attempt,
             round: claimed.round,
             input: claimed.with.clone(),
+            literal: claimed.literal.clone(),
             directory: resources.directory.clone(),
             artifact: claimed.artifact.clone(),
             deadline: now.map_or(Span::default(), |now| claimed.ends_at.since(now)).to_std(),
@@ -315,6 +316,7 @@ impl RunningAttempt<'_> {
                 cost: success.cost,
                 checkpoint: success.checkpoint,
                 then: Value::Array(success.added_steps),
+                result: success.result,
             },
             Err(error) => outcome::files_failed(&error, ReportedEffect::Confirmed(success.output)),
         }

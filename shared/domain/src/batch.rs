@@ -15,7 +15,7 @@ use crate::error::{CommandRejection, DecideError};
 use crate::event::{Change, Event};
 use crate::evolve::{event_time, evolve};
 use crate::ids::{HandlerName, Principal, Queue, StepId, WorkerId};
-use crate::record::{ClaimRequestId, Key, Phase};
+use crate::record::{ClaimRequestId, Key, Payload, Phase};
 use crate::stage::{StagedCommit, stage};
 use crate::time::{Span, Time};
 use crate::view::{FollowUp, Savepoint, View};
@@ -42,6 +42,9 @@ pub trait Evaluator {
 
     /// Checks whether the task may complete; gives what speaks against it.
     fn completion_fault(&self, view: &View) -> Result<Option<String>, DecideError>;
+
+    /// Evaluates the plan's `output`, if it has one. The inner error describes a faulty template.
+    fn task_output(&self, view: &View) -> Result<Option<Result<Payload, String>>, DecideError>;
 }
 
 /// What a batch is decided with besides its view.
@@ -424,7 +427,10 @@ pub fn command_for(
         FollowUp::ResumeTimers => Command::ResumeTimers,
         FollowUp::VerifyCompletion => {
             view.require([Key::Header, Key::Meta])?;
-            Command::VerifyCompletion { fault: evaluator.completion_fault(view)? }
+            Command::VerifyCompletion {
+                fault: evaluator.completion_fault(view)?,
+                output: evaluator.task_output(view)?,
+            }
         }
         FollowUp::AdvanceEnding => Command::AdvanceEnding { claimed: Vec::new() },
     })

@@ -19,9 +19,11 @@ pub use parts::Forking;
 pub use parts::HandOver;
 pub use parts::Inheriting;
 pub use parts::IntentRecord;
+pub use parts::LateResult;
 pub use parts::LeaseChange;
 pub use parts::ReceivedSignal;
 pub use parts::Rewinding;
+pub use parts::SetResult;
 pub use parts::SettledState;
 pub use parts::StepsRewound;
 

@@ -12,6 +12,7 @@ mod inherited;
 mod lease;
 mod lifecycle;
 mod owner;
+mod results;
 mod rewind;
 mod roots;
 mod signal;
@@ -93,14 +94,13 @@ fn apply_change(view: &mut View, event: &Event) -> Result<(), DecideError> {
         Change::StepsRepeated { by, round, steps } => steps_repeated(view, by, *round, steps),
         Change::AttemptFailed { .. } => attempts::attempt_failed(view, event),
         Change::LateResultRefused { .. } => attempts::late_result_refused(view, event),
+        Change::ResultSet(set) => results::set(view, set),
         Change::EffectIntended { .. } => effects::effect_intended(view, event),
         Change::EffectUncertain { .. } => effects::effect_uncertain(view, event),
         Change::EffectConfirmed { .. } => effects::effect_confirmed(view, event),
         Change::EffectNotApplied { .. } => effects::effect_not_applied(view, event),
         Change::ReceiptReused { .. } => effects::receipt_reused(view, event),
-        Change::EffectReopened { step, name, generation } => {
-            effects::effect_reopened(view, at, (step, name), *generation)
-        }
+        Change::EffectReopened { .. } => effects::effect_reopened(view, event),
         Change::ChildrenPlanned { .. } => children::planned(view, event),
         Change::ChildrenRestarted { .. } => children::restarted(view, event),
         Change::ChildrenStarted { .. } => children::started(view, event),
@@ -152,8 +152,8 @@ fn task_submitted(view: &mut View, at: Time, steps: u32) -> Result<(), DecideErr
         TimeSpec::At(time) => time,
     });
     let finally_open = u32::try_from(meta.finally.len()).expect("fewer than the limit of steps");
-    let is_child = meta.was_child();
-    let header = Header { is_child, ..Header::new(at, steps, finally_open, deadline_at) };
+    let (is_child, results) = (meta.was_child(), meta.inherited_results);
+    let header = Header { is_child, results, ..Header::new(at, steps, finally_open, deadline_at) };
     view.put(Key::Header, Some(Record::Header(header)))?;
     owner::set_first_owner(view)?;
     lease::begin(view, at)?;
@@ -449,6 +449,7 @@ fn steps_repeated(
 fn reopen(view: &mut View, step: &StepId, round: u32, remaining: u32) -> Result<(), DecideError> {
     let before = view.step(step)?.into_owned();
     let settled = before.is_settled();
+    results::withdraw(view, step)?;
     let after_stop = settled && view.gate()?.stop.is_some();
     leave_status(view, step, view.header()?.changed_at)?;
     enter_status(view, step, StepStatus::Pending)?;

@@ -64,6 +64,12 @@ impl Inheritance {
         steps.chain(self.records.iter().map(|(key, record)| (key.clone(), record.clone())))
     }
 
+    /// Returns the highest number of an inherited task result, or 0.
+    pub fn last_result(&self) -> u32 {
+        let results = self.steps.values().filter_map(|it| it.result.as_ref()?.task_result.as_ref());
+        results.map(|(number, _)| *number).max().unwrap_or(0)
+    }
+
     /// Counts the records to be stored.
     pub fn len(&self) -> usize {
         self.steps.len() + self.records.len()
@@ -136,6 +142,8 @@ pub fn plan_of(task: &View) -> Result<PlanOfTask, DecideError> {
         deadline: meta.deadline,
         retention: Some(meta.retention),
         complete_when: meta.complete_when.clone(),
+        output: meta.output.clone(),
+        wait_for_handlers: meta.wait_for_handlers,
         lease: meta.lease.clone(),
         approve: meta.approve.clone(),
         steps,
@@ -365,6 +373,7 @@ impl Inheritance {
             if counts(definition, &state) {
                 keys.push(Key::Output(step.clone(), state.round));
                 keys.extend(state.input_key(step));
+                keys.extend((state.result > 0).then_some(Key::Result(state.result)));
             }
         }
         task.require(keys)?;
@@ -411,7 +420,12 @@ impl Inheritance {
             Some((from, to)) => self.copy(task, &from, to)?,
             None => None,
         };
+        let result_sha256 = match state.result {
+            0 => None,
+            number => self.copy(task, &Key::Result(number), Key::Result(number))?,
+        };
         let result = InheritedResult {
+            task_result: result_sha256.map(|digest| (state.result, digest)),
             status: state.status.clone(),
             with_sha256,
             output_sha256: self.copy(task, &output.0, output.1)?,

@@ -29,6 +29,7 @@ pub mod outcome;
 pub mod permissions;
 pub mod plan;
 pub mod record;
+pub mod results;
 pub mod retry;
 pub mod rewind_plan;
 pub mod stage;

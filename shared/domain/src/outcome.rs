@@ -9,6 +9,10 @@ use crate::time::Span;
 /// Bytes of a failure's text that are kept: enough for a stack trace's head, small enough
 /// for an event.
 pub const MESSAGE_BYTES_MAX: usize = 2 * 1024;
+/// Bytes kept of a stack trace: about a hundred frames with their source lines.
+pub const STACK_BYTES_MAX: usize = 16 * 1024;
+/// Bytes kept of an exception's type: enough for a fully qualified name.
+pub const ERROR_TYPE_BYTES_MAX: usize = 256;
 /// Artifacts of one attempt.
 pub const ARTIFACTS_MAX: usize = 100;
 
@@ -127,6 +131,63 @@ pub struct Success {
     pub checkpoint: Option<String>,
     /// Steps it adds to the plan.
     pub added_steps: Vec<StepPlan>,
+    /// The task result that the handler set.
+    pub result: Option<Payload>,
+}
+
+/// An exception that a handler raised. It is only displayed; no decision depends on it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ErrorDetails {
+    /// The exception's type, such as `KeyError`.
+    #[serde(default, rename = "type", skip_serializing_if = "Option::is_none")]
+    pub type_name: Option<String>,
+    /// The stack trace, in the format of the handler's language.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stack: Option<String>,
+    /// The type and message of the exception that caused this one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
+}
+
+impl ErrorDetails {
+    /// Returns the details as they are stored: printable and within their limits. Returns `None`
+    /// if they are empty.
+    pub fn normalized(&self) -> Option<Box<Self>> {
+        let clean =
+            |text: &Option<String>| text.as_deref().filter(|text| !text.is_empty()).map(printable);
+        let details = Self {
+            type_name: clean(&self.type_name).map(|text| truncate(&text, ERROR_TYPE_BYTES_MAX)),
+            stack: clean(&self.stack).map(shorten_stack),
+            cause: clean(&self.cause).map(|text| truncate(&text, MESSAGE_BYTES_MAX)),
+        };
+        (details != Self::default()).then(|| Box::new(details))
+    }
+}
+
+/// Escapes characters that would control a terminal. Line breaks and tabs are kept.
+pub(crate) fn printable(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for c in text.replace("\r\n", "\n").chars() {
+        let reorders = matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        if reorders || (c.is_control() && !matches!(c, '\n' | '\t')) {
+            escaped.extend(c.escape_default());
+        } else {
+            escaped.push(c);
+        }
+    }
+    escaped
+}
+
+/// Keeps both ends of a long stack trace: JavaScript puts the innermost frame first, Python last.
+fn shorten_stack(stack: String) -> String {
+    if stack.len() <= STACK_BYTES_MAX {
+        return stack;
+    }
+    let note = format!("\n… (shortened from {} bytes)\n", stack.len());
+    let half = (STACK_BYTES_MAX - note.len()) / 2;
+    let head = &stack[..stack.floor_char_boundary(half)];
+    let tail = &stack[stack.ceil_char_boundary(stack.len() - half)..];
+    format!("{head}{note}{tail}")
 }
 
 /// A failure.
@@ -142,6 +203,8 @@ pub struct Failure {
     pub output: Value,
     /// What is known of the one effect that the step declares.
     pub effect: EffectResult,
+    /// The exception that the handler raised.
+    pub error: Option<Box<ErrorDetails>>,
 }
 
 /// What a failed attempt knows of its step's one effect.
@@ -194,6 +257,7 @@ impl Failure {
             retry_after: None,
             output: Value::Null,
             effect: EffectResult::Unknown,
+            error: None,
         }
     }
 }

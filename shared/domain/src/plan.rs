@@ -3,6 +3,7 @@
 //! The grammar is read in [`crate::plan::read`]; what expressions may say is checked by the
 //! engine, which alone evaluates them.
 
+mod args;
 mod ask;
 mod children;
 pub mod faults;
@@ -17,9 +18,10 @@ mod steps;
 mod timer;
 mod values;
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
 use crate::ids::{HandlerName, Meter, Principal, Queue, StepId, TaskKind};
@@ -27,6 +29,7 @@ use crate::lease::{Lease, Need};
 use crate::time::{Span, Time};
 
 pub use crate::effect_class::EffectClass;
+pub use args::LiteralInput;
 pub use ask::AskPlan;
 pub use ask::CARD_FIELDS;
 pub use ask::OnExpiry;
@@ -92,6 +95,12 @@ pub struct Plan {
     /// The condition of completion, an expression.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub complete_when: Option<String>,
+    /// The template of the task's result, which may be `null`.
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub output: Option<Value>,
+    /// Whether steps may use handlers that no worker has announced yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub wait_for_handlers: bool,
     /// What the task may do.
     #[serde(default, skip_serializing_if = "Lease::is_empty")]
     pub lease: Lease,
@@ -103,6 +112,11 @@ pub struct Plan {
     /// Steps that run at every end.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub finally: Vec<StepPlan>,
+}
+
+/// Deserializes a field in which `null` differs from absence.
+pub(crate) fn present<'de, D: Deserializer<'de>>(field: D) -> Result<Option<Value>, D::Error> {
+    Value::deserialize(field).map(Some)
 }
 
 impl Plan {
@@ -168,9 +182,12 @@ pub struct StepPlan {
     /// Runs only if this expression is true (`if`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub condition: Option<String>,
-    /// The handler's input, with templates; an object.
+    /// The input: `with` and `args` merged. Only [`StepPlan::templates`] may be evaluated.
     #[serde(default, skip_serializing_if = "Value::is_null")]
     pub with: Value,
+    /// The part of the input that came from `args`.
+    #[serde(default, skip_serializing_if = "LiteralInput::is_none")]
+    pub literal: LiteralInput,
     /// How long it may take.
     #[serde(default)]
     pub timeout: Timeouts,
@@ -201,6 +218,11 @@ pub struct StepPlan {
 }
 
 impl StepPlan {
+    /// Returns the part of the input that may contain templates and references to secrets.
+    pub fn templates(&self) -> Cow<'_, Value> {
+        self.literal.templates(&self.with)
+    }
+
     /// Gives whom it asks, if it asks anybody.
     pub fn ask(&self) -> Option<&AskPlan> {
         match &self.uses {

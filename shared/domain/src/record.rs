@@ -83,7 +83,7 @@ pub use crate::outcome::Payload;
 pub use crate::plan::EffectClass;
 
 /// The highest format this program reads; it refuses a higher one by name.
-pub const FORMAT: u32 = 6;
+pub const FORMAT: u32 = 7;
 /// The format of all that the first release can read and write back without losing anything.
 pub const FIRST_FORMAT: u32 = 1;
 /// The format of timers that a pause has suspended: an older program would never resume them.
@@ -100,6 +100,9 @@ pub const LEASE_FORMAT: u32 = 5;
 /// The format of tasks that take over what another one has done: an older program would do it all
 /// again.
 pub const FORK_FORMAT: u32 = 6;
+/// The format of task results, literal input and error details. An older program would evaluate
+/// literal input and drop the rest.
+pub const RESULTS_FORMAT: u32 = 7;
 /// Dependents kept within a step's definition; more stand in chunks of this size, so that no
 /// commit over them grows beyond a batch.
 pub const DEPENDENTS_CHUNK: usize = 200;

@@ -131,10 +131,7 @@ fn guards(view: &View, events: &[Event], relied: &[Key], logged: bool) -> Vec<Gu
 /// ahead must still be its body's; of a renewal the gate, so that the answer tells of a stop.
 fn add_guarded_keys(view: &View, change: &Change, keys: &mut Vec<Key>) {
     match change {
-        Change::StepClaimed { step, .. } => {
-            keys.extend([Key::Gate, Key::Step(step.clone()), Key::Claim(step.clone())]);
-            keys.extend(gates_above_step(view, step));
-        }
+        Change::StepClaimed { step, .. } => keys.extend(claim_guards(view, step)),
         Change::TaskSubmitted { .. } => keys.extend(prewrite(view).chain(gates_above(view))),
         Change::EffectIntended { step, .. } => keys.extend(gates_above_step(view, step)),
         Change::ClaimRenewed(renewal) => keys.extend([Key::Gate, Key::Claim(renewal.step.clone())]),
@@ -158,6 +155,7 @@ fn add_guarded_keys(view: &View, change: &Change, keys: &mut Vec<Key>) {
         | Change::TimersResumed { .. }
         | Change::StepsAdded { .. }
         | Change::LateResultRefused { .. }
+        | Change::ResultSet(_)
         | Change::ChildrenPlanned { .. }
         | Change::ChildrenRestarted { .. }
         | Change::ChildrenStarted { .. }
@@ -200,6 +198,11 @@ fn add_guarded_keys(view: &View, change: &Change, keys: &mut Vec<Key>) {
         | Change::TaskEnded { .. }
         | Change::IndexEntriesCleared => {}
     }
+}
+
+fn claim_guards(view: &View, step: &StepId) -> impl Iterator<Item = Key> {
+    let own = [Key::Gate, Key::Step(step.clone()), Key::Claim(step.clone())];
+    own.into_iter().chain(gates_above_step(view, step))
 }
 
 fn prewrite(view: &View) -> impl Iterator<Item = Key> {

@@ -22,6 +22,7 @@ use standfast_domain::index::{
     ready_index,
 };
 use standfast_domain::outcome::Artifact;
+use standfast_domain::plan::LiteralInput;
 use standfast_domain::record::{ClaimRequestId, Key, Record};
 use standfast_domain::time::{Span, Time};
 use standfast_domain::view::{Attempt, View};
@@ -80,8 +81,10 @@ pub struct ClaimedAttempt {
     pub round: u32,
     /// The resolved input.
     pub with: Value,
-    /// The input as the plan defines it, before any template.
+    /// The step's `with` before evaluation, which names the secrets that it may use.
     pub defined_with: Value,
+    /// The part of the input that came from `args`.
+    pub literal: LiteralInput,
     /// Why the round was opened.
     pub failure: Option<Value>,
     /// When it started.

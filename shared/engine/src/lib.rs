@@ -25,6 +25,7 @@ pub mod refusals;
 pub mod registry;
 pub mod repair;
 pub mod resolve;
+pub mod results;
 pub mod schedulers;
 pub mod signals;
 pub mod signatures;

@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 use standfast_domain::plan::faults::sort;
 use standfast_domain::plan::read::timer_faults;
 use standfast_domain::plan::{
-    ChildrenInput, DeadlineAction, Fault, OnFailure, Plan, StepPlan, graph,
+    ChildrenInput, DeadlineAction, Fault, LiteralInput, OnFailure, Plan, StepPlan, graph,
 };
 use standfast_domain::record::EffectClass;
 use standfast_domain::time::Time;
@@ -88,6 +88,9 @@ fn analyze(
     if let Some(text) = &plan.complete_when {
         analysis.complete_when(text, &format!("{base}/complete_when"));
     }
+    if let Some(output) = &plan.output {
+        analysis.templates(output, &format!("{base}/output"), true);
+    }
     analysis.found
 }
 
@@ -108,14 +111,20 @@ impl StepAnalyzer<'_> {
         }
         let is_decisive = is_decisive && step.condition.is_none();
         let handler = step.uses.as_str();
-        self.input(handler, &step.with, &format!("{place}/with"), is_decisive);
+        self.input(handler, &step.with, &step.literal, &format!("{place}/with"), is_decisive);
         if let Some(check) = step.effect.as_ref().and_then(|effect| effect.check.as_ref()) {
             let place = format!("{place}/effect/check/with");
-            self.input(check.uses.as_str(), &check.with, &place, is_decisive);
+            self.input(check.uses.as_str(), &check.with, &LiteralInput::None, &place, is_decisive);
         }
         if let Some(undo) = &step.undo {
             let place = format!("{place}/undo");
-            self.input(undo.uses.as_str(), &undo.with, &format!("{place}/with"), false);
+            self.input(
+                undo.uses.as_str(),
+                &undo.with,
+                &LiteralInput::None,
+                &format!("{place}/with"),
+                false,
+            );
             if step.effect.is_none() && self.changes_nothing(handler, &step.with) {
                 let message =
                     "expected an `effect` beside it: without one there is nothing to undo";
@@ -130,17 +139,30 @@ impl StepAnalyzer<'_> {
         is_built_in && self.handlers.effect_class(handler, with) == Ok(EffectClass::None)
     }
 
-    /// Analyzes an input, and has its handler check it with what is known of its templates.
-    fn input(&mut self, handler: &str, with: &Value, place: &str, is_decisive: bool) {
-        if !has_templates(with) {
-            return;
+    /// Analyzes the templates in a value. Returns examples of what it may evaluate to.
+    fn templates(&mut self, value: &Value, place: &str, is_decisive: bool) -> Vec<Value> {
+        if !has_templates(value) {
+            return Vec::new();
         }
-        let analysis = self.analyzer.input(with, place);
+        let analysis = self.analyzer.input(value, place);
         let located = |(place, found): (String, ExpressionError)| fault_at(place, found.message);
         self.add(is_decisive, analysis.faults.into_iter().map(located));
         self.add(false, analysis.warnings.into_iter().map(located));
-        // What is wrong with every example is wrong whatever the templates give.
-        let mut examples = analysis.examples.iter().map(|example| self.check(handler, example));
+        analysis.examples
+    }
+
+    /// Analyzes an input, and has its handler check it with what is known of its templates.
+    fn input(
+        &mut self,
+        handler: &str,
+        with: &Value,
+        literal: &LiteralInput,
+        place: &str,
+        is_decisive: bool,
+    ) {
+        let examples = self.templates(&literal.templates(with), place, is_decisive).into_iter();
+        // An error that every example has does not depend on the values of the templates.
+        let mut examples = examples.map(|it| self.check(handler, &literal.merge(with, it)));
         let Some(mut wrong) = examples.next() else { return };
         examples.for_each(|other| wrong.retain(|fault| other.contains(fault)));
         let wrong = wrong.into_iter();

@@ -16,7 +16,8 @@ use standfast_domain::view::View;
 
 use crate::answer_schema::schema_fault;
 use standfast_expressions::{
-    EvaluationContext, Expression, References, find_faults_and_references, resolve,
+    EvaluationContext, Expression, ExpressionError, References, Template,
+    find_faults_and_references, resolve, resolve_data,
 };
 
 use context::context;
@@ -56,6 +57,10 @@ impl Evaluator for ExpressionEvaluator {
     fn completion_fault(&self, view: &View) -> Result<Option<String>, DecideError> {
         completion_fault(view)
     }
+
+    fn task_output(&self, view: &View) -> Result<Option<Result<Payload, String>>, DecideError> {
+        view.meta()?.output.as_ref().map(|template| task_output(view, template)).transpose()
+    }
 }
 
 /// Evaluates a step that is about to be released. A step that will not be is not evaluated.
@@ -94,20 +99,23 @@ fn timer(with: &Value, now: Time) -> Resolution {
     }
 }
 
+fn condition_error(error: &ExpressionError) -> Resolution {
+    Resolution::Fault { message: format!("if: {}", error.message) }
+}
+
 fn evaluate(view: &View, definition: &Definition, now: Time) -> Result<Resolution, DecideError> {
     let plan = &definition.plan;
     let condition = match plan.condition.as_deref().map(Expression::parse).transpose() {
         Ok(condition) => condition,
-        Err(fault) => {
-            return Ok(Resolution::Fault { message: format!("if: {}", fault.message) });
-        }
+        Err(fault) => return Ok(condition_error(&fault)),
     };
     let check = plan.effect.as_ref().and_then(|effect| effect.check.as_ref());
     let mut references = References::default();
     let card = plan.ask().map(|ask| &ask.card);
     let given = given_input(view, &plan.id)?;
+    let templates = plan.templates();
     let inputs = [
-        given.is_none().then_some((&plan.with, "with")),
+        given.is_none().then_some((&*templates, "with")),
         check.map(|check| (&check.with, CHECK_WITH)),
         card.map(|card| (card, CARD)),
     ];
@@ -134,9 +142,7 @@ fn evaluate(view: &View, definition: &Definition, now: Time) -> Result<Resolutio
         match expression.evaluate_bool(&context) {
             Ok(true) => {}
             Ok(false) => return Ok(Resolution::Skip),
-            Err(fault) => {
-                return Ok(Resolution::Fault { message: format!("if: {}", fault.message) });
-            }
+            Err(fault) => return Ok(condition_error(&fault)),
         }
     }
     let check =
@@ -150,7 +156,8 @@ fn evaluate(view: &View, definition: &Definition, now: Time) -> Result<Resolutio
     };
     let with = match given {
         Some(given) => Ok(Some(given)),
-        None => resolve_input(&plan.with, "with", &context),
+        None => resolve_input(&templates, "with", &context)
+            .map(|with| with.map(|with| plan.literal.merge(&plan.with, with))),
     };
     Ok(match (with, &plan.uses) {
         (Ok(with), Uses::Handler(_) | Uses::Approval(_) | Uses::Signal(_)) => {
@@ -170,8 +177,9 @@ fn evaluate(view: &View, definition: &Definition, now: Time) -> Result<Resolutio
 /// True if the step reads one of these fields of the task's input.
 pub fn reads_input(plan: &StepPlan, fields: &BTreeSet<String>) -> bool {
     let check = plan.effect.as_ref().and_then(|effect| effect.check.as_ref());
+    let templates = plan.templates();
     let inputs = [
-        Some((&plan.with, "with")),
+        Some((&*templates, "with")),
         check.map(|check| (&check.with, CHECK_WITH)),
         plan.ask().map(|ask| (&ask.card, CARD)),
     ];
@@ -271,6 +279,22 @@ fn completion_fault(view: &View) -> Result<Option<String>, DecideError> {
         Ok(false) => Some(format!("`complete_when` is false: {text}")),
         Err(fault) => Some(format!("`complete_when`: {}", fault.message)),
     })
+}
+
+/// Evaluates the plan's `output`.
+fn task_output(view: &View, template: &Value) -> Result<Result<Payload, String>, DecideError> {
+    // A step's whole output is passed on without being read, so it may be a blob.
+    if let Some(Ok(Some(parsed))) = template.as_str().map(Template::parse)
+        && let Some(Ok(step)) = parsed.whole_output_of().map(StepId::new)
+        && let Some(output) = view.output(&step, view.step(&step)?.round)?
+    {
+        return Ok(Ok(output.clone()));
+    }
+    let (references, _) = find_faults_and_references(template, "output");
+    let context = context(view, &references, view.header()?.round, None)?;
+    Ok(resolve_data(template, &context, "output")
+        .map(Payload::Inline)
+        .map_err(|(pointer, error)| format!("`{pointer}`: {}", error.message)))
 }
 
 /// Gives the value of `failure` in a redone round.

@@ -1,6 +1,9 @@
 //! Turns a submitted body into a [`Submission`], or into the list of all its faults: those of
 //! the grammar, of expressions, of what they refer to, and of handlers.
 
+mod upstream;
+
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
@@ -11,12 +14,13 @@ use standfast_domain::ids::{HandlerName, Principal, StepId};
 use standfast_domain::permissions::Identity;
 use standfast_domain::plan::faults::sort;
 use standfast_domain::plan::{
-    ChildrenPlan, EffectPlan, Fault, Plan, StepPlan, UndoPlan, Uses, read,
+    ChildrenPlan, EffectPlan, Fault, LiteralInput, Plan, StepPlan, UndoPlan, Uses, read,
 };
 use standfast_domain::record::EffectClass;
 use standfast_domain::time::Span;
 use standfast_expressions::{Expression, References, find_faults_and_references};
 
+use self::upstream::UpstreamIndex;
 use crate::answer_schema::schema_fault;
 use crate::trace_context;
 
@@ -68,7 +72,14 @@ pub fn prepare_submission(
     let mut plan = draft.plan;
     let sha256 = digest_hex(&json!({ "plan": submitted.body, "dir": submitted.plan_dir }));
     let plan_dir = submitted.plan_dir.is_some();
-    let check = PlanChecker { handlers, announced, plan_dir, has_each: false, added_by: None };
+    let check = PlanChecker {
+        handlers,
+        announced,
+        plan_dir,
+        has_each: false,
+        added_by: None,
+        wait_for_handlers: plan.wait_for_handlers,
+    };
     let expressions = check.plan(&mut plan, "", &mut faults);
     let key = reconcile_keys(submitted.key, plan.idempotency_key.clone(), &mut faults);
     if !faults.is_empty() {
@@ -142,6 +153,8 @@ pub struct AddedStepsContext {
     pub plan_dir: bool,
     /// True if it runs for an item of a list.
     pub has_each: bool,
+    /// Whether its plan accepts handlers that no worker has announced.
+    pub wait_for_handlers: bool,
     /// What its submitter may not go beyond.
     pub ceiling: Ceiling,
     /// Classes of effects that a person must approve.
@@ -159,7 +172,14 @@ pub fn prepare_added_steps(
 ) -> Result<(Vec<StepPlan>, Vec<AddedStepInfo>), Vec<Fault>> {
     let (mut steps, mut faults) = read::read_added_steps(then, "/then");
     let (plan_dir, added_by) = (of.plan_dir, Some(of.by.clone()));
-    let check = PlanChecker { handlers, announced, plan_dir, has_each: of.has_each, added_by };
+    let check = PlanChecker {
+        handlers,
+        announced,
+        plan_dir,
+        has_each: of.has_each,
+        added_by,
+        wait_for_handlers: of.wait_for_handlers,
+    };
     let additions = check.steps(&steps, "/then", &mut faults);
     check.effects(&mut steps, "/then", &mut faults);
     add_approvals(&mut steps, &of.approve);
@@ -205,6 +225,25 @@ pub(crate) fn fault_at(pointer: impl Into<String>, message: impl Into<String>) -
     Fault { pointer: pointer.into(), message: message.into() }
 }
 
+/// Prepares an input for [`HandlerCatalog`], which skips strings that contain `${{`. Literal
+/// strings are final and must be checked, so that sequence is broken up in them.
+pub fn checkable_input<'a>(input: &'a Value, literal: &LiteralInput) -> Cow<'a, Value> {
+    fn break_up(value: &mut Value) {
+        match value {
+            Value::String(text) => *text = text.replace("${{", "${ {"),
+            Value::Array(items) => items.iter_mut().for_each(break_up),
+            Value::Object(fields) => fields.values_mut().for_each(break_up),
+            Value::Null | Value::Bool(_) | Value::Number(_) => {}
+        }
+    }
+    if literal.is_none() || !standfast_expressions::has_templates(input) {
+        return Cow::Borrowed(input);
+    }
+    let mut plain = input.clone();
+    break_up(&mut plain);
+    Cow::Owned(literal.merge(&plain, literal.templates(input).into_owned()))
+}
+
 /// Lets people approve the steps whose effects the plan has approved, whatever the steps say.
 fn add_approvals(steps: &mut [StepPlan], approve: &BTreeSet<EffectClass>) {
     for step in steps.iter_mut().filter(|step| approve.contains(&step.effect_class())) {
@@ -219,6 +258,7 @@ struct PlanChecker<'a> {
     /// True in the plan of tasks that run for the items of a list.
     has_each: bool,
     added_by: Option<StepId>,
+    wait_for_handlers: bool,
 }
 
 /// What the expressions of a plan are, step by step.
@@ -245,6 +285,7 @@ impl PlanChecker<'_> {
             self.children(steps, base, faults);
         }
         self.complete_when(plan, format!("{base}/complete_when"), faults);
+        self.output(plan, &format!("{base}/output"), faults);
         let mut found = PlanExpressions::default();
         let all = plan.steps.iter().zip(steps).chain(plan.finally.iter().zip(finally));
         for (step, addition) in all {
@@ -263,7 +304,9 @@ impl PlanChecker<'_> {
         for (n, step) in steps.iter_mut().enumerate() {
             let has_each = step.with.get("each").is_some();
             let Uses::Task(children) = &mut step.uses else { continue };
-            let check = PlanChecker { has_each, added_by: None, ..*self };
+            children.plan.wait_for_handlers |= self.wait_for_handlers;
+            let wait_for_handlers = children.plan.wait_for_handlers;
+            let check = PlanChecker { has_each, added_by: None, wait_for_handlers, ..*self };
             let ChildrenPlan { plan, templated, named_in_if, .. } = &mut **children;
             let found = check.plan(plan, &format!("{base}/{n}/with/plan"), faults);
             (*templated, *named_in_if) = (found.templated, found.named_in_if);
@@ -278,6 +321,19 @@ impl PlanChecker<'_> {
         match Expression::parse(text) {
             Ok(expression) => self.references(expression.references(), &place, known, faults),
             Err(fault) => faults.push(fault_at(place, fault.message)),
+        }
+    }
+
+    fn output(&self, plan: &Plan, place: &str, faults: &mut Vec<Fault>) {
+        let Some(output) = &plan.output else { return };
+        let all: BTreeSet<&str> = plan.steps.iter().map(|step| step.id.as_str()).collect();
+        let known = |step: &str| all.contains(step).then_some(()).ok_or("is not in `steps`");
+        let references = self.input(output, place, &known, faults);
+        if references.effect {
+            faults.push(fault_at(place, "`effect` is only available in an `undo`"));
+        }
+        if !references.secrets.is_empty() {
+            faults.push(fault_at(place, "a result is stored, so it cannot contain secrets"));
         }
     }
 
@@ -338,7 +394,8 @@ impl PlanChecker<'_> {
         }
         let check = step.effect.as_ref().and_then(|effect| effect.check.as_ref());
         let check = check.map(|check| (&check.with, format!("{base}/effect/check/with")));
-        for (input, place) in [(&step.with, format!("{base}/with"))].into_iter().chain(check) {
+        let templates = step.templates();
+        for (input, place) in [(&*templates, format!("{base}/with"))].into_iter().chain(check) {
             addition.templated |= standfast_expressions::has_templates(input);
             let references = self.input(input, &place, reachable, faults);
             if references.effect {
@@ -355,16 +412,16 @@ impl PlanChecker<'_> {
             self.input(&ask.card, &place, reachable, faults);
         }
         if let (Uses::Input(_), Some(schema)) = (&step.uses, step.with.get("schema"))
-            && !standfast_expressions::has_templates(schema)
+            && !templates.get("schema").is_some_and(standfast_expressions::has_templates)
         {
-            let place = format!("{base}/with/schema");
+            let place = format!("{base}{}", step.literal.locate("/schema"));
             faults.extend(schema_fault(schema).map(|message| fault_at(place, message)));
         }
         if let Some(undo) = &step.undo {
             self.undo(step, undo, &format!("{base}/undo"), reachable, faults);
         }
         if let Uses::Handler(handler) = &step.uses {
-            self.handler(handler.as_str(), &step.with, base, faults);
+            self.handler(handler.as_str(), &step.with, &step.literal, base, faults);
         }
         addition
     }
@@ -401,7 +458,7 @@ impl PlanChecker<'_> {
         for (input, place) in [(&undo.with, format!("{place}/with"))].into_iter().chain(check) {
             self.input(input, &place, &reachable, faults);
         }
-        self.handler(undo.uses.as_str(), &undo.with, place, faults);
+        self.handler(undo.uses.as_str(), &undo.with, &LiteralInput::None, place, faults);
     }
 
     /// Fills in what each step changes outside, and checks what its author says of that.
@@ -413,7 +470,8 @@ impl PlanChecker<'_> {
                 self.effect(&undo.uses, &undo.with, &mut undo.effect, &place, faults);
             }
             let Uses::Handler(handler) = &step.uses else { continue };
-            self.effect(handler, &step.with, &mut step.effect, &place, faults);
+            let input = checkable_input(&step.with, &step.literal);
+            self.effect(handler, &input, &mut step.effect, &place, faults);
         }
     }
 
@@ -478,18 +536,24 @@ impl PlanChecker<'_> {
         }
     }
 
-    fn handler(&self, name: &str, with: &Value, base: &str, faults: &mut Vec<Fault>) {
-        match self.handlers.check(name, with) {
-            Some(found) => faults.extend(
-                found
-                    .into_iter()
-                    .map(|(pointer, message)| fault_at(format!("{base}/with{pointer}"), message)),
-            ),
-            None if self.announced.contains(name) => {}
+    fn handler(
+        &self,
+        name: &str,
+        with: &Value,
+        literal: &LiteralInput,
+        base: &str,
+        faults: &mut Vec<Fault>,
+    ) {
+        match self.handlers.check(name, &checkable_input(with, literal)) {
+            Some(found) => faults.extend(found.into_iter().map(|(pointer, message)| {
+                fault_at(format!("{base}{}", literal.locate(&pointer)), message)
+            })),
+            None if self.wait_for_handlers || self.announced.contains(name) => {}
             None => {
                 let message = format!(
                     "unknown handler `{name}`; known are the built-in ones (`exec`, `http`, \
-                     `timer`) and those that a worker has announced: start a worker that has it"
+                     `timer`) and those that a worker has announced: start a worker that has it, \
+                     or set `wait_for_handlers: true` in the plan"
                 );
                 faults.push(fault_at(format!("{base}/uses"), message));
             }
@@ -519,34 +583,5 @@ impl PlanChecker<'_> {
                            of a loopback api (`standfast run` and `standfast submit`)";
             faults.push(fault_at(place, message));
         }
-    }
-}
-
-/// Answers whether a step is upstream of another, fast for the usual case of a direct need.
-struct UpstreamIndex<'a> {
-    needs: BTreeMap<&'a str, &'a [StepId]>,
-}
-
-impl<'a> UpstreamIndex<'a> {
-    fn new(steps: &'a [StepPlan]) -> Self {
-        Self { needs: steps.iter().map(|step| (step.id.as_str(), &step.needs[..])).collect() }
-    }
-
-    fn reaches(&self, step: &StepPlan, name: &str) -> bool {
-        let mut seen: BTreeSet<&str> = BTreeSet::new();
-        let mut open: Vec<&[StepId]> = vec![&step.needs];
-        while let Some(needs) = open.pop() {
-            if needs.iter().any(|need| need.as_str() == name) {
-                return true;
-            }
-            for need in needs {
-                if seen.insert(need.as_str())
-                    && let Some(further) = self.needs.get(need.as_str())
-                {
-                    open.push(further);
-                }
-            }
-        }
-        false
     }
 }

@@ -98,6 +98,7 @@ pub use crate::values::InputAnalysis;
 pub use crate::values::find_faults_and_references;
 pub use crate::values::has_templates;
 pub use crate::values::resolve;
+pub use crate::values::resolve_data;
 
 /// What an expression or template refers to, by literal names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

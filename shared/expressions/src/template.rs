@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use crate::analysis::{Inferred, KnownValues, infer};
+use crate::ast::{ContextPath, ExprNode};
 use crate::cost::CostMeter;
 use crate::expression::Expression;
 use crate::functions::to_text;
@@ -13,6 +14,15 @@ use crate::{EvaluationContext, ExpressionError, References};
 
 /// What opens a template.
 pub(crate) const OPENING: &str = "${{";
+
+/// What to do with data that looks like a reference to a secret.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SecretText {
+    /// Fail, because a worker would resolve it.
+    Refuse,
+    /// Keep it as text.
+    Keep,
+}
 
 /// A parsed string of a plan that holds at least one `${{ }}`.
 #[derive(Clone, Debug)]
@@ -71,17 +81,29 @@ impl Template {
     /// As [`Expression::evaluate`]; also over `null` inside a text, and over a value that would
     /// bring the text of a secret's reference with it.
     pub fn evaluate(&self, context: &EvaluationContext) -> Result<Value, ExpressionError> {
-        self.evaluate_within(context, &mut CostMeter::full())
+        self.evaluate_within(context, &mut CostMeter::full(), SecretText::Refuse)
+    }
+
+    /// Returns the step's ID if the template is exactly `${{ steps.ID.output }}`.
+    pub fn whole_output_of(&self) -> Option<&str> {
+        let [TemplatePart::Expression(expression)] = self.parts.as_slice() else { return None };
+        match expression.root() {
+            ExprNode::Read(ContextPath::StepOutput(step)) => Some(step),
+            _ => None,
+        }
     }
 
     pub(crate) fn evaluate_within(
         &self,
         context: &EvaluationContext,
         meter: &mut CostMeter,
+        secret_text: SecretText,
     ) -> Result<Value, ExpressionError> {
         if let [TemplatePart::Expression(expression)] = self.parts.as_slice() {
             let value = expression.item(context, meter)?.into_json()?;
-            refuse_secrets(&value)?;
+            if secret_text == SecretText::Refuse {
+                refuse_secrets(&value)?;
+            }
             return Ok(value);
         }
         let mut text = String::new();
@@ -101,7 +123,7 @@ impl Template {
                 return Err(too_large());
             }
         }
-        if secret_marks(&text) != secrets {
+        if secret_text == SecretText::Refuse && secret_marks(&text) != secrets {
             return Err(injected_secret());
         }
         Ok(Value::String(text))

@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 use crate::analysis::Analyzer;
 use crate::cost::CostMeter;
 use crate::limits::{JSON_DEPTH_MAX, RESOLVED_BYTES_MAX};
-use crate::template::{OPENING, Template};
+use crate::template::{OPENING, SecretText, Template};
 use crate::{EvaluationContext, ExpressionError, References};
 
 /// Returns what all templates of a value refer to, and every fault with its JSON Pointer, which
@@ -31,10 +31,33 @@ pub fn resolve(
     context: &EvaluationContext,
     pointer_prefix: &str,
 ) -> Result<Value, (String, ExpressionError)> {
+    resolve_with(value, context, pointer_prefix, SecretText::Refuse)
+}
+
+/// Like [`resolve`], for a value in which no worker resolves secrets, such as a task's result.
+/// Data that looks like a reference to a secret is kept as text.
+///
+/// # Errors
+///
+/// The first error, with the JSON Pointer of the string it is in.
+pub fn resolve_data(
+    value: &Value,
+    context: &EvaluationContext,
+    pointer_prefix: &str,
+) -> Result<Value, (String, ExpressionError)> {
+    resolve_with(value, context, pointer_prefix, SecretText::Keep)
+}
+
+fn resolve_with(
+    value: &Value,
+    context: &EvaluationContext,
+    pointer_prefix: &str,
+    secret_text: SecretText,
+) -> Result<Value, (String, ExpressionError)> {
     let (mut meter, mut bytes_left) = (CostMeter::full(), RESOLVED_BYTES_MAX);
     replace(value, pointer_prefix, |text, _| {
         let Some(template) = Template::parse(text)? else { return Ok(None) };
-        let value = template.evaluate_within(context, &mut meter)?;
+        let value = template.evaluate_within(context, &mut meter, secret_text)?;
         bytes_left = bytes_left.checked_sub(bytes(&value)).ok_or_else(|| {
             ExpressionError::new(format!(
                 "templates of one value give more than {RESOLVED_BYTES_MAX} bytes together"

@@ -29,6 +29,7 @@ pub mod claims;
 pub mod completions;
 pub mod connection;
 pub mod effects;
+mod error_details;
 pub mod events;
 pub mod explain;
 mod fault;

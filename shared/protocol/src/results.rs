@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::{IntoParams, ToSchema};
 
+pub use crate::error_details::ErrorDetails;
 use crate::problem::Problem;
 use crate::states::TaskState;
 
@@ -67,21 +68,6 @@ pub struct TaskError {
     /// The exception that the handler raised.
     #[serde(flatten)]
     pub details: ErrorDetails,
-}
-
-/// An exception that a handler raised. The server shortens long values.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
-pub struct ErrorDetails {
-    /// The exception's type, such as `KeyError`.
-    #[serde(default, rename = "type", skip_serializing_if = "Option::is_none")]
-    pub type_name: Option<String>,
-    /// The stack trace, in the format of the handler's language.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub stack: Option<String>,
-    /// The type and message of the exception that caused this one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cause: Option<String>,
 }
 
 /// The query of a request for one result.

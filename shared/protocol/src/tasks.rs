@@ -8,6 +8,7 @@ use serde_json::{Map, Value};
 use utoipa::ToSchema;
 
 use crate::children::ParentView;
+use crate::error_details::ErrorDetails;
 use crate::fault::Fault;
 use crate::forks::ForkOriginView;
 use crate::holds::HoldView;
@@ -182,6 +183,9 @@ pub struct FailureView {
     pub class: String,
     /// What the handler or the engine said, without control characters.
     pub message: String,
+    /// The exception that the handler raised.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<ErrorDetails>,
     /// When.
     pub at: String,
 }

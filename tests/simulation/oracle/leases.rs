@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use standfast_domain::amounts::{ATTEMPTS, ONE, USD};
-use standfast_domain::event::Change;
+use standfast_domain::event::{Change, LateResult};
 use standfast_domain::ids::StepId;
 use standfast_domain::lease::Lease;
 use standfast_domain::record::{Key, Record, StepGroup};
@@ -53,7 +53,9 @@ impl TaskOracle<'_> {
                     attempts += if *charged { ONE } else { 0 };
                     costs.insert((step, attempt), *cost_usd_micros);
                 }
-                Change::LateResultRefused { step, attempt, cost_usd_micros, .. } => {
+                Change::LateResultRefused(LateResult {
+                    step, attempt, cost_usd_micros, ..
+                }) => {
                     costs.insert((step, attempt), *cost_usd_micros);
                 }
                 Change::TaskHeld { hold } if hold.limit.is_some() => {

@@ -1,13 +1,16 @@
-//! Turns records into what readers see. Everything here is pure: records and a time go in, the
-//! protocol's types come out.
+//! Turns records into the protocol's types. Everything here is pure, except that `result` loads
+//! the records that it still needs.
 
 pub(crate) mod effect;
+mod error_details;
 pub(crate) mod event;
 pub(crate) mod explain;
 pub(crate) mod hold;
 pub(crate) mod lease;
 pub(crate) mod log;
 mod readable;
+#[cfg_attr(not(test), expect(dead_code, reason = "no route returns results yet"))]
+pub(crate) mod result;
 pub(crate) mod step;
 pub(crate) mod stop;
 pub(crate) mod task;

@@ -234,6 +234,7 @@ fn failure(failure: &LastFailure) -> FailureView {
         step: None,
         class: failure.class.as_str().to_owned(),
         message: plain(&failure.message),
+        error: failure.error.as_deref().map(super::error_details::view),
         at: failure.at.rfc3339(),
     }
 }

@@ -3,6 +3,7 @@
 use standfast_domain::hold::HoldReason;
 use standfast_domain::ids::{Principal, StepId};
 use standfast_domain::record::{ForkOrigin, Phase, StepGroup, Stop, TaskState as State};
+use standfast_domain::results::parse_step_failure;
 use standfast_domain::time::Time;
 use standfast_protocol::children::ParentView;
 use standfast_protocol::forks::ForkOriginView;
@@ -11,7 +12,7 @@ use standfast_protocol::tasks::{
     FailureView, PauseView, StepCounts, StopView, TaskState, TaskView,
 };
 
-use super::{hold, lease, step};
+use super::{error_details, hold, lease, step};
 use crate::task_records::{ActiveStep, TaskSummary};
 use crate::text::plain;
 
@@ -182,8 +183,7 @@ pub(crate) fn counts(summary: &TaskSummary) -> StepCounts {
 
 /// Reads the step out of the reason that a failed task was given.
 pub(crate) fn failing_step(reason: &str) -> Option<StepId> {
-    let (name, _) = reason.strip_prefix("step `")?.split_once('`')?;
-    StepId::new(name).ok()
+    parse_step_failure(reason).map(|(step, _)| step)
 }
 
 /// Says why a task has failed.
@@ -203,6 +203,7 @@ fn failure(summary: &TaskSummary) -> Option<FailureView> {
         step: summary.cause.as_ref().map(|(step, _)| step.to_string()),
         class: class.to_owned(),
         message: plain(reason),
+        error: of_step.and_then(|failure| failure.error.as_deref()).map(error_details::view),
         at: of_step.map_or(header.changed_at, |failure| failure.at).rfc3339(),
     })
 }
@@ -242,6 +243,9 @@ pub(crate) mod tests {
             created_at: Time(0),
             plan_dir: None,
             complete_when: None,
+            output: None,
+            wait_for_handlers: false,
+            inherited_results: 0,
             artifacts: Vec::new(),
             deadline: None,
             retention: Span(0),

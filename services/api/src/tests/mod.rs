@@ -1,6 +1,7 @@
 //! Drives the router over the embedded store, request by request.
 
 mod access;
+mod args;
 mod attempts;
 mod bounds;
 mod bulk_rewinds;
@@ -25,6 +26,7 @@ mod strange;
 mod submission;
 mod taking;
 mod task_effects;
+mod task_results;
 mod undone_effects;
 mod waits;
 mod work;

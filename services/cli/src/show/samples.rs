@@ -160,6 +160,7 @@ pub fn failure(class: &str, message: &str) -> FailureView {
     FailureView {
         step: None,
         class: class.to_owned(),
+        error: None,
         message: message.to_owned(),
         at: "2026-11-29T14:02:11.000Z".to_owned(),
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use standfast_domain::ids::TaskId;
+use standfast_domain::plan::LiteralInput;
 use standfast_engine::effects::ClaimedEffectCheck;
 use tokio_util::sync::CancellationToken;
 
@@ -63,6 +64,7 @@ impl EffectChecker {
             attempt: self.attempt,
             round: self.round,
             input: self.check.with.clone(),
+            literal: LiteralInput::None,
             directory,
             artifact: None,
             deadline: time,

@@ -40,6 +40,7 @@ pub(super) fn already_confirmed(receipt: Value) -> OutcomeReport {
         cost: Amounts::default(),
         checkpoint: None,
         then: Value::Null,
+        result: None,
     }
 }
 
@@ -69,6 +70,7 @@ pub(super) fn failed(failure: HandlerFailure, sent: bool) -> OutcomeReport {
         output: failure.output.unwrap_or_default(),
         cost: failure.cost,
         effect,
+        error: None,
     }
 }
 
@@ -105,7 +107,8 @@ pub(super) fn ended_for(
         let effect = ReportedEffect::NotApplied(NotAppliedReason::NotSent);
         return with_effect(class, why.to_owned(), effect);
     };
-    let OutcomeReport::Failed { message, retry_after, output, cost, effect, .. } = own else {
+    let OutcomeReport::Failed { message, retry_after, output, cost, effect, error, .. } = own
+    else {
         return own;
     };
     let message = match (failure.cause, silence) {
@@ -117,7 +120,7 @@ pub(super) fn ended_for(
             message
         }
     };
-    OutcomeReport::Failed { class, message, retry_after, output, cost, effect }
+    OutcomeReport::Failed { class, message, retry_after, output, cost, effect, error }
 }
 
 /// Gives the word for an outcome in the log.
@@ -138,5 +141,5 @@ pub(super) fn effect_of(outcome: &OutcomeReport) -> ReportedEffect {
 
 fn with_effect(class: FailureClass, message: String, effect: ReportedEffect) -> OutcomeReport {
     let (retry_after, output, cost) = (None, Value::Null, Amounts::default());
-    OutcomeReport::Failed { class, message, retry_after, output, cost, effect }
+    OutcomeReport::Failed { class, message, retry_after, output, cost, effect, error: None }
 }

@@ -24,6 +24,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use serde_json::Value;
 use standfast_domain::amounts::Amounts;
+use standfast_domain::plan::LiteralInput;
 use standfast_domain::record::EffectClass;
 use tokio_util::sync::CancellationToken;
 
@@ -47,6 +48,8 @@ pub struct HandlerJob {
     pub round: u32,
     /// The step's `with` after its templates; only `${{ secrets.NAME }}` is still to come.
     pub input: Value,
+    /// The part of the input that came from `args`, in which secrets are not resolved.
+    pub literal: LiteralInput,
     /// A fresh directory of this attempt that exists; holds `inputs/STEP/NAME` already.
     pub directory: PathBuf,
     /// A relative path that must exist after success; the worker loop checks it.
@@ -144,6 +147,8 @@ pub struct HandlerSuccess {
     pub checkpoint: Option<String>,
     /// Steps that the handler proposes to add.
     pub added_steps: Vec<Value>,
+    /// Sets the task's result.
+    pub result: Option<Value>,
     /// True if nothing ran: the output is the receipt of what an earlier attempt has sent.
     pub is_already_confirmed: bool,
 }

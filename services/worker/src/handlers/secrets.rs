@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde_json::Value;
+use standfast_domain::plan::LiteralInput;
 
 /// Bytes below which a secret is not masked: shorter ones occur in ordinary text by chance,
 /// and masking every `1` or `no` would make logs unreadable without hiding anything.
@@ -70,18 +71,20 @@ impl Secrets for NamedSecrets {
 /// Puts values in place of references and remembers them for masking.
 pub(super) struct SecretResolver<'a> {
     secrets: &'a dyn Secrets,
+    literal: &'a LiteralInput,
     used: Vec<String>,
 }
 
 impl<'a> SecretResolver<'a> {
     /// Starts with nothing resolved.
-    pub(super) fn new(secrets: &'a dyn Secrets) -> Self {
-        Self { secrets, used: Vec::new() }
+    pub(super) fn new(secrets: &'a dyn Secrets, literal: &'a LiteralInput) -> Self {
+        Self { secrets, literal, used: Vec::new() }
     }
 
-    /// Gives a text with its secrets in place, and whether it held any.
-    pub(super) fn text(&mut self, text: &str) -> Result<(String, bool), SecretError> {
-        let found = references(text);
+    /// Resolves the secrets in a string within a top-level field of the input, unless that field
+    /// is literal. Also returns whether there were any.
+    pub(super) fn text(&mut self, field: &str, text: &str) -> Result<(String, bool), SecretError> {
+        let found = if self.literal.contains(field) { Vec::new() } else { references(text) };
         let mut resolved = String::with_capacity(text.len());
         let mut from = 0;
         for reference in &found {
@@ -96,14 +99,14 @@ impl<'a> SecretResolver<'a> {
     }
 
     /// Resolves all texts within a value; keys stay as they are.
-    pub(super) fn value(&mut self, value: &Value) -> Result<Value, SecretError> {
+    pub(super) fn value(&mut self, field: &str, value: &Value) -> Result<Value, SecretError> {
         Ok(match value {
-            Value::String(text) => Value::String(self.text(text)?.0),
-            Value::Array(items) => {
-                Value::Array(items.iter().map(|item| self.value(item)).collect::<Result<_, _>>()?)
-            }
+            Value::String(text) => Value::String(self.text(field, text)?.0),
+            Value::Array(items) => Value::Array(
+                items.iter().map(|item| self.value(field, item)).collect::<Result<_, _>>()?,
+            ),
             Value::Object(object) => {
-                let fields = object.iter().map(|(key, v)| Ok((key.clone(), self.value(v)?)));
+                let fields = object.iter().map(|(key, v)| Ok((key.clone(), self.value(field, v)?)));
                 Value::Object(fields.collect::<Result<_, SecretError>>()?)
             }
             Value::Null | Value::Bool(_) | Value::Number(_) => value.clone(),
@@ -282,7 +285,7 @@ mod tests {
 
     fn resolve(text: &str) -> Result<String, SecretError> {
         let secrets = FixedSecrets::new(&[("TOKEN", "s3cret"), ("K-2", "zwei")]);
-        SecretResolver::new(&*secrets).text(text).map(|(text, _)| text)
+        SecretResolver::new(&*secrets, &LiteralInput::None).text("env", text).map(|(text, _)| text)
     }
 
     fn mask(values: &[&str], text: &str) -> String {
@@ -307,7 +310,10 @@ mod tests {
     #[test]
     fn a_value_is_not_searched_for_further_references() {
         let secrets = FixedSecrets::new(&[("A", "${{ secrets.B }}"), ("B", "bbbb")]);
-        let text = SecretResolver::new(&*secrets).text("${{ secrets.A }}").unwrap().0;
+        let text = SecretResolver::new(&*secrets, &LiteralInput::None)
+            .text("env", "${{ secrets.A }}")
+            .unwrap()
+            .0;
         assert_eq!(text, "${{ secrets.B }}");
     }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use serde_json::Value;
+use standfast_domain::plan::LiteralInput;
 use standfast_domain::record::EffectClass;
 use tokio_util::sync::CancellationToken;
 
@@ -40,6 +41,7 @@ pub(crate) fn job(directory: &Path, input: Value) -> HandlerJob {
         attempt: 3,
         round: 1,
         input,
+        literal: LiteralInput::None,
         directory: directory.to_owned(),
         artifact: None,
         deadline: Duration::from_secs(60),

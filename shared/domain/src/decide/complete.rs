@@ -3,19 +3,19 @@
 use std::collections::BTreeSet;
 
 use super::{
-    Decision, DecisionContext, digest, effect, end_attempt, lease, repeated_steps, submit,
+    Decision, DecisionContext, digest, effect, end_attempt, lease, repeated_steps, results, submit,
 };
 use crate::amounts::Amounts;
 use crate::digest::RecordsDigest;
 use crate::error::{CommandRejection, DecideError};
-use crate::event::{ArtifactSummary, Change};
+use crate::event::{ArtifactSummary, Change, LateResult};
 use crate::ids::StepId;
 use crate::outcome::{
     EffectResult, Failure, FailureClass, MESSAGE_BYTES_MAX, Outcome, Success, truncate,
 };
 use crate::plan::faults::added_steps_message;
 use crate::plan::{Fault, OnFailure, StepPlan, graph};
-use crate::record::{Definition, Dependent, Key, LastAttempt, Record, StepStatus};
+use crate::record::{Definition, Dependent, Key, LastAttempt, Record, StepGroup, StepStatus};
 use crate::view::{Attempt, View};
 
 /// Steps of a plan, those added later included.
@@ -136,14 +136,14 @@ fn reject_late_result(
         Outcome::Failed(failure) => Some(failure.class),
     };
     let (cost_usd_micros, meters) = cost.split_usd();
-    let refused = Change::LateResultRefused {
+    let refused = Change::LateResultRefused(LateResult {
         step: at.step.clone(),
         attempt: at.attempt,
         worker: at.worker.clone(),
         class,
         cost_usd_micros,
         meters,
-    };
+    });
     Ok(Some(refused.into()))
 }
 
@@ -168,6 +168,10 @@ fn succeed(
     match effect::confirmed_with(view, at, &output_sha256)? {
         Ok(confirmed) => decision.changes.extend(confirmed),
         Err(fault) => return Ok(Err(fault)),
+    }
+    // Undo and `finally` steps clean up; they do not produce the task's result.
+    if let (Some(result), StepGroup::Main) = (&success.result, definition.step_group()) {
+        results::set(view, Some(&at.step), result, &mut decision)?;
     }
     let (cost_usd_micros, meters) = cost.split_usd();
     decision.changes.push(Change::StepSucceeded {

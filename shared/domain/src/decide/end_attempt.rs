@@ -11,6 +11,7 @@ use crate::ids::StepId;
 use crate::outcome::{Failure, FailureClass, MESSAGE_BYTES_MAX, truncate};
 use crate::plan::OnFailure;
 use crate::record::{Claim, Definition, Gate, Key, Phase, StepGroup, StepState};
+use crate::results::step_failure_reason;
 use crate::retry;
 use crate::time::{Span, Time};
 use crate::view::{Attempt, View};
@@ -179,6 +180,7 @@ pub(super) fn attempt_failed(
         started_at: claim.started_at,
         class: failure.class,
         message: truncate(&failure.message, MESSAGE_BYTES_MAX),
+        error: failure.error.as_ref().and_then(|error| error.normalized()),
         cost_usd_micros,
         meters,
         charged,
@@ -337,7 +339,7 @@ fn apply_failure_policy(
     match definition.plan.on_failure.as_ref().or(usual.as_ref()) {
         Some(OnFailure::Continue) => Ok(failed.into()),
         Some(OnFailure::Fail) => {
-            let reason = truncate(&format!("step `{step}` failed: {message}"), MESSAGE_BYTES_MAX);
+            let reason = truncate(&step_failure_reason(&step, &message), MESSAGE_BYTES_MAX);
             Ok(vec![failed, Change::TaskFailing { reason }].into())
         }
         Some(OnFailure::Pause) => {

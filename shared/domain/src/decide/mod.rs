@@ -21,6 +21,7 @@ mod pause;
 mod redo;
 mod release;
 mod repeated_steps;
+mod results;
 mod rewind;
 mod rewind_parts;
 mod rewound_steps;
@@ -94,6 +95,8 @@ pub enum Command {
     VerifyCompletion {
         /// The check that does not hold, if one does not.
         fault: Option<String>,
+        /// The value of the plan's `output`, or why it could not be evaluated.
+        output: Option<Result<Payload, String>>,
     },
     /// Go on with ending the task.
     AdvanceEnding {
@@ -431,7 +434,7 @@ pub fn decide(
             release::release(view, step, resolution, given)
         }
         Command::NotifyDependents { step } => release::notify_dependents(view, step),
-        Command::VerifyCompletion { fault } => verify::decide(view, fault.as_deref(), given),
+        Command::VerifyCompletion { fault, output } => verify::decide(view, fault, output, given),
         Command::AdvanceEnding { claimed } => advance::decide(view, claimed, given),
         Command::Children { step, command } => children::decide(view, step, command, given),
         Command::ClaimStep { step, attempt, worker, length, handlers, request } => {

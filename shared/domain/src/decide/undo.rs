@@ -18,7 +18,7 @@ use crate::error::{CommandRejection, DecideError};
 use crate::event::Change;
 use crate::hold::{HeldEffect, Hold, HoldReason};
 use crate::ids::StepId;
-use crate::plan::{StepPlan, UndoPlan, Uses};
+use crate::plan::{LiteralInput, StepPlan, UndoPlan, Uses};
 use crate::record::{
     Confirmation, Definition, Dependent, Effect, EffectStatus, Key, Phase, Record, StopMode,
     TaskOutcome, UndoOf, effect_key,
@@ -248,6 +248,7 @@ fn undo_step(
             needs: Vec::new(),
             condition: None,
             with: undo.with.clone(),
+            literal: LiteralInput::None,
             timeout: undo.timeout,
             retry: undo.retry,
             artifact: None,

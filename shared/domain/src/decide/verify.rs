@@ -1,15 +1,18 @@
 //! Completes a task whose steps are all settled, if all its checks hold.
 
-use super::{Decision, DecisionContext};
+use serde_json::Value;
+
+use super::{Decision, DecisionContext, results};
 use crate::error::DecideError;
 use crate::event::Change;
 use crate::hold::{Hold, HoldReason};
-use crate::record::{Key, Phase, TaskOutcome};
+use crate::record::{Key, Payload, Phase, TaskOutcome};
 use crate::view::View;
 
 pub(super) fn decide(
     view: &View,
-    fault: Option<&str>,
+    fault: &Option<String>,
+    output: &Option<Result<Payload, String>>,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
     view.require([Key::Header, Key::Meta])?;
@@ -20,13 +23,24 @@ pub(super) fn decide(
     let unresolved = Some(header.effects_unresolved)
         .filter(|unresolved| *unresolved > 0)
         .map(unresolved_message);
-    match unresolved.as_deref().or(fault) {
-        Some(message) => {
-            let hold = Hold::new(HoldReason::Verification, message, given.now);
-            Ok(Change::TaskHeld { hold }.into())
+    let mut errors: Vec<String> = unresolved.or_else(|| fault.clone()).into_iter().collect();
+    let mut decision = Decision::default();
+    // The result is set even if the task is held: `skip` completes it without evaluating again.
+    match output {
+        Some(Ok(value)) => results::set(view, None, value, &mut decision)?,
+        Some(Err(error)) => {
+            results::set(view, None, &Payload::Inline(Value::Null), &mut decision)?;
+            errors.push(format!("{error}; `skip` completes the task with a null result"));
         }
-        None => Ok(finish(view, TaskOutcome::Completed, given)?.into()),
+        None => {}
     }
+    if errors.is_empty() {
+        decision.changes.extend(finish(view, TaskOutcome::Completed, given)?);
+    } else {
+        let hold = Hold::new(HoldReason::Verification, errors.join("; "), given.now);
+        decision.changes.push(Change::TaskHeld { hold });
+    }
+    Ok(decision)
 }
 
 /// Says that effects keep a task from completing, and what ends that.

@@ -4,13 +4,13 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Amendment, ArtifactSummary, ClaimRenewal, EndedChildren, Forking, HandOver, Inheriting,
-    IntentRecord, LeaseChange, ReceivedSignal, Rewinding, StepsRewound,
+    IntentRecord, LateResult, LeaseChange, ReceivedSignal, Rewinding, SetResult, StepsRewound,
 };
 use crate::amounts::Amounts;
 use crate::hold::{Answer, Hold, HoldReason};
 use crate::ids::{Principal, Queue, StepId, TaskId, TaskKind, WorkerId};
 use crate::lease::WaitingStep;
-use crate::outcome::FailureClass;
+use crate::outcome::{ErrorDetails, FailureClass};
 use crate::plan::OnStop;
 use crate::record::is_zero_u64 as is_zero;
 use crate::record::{AskState, Claim, NotAppliedReason, SkipReason, StopMode, TaskOutcome};
@@ -183,6 +183,9 @@ pub enum Change {
         class: FailureClass,
         /// What it said.
         message: String,
+        /// The exception that the handler raised.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        error: Option<Box<ErrorDetails>>,
         /// What it cost.
         #[serde(default, skip_serializing_if = "is_zero")]
         cost_usd_micros: u64,
@@ -202,23 +205,9 @@ pub enum Change {
         claimed_by: Option<Principal>,
     },
     /// A worker told the outcome of an attempt that was taken from it: only its cost counts.
-    LateResultRefused {
-        /// The step.
-        step: StepId,
-        /// The attempt.
-        attempt: u32,
-        /// Who ran it.
-        worker: WorkerId,
-        /// How it would have failed; none: it would have succeeded.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        class: Option<FailureClass>,
-        /// What it cost.
-        #[serde(default, skip_serializing_if = "is_zero")]
-        cost_usd_micros: u64,
-        /// What it spent besides money.
-        #[serde(default, skip_serializing_if = "Amounts::is_empty")]
-        meters: Amounts,
-    },
+    LateResultRefused(LateResult),
+    /// The task's result was set.
+    ResultSet(SetResult),
     /// An attempt is about to change something outside.
     EffectIntended {
         /// The step.

@@ -12,13 +12,14 @@ use crate::outcome::FailureClass;
 use crate::plan::OnStop;
 use crate::record::{
     CHILDREN_FORMAT, DecodeError, FIRST_FORMAT, FIRST_HASH, FORK_FORMAT, FORMAT, LEASE_FORMAT,
-    PEOPLE_FORMAT, SUSPENDED_TIMERS_FORMAT, SkipReason,
+    PEOPLE_FORMAT, RESULTS_FORMAT, SUSPENDED_TIMERS_FORMAT, SkipReason,
 };
 
 impl Change {
     /// The lowest format that knows it.
     fn format(&self) -> u32 {
         match self {
+            Self::ResultSet(_) | Self::AttemptFailed { error: Some(_), .. } => RESULTS_FORMAT,
             Self::StepInherited(_) | Self::TaskForked(_) | Self::StepsRewound(_) => FORK_FORMAT,
             Self::TaskRewound(rewinding) if !rewinding.adopted.is_empty() || rewinding.left > 0 => {
                 FORK_FORMAT

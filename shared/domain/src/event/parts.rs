@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use crate::amounts::Amounts;
 use crate::ids::{Principal, StepId, TaskId, WorkerId};
 use crate::lease::Lease;
-use crate::outcome::ArtifactSummary;
-use crate::record::{EffectClass, KeptSignal, StepStatus, TaskOutcome, is_zero};
+use crate::outcome::{ArtifactSummary, FailureClass};
+use crate::record::{EffectClass, KeptSignal, StepStatus, TaskOutcome, is_zero, is_zero_u64};
 use crate::time::Time;
 
 /// Who intended an effect, and what exactly.
@@ -242,4 +242,36 @@ pub struct ClaimRenewal {
     pub last_alive_at: Time,
     /// What the attempt has cost so far.
     pub cost: Option<Amounts>,
+}
+
+/// The outcome of an attempt that its worker no longer held.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LateResult {
+    /// The step.
+    pub step: StepId,
+    /// The attempt.
+    pub attempt: u32,
+    /// Who ran it.
+    pub worker: WorkerId,
+    /// How it would have failed; none: it would have succeeded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub class: Option<FailureClass>,
+    /// What it cost.
+    #[serde(default, skip_serializing_if = "is_zero_u64")]
+    pub cost_usd_micros: u64,
+    /// What it spent besides money.
+    #[serde(default, skip_serializing_if = "Amounts::is_empty")]
+    pub meters: Amounts,
+}
+
+/// A new result of a task.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetResult {
+    /// The step whose handler set it; `None` for the plan's `output`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub step: Option<StepId>,
+    /// The number of its record.
+    pub number: u32,
+    /// The digest of its value.
+    pub result_sha256: String,
 }

@@ -4,7 +4,7 @@ use super::lease::{AttemptResult, SpentAttempt};
 use super::{effects, enter_status, lease, leave_status, settle, timers};
 use crate::amounts::{Amounts, USD};
 use crate::error::DecideError;
-use crate::event::{Change, ClaimRenewal, Event};
+use crate::event::{Change, ClaimRenewal, Event, LateResult};
 use crate::ids::{Principal, StepId, WorkerId};
 use crate::record::{Claim, Key, LastAttempt, LastFailure, Record, StepStatus};
 use crate::time::Time;
@@ -111,7 +111,8 @@ pub(super) fn step_failed(view: &mut View, event: &Event) -> Result<(), DecideEr
         let (class, message, at) = (*class, message.clone(), event.at);
         view.edit_step(step, |state| {
             let attempt = state.attempt;
-            state.failure = Some(Box::new(LastFailure { class, message, attempt, at }));
+            state.failure =
+                Some(Box::new(LastFailure { class, message, error: None, attempt, at }));
         })?;
     }
     settle(view, step, StepStatus::Failed { at: event.at, class: Some(*class) })
@@ -125,6 +126,7 @@ pub(super) fn attempt_failed(view: &mut View, event: &Event) -> Result<(), Decid
         started_at,
         class,
         message,
+        error,
         cost_usd_micros,
         meters,
         charged,
@@ -141,8 +143,13 @@ pub(super) fn attempt_failed(view: &mut View, event: &Event) -> Result<(), Decid
     let ran = FinishedAttempt { worker, started_at, attempt: *attempt, taken_from, result };
     attempt_ended(view, step, (ran, event.at), &meters.with_usd(*cost_usd_micros))?;
     effects::mark_uncertain(view, step, *attempt, event.at)?;
-    let failure =
-        LastFailure { class: *class, message: message.clone(), attempt: *attempt, at: event.at };
+    let failure = LastFailure {
+        class: *class,
+        message: message.clone(),
+        error: error.clone(),
+        attempt: *attempt,
+        at: event.at,
+    };
     view.edit_step(step, |state| {
         state.attempt = attempt.saturating_add(1);
         state.charged += u32::from(*charged);
@@ -152,7 +159,8 @@ pub(super) fn attempt_failed(view: &mut View, event: &Event) -> Result<(), Decid
 }
 
 pub(super) fn late_result_refused(view: &mut View, event: &Event) -> Result<(), DecideError> {
-    let Change::LateResultRefused { step, cost_usd_micros, meters, .. } = &event.change else {
+    let Change::LateResultRefused(LateResult { step, cost_usd_micros, meters, .. }) = &event.change
+    else {
         return Ok(());
     };
     let last = view.step(step)?.last.clone();

@@ -262,7 +262,9 @@ pub(super) fn notify_parent(view: &mut View, outcome: TaskOutcome) -> Result<(),
     }
     view.require([Key::Meta])?;
     let Some(link) = view.meta()?.parent.clone() else { return Ok(()) };
+    let result = if outcome == TaskOutcome::Completed { view.header()?.result } else { 0 };
     let output = match outcome {
+        TaskOutcome::Completed if result > 0 => None,
         TaskOutcome::Completed => {
             view.require([Key::Step(link.output_step.clone())])?;
             let state = view.step(&link.output_step)?;
@@ -282,6 +284,7 @@ pub(super) fn notify_parent(view: &mut View, outcome: TaskOutcome) -> Result<(),
         outcome,
         message,
         output,
+        result,
         cost_usd_micros: view.header()?.cost_usd_micros,
         meters: view.lease()?.map(|lease| lease.spent.split_usd().1).unwrap_or_default(),
     };

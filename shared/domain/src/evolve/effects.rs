@@ -81,13 +81,10 @@ pub(super) fn receipt_reused(view: &mut View, event: &Event) -> Result<(), Decid
 }
 
 /// What has happened may be sent once more, under another key.
-pub(super) fn effect_reopened(
-    view: &mut View,
-    at: Time,
-    effect: (&StepId, &str),
-    generation: u32,
-) -> Result<(), DecideError> {
-    edit(view, effect, |effect| {
+pub(super) fn effect_reopened(view: &mut View, event: &Event) -> Result<(), DecideError> {
+    let Change::EffectReopened { step, name, generation } = &event.change else { return Ok(()) };
+    let (at, generation) = (event.at, *generation);
+    edit(view, (step, name), |effect| {
         effect.generation = generation;
         effect.origin = None;
         effect.status = EffectStatus::NotApplied { at, how: NotAppliedReason::NotSent };

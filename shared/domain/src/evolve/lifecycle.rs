@@ -1,6 +1,6 @@
 //! Changes of a task as a whole: its holds and pauses, and the road to its end.
 
-use super::{children, count_wait, lease, open_step, rewind};
+use super::{children, count_wait, lease, open_step, results, rewind};
 use crate::error::DecideError;
 use crate::event::{Change, Event};
 use crate::hold::{Hold, HoldReason};
@@ -77,6 +77,9 @@ pub(super) fn task_ended(view: &mut View, event: &Event) -> Result<(), DecideErr
         // A redone step may still be telling dependents that need no telling any more.
         header.has_stale_entries = header.open + header.finally_open > 0 || header.round > 1;
     })?;
+    if ending == TaskOutcome::Completed {
+        results::choose(view)?;
+    }
     children::notify_parent(view, ending)
 }
 

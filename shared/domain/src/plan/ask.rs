@@ -128,11 +128,8 @@ pub(super) fn read(
         _ => fields.read("by", faults, values::principal).into_iter().collect(),
     };
     let quorum = fields.read("quorum", faults, |value| values::integer(value, 1..=QUORUM_MAX));
-    let yes_or_no = |value: &Value| {
-        value.as_bool().ok_or_else(|| format!("expected `true` or `false`, found {}", found(value)))
-    };
-    let owner = fields.read("owner", faults, yes_or_no);
-    let unattended = fields.read("unattended", faults, yes_or_no);
+    let owner = fields.read("owner", faults, values::boolean);
+    let unattended = fields.read("unattended", faults, values::boolean);
     let remind = fields.read("remind", faults, |value| match values::positive_span(value)? {
         span if span < REMIND_MIN => {
             Err(format!("expected at least `{REMIND_MIN}`, found `{span}`"))

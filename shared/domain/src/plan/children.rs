@@ -172,7 +172,8 @@ pub(super) fn read(step: &ObjectFields<'_>, faults: &mut FaultCollector) -> (Chi
         let message = format!("expected the input of each task, an object, found {}", found(input));
         faults.push(with.field_pointer("input"), message);
     }
-    if let (Join::Quorum(number), Some(Value::Array(items))) = (join, each)
+    if let (Join::Quorum(number), Some(Value::Array(items))) =
+        (join, each.or_else(|| step.value("args")?.get("each")))
         && number as usize > items.len()
     {
         let message = format!("expected at most {}, as many as there are tasks", items.len());

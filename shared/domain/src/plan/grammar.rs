@@ -37,6 +37,18 @@ pub(super) const NOT_OF_WAITS: &[&str] =
 /// What only a step has that runs tasks.
 pub(super) const OF_TASKS: &[&str] = &["join", "on_child_failure", "on_stop"];
 
+/// Returns the fields that `args` may have in a step that no worker runs; `None` for a handler.
+pub(super) fn args_of_wait(uses: &str) -> Option<&'static [&'static str]> {
+    match uses {
+        "timer" => Some(&[]),
+        "task" => Some(&["each", "input"]),
+        "approval" => Some(&["input"]),
+        "input" => Some(&["schema", "suggested"]),
+        "signal" => Some(&["key"]),
+        _ => None,
+    }
+}
+
 /// The whole plan.
 pub(super) const PLAN: ObjectSpec = ObjectSpec {
     what: "a plan",
@@ -77,6 +89,16 @@ pub(super) const PLAN: ObjectSpec = ObjectSpec {
         ),
         field("finally", "Steps that run at every end, a stop included.", form::finally),
         field("lease", "What the task may do.", form::lease),
+        field(
+            "output",
+            "The task's result: any value, in which strings may contain templates.",
+            form::anything,
+        ),
+        field(
+            "wait_for_handlers",
+            "Accepts handlers that no worker has announced yet; their steps wait for one.",
+            form::boolean,
+        ),
     ],
     required: &["kind", "steps"],
     later: &[],
@@ -145,6 +167,11 @@ pub(super) const STEP: ObjectSpec = ObjectSpec {
         field("needs", "Steps that must be settled first.", form::needs),
         field("if", "A CEL expression; the step is skipped unless it is true.", form::expression),
         field("with", "The handler's input; texts may hold templates, `${{ }}`.", form::any_object),
+        field(
+            "args",
+            "Literal input, never evaluated. Beside `with`, an object that is merged with it.",
+            form::anything,
+        ),
         field("timeout", "How long the step may take.", form::timeout),
         field("retry", "How often and when a failed attempt is followed by another.", form::retry),
         field(

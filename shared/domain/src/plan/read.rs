@@ -139,6 +139,10 @@ fn plan(fields: &ObjectFields<'_>, faults: &mut FaultCollector) -> Plan {
         deadline: deadline(fields, faults),
         retention: fields.read("retention", faults, values::span),
         complete_when: fields.read("complete_when", faults, values::expression),
+        output: fields.value("output").cloned(),
+        wait_for_handlers: fields
+            .read("wait_for_handlers", faults, values::boolean)
+            .unwrap_or(false),
         lease,
         approve,
         steps: bare(steps),

@@ -10,7 +10,7 @@ use super::ask::{EVIDENCE_MAX, QUORUM_MAX};
 use super::grammar::{
     APPROVAL, APPROVAL_STEP, CHECK, CONSEQUENCES, COST, DEADLINE, EFFECT, ESCALATION, INPUT_STEP,
     LEASE, LIMIT, NOT_OF_WAITS, OF_TASKS, ObjectSpec, PLAN, QUORUM, REDO, RETRY, RETRY_UNDO,
-    SIGNAL_STEP, STEP, TASK, TIMEOUT, TIMER, UNDO,
+    SIGNAL_STEP, STEP, TASK, TIMEOUT, TIMER, UNDO, args_of_wait,
 };
 use super::read::{
     ARTIFACT_BYTES_MAX, ATTEMPTS_MAX, EXPRESSION_BYTES_MAX, GOAL_BYTES_MAX,
@@ -91,12 +91,13 @@ fn step() -> Value {
     let mut step = object(&STEP);
     let rules = json!({
         "description": "One step of a plan.",
+        "dependentSchemas": { "with": { "properties": { "args": any_object() } } },
         "allOf": [
-            { "if": is("timer"), "then": waiting(wait) },
-            { "if": is("task"), "then": waiting(object(&TASK)), "else": without(OF_TASKS) },
-            { "if": is("approval"), "then": waiting(object(&APPROVAL_STEP)) },
-            { "if": is("signal"), "then": waiting(object(&SIGNAL_STEP)) },
-            { "if": is("input"), "then": waiting(object(&INPUT_STEP)) },
+            { "if": is("timer"), "then": waiting("timer", wait) },
+            { "if": is("task"), "then": waiting("task", object(&TASK)), "else": without(OF_TASKS) },
+            { "if": is("approval"), "then": waiting("approval", object(&APPROVAL_STEP)) },
+            { "if": is("signal"), "then": waiting("signal", object(&SIGNAL_STEP)) },
+            { "if": is("input"), "then": waiting("input", object(&INPUT_STEP)) },
         ],
     });
     extend(&mut step, rules);
@@ -104,9 +105,13 @@ fn step() -> Value {
 }
 
 /// Describes a step that no worker runs.
-fn waiting(with: Value) -> Value {
+fn waiting(uses: &str, with: Value) -> Value {
     let mut schema = without(NOT_OF_WAITS);
     schema["properties"]["with"] = with;
+    schema["properties"]["args"] = match args_of_wait(uses).unwrap_or_default() {
+        [] => Value::Bool(false),
+        names => json!({ "propertyNames": { "enum": names } }),
+    };
     schema["required"] = json!(["with"]);
     schema
 }

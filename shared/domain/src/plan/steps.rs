@@ -13,7 +13,7 @@ use super::grammar::{
 use super::values;
 use super::{
     AskPlan, CheckPlan, EffectClass, EffectPlan, OnFailure, Retry, StepPlan, Timeouts,
-    UNDO_ATTEMPTS_MAX, UndoPlan, Uses, ask, children, lease, timer,
+    UNDO_ATTEMPTS_MAX, UndoPlan, Uses, args, ask, children, lease, timer,
 };
 use crate::ids::{HandlerName, Queue, StepId, check_name};
 use crate::time::Span;
@@ -56,7 +56,8 @@ fn read(value: &Value, at: String, number: usize, faults: &mut FaultCollector) -
     let queue = fields.read("queue", faults, |value| values::name(value, Queue::new));
     let needs = needs(&fields, id.as_ref(), faults);
     let on_failure = on_failure(&fields, faults);
-    let (uses, with) = uses_and_with(&fields, uses, faults);
+    let (uses, mut with) = uses_and_with(&fields, uses, faults);
+    let literal = args::read(&fields, &mut with, faults);
     let named = id.is_some();
     let step = StepPlan {
         id: id.unwrap_or_else(|| unreadable_id(number)),
@@ -65,6 +66,7 @@ fn read(value: &Value, at: String, number: usize, faults: &mut FaultCollector) -
         needs: needs.iter().map(|(_, need)| need.clone()).collect(),
         condition: fields.read("if", faults, values::expression),
         with,
+        literal,
         timeout: timeouts(&fields, faults),
         retry: retry(&fields, &RETRY, ATTEMPTS_MAX, faults),
         artifact: fields.read("artifact", faults, values::artifact),

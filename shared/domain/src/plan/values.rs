@@ -159,3 +159,8 @@ pub(super) fn one_of<T: Copy>(value: &Value, words: &[(&str, T)]) -> Result<T, S
         format!("expected one of {}, found {}", list.join(", "), found(value))
     })
 }
+
+/// Reads `true` or `false`.
+pub(super) fn boolean(value: &Value) -> Result<bool, String> {
+    value.as_bool().ok_or_else(|| format!("expected `true` or `false`, found {}", found(value)))
+}

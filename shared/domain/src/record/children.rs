@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{TaskOutcome, is_one, is_zero, one};
+use super::{Key, TaskOutcome, is_one, is_zero, one};
 use crate::amounts::Amounts;
 use crate::ids::{StepId, TaskId};
 
@@ -266,12 +266,25 @@ pub struct ChildNotice {
     /// The step whose output is the task's own, and the round of that output, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output: Option<(StepId, u32)>,
+    /// The number of its result, if one was set. `output` is then absent.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub result: u32,
     /// What it has cost, its own children included, in micro-dollars.
     #[serde(default, skip_serializing_if = "super::is_zero_u64")]
     pub cost_usd_micros: u64,
     /// What it has spent besides money, if its parent limits anything.
     #[serde(default, skip_serializing_if = "Amounts::is_empty")]
     pub meters: Amounts,
+}
+
+impl ChildNotice {
+    /// Returns the key of the child's record that holds its result.
+    pub fn result_key(&self) -> Option<Key> {
+        match self.result {
+            0 => self.output.clone().map(|(step, round)| Key::Output(step, round)),
+            number => Some(Key::Result(number)),
+        }
+    }
 }
 
 #[cfg(test)]

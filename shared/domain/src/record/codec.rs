@@ -8,13 +8,14 @@ use super::{
     AttemptLog, CHILDREN_FORMAT, ChildNotice, ChildOutcomes, ChildrenState, Claim, Confirmation,
     Definition, Dependent, Effect, Effects, FIRST_FORMAT, FORK_FORMAT, FORMAT, Fork, Gate, Header,
     InheritedStep, Key, LEASE_FORMAT, Meta, Outgoing, Ownership, PEOPLE_FORMAT, Payload, Phase,
-    RoundFailure, SUSPENDED_TIMERS_FORMAT, Signals, StepState, StepStatus, UploadTotals,
+    RESULTS_FORMAT, RoundFailure, SUSPENDED_TIMERS_FORMAT, Signals, StepState, StepStatus,
+    UploadTotals,
 };
 use crate::hold::{Hold, HoldReason};
 use crate::ids::StepId;
 use crate::lease::LeaseState;
 use crate::outcome::Artifact;
-use crate::plan::{Join, OnStop, Uses};
+use crate::plan::{Join, OnStop, StepPlan, Uses};
 
 /// Room that most encoded records fit into.
 const ENCODED_BYTES: usize = 448;
@@ -98,6 +99,9 @@ pub enum DecodeError {
 impl Record {
     /// The lowest format that knows all it holds, so that older programs read what they can.
     fn format(&self) -> u32 {
+        if self.needs_results_format() {
+            return RESULTS_FORMAT;
+        }
         if self.inherits() {
             return FORK_FORMAT;
         }
@@ -121,6 +125,27 @@ impl Record {
             (true, _) => CHILDREN_FORMAT,
             (false, true) => SUSPENDED_TIMERS_FORMAT,
             (false, false) => FIRST_FORMAT,
+        }
+    }
+
+    /// Returns true if it contains a field that [`RESULTS_FORMAT`] introduced.
+    fn needs_results_format(&self) -> bool {
+        match self {
+            Self::Header(header) => header.results > 0,
+            Self::Meta(meta) => {
+                meta.output.is_some() || meta.wait_for_handlers || meta.inherited_results > 0
+            }
+            Self::Definition(definition) => step_needs_results_format(&definition.plan),
+            Self::Step(state) => {
+                state.result > 0 || state.failure.as_ref().is_some_and(|it| it.error.is_some())
+            }
+            Self::Notice(notice) => notice.result > 0,
+            Self::Inherited(step) => step.result.as_ref().is_some_and(|result| {
+                result.task_result.is_some()
+                    || result.failure.as_ref().is_some_and(|it| it.error.is_some())
+                    || result.added.iter().any(|it| step_needs_results_format(&it.definition.plan))
+            }),
+            _ => false,
         }
     }
 
@@ -262,9 +287,11 @@ impl Record {
             | Key::ModifiedInput(..)
             | Key::Input(_)
             | Key::Card(..) => serde_json::from_slice(json).map(Self::Value),
-            Key::Output(..) | Key::Request(..) | Key::Receipt(..) | Key::Signal(_) => {
-                serde_json::from_slice(json).map(Self::Payload)
-            }
+            Key::Output(..)
+            | Key::Result(_)
+            | Key::Request(..)
+            | Key::Receipt(..)
+            | Key::Signal(_) => serde_json::from_slice(json).map(Self::Payload),
             Key::Signals => serde_json::from_slice(json).map(Self::Signals),
             Key::Effects(_) => serde_json::from_slice(json).map(Self::Effects),
             Key::Artifacts(_) => serde_json::from_slice(json).map(Self::Artifacts),
@@ -282,6 +309,16 @@ impl Record {
         };
         decoded.map_err(|error| malformed(error.to_string()))
     }
+}
+
+fn step_needs_results_format(step: &StepPlan) -> bool {
+    let child = step.uses.children().map(|children| &children.plan);
+    !step.literal.is_none()
+        || child.is_some_and(|plan| {
+            plan.output.is_some()
+                || plan.wait_for_handlers
+                || plan.steps.iter().chain(&plan.finally).any(step_needs_results_format)
+        })
 }
 
 /// Splits a record into its format's number and the JSON behind it. Uploads may have been stored

@@ -9,7 +9,7 @@ use super::{ForkOrigin, ParentLink, is_zero};
 use crate::ceiling::Ceiling;
 use crate::ids::{Principal, StepId, TaskKind};
 use crate::lease::Lease;
-use crate::plan::{Deadline, EffectClass, StepPlan};
+use crate::plan::{Deadline, EffectClass, StepPlan, present};
 use crate::time::{Span, Time};
 
 /// What was submitted and never changes.
@@ -71,6 +71,15 @@ pub struct Meta {
     /// The condition of completion.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub complete_when: Option<String>,
+    /// The template of the task's result, which may be `null`.
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub output: Option<Value>,
+    /// Whether steps may use handlers that no worker has announced yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub wait_for_handlers: bool,
+    /// In a fork: the highest number of an inherited result. Its own results follow that number.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub inherited_results: u32,
     /// Artifacts that must exist at the end.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub artifacts: Vec<String>,
@@ -226,6 +235,7 @@ impl Meta {
             parent: None,
             plan_dir: None,
             complete_when: None,
+            output: None,
             artifacts: Vec::new(),
             finally: Vec::new(),
             forked_from: None,

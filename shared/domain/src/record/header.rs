@@ -283,6 +283,13 @@ pub struct Header {
     /// When everything about the task is removed; set at its end.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remove_at: Option<Time>,
+    /// The number of the last result that was set.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub results: u32,
+    /// The number of the result that applies. 0: there is none, or its step was reopened and
+    /// another one is chosen when the task completes.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub result: u32,
     /// The log's envelope: the number that the next event gets.
     pub next_event: u64,
     /// The log's envelope: the hash of the last event, in hex.
@@ -336,6 +343,8 @@ impl Header {
             has_new_goal: false,
             cleans_again: false,
             remove_at: None,
+            results: 0,
+            result: 0,
             next_event: 0,
             hash: FIRST_HASH.to_owned(),
         }

@@ -62,6 +62,9 @@ pub struct InheritedResult {
     /// Digest of its output, if it gave one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output_sha256: Option<String>,
+    /// The number and digest of the task result that its handler had set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub task_result: Option<(u32, String)>,
     /// Why it had failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<LastFailure>,

@@ -44,6 +44,8 @@ pub enum Key {
     Signal(u32),
     /// What the step gave, in one round.
     Output(StepId, u32),
+    /// A task result set by a handler or by the plan's `output`, numbered from 1.
+    Result(u32),
     /// The task's input since a round in which somebody has corrected it.
     Input(u32),
     /// The artifacts of the step's last success.
@@ -101,6 +103,7 @@ impl Key {
             | Self::ModifiedInput(..)
             | Self::Card(..)
             | Self::Output(..)
+            | Self::Result(_)
             | Self::Failure(_)
             | Self::Input(_)
             | Self::Check(..)
@@ -177,6 +180,7 @@ impl Key {
             Self::Card(step, round) => numbered("card/", step, *round),
             Self::Output(step, round) => numbered("out/", step, *round),
             Self::Artifacts(step) => ["files/", step.as_str()].concat(),
+            Self::Result(number) => format!("result/{number}"),
             Self::Failure(round) => format!("failure/{round}"),
             Self::Input(round) => format!("input/{round}"),
             Self::Log(step, attempt) => numbered("log/", step, *attempt),

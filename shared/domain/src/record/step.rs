@@ -6,7 +6,7 @@ use super::{AskState, ChildrenState, Gate, Key, is_one, is_zero, is_zero_u64, on
 use crate::amounts::Amounts;
 use crate::hold::Hold;
 use crate::ids::{Principal, Queue, StepId, WorkerId};
-use crate::outcome::FailureClass;
+use crate::outcome::{ErrorDetails, FailureClass};
 use crate::time::{Span, Time};
 
 /// What a step is doing.
@@ -88,6 +88,9 @@ pub struct LastFailure {
     pub class: FailureClass,
     /// Its text, cut to a limit.
     pub message: String,
+    /// The exception that the handler raised.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<Box<ErrorDetails>>,
     /// The attempt's number; of a step that failed before any, 1.
     pub attempt: u32,
     /// When.
@@ -249,6 +252,9 @@ pub struct StepState {
     /// True once it has taken over what it was in another task.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_inherited: bool,
+    /// The number of the task result that its handler set; 0 if none, or once it is reopened.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub result: u32,
 }
 
 impl StepState {
@@ -286,6 +292,7 @@ impl StepState {
             effects: 0,
             effects_unresolved: 0,
             has_inherited: false,
+            result: 0,
         }
     }
 

@@ -87,6 +87,7 @@ fn slot_position(key: &Key) -> SlotPosition<'_> {
         | Key::ModifiedInput(..)
         | Key::Card(..)
         | Key::Output(..)
+        | Key::Result(_)
         | Key::Input(_)
         | Key::Artifacts(_)
         | Key::Failure(_)

@@ -17,7 +17,7 @@ use standfast_domain::error::CommandRejection;
 use standfast_domain::hold::{Answer, SignalName};
 use standfast_domain::ids::{Principal, StepId};
 use standfast_domain::index::{TIMERS, TimerEntry, WORK};
-use standfast_domain::outcome::{FailureClass, Outcome};
+use standfast_domain::outcome::{ErrorDetails, FailureClass, Outcome};
 use standfast_domain::permissions::Groups;
 use standfast_domain::plan::StepPlan;
 use standfast_domain::record::{
@@ -101,10 +101,17 @@ fn completion(past: &mut ActionHistory, deed: &RandomAction, at: Attempt) -> Com
             (then, added) = (before, of);
         }
     }
-    let outcome: Outcome = match deed.how % 10 {
+    let mut outcome = match deed.how % 10 {
         0..=5 => success(then),
         how => failure(CLASSES[usize::from(how.wrapping_add(deed.which)) % CLASSES.len()]),
     };
+    let origin = deed.which.is_multiple_of(3).then(|| format!("{} {}", at.step, at.attempt));
+    match &mut outcome {
+        Outcome::Succeeded(success) => success.result = origin.map(|it| Payload::Inline(it.into())),
+        Outcome::Failed(failure) => {
+            failure.error = Some(Box::new(ErrorDetails { stack: origin, ..Default::default() }))
+        }
+    }
     Command::CompleteAttempt { at, outcome: Box::new(outcome), added, cost: Amounts::of(USD, 3) }
 }
 

@@ -345,7 +345,13 @@ impl ModelScenario {
             HandlerResult::Success => {
                 let output = Payload::Inline(serde_json::Value::Null);
                 let (artifacts, checkpoint, then) = (Vec::new(), None, Vec::new());
-                Outcome::Succeeded(Success { output, artifacts, checkpoint, added_steps: then })
+                Outcome::Succeeded(Success {
+                    result: None,
+                    output,
+                    artifacts,
+                    checkpoint,
+                    added_steps: then,
+                })
             }
             HandlerResult::Failure(class) => {
                 let effect = match told.stage {

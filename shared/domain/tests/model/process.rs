@@ -12,7 +12,7 @@ use standfast_domain::evolve::header_follow_up;
 use standfast_domain::ids::{Principal, StepId};
 use standfast_domain::index::{CLAIMS, ClaimEntry, entries, parse_step_member};
 use standfast_domain::plan::{ChildrenInput, Uses};
-use standfast_domain::record::{Key, Record};
+use standfast_domain::record::{Key, Payload, Record};
 use standfast_domain::time::{Span, Time};
 use standfast_domain::view::{FollowUp, View};
 
@@ -153,9 +153,10 @@ impl ModelScenario {
             FollowUp::OpenRoots => Some(Command::OpenRoots),
             FollowUp::ResumeTimers => Some(Command::ResumeTimers),
             FollowUp::Rewind => Some(Command::GoOnRewinding),
-            FollowUp::VerifyCompletion => {
-                Some(Command::VerifyCompletion { fault: self.fault.map(str::to_owned) })
-            }
+            FollowUp::VerifyCompletion => Some(Command::VerifyCompletion {
+                fault: self.fault.map(str::to_owned),
+                output: None,
+            }),
             FollowUp::Release(_) | FollowUp::NotifyDependents(_) => None,
         }
     }
@@ -222,6 +223,10 @@ impl Evaluator for ModelScenario {
             }
             _ => Resolution::Run { with, check: None, card: None },
         })
+    }
+
+    fn task_output(&self, _: &View) -> Result<Option<Result<Payload, String>>, DecideError> {
+        Ok(None)
     }
 
     fn completion_fault(&self, _: &View) -> Result<Option<String>, DecideError> {

@@ -269,6 +269,7 @@ fn is_late(change: &Change) -> bool {
         change,
         Change::IndexEntriesCleared
             | Change::LateResultRefused { .. }
+            | Change::ResultSet(_)
             | Change::EffectConfirmed { .. }
             | Change::EffectNotApplied { .. }
             | Change::HoldAnswered { .. }

@@ -25,7 +25,7 @@ pub struct ChildResult {
     pub outcome: Option<TaskOutcome>,
     /// What it told with its end.
     pub notice: Option<ChildNotice>,
-    /// What its last step gave.
+    /// Its result.
     pub output: Option<Payload>,
 }
 
@@ -116,8 +116,8 @@ impl Engine {
         let mut outputs = Vec::new();
         for (place, record) in self.read_each(&wants).await?.into_iter().enumerate() {
             let Some(Record::Notice(notice)) = record else { continue };
-            if let Some((step, round)) = notice.output.clone() {
-                outputs.push((place, (results[place].task.clone(), Key::Output(step, round))));
+            if let Some(key) = notice.result_key() {
+                outputs.push((place, (results[place].task.clone(), key)));
             }
             results[place].notice = Some(notice);
         }
@@ -186,8 +186,10 @@ fn result(child: ChildResult, is_detached: bool) -> Value {
     let unended = if is_detached { "started" } else { "open" };
     let status = child.outcome.map_or(unended.to_owned(), |outcome| outcome.to_string());
     let mut result = json!({ "task": child.task, "status": status });
-    if let Some(Payload::Inline(output)) = child.output {
-        result["output"] = output;
+    match child.output {
+        Some(Payload::Inline(output)) => result["output"] = output,
+        Some(Payload::Blob { bytes, .. }) => result["output_bytes"] = bytes.into(),
+        None => {}
     }
     if let Some(message) = child.notice.and_then(|notice| notice.message) {
         result["error"] = Value::String(message);

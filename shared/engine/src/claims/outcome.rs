@@ -11,9 +11,11 @@ use standfast_domain::decide::{AddedStepInfo, Command};
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{Principal, StepId, TaskId, check_name};
 use standfast_domain::json::{DEPTH_MAX, OUTPUT_INLINE_BYTES_MAX, check_value};
-use standfast_domain::outcome::{ARTIFACTS_MAX, Artifact, Failure, FailureClass, Outcome, Success};
+use standfast_domain::outcome::{
+    ARTIFACTS_MAX, Artifact, ErrorDetails, Failure, FailureClass, Outcome, Success,
+};
 use standfast_domain::plan::faults::added_steps_message;
-use standfast_domain::plan::{StepPlan, nested_steps};
+use standfast_domain::plan::{Fault, StepPlan, nested_steps};
 use standfast_domain::record::{Key, LastAttempt, Payload, Record};
 use standfast_domain::time::{SPAN_MAX, Span};
 use standfast_domain::view::Attempt;
@@ -42,6 +44,8 @@ pub enum OutcomeReport {
         checkpoint: Option<String>,
         /// Steps to add, as an array; null for none.
         then: Value,
+        /// Sets the task's result.
+        result: Option<Value>,
     },
     /// It did not.
     Failed {
@@ -57,6 +61,8 @@ pub enum OutcomeReport {
         cost: Amounts,
         /// What is known of the effect that the step declares.
         effect: ReportedEffect,
+        /// The exception that the handler raised.
+        error: Option<Box<ErrorDetails>>,
     },
 }
 
@@ -70,6 +76,7 @@ impl OutcomeReport {
             output: Value::Null,
             cost: Amounts::default(),
             effect: ReportedEffect::Unknown,
+            error: None,
         }
     }
 }
@@ -157,17 +164,17 @@ impl ClaimService {
             Ok((Outcome::Failed(failure), Vec::new(), cost))
         };
         match report {
-            OutcomeReport::Failed { class, message, retry_after, output, cost, effect } => {
+            OutcomeReport::Failed { class, message, retry_after, output, cost, effect, error } => {
                 let effect = Box::pin(self.effect_end(task, effect)).await?;
                 let small = serde_json::to_vec(&output).map_or(0, |bytes| bytes.len());
                 let output = if small <= OUTPUT_INLINE_BYTES_MAX { output } else { Value::Null };
                 // A wait beyond what timers may take has no date that can be shown.
                 let retry_after = retry_after.map(|wait| wait.min(SPAN_MAX));
-                let failure = Failure { class, message, retry_after, output, effect };
+                let failure = Failure { class, message, retry_after, output, effect, error };
                 Ok((Outcome::Failed(failure), Vec::new(), cost))
             }
-            OutcomeReport::Succeeded { output, artifacts, cost, checkpoint, then } => {
-                if let Some(fault) = report_fault(&output, &artifacts, checkpoint.as_deref()) {
+            OutcomeReport::Succeeded { output, artifacts, cost, checkpoint, then, result } => {
+                if let Some(fault) = report_fault(&artifacts, checkpoint.as_deref()) {
                     return refuse(fault, cost);
                 }
                 let adds = !then.is_null() && then.as_array().is_none_or(|steps| !steps.is_empty());
@@ -178,19 +185,40 @@ impl ClaimService {
                     },
                     false => (Vec::new(), Vec::new()),
                 };
-                let bytes = serde_json::to_vec(&output).expect("values are JSON");
-                if bytes.len() > OUTPUT_BYTES_MAX {
-                    let fault = format!(
-                        "its output has {} bytes; at most {OUTPUT_BYTES_MAX} are kept",
-                        bytes.len()
-                    );
-                    return refuse(fault, cost);
-                }
-                let output = self.store_payload(task, output, bytes).await?;
-                let success = Success { output, artifacts, checkpoint, added_steps: then };
+                let output = match self.accept_value(task, "output", output).await? {
+                    Ok(output) => output,
+                    Err(fault) => return refuse(fault, cost),
+                };
+                let result = match result {
+                    Some(result) => match self.accept_value(task, "result", result).await? {
+                        Ok(result) => Some(result),
+                        Err(fault) => return refuse(fault, cost),
+                    },
+                    None => None,
+                };
+                let success = Success { output, artifacts, checkpoint, added_steps: then, result };
                 Ok((Outcome::Succeeded(success), added, cost))
             }
         }
+    }
+
+    /// Checks and stores an output or result. The inner error names the limit that it exceeds.
+    async fn accept_value(
+        &self,
+        task: &TaskId,
+        name: &str,
+        value: Value,
+    ) -> Result<Result<Payload, String>, EngineError> {
+        if let Some(Fault { pointer, message }) = check_value(&value, DEPTH_MAX).first() {
+            return Ok(Err(format!("its {name} is not accepted: {pointer}: {message}")));
+        }
+        let bytes = serde_json::to_vec(&value).expect("values are JSON");
+        if bytes.len() > OUTPUT_BYTES_MAX {
+            let size = bytes.len();
+            let error = format!("its {name} has {size} bytes; at most {OUTPUT_BYTES_MAX} are kept");
+            return Ok(Err(error));
+        }
+        self.store_payload(task, value, bytes).await.map(Ok)
     }
 
     async fn check_added_steps(
@@ -205,6 +233,7 @@ impl ClaimService {
             by: step.clone(),
             plan_dir: false,
             has_each: false,
+            wait_for_handlers: false,
             ceiling: Ceiling::default(),
             approve: BTreeSet::new(),
             people: BTreeSet::new(),
@@ -215,6 +244,7 @@ impl ClaimService {
             let named = [&meta.viewers, &meta.operators, &meta.approvers].into_iter().flatten();
             of.people = named.chain([&meta.owner, &meta.submitted_by]).cloned().collect();
             of.has_each = meta.parent.is_some_and(|parent| parent.item.is_some());
+            of.wait_for_handlers = meta.wait_for_handlers;
             of.ceiling = meta.ceiling;
         }
         let check = |announced: &_| prepare_added_steps(then, &of, handlers, announced);
@@ -247,14 +277,7 @@ impl ClaimService {
     }
 }
 
-fn report_fault(
-    output: &Value,
-    artifacts: &[Artifact],
-    checkpoint: Option<&str>,
-) -> Option<String> {
-    if let Some(fault) = check_value(output, DEPTH_MAX).first() {
-        return Some(format!("its output is not accepted: {}: {}", fault.pointer, fault.message));
-    }
+fn report_fault(artifacts: &[Artifact], checkpoint: Option<&str>) -> Option<String> {
     if artifacts.len() > ARTIFACTS_MAX {
         return Some(format!(
             "it left {} artifacts; at most {ARTIFACTS_MAX} are kept",

@@ -65,6 +65,7 @@ fn decided(view: &mut View, command: &Command, id: u64) -> Box<DecidedBatch> {
 
 fn succeeded(at: Attempt) -> Command {
     let outcome = Box::new(Outcome::Succeeded(Success {
+        result: None,
         output: Payload::Inline(json!(null)),
         artifacts: Vec::new(),
         checkpoint: None,

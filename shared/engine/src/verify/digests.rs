@@ -58,6 +58,9 @@ pub(super) async fn mismatches(
             let what = format!("the changed input of step `{step}`");
             payload(engine, task, Key::ModifiedInput(step.clone(), *number), &what, said).await
         }
+        Change::ResultSet(set) => {
+            payload(engine, task, Key::Result(set.number), "the result", &set.result_sha256).await
+        }
         Change::TaskAmended(amendment) => amended(engine, task, amendment).await,
         Change::TaskRewound(Rewinding { round, corrected: Some(corrected), .. }) => {
             let (key, what, said) = match corrected {
@@ -113,6 +116,9 @@ async fn inherited(
     };
     let mut found = Vec::new();
     if let Some(result) = &record.result {
+        if let Some((number, digest)) = &result.task_result {
+            found.extend(payload(engine, task, Key::Result(*number), "the result", digest).await?);
+        }
         let (with, output) = (Key::Resolution(step.clone(), 1), Key::Output(step.clone(), 1));
         for (key, what, said) in [
             (with, "resolved input", &result.with_sha256),

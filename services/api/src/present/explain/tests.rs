@@ -26,6 +26,7 @@ fn id(name: &str) -> StepId {
 
 fn definition(name: &str, dependents: &[&str]) -> (StepId, Definition) {
     let plan = StepPlan {
+        literal: Default::default(),
         id: id(name),
         uses: Uses::Handler(HandlerName::new("exec").unwrap()),
         queue: Queue::new("default").unwrap(),
@@ -320,7 +321,7 @@ fn an_uncertain_effect_says_what_to_look_for_and_how_to_answer() {
     let lines = with_effects(status, outside, |summary| {
         summary.records.header.effects_confirmed = 1;
         let (class, message) = (FailureClass::Lost, "its worker fell silent".to_owned());
-        let failure = LastFailure { class, message, attempt: 1, at: Time(650_000) };
+        let failure = LastFailure { error: None, class, message, attempt: 1, at: Time(650_000) };
         summary.active_steps[0].state.failure = Some(Box::new(failure));
     });
     insta::assert_snapshot!(lines, @r#"

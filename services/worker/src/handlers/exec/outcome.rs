@@ -33,6 +33,8 @@ pub(super) struct OutcomeFile {
     pub checkpoint: Option<String>,
     /// Proposed steps.
     pub added_steps: Vec<Value>,
+    /// The task's result, if the file sets it.
+    pub result: Option<Value>,
     /// The failure, if the file reports one; excludes all but the cost.
     pub error: Option<HandlerFailure>,
 }
@@ -58,13 +60,14 @@ pub(super) fn read(path: &Path, masker: &SecretMasker) -> Result<Option<OutcomeF
 fn parse(bytes: &[u8], masker: &SecretMasker) -> Result<OutcomeFile, String> {
     let value = masker.value(strict_json::parse(bytes)?);
     let object = object(&value, "the outcome")?;
-    check_field_names(object, &["output", "artifacts", "cost", "checkpoint", "then", "error"], "")?;
+    let known = ["output", "artifacts", "cost", "checkpoint", "then", "task_result", "error"];
+    check_field_names(object, &known, "")?;
     let mut outcome = OutcomeFile::default();
     if let Some(cost) = object.get("cost") {
         outcome.cost = read_cost(cost)?;
     }
     if let Some(error) = object.get("error") {
-        let others = ["output", "artifacts", "checkpoint", "then"];
+        let others = ["output", "artifacts", "checkpoint", "then", "task_result"];
         if let Some(other) = others.into_iter().find(|name| object.contains_key(*name)) {
             return Err(format!("`error` and `{other}` exclude each other"));
         }
@@ -74,6 +77,7 @@ fn parse(bytes: &[u8], masker: &SecretMasker) -> Result<OutcomeFile, String> {
         return Ok(outcome);
     }
     outcome.output = object.get("output").cloned();
+    outcome.result = object.get("task_result").cloned();
     outcome.artifacts = object.get("artifacts").map_or(Ok(Vec::new()), read_artifacts)?;
     outcome.checkpoint = object.get("checkpoint").map(read_checkpoint).transpose()?;
     outcome.added_steps = object.get("then").map_or(Ok(Vec::new()), read_added_steps)?;

@@ -148,6 +148,7 @@ fn succeeded(form: StdoutFormat, seen: &ProgramResult, outcome: OutcomeFile) -> 
         cost: outcome.cost,
         checkpoint: outcome.checkpoint,
         added_steps: outcome.added_steps,
+        result: outcome.result,
         is_already_confirmed: false,
     })
 }

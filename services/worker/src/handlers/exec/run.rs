@@ -107,12 +107,12 @@ pub(super) async fn run(
 
 /// Puts secrets in place; nothing is started or written yet.
 fn resolve(job: &HandlerJob, input: ExecInput) -> Result<(ExecInput, SecretMasker), SecretError> {
-    let mut resolver = SecretResolver::new(&*job.secrets);
-    let mut text = |text: &String| resolver.text(text).map(|(text, _)| text);
-    let command = input.command.iter().map(&mut text).collect::<Result<_, _>>()?;
-    let env = input.env.iter().map(|(name, value)| Ok((name.clone(), text(value)?)));
+    let mut resolver = SecretResolver::new(&*job.secrets, &job.literal);
+    let mut text = |field, text: &String| resolver.text(field, text).map(|(text, _)| text);
+    let command = input.command.iter().map(|it| text("command", it)).collect::<Result<_, _>>()?;
+    let env = input.env.iter().map(|(name, value)| Ok((name.clone(), text("env", value)?)));
     let env = env.collect::<Result<_, SecretError>>()?;
-    let stdin = input.stdin.as_ref().map(|value| resolver.value(value)).transpose()?;
+    let stdin = input.stdin.as_ref().map(|value| resolver.value("stdin", value)).transpose()?;
     Ok((ExecInput { command, env, stdin, ..input }, resolver.masker()))
 }
 

@@ -347,6 +347,7 @@ async fn an_outcome_file_decides() {
                    "then":[{"id":"s"}]}"#;
     let success = succeeded(outcome(text, "echo ignored").await);
     let expected = HandlerSuccess {
+        result: None,
         output: json!({ "n": 1 }),
         artifacts: vec!["a".to_owned()],
         cost: Amounts::of(USD, 500_000),

@@ -39,7 +39,7 @@ pub(super) async fn run(
     job: &HandlerJob,
     input: &HttpRequestInput,
 ) -> HandlerReport {
-    let mut resolver = SecretResolver::new(&*job.secrets);
+    let mut resolver = SecretResolver::new(&*job.secrets, &job.literal);
     let prepared = prepare(&mut resolver, input, job.effect.as_deref());
     let masker = resolver.masker();
     job.log.hide(masker.clone());
@@ -79,11 +79,12 @@ fn prepare(
     effect: Option<&HandlerEffect>,
 ) -> Result<PreparedRequest, String> {
     let body = body(resolver, input).map_err(|fault| fault.to_string())?;
-    let mut text = |text: &str| resolver.text(text).map_err(|fault| fault.to_string());
-    let mut url = parse_url(&text(&input.url)?.0)?;
+    let mut text =
+        |field, text: &str| resolver.text(field, text).map_err(|fault| fault.to_string());
+    let mut url = parse_url(&text("url", &input.url)?.0)?;
     if !input.query.is_empty() {
         for (name, value) in &input.query {
-            let value = text(value)?.0;
+            let value = text("query", value)?.0;
             url.query_pairs_mut().append_pair(name, &value);
         }
     }
@@ -103,7 +104,7 @@ fn prepare(
     }
     let mut bound = Vec::new();
     for (name, value) in &input.headers {
-        let (value, secret) = text(value)?;
+        let (value, secret) = text("headers", value)?;
         let named = HeaderName::from_bytes(name.as_bytes()).map_err(|fault| fault.to_string())?;
         let value = HeaderValue::from_str(&value)
             .map_err(|_| format!("header `{name}` has a value that is not one visible line"))?;
@@ -121,8 +122,8 @@ fn body(
 ) -> Result<Option<String>, SecretError> {
     Ok(match &input.body {
         None => None,
-        Some(Value::String(text)) => Some(resolver.text(text)?.0),
-        Some(other) => Some(resolver.value(other)?.to_string()),
+        Some(Value::String(text)) => Some(resolver.text("body", text)?.0),
+        Some(other) => Some(resolver.value("body", other)?.to_string()),
     })
 }
 

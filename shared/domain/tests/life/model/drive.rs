@@ -30,6 +30,7 @@ pub fn success(then: Vec<StepPlan>) -> Outcome {
         artifacts: Vec::new(),
         checkpoint: None,
         added_steps: then,
+        result: None,
     })
 }
 

@@ -11,7 +11,7 @@ use standfast_domain::evolve::header_follow_up;
 use standfast_domain::ids::{Principal, StepId, TaskId};
 use standfast_domain::index::{CLAIMS, ClaimEntry, entries, parse_step_member};
 use standfast_domain::plan::{ChildrenInput, Uses};
-use standfast_domain::record::{Key, Record};
+use standfast_domain::record::{Key, Payload, Record};
 use standfast_domain::stage::StagedCommit;
 use standfast_domain::time::{Span, Time};
 use standfast_domain::view::{FollowUp, View};
@@ -246,7 +246,7 @@ impl DomainHarness {
             Some(FollowUp::ResumeTimers) => Command::ResumeTimers,
             Some(FollowUp::Rewind) => Command::GoOnRewinding,
             Some(FollowUp::VerifyCompletion) => {
-                Command::VerifyCompletion { fault: self.evaluator().fault() }
+                Command::VerifyCompletion { fault: self.evaluator().fault(), output: None }
             }
             Some(FollowUp::Release(_) | FollowUp::NotifyDependents(_)) | None => return,
         };
@@ -321,5 +321,9 @@ impl Evaluator for SeededEvaluator {
 
     fn completion_fault(&self, _: &View) -> Result<Option<String>, DecideError> {
         Ok(self.fault())
+    }
+
+    fn task_output(&self, view: &View) -> Result<Option<Result<Payload, String>>, DecideError> {
+        Ok(view.meta()?.output.clone().map(|output| Ok(Payload::Inline(output))))
     }
 }

@@ -15,6 +15,7 @@ use standfast_domain::record::{
 use standfast_domain::time::Time;
 use standfast_domain::view::View;
 
+use super::result_checker::ResultChecker;
 use super::stop_plan_checker::StopPlanChecker;
 use super::store::ModelStore;
 
@@ -37,6 +38,7 @@ pub struct HistoryChecker {
     effects: BTreeMap<(StepId, String), ExternalEffect>,
     last: Time,
     planned: StopPlanChecker,
+    results: ResultChecker,
     /// The stop that was asked for, if one was.
     pub stop: Option<StopMode>,
     /// True once attempts of the plan have ended for good.
@@ -59,6 +61,7 @@ impl HistoryChecker {
             effects: BTreeMap::new(),
             last: Time(0),
             planned: StopPlanChecker::default(),
+            results: ResultChecker::new(submission),
             stop: None,
             raised: false,
             to_undo: BTreeSet::new(),
@@ -71,7 +74,8 @@ impl HistoryChecker {
     pub fn inheriting(submission: &Submission, from: &Self) -> Self {
         let mut effects = from.effects.clone();
         effects.retain(|(step, _), _| from.part(step) == StepGroup::Main);
-        Self { effects, ..Self::new(submission) }
+        let results = ResultChecker::inheriting(submission, &from.results);
+        Self { effects, results, ..Self::new(submission) }
     }
 
     /// Checks a commit that was applied over the records `before`.
@@ -85,10 +89,12 @@ impl HistoryChecker {
         let now = store.records();
         for event in events {
             self.event(event, before, &now);
+            self.results.event(&event.change, &now);
         }
         let found = violations(&now);
         assert!(found.is_empty(), "{found:#?}\nafter {:#?}", self.history);
         self.immutable(before, &now);
+        self.results.check(task, &now);
         self.indexes(task, store, &now);
         self.planned.commit(task, before, &now, events);
     }

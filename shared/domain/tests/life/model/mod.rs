@@ -8,5 +8,6 @@ pub mod forks;
 pub mod harness;
 pub mod history_checker;
 pub mod plans;
+mod result_checker;
 pub mod stop_plan_checker;
 pub mod store;

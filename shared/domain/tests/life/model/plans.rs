@@ -10,8 +10,9 @@ use standfast_domain::decide::{AddedStepInfo, Submission};
 use standfast_domain::ids::{HandlerName, Meter, Principal, Queue, StepId, TaskKind};
 use standfast_domain::lease::{Lease, Limit};
 use standfast_domain::plan::{
-    AskPlan, ChildrenPlan, Deadline, DeadlineAction, EffectPlan, Join, OnChildFailure, OnExpiry,
-    OnFailure, OnStop, Plan, Retry, StepPlan, TimeSpec, Timeouts, UndoPlan, Uses, graph,
+    AskPlan, ChildrenPlan, Deadline, DeadlineAction, EffectPlan, Join, LiteralInput,
+    OnChildFailure, OnExpiry, OnFailure, OnStop, Plan, Retry, StepPlan, TimeSpec, Timeouts,
+    UndoPlan, Uses, graph,
 };
 use standfast_domain::record::EffectClass;
 use standfast_domain::time::Span;
@@ -30,6 +31,7 @@ pub fn step(name: &str, needs: &[&str]) -> StepPlan {
         needs: needs.iter().map(|need| id(need)).collect(),
         condition: None,
         with: json!({}),
+        literal: LiteralInput::None,
         timeout: Timeouts::default(),
         retry: Retry { max_attempts: 1, ..Retry::default() },
         artifact: None,
@@ -106,6 +108,8 @@ pub fn plan(steps: Vec<StepPlan>, finally: Vec<StepPlan>) -> Plan {
         deadline: None,
         retention: None,
         complete_when: None,
+        output: None,
+        wait_for_handlers: false,
         lease: Default::default(),
         approve: BTreeSet::new(),
         steps,
@@ -210,6 +214,9 @@ pub fn steps(draws: &[StepSeed], prefix: &str) -> (Vec<StepPlan>, Vec<AddedStepI
         if new.uses == Uses::Timer && draw.from > 100 {
             new.uses = Uses::Signal(Box::new(AskPlan { is_signal: true, ..AskPlan::default() }));
         }
+        if draw.kind % 5 == 2 && matches!(new.uses, Uses::Handler(_)) {
+            (new.with, new.literal) = (json!(null), LiteralInput::All);
+        }
         if draw.attempts > 200 {
             new.timeout.total = Some(Span::from_secs(20));
         }
@@ -283,6 +290,7 @@ pub fn submissions() -> impl Strategy<Value = Submission> {
         };
         let when = TimeSpec::In(Span::from_secs(40));
         let mut submission = submission(plan(steps, last));
+        submission.plan.output = (main[0].named % 4 == 0).then(|| json!("of the plan"));
         submission.plan.deadline = then.map(|then| Deadline { when, then });
         submission.plan.lease = match deadline {
             3 => lease(&[(ATTEMPTS, 3), (FAILURES, 1)], None),

@@ -1,0 +1,33 @@
+//! Tracks which of a task's results applies.
+
+use crate::error::DecideError;
+use crate::event::SetResult;
+use crate::ids::StepId;
+use crate::results::step_states;
+use crate::view::View;
+
+pub(super) fn set(view: &mut View, set: &SetResult) -> Result<(), DecideError> {
+    if let Some(step) = &set.step {
+        view.edit_step(step, |state| state.result = set.number)?;
+    }
+    view.edit_header(|header| (header.results, header.result) = (set.number, set.number))
+}
+
+/// Withdraws the result that a step had set, because the step runs again.
+pub(super) fn withdraw(view: &mut View, step: &StepId) -> Result<(), DecideError> {
+    if view.step(step)?.result == view.header()?.result {
+        view.edit_header(|header| header.result = 0)?;
+    }
+    view.edit_step(step, |state| state.result = 0)
+}
+
+/// Chooses the latest remaining result of a completed task. This reads all steps, but only if the
+/// last result was withdrawn or inherited.
+pub(super) fn choose(view: &mut View) -> Result<(), DecideError> {
+    let header = view.header()?;
+    if header.results == 0 || header.result > 0 {
+        return Ok(());
+    }
+    let latest = step_states(view)?.iter().map(|(_, state)| state.result).max().unwrap_or(0);
+    view.edit_header(|header| header.result = latest)
+}

@@ -1,0 +1,77 @@
+//! Predicts a task's result from its events, and compares that with the domain's.
+
+use serde_json::Value;
+use standfast_domain::decide::Submission;
+use standfast_domain::event::{Change, Rewinding, SetResult, StepsRewound};
+use standfast_domain::ids::{StepId, TaskId};
+use standfast_domain::invariants::Records;
+use standfast_domain::record::{Key, Payload, Record, TaskState};
+use standfast_domain::results::{ResultStatus, status};
+
+use super::stop_plan_checker::{evaluate_on, view_of};
+
+/// The candidates for a task's result.
+pub struct ResultChecker {
+    output: Option<Value>,
+    last_step: StepId,
+    /// The results of steps that have not been reopened since, oldest first.
+    set: Vec<(StepId, Record)>,
+}
+
+impl ResultChecker {
+    pub fn new(submission: &Submission) -> Self {
+        let last_step = submission.plan.steps.last().expect("a plan has a step").id.clone();
+        Self { output: submission.plan.output.clone(), last_step, set: Vec::new() }
+    }
+
+    /// Starts with the results of the task from which this one was forked.
+    pub fn inheriting(submission: &Submission, from: &Self) -> Self {
+        let is_kept = |step: &StepId| {
+            let mut steps = submission.inherited.iter().flat_map(|it| it.steps());
+            steps.any(|(id, inherited)| id == step && inherited.result.is_some())
+        };
+        let set = from.set.iter().filter(|(step, _)| is_kept(step)).cloned().collect();
+        Self { set, ..Self::new(submission) }
+    }
+
+    pub fn event(&mut self, change: &Change, now: &Records) {
+        match change {
+            Change::ResultSet(SetResult { step: Some(step), number, .. }) => {
+                self.set.push((step.clone(), now[&Key::Result(*number)].clone()));
+            }
+            Change::RoundOpened { steps, .. }
+            | Change::StepsRepeated { steps, .. }
+            | Change::TaskRewound(Rewinding { steps, .. })
+            | Change::StepsRewound(StepsRewound { steps, .. }) => {
+                self.set.retain(|(step, _)| steps.iter().all(|(reopened, _)| reopened != step));
+            }
+            _ => {}
+        }
+    }
+
+    pub fn check(&self, task: &TaskId, now: &Records) {
+        let Record::Header(header) = &now[&Key::Header] else { panic!("no header") };
+        match (evaluate_on(&mut view_of(task, now), status).expect("a status"), header.state) {
+            (ResultStatus::Completed(result), TaskState::Completed) => {
+                assert_eq!(Record::Payload(result), self.expected(now))
+            }
+            (ResultStatus::Failed(_), TaskState::Failed)
+            | (ResultStatus::Cancelled(_), TaskState::Cancelled)
+            | (ResultStatus::Blocked(_), TaskState::Blocked) => {}
+            (ResultStatus::Pending, state) if !state.is_final() => {}
+            (status, state) => panic!("a {state} task has the status {status:?}"),
+        }
+    }
+
+    fn expected(&self, now: &Records) -> Record {
+        let inline = |value| Record::Payload(Payload::Inline(value));
+        let Record::Step(last) = &now[&Key::Step(self.last_step.clone())] else {
+            panic!("no step")
+        };
+        let default = now.get(&Key::Output(self.last_step.clone(), last.round));
+        // A fork never adds the inherited steps of a step that was rewound first.
+        let set = self.set.iter().rfind(|(step, _)| now.contains_key(&Key::Step(step.clone())));
+        let stored = set.map(|(_, result)| result).or(default).cloned();
+        self.output.clone().map(inline).or(stored).unwrap_or_else(|| inline(Value::Null))
+    }
+}
