@@ -16,7 +16,8 @@ pub fn check_interpreters() -> anyhow::Result<()> {
     anyhow::ensure!(
         succeeds(python().args(["-c", "import standfast"])),
         "{} cannot load the Python SDK: install Python 3.10 or newer and run `pip install \
-         aiohttp httpx sniffio`, or name a Python that has them in STANDFAST_TEST_PYTHON",
+         aiohttp certifi typing-extensions`, or name a Python that has them in \
+         STANDFAST_TEST_PYTHON",
         python().get_program().display()
     );
     let built = repository().join("shared/sdks/typescript/dist/index.js");

@@ -11,7 +11,7 @@ use standfast_brokers::in_process::InProcessBroker;
 use standfast_domain::ids::Queue;
 use standfast_engine::ports::{
     Acker, Broker, BrokerError, BrokerHealth, BrokerMessage, Delivery, MessageDestination,
-    MessageSource, QueueDepth, Subscription,
+    MessageSource, QueueDepth, Subscription, Topic,
 };
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -148,7 +148,7 @@ impl Broker for SimulatedBroker {
         results
     }
 
-    fn notify_listeners(&self, body: Bytes) {
+    fn notify_listeners(&self, topic: Topic, body: Bytes) {
         let world = &self.process.world;
         if world.faults.broker_down(world.trace.elapsed()) {
             return;
@@ -162,7 +162,7 @@ impl Broker for SimulatedBroker {
         }
         say("");
         for _ in 0..if self.strikes(InjectedFault::MessageTwice, 3) { 2 } else { 1 } {
-            self.queues.notify_listeners(body.clone());
+            self.queues.notify_listeners(topic, body.clone());
         }
     }
 

@@ -199,8 +199,13 @@ impl<R: required::RequiredPermission> FromRequestParts<Api> for Authorized<R> {
     type Rejection = ApiError;
 
     async fn from_request_parts(head: &mut Head, api: &Api) -> Result<Self, ApiError> {
-        let Authenticated(caller) = Authenticated::from_request_parts(head, api).await?;
+        let Authenticated(mut caller) = Authenticated::from_request_parts(head, api).await?;
         caller.require(R::RIGHT)?;
+        // A step never runs under its approver's principal, and the local user is both.
+        let is_local = caller.credential.is_none() && *caller.principal() == Principal::local();
+        if is_local && R::RIGHT == Permission::Work {
+            caller.identity.principal = Principal::new("worker:local").expect("a valid principal");
+        }
         Ok(Self { caller, right: PhantomData })
     }
 }
@@ -226,10 +231,38 @@ impl<R: required::RequiredPermission> FromRequestParts<Api> for AuthorizedTask<R
 impl<R: required::RequiredPermission> AuthorizedTask<R> {
     /// Loads a task for a caller.
     pub async fn find(api: &Api, caller: Caller, task: TaskId) -> Result<Self, ApiError> {
-        let absent = || ApiError::not_found(format!("failed to find task {task}"));
-        let base = task_records::find_task(api, &task).await?.ok_or_else(absent)?;
+        Self::authorize(caller, &task, task_records::find_task(api, &task).await?)
+    }
+
+    /// Loads several tasks for a caller in one round trip.
+    pub async fn find_each(
+        api: &Api,
+        caller: &Caller,
+        tasks: &[TaskId],
+    ) -> Vec<Result<Self, ApiError>> {
+        let keys = |task: &TaskId| (task.clone(), task_records::TASK_RECORD_KEYS.to_vec());
+        let wanted = Vec::from_iter(tasks.iter().map(keys));
+        let Ok(found) = task_records::read_records(api.engine(), &wanted).await else {
+            // Read them separately, so that one corrupt task fails no other.
+            let each = tasks.iter().map(|task| Self::find(api, caller.clone(), task.clone()));
+            return futures::future::join_all(each).await;
+        };
+        let authorize = |(task, mut records): (&TaskId, _)| {
+            let records = task_records::take_task_records(task.clone(), &mut records);
+            Self::authorize(caller.clone(), task, records)
+        };
+        tasks.iter().zip(found).map(authorize).collect()
+    }
+
+    fn authorize(
+        caller: Caller,
+        task: &TaskId,
+        records: Option<TaskRecords>,
+    ) -> Result<Self, ApiError> {
+        let base =
+            records.ok_or_else(|| ApiError::not_found(format!("failed to find task {task}")))?;
         if !caller.may_see(&base.meta) {
-            return Err(missing(&task));
+            return Err(missing(task));
         }
         caller.require_on_task(R::RIGHT, &base)?;
         Ok(Self { records: base, caller, right: PhantomData })

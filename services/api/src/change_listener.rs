@@ -15,8 +15,12 @@ const POLL_INTERVAL_MIN: Duration = Duration::from_millis(250);
 /// The longest time between two looks.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
-/// How long a wait for any task gathers what changes: many workers may wait while much happens.
-const GATHER: Duration = Duration::from_millis(50);
+/// Counts a request as waiting. Fails if too many are waiting already.
+pub(crate) fn wait_permit(api: &Api) -> Result<OwnedSemaphorePermit, ApiError> {
+    let permit = api.waits.clone().try_acquire_owned();
+    permit
+        .map_err(|_| ApiError::too_many("too many requests are waiting; close some or retry later"))
+}
 
 /// One request that waits. It listens from its making on, so that what happens between a look
 /// and the wait after it is not missed.
@@ -30,19 +34,16 @@ pub(crate) struct ChangeListener {
 impl ChangeListener {
     /// Starts to listen; `None` waits without end. Refused while too many wait already.
     pub fn begin(api: &Api, longest: Option<Duration>) -> Result<Self, ApiError> {
-        let permit = api.waits.clone().try_acquire_owned().map_err(|_| {
-            ApiError::too_many("too many requests wait already; close some or ask without waiting")
-        })?;
         Ok(Self {
             changed: api.engine().subscribe_changes(),
             poll_interval: POLL_INTERVAL_MIN,
             until: longest.map(|longest| Instant::now() + longest),
-            _permit: permit,
+            _permit: wait_permit(api)?,
         })
     }
 
     /// Waits until it is worth looking again; false once the time is over or the process ends.
-    pub async fn next_change(&mut self, api: &Api, task: Option<&TaskId>) -> bool {
+    pub async fn next_change(&mut self, api: &Api, task: &TaskId) -> bool {
         let now = Instant::now();
         if self.until.is_some_and(|until| until <= now) {
             return false;
@@ -54,9 +55,6 @@ impl ChangeListener {
             () = api.shutdown.cancelled() => false,
             () = wait_for_event(changed, task) => {
                 *look = POLL_INTERVAL_MIN;
-                if task.is_none() {
-                    tokio::time::sleep(GATHER).await;
-                }
                 true
             }
             () = sleep_until(next) => {
@@ -67,11 +65,11 @@ impl ChangeListener {
     }
 }
 
-/// Ends when the task, or without one any task, has changed. Having missed some counts too.
-async fn wait_for_event(changed: &mut broadcast::Receiver<TaskId>, task: Option<&TaskId>) {
+/// Ends when the task has changed. Having missed some counts too.
+async fn wait_for_event(changed: &mut broadcast::Receiver<TaskId>, task: &TaskId) {
     loop {
         match changed.recv().await {
-            Ok(other) if task.is_none_or(|task| *task == other) => return,
+            Ok(other) if *task == other => return,
             Ok(_) => {}
             Err(broadcast::error::RecvError::Lagged(_)) => return,
             Err(broadcast::error::RecvError::Closed) => std::future::pending().await,

@@ -10,19 +10,16 @@
 //! A message is never believed: it makes a request look. What is lost is found by a look every
 //! few seconds, and by the heartbeats at the latest.
 
-use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
 use axum::http::Uri;
 use standfast_domain::error::CommandRejection;
-use standfast_domain::ids::{TaskId, WorkerId};
+use standfast_domain::ids::WorkerId;
 use standfast_domain::view::Attempt;
-use standfast_engine::cancel_notices::{CancelListener, CancelNoticeDispatcher};
 use standfast_protocol::claims::{ControlQuery, ControlResponse};
 use standfast_protocol::paths;
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until};
 
 use crate::Api;
@@ -33,40 +30,9 @@ use crate::problems::ApiError;
 
 /// Requests that may wait for word at once. Each costs a look at the store every few seconds, so
 /// that this many cost less than their attempts' heartbeats. Those beyond are told to come back.
-const WAITING_MAX: usize = 2_000;
+pub(crate) const WAITING_MAX: usize = 2_000;
 /// The time between two looks while nothing is heard: for messages that were lost.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-
-/// What this process hears of attempts that are to end. It listens from the first request on.
-pub(crate) struct CancelNoticeWaits {
-    cancel_notices: Arc<CancelNoticeDispatcher>,
-    waiting: Semaphore,
-    subscribed: Once,
-}
-
-impl Default for CancelNoticeWaits {
-    fn default() -> Self {
-        let waiting = Semaphore::new(WAITING_MAX);
-        Self { cancel_notices: Arc::default(), waiting, subscribed: Once::new() }
-    }
-}
-
-impl CancelNoticeWaits {
-    /// How many more requests may wait.
-    #[cfg(test)]
-    pub fn free(&self) -> usize {
-        self.waiting.available_permits()
-    }
-
-    fn listen(&self, api: &Api, task: &TaskId, at: &Attempt) -> CancelListener<'_> {
-        self.subscribed.call_once(|| {
-            let name = format!("api-{}", uuid::Uuid::new_v4().simple());
-            let following = self.cancel_notices.clone().run(api.engine().clone(), name);
-            tokio::spawn(api.shutdown().clone().run_until_cancelled_owned(following));
-        });
-        self.cancel_notices.listen(task, &at.step, at.attempt)
-    }
-}
 
 /// Waits until an attempt is to end: told by its answer, or by a refusal if the claim is lost.
 #[utoipa::path(get, path = paths::CONTROL, tag = "claims",
@@ -90,10 +56,10 @@ pub(crate) async fn control(
         .map_err(|_| ApiError::from(CommandRejection::Fenced { step: step.clone(), attempt }))?;
     let at = Attempt { step, attempt, epoch, worker };
     // It listens before it looks, so that nothing falls in between.
-    let listener = api.control().listen(&api, &task, &at);
+    let listener = api.dispatcher().cancel_listener(&task, &at.step, attempt);
     let _permit = match longest.is_zero() {
         true => None,
-        false => Some(api.control().waiting.try_acquire().map_err(|_| {
+        false => Some(api.control_waits.try_acquire().map_err(|_| {
             ApiError::too_many("too many requests wait for word already; heartbeats tell the same")
         })?),
     };

@@ -159,7 +159,7 @@ async fn page(
             EventRead::NoneYet => {}
         }
         let again = match &mut wait {
-            Some(wait) => wait.next_change(&api, Some(&reader.task)).await,
+            Some(wait) => wait.next_change(&api, &reader.task).await,
             None => false,
         };
         if !again {
@@ -236,7 +236,7 @@ impl EventStreamState {
                 }
                 EventRead::NoneYet => {}
             }
-            if !self.wait.next_change(&api, Some(&self.reader.task)).await {
+            if !self.wait.next_change(&api, &self.reader.task).await {
                 return false;
             }
         }

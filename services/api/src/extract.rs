@@ -41,6 +41,11 @@ impl FromRequestParts<Api> for PathParams {
 }
 
 impl PathParams {
+    /// Creates the parameters of a request that did not arrive over HTTP.
+    pub fn of_step(task: &str, step: &str) -> Self {
+        Self(vec![("task".to_owned(), task.to_owned()), ("step".to_owned(), step.to_owned())])
+    }
+
     fn text(&self, names: &[&str]) -> &str {
         let found = self.0.iter().find(|(name, _)| names.contains(&name.as_str()));
         found.map_or("", |(_, value)| value)
@@ -48,8 +53,7 @@ impl PathParams {
 
     /// Gives the task. What cannot be an id names no task.
     pub fn task(&self) -> Result<TaskId, ApiError> {
-        TaskId::parse(self.text(&["id", "task"]))
-            .map_err(|fault| ApiError::not_found(format!("failed to find the task: {fault}")))
+        task_id(self.text(&["id", "task"]))
     }
 
     /// Gives the step.
@@ -71,12 +75,18 @@ impl PathParams {
     }
 }
 
+/// Parses a task ID. A malformed ID is reported like an unknown one.
+pub(crate) fn task_id(text: &str) -> Result<TaskId, ApiError> {
+    TaskId::parse(text)
+        .map_err(|error| ApiError::not_found(format!("failed to find the task: {error}")))
+}
+
 /// Reads the key under which a request may be repeated, if it has one.
 pub(crate) fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, ApiError> {
     let Some(value) = headers.get(IDEMPOTENCY_KEY) else { return Ok(None) };
-    let visible = value.to_str().ok().filter(|key| (1..=KEY_BYTES_MAX).contains(&key.len()));
-    let Some(key) = visible else {
-        let message = format!("expected 1 to {KEY_BYTES_MAX} visible ASCII characters");
+    let key = str::from_utf8(value.as_bytes()).ok();
+    let Some(key) = key.filter(|key| (1..=KEY_BYTES_MAX).contains(&key.len())) else {
+        let message = format!("expected 1 to {KEY_BYTES_MAX} bytes of UTF-8");
         return Err(bad_parameter("Idempotency-Key", message));
     };
     Ok(Some(key.to_owned()))
@@ -126,7 +136,7 @@ pub(crate) fn require_media_type(headers: &HeaderMap, wanted: &str) -> Result<()
     Err(ApiError::new(ProblemKind::UnsupportedMediaType, detail))
 }
 
-fn too_large(bytes_max: usize) -> ApiError {
+pub(crate) fn too_large(bytes_max: usize) -> ApiError {
     let detail = format!("the body may have at most {bytes_max} bytes");
     ApiError::new(ProblemKind::TooLarge, detail)
 }

@@ -35,23 +35,32 @@ pub(crate) async fn fence_by(
     api: &Api,
     caller: &Caller,
     place: &PathParams,
-    (worker, attempt, epoch): (&str, u32, u32),
+    holder: (&str, u32, u32),
     meant: impl Fn(&Claim) -> bool,
 ) -> Result<(TaskId, Attempt), ApiError> {
-    let (task, step) = (place.task()?, place.step()?);
-    let fenced = || CommandRejection::Fenced { step: step.clone(), attempt };
-    let worker = WorkerId::new(worker).map_err(|_| fenced())?;
-    let key = Key::Claim(step.clone());
+    let (task, at) = named_attempt(place, holder)?;
+    let key = Key::Claim(at.step.clone());
     let found = task_records::read_task_records(api.engine(), &task, vec![key]).await?;
     if let Some(Record::Claim(claim)) = found.into_values().next()
         && meant(&claim)
         && claim.principal != *caller.principal()
         && !caller.is_admin()
     {
-        return Err(fenced().into());
+        return Err(CommandRejection::Fenced { step: at.step, attempt: at.attempt }.into());
     }
-    let at = Attempt { step, attempt, epoch, worker };
     Ok((task, at))
+}
+
+/// Parses the attempt that a request names, without checking who holds it.
+pub(crate) fn named_attempt(
+    path: &PathParams,
+    (worker, attempt, epoch): (&str, u32, u32),
+) -> Result<(TaskId, Attempt), ApiError> {
+    let (task, step) = (path.task()?, path.step()?);
+    match WorkerId::new(worker) {
+        Ok(worker) => Ok((task, Attempt { step, attempt, epoch, worker })),
+        Err(_) => Err(CommandRejection::Fenced { step, attempt }.into()),
+    }
 }
 
 /// What names no task or step is over for a worker: it must end, as if it were fenced.

@@ -117,7 +117,8 @@ async fn authenticate(api: &Api, head: &Head) -> Result<Caller, ApiError> {
     if !own.is_empty() && !is_loopback(host) && !own.iter().any(|name| is_named(host, name)) {
         return Err(bad_host());
     }
-    if !is_safe(&head.method) {
+    // A WebSocket starts with a GET, and browsers allow it from any origin.
+    if !is_safe(&head.method) || head.uri.path() == paths::WORKER_CONNECT {
         check_origin(&head.headers, host)?;
     }
     let secret = match bearer(&head.headers)? {

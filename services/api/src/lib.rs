@@ -12,6 +12,7 @@ pub mod auth;
 mod answers;
 mod artifacts;
 mod attempts;
+mod batches;
 mod bulk;
 mod bulk_rewinds;
 mod bulk_stops;
@@ -19,6 +20,7 @@ mod change_listener;
 mod checkpoints;
 mod children;
 mod claims;
+mod connection;
 mod console;
 mod control;
 mod cookies;
@@ -36,12 +38,14 @@ mod leases;
 mod list;
 mod logs;
 mod outcomes;
+mod polls;
 mod present;
 mod problems;
 mod questions;
 mod queues;
 mod repairs;
 mod reports;
+mod results;
 mod rewind;
 mod rewind_request;
 mod routes;
@@ -64,16 +68,17 @@ mod workers;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use standfast_domain::ids::{Queue, WorkerId};
+use axum::serve::ListenerExt;
+use standfast_domain::ids::WorkerId;
 use standfast_domain::time::Span;
 use standfast_engine::blobs::BlobStore;
 use standfast_engine::claims::ClaimService;
+use standfast_engine::dispatch::Dispatcher;
 use standfast_engine::registry::{WorkerInfo, WorkerRegistry};
 use standfast_engine::submission::HandlerCatalog;
 use standfast_engine::tokens::TokenService;
@@ -81,16 +86,18 @@ use standfast_engine::{Engine, EngineError};
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, broadcast};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 use crate::admin::AdminEndpoints;
 use crate::auth::AuthMode;
-use crate::control::CancelNoticeWaits;
 
 pub use crate::routes::document;
 
 /// Requests that may wait at once (streams and long polls): each costs a look at the store a
 /// second, so that this many cost about what a busy worker does.
 const WAITS_MAX: usize = 1_000;
+/// Results that one process waits for at a time. Each is reread every few seconds.
+const RESULT_WAITS_MAX: usize = 50_000;
 /// Workers that may leave before a claim that waits has looked.
 const LEFT_WORKERS_MAX: usize = 64;
 /// How long requests may go on after the process was told to end.
@@ -149,9 +156,11 @@ pub struct Api {
     dependencies: Arc<ApiDependencies>,
     shutdown: CancellationToken,
     waits: Arc<Semaphore>,
-    control: Arc<CancelNoticeWaits>,
-    /// How far looks for a fitting step have come in queues full of others.
-    scan_positions: Arc<Mutex<BTreeMap<Queue, String>>>,
+    control_waits: Arc<Semaphore>,
+    result_waits: Arc<Semaphore>,
+    dispatcher: Arc<Dispatcher>,
+    /// Workers' connections, which outlive their HTTP request.
+    connections: TaskTracker,
     /// Workers that have said here that they end: their claims wait no longer.
     left_workers: broadcast::Sender<WorkerId>,
 }
@@ -159,23 +168,18 @@ pub struct Api {
 impl Api {
     /// Makes an api; its streams and long polls end when `shutdown` is cancelled.
     pub fn new(parts: ApiDependencies, shutdown: CancellationToken) -> Self {
-        let waits = Arc::new(Semaphore::new(WAITS_MAX));
-        let (control, scan_positions) = (Arc::default(), Arc::default());
-        let (left_workers, _) = broadcast::channel(LEFT_WORKERS_MAX);
-        let dependencies = Arc::new(parts);
-        Self { dependencies, shutdown, waits, control, scan_positions, left_workers }
-    }
-
-    fn scan_position(&self, queue: &Queue) -> Option<String> {
-        self.scan_positions.lock().expect("no panic while held").get(queue).cloned()
-    }
-
-    fn save_scan_position(&self, queue: &Queue, place: Option<String>) {
-        let mut places = self.scan_positions.lock().expect("no panic while held");
-        match place {
-            Some(place) => places.insert(queue.clone(), place),
-            None => places.remove(queue),
-        };
+        let name = format!("api-{}", uuid::Uuid::new_v4().simple());
+        let dispatcher = Dispatcher::new(parts.claims.clone(), parts.registry.clone(), name);
+        Self {
+            dependencies: Arc::new(parts),
+            shutdown,
+            waits: Arc::new(Semaphore::new(WAITS_MAX)),
+            control_waits: Arc::new(Semaphore::new(control::WAITING_MAX)),
+            result_waits: Arc::new(Semaphore::new(RESULT_WAITS_MAX)),
+            dispatcher: Arc::new(dispatcher),
+            connections: TaskTracker::new(),
+            left_workers: broadcast::Sender::new(LEFT_WORKERS_MAX),
+        }
     }
 
     /// Gives all routes, guarded.
@@ -226,8 +230,8 @@ impl Api {
         &self.dependencies.admin
     }
 
-    pub(crate) fn control(&self) -> &CancelNoticeWaits {
-        &self.control
+    pub(crate) fn dispatcher(&self) -> &Arc<Dispatcher> {
+        &self.dispatcher
     }
 
     pub(crate) fn shutdown(&self) -> &CancellationToken {
@@ -243,14 +247,22 @@ impl Api {
 /// requests finish for ten seconds, and returns.
 pub async fn serve(listener: TcpListener, api: Api) -> io::Result<()> {
     let shutdown = api.shutdown.clone();
+    // Nagle's algorithm would delay small frames and streamed results by up to 40 ms.
+    let listener = listener.tap_io(|stream| drop(stream.set_nodelay(true)));
     let serving = axum::serve(listener, api.router())
         .with_graceful_shutdown(shutdown.clone().cancelled_owned());
+    let serving = async {
+        serving.await?;
+        api.connections.close();
+        api.connections.wait().await;
+        Ok(())
+    };
     let overdue = async {
         shutdown.cancelled().await;
         tokio::time::sleep(DRAIN).await;
     };
     tokio::select! {
-        result = serving.into_future() => result,
+        result = serving => result,
         () = overdue => Ok(()),
     }
 }

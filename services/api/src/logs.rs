@@ -54,7 +54,7 @@ pub(crate) async fn log(
             return Ok(Json(page));
         }
         let again = match &mut wait {
-            Some(wait) => wait.next_change(&api, Some(&records.task)).await,
+            Some(wait) => wait.next_change(&api, &records.task).await,
             None => false,
         };
         if !again {

@@ -120,6 +120,11 @@ impl ApiError {
         Self::of(problem.with_retry_after_ms(RETRY_AFTER_MS))
     }
 
+    /// Returns the problem, for responses that carry several results.
+    pub fn into_problem(self) -> Problem {
+        self.0.problem
+    }
+
     /// Gives what is wrong, in words.
     pub fn detail(&self) -> String {
         self.0.problem.detail.clone()

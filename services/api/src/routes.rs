@@ -18,10 +18,10 @@ use crate::auth::{Authorized, required};
 use crate::guard::guard;
 use crate::problems::ApiError;
 use crate::{
-    Api, admin, amend, answers, artifacts, attempts, bulk_rewinds, bulk_stops, checkpoints,
-    children, claims, console, control, effects, events, explain, forks, hand_over, leases, list,
-    logs, questions, queues, repairs, reports, rewind, session, signals, steps, stops, taking,
-    task_effects, tasks, uploads, webhooks, workers,
+    Api, admin, amend, answers, artifacts, attempts, batches, bulk_rewinds, bulk_stops,
+    checkpoints, children, claims, connection, console, control, effects, events, explain, forks,
+    hand_over, leases, list, logs, polls, questions, queues, repairs, reports, results, rewind,
+    session, signals, steps, stops, taking, task_effects, tasks, uploads, webhooks, workers,
 };
 
 /// Makes the router and the OpenAPI description of one list. What a route takes and answers is
@@ -51,6 +51,9 @@ macro_rules! routes {
 routes! {
     paths::TASKS => get list::list,
     paths::TASKS => post tasks::submit,
+    paths::TASK_BATCH => post batches::submit_batch,
+    paths::RESULT => get results::get,
+    paths::RESULTS => post results::stream,
     paths::TASK => get tasks::get,
     paths::EXPLAIN => get explain::explain,
     paths::STEPS => get steps::list,
@@ -100,9 +103,10 @@ routes! {
     paths::SESSION => delete session::sign_out,
     paths::WORKERS => get workers::list,
     paths::WORKERS => post workers::announce,
+    paths::WORKER_CONNECT => get connection::connect,
     paths::QUEUES => get queues::list,
     paths::REPORT => get reports::report,
-    paths::CLAIMS => post claims::claim,
+    paths::CLAIMS => post polls::claim,
     paths::HEARTBEAT => post claims::heartbeat,
     paths::RESERVE => post claims::reserve,
     paths::CONTROL => get control::control,

@@ -12,6 +12,7 @@ use standfast_domain::ids::TaskId;
 use standfast_domain::json::PLAN_BYTES_MAX;
 use standfast_domain::record::{Key, Record};
 use standfast_engine::submission::{self, prepare_authorized};
+use standfast_protocol::batches::BatchItem;
 use standfast_protocol::headers::{JSON, TRACEPARENT};
 use standfast_protocol::limits::{NOTE_BYTES_MAX, REQUEST_BYTES_MAX};
 use standfast_protocol::paths::{self, fill};
@@ -20,13 +21,13 @@ use standfast_protocol::tasks::{
     PauseRequest, PauseResponse, SubmitRequest, SubmitResponse, TaskState, TaskView,
 };
 
-use crate::auth::{Authorized, AuthorizedTask, required};
+use crate::auth::{Authorized, AuthorizedTask, Caller, required};
 use crate::extract::{self, bad_parameter};
 use crate::problems::{ApiError, rejected_plan};
 use crate::{Api, children, present, task_records, task_summary};
 
-/// Bytes that the envelope of a submission may add to its plan.
-const ENVELOPE_BYTES_MAX: usize = 16 * 1024;
+/// The largest submission: a plan and its envelope.
+pub(crate) const SUBMISSION_BYTES_MAX: usize = PLAN_BYTES_MAX + 16 * 1024;
 
 /// Submits a plan, alone or in an envelope. The same principal, key and body give the same task.
 #[utoipa::path(post, path = paths::TASKS, tag = "tasks", request_body = SubmitRequest,
@@ -39,23 +40,36 @@ pub(crate) async fn submit(
     body: Body,
 ) -> Result<Response, ApiError> {
     extract::require_media_type(&headers, JSON)?;
-    let bytes_max = PLAN_BYTES_MAX + ENVELOPE_BYTES_MAX;
-    let bytes = extract::bytes(&headers, body, bytes_max).await?;
-    let request: SubmitRequest = extract::read_request(extract::parse_strict(&bytes, bytes_max)?)?;
-    check_plan_size(&request.plan, bytes.len())?;
-    extract::check_depth(&request.plan, "")?;
-    let key = header_key(&headers, &request.plan)?;
-    if request.plan_dir.is_some() && !api.settings().plan_dir_allowed {
-        let message = "is accepted by an api on a loopback address alone";
+    let bytes = extract::bytes(&headers, body, SUBMISSION_BYTES_MAX).await?;
+    let request: SubmitRequest =
+        extract::read_request(extract::parse_strict(&bytes, bytes.len())?)?;
+    let mut item = BatchItem::default();
+    (item.plan, item.plan_dir) = (request.plan, request.plan_dir);
+    item.idempotency_key = header_key(&headers, &item.plan)?;
+    Ok(located(submit_one(&api, &caller, &headers, item, bytes.len()).await?))
+}
+
+/// Validates and submits one task, whose request had `bytes` bytes.
+pub(crate) async fn submit_one(
+    api: &Api,
+    caller: &Caller,
+    headers: &HeaderMap,
+    item: BatchItem,
+    bytes: usize,
+) -> Result<SubmitResponse, ApiError> {
+    check_plan_size(&item.plan, bytes)?;
+    extract::check_depth(&item.plan, "")?;
+    if item.plan_dir.is_some() && !api.settings().plan_dir_allowed {
+        let message = "is accepted only by an API on a loopback address";
         return Err(bad_parameter("/plan_dir", message));
     }
     let traceparent = headers.get(TRACEPARENT).and_then(|value| value.to_str().ok());
     let submitted = submission::SubmissionInput {
-        body: request.plan,
-        plan_dir: request.plan_dir,
+        body: item.plan,
+        plan_dir: item.plan_dir,
         by: caller.principal().clone(),
-        key,
-        traceparent: traceparent.map(str::to_owned),
+        key: item.idempotency_key,
+        traceparent: item.traceparent.or(traceparent.map(str::to_owned)),
     };
     let retention = api.settings().retention;
     let (who, handlers) = (&caller.identity, api.handlers());
@@ -63,25 +77,35 @@ pub(crate) async fn submit(
         |announced: &_| prepare_authorized(who, submitted.clone(), retention, handlers, announced);
     let submission = api.registry().check(check).await?.map_err(|unfit| rejected_plan(&unfit))?;
     let (id, created) = api.engine().submit(submission).await?;
-    submit_response(&api, &id, created).await
+    submitted_task(api, &id, created).await
 }
 
-/// Answers with a task that was created, or was there.
+/// Responds with a task that was created or already existed.
 pub(crate) async fn submit_response(
     api: &Api,
     id: &TaskId,
     created: bool,
 ) -> Result<Response, ApiError> {
+    Ok(located(submitted_task(api, id, created).await?))
+}
+
+async fn submitted_task(api: &Api, id: &TaskId, created: bool) -> Result<SubmitResponse, ApiError> {
     let header = task_records::read_task_records(api.engine(), id, vec![Key::Header]).await?;
     let state = match header.into_values().next() {
         Some(Record::Header(header)) => present::task::state(header.state),
         _ => TaskState::Queued,
     };
-    let url = fill(paths::TASK, &[id.as_str()]);
-    let status = if created { StatusCode::CREATED } else { StatusCode::OK };
-    let location = [(LOCATION, url.clone())];
-    Ok((status, location, Json(SubmitResponse { id: id.to_string(), created, state, url }))
-        .into_response())
+    Ok(SubmitResponse {
+        id: id.to_string(),
+        created,
+        state,
+        url: fill(paths::TASK, &[id.as_str()]),
+    })
+}
+
+fn located(submitted: SubmitResponse) -> Response {
+    let status = if submitted.created { StatusCode::CREATED } else { StatusCode::OK };
+    (status, [(LOCATION, submitted.url.clone())], Json(submitted)).into_response()
 }
 
 fn check_plan_size(plan: &Value, body_bytes: usize) -> Result<(), ApiError> {

@@ -4,18 +4,24 @@ use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::HeaderMap;
-use standfast_domain::ids::{HandlerName, NameError, Queue, WorkerId};
-use standfast_engine::registry::{ANNOUNCEMENT_TTL, WorkerAnnouncement, WorkerInfo, WorkerLoad};
-use standfast_protocol::claims::{AnnounceRequest, AnnounceResponse};
+use standfast_domain::ids::{HandlerName, NameError, Principal, Queue, WorkerId};
+use standfast_engine::registry::{
+    ANNOUNCEMENT_TTL, WorkerAnnouncement, WorkerInfo, WorkerLoad, WorkerProcess,
+};
+use standfast_protocol::claims::AnnounceResponse;
 use standfast_protocol::limits::{ANNOUNCED_MAX, REQUEST_BYTES_MAX};
 use standfast_protocol::paths;
 use standfast_protocol::problem::{Fault, ProblemKind};
-use standfast_protocol::workers::{WorkerList, WorkerView};
+use standfast_protocol::workers::{Announcement, WorkerList, WorkerView};
 
 use crate::Api;
-use crate::auth::{Authorized, required};
+use crate::auth::{Authorized, Caller, required};
 use crate::extract;
 use crate::problems::ApiError;
+use crate::text::line;
+
+/// The longest DNS name.
+const HOST_CHARS_MAX: usize = 253;
 
 /// Lists the workers that live.
 #[utoipa::path(get, path = paths::WORKERS, tag = "workers",
@@ -38,13 +44,13 @@ fn view(info: WorkerInfo) -> WorkerView {
         handlers: info.handlers.iter().map(ToString::to_string).collect(),
         running: info.load.map(|load| load.running),
         concurrency: info.load.map(|load| load.concurrency),
-        host: None,
-        pid: None,
+        host: info.process.host,
+        pid: info.process.pid,
     }
 }
 
 /// Takes a worker's announcement, or its leave. A worker's id is its principal's while it holds.
-#[utoipa::path(post, path = paths::WORKERS, tag = "claims", request_body = AnnounceRequest,
+#[utoipa::path(post, path = paths::WORKERS, tag = "claims", request_body = Announcement,
     responses((status = 200, body = AnnounceResponse)))]
 pub(crate) async fn announce(
     State(api): State<Api>,
@@ -52,42 +58,70 @@ pub(crate) async fn announce(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<AnnounceResponse>, ApiError> {
-    let request: AnnounceRequest = extract::json(&headers, body, REQUEST_BYTES_MAX).await?;
-    let mut names = NameValidator::default();
-    let worker = names.one("/worker", WorkerId::new(request.worker));
-    let queues = names.all("/queues", request.queues.into_iter().map(Queue::new));
-    let handlers = request.handlers.into_iter().map(|handler| HandlerName::new(handler.name));
-    let handlers = names.all("/handlers", handlers);
-    let Some(worker) = worker else { return Err(names.into_fail()) };
-    names.check()?;
-    caller.require_within_ceiling(&placed("/queues", &queues), &placed("/handlers", &handlers))?;
-    let load = request.concurrency.map(|concurrency| {
-        let running = request.running.unwrap_or_default();
-        WorkerLoad { concurrency, running }
-    });
-    let principal = caller.principal();
-    let taken = if request.leaving {
-        let by = (!caller.is_admin()).then_some(principal);
-        let withdrawn = api.registry().withdraw(&worker, by).await?;
-        if withdrawn {
-            let _ = api.left_workers.send(worker.clone()); // none of its claims may wait here
+    let request: Announcement = extract::json(&headers, body, REQUEST_BYTES_MAX).await?;
+    let (leaving, running) = (request.leaving, request.running.unwrap_or_default());
+    let load = request.concurrency.map(|concurrency| WorkerLoad { concurrency, running });
+    let mut registration = Registration::read(&caller, request)?;
+    if leaving {
+        let by = (!caller.is_admin()).then_some(caller.principal());
+        if !api.registry().withdraw(&registration.worker, by).await? {
+            return Err(registration.id_in_use());
         }
-        withdrawn
+        let _ = api.left_workers.send(registration.worker); // it may have no open poll here
     } else {
-        let (worker, queues, handlers) = (&worker, &queues[..], &handlers[..]);
-        let unsubscribed = &[];
-        let announced =
-            WorkerAnnouncement { worker, principal, queues, unsubscribed, handlers, load };
-        api.registry().announce(announced).await?
-    };
-    if !taken {
-        let detail = format!("worker `{worker}` was announced by another principal and is its");
-        return Err(ApiError::new(ProblemKind::Forbidden, detail));
+        registration.process.receives_referrals = api.dispatcher().is_polling(&registration.worker);
+        registration.announce(&api, load).await?;
     }
     Ok(Json(AnnounceResponse {
-        principal: principal.to_string(),
+        principal: caller.principal().to_string(),
         again_ms: ANNOUNCEMENT_TTL.0 / 3,
+        websocket: true,
     }))
+}
+
+/// A validated announcement.
+pub(crate) struct Registration {
+    pub worker: WorkerId,
+    pub queues: Vec<Queue>,
+    pub handlers: Vec<HandlerName>,
+    pub process: WorkerProcess,
+    principal: Principal,
+}
+
+impl Registration {
+    pub fn read(caller: &Caller, request: Announcement) -> Result<Self, ApiError> {
+        let mut names = NameValidator::default();
+        let worker = names.one("/worker", WorkerId::new(request.worker));
+        let queues = names.all("/queues", request.queues.into_iter().map(Queue::new));
+        let handlers = request.handlers.into_iter().map(|handler| HandlerName::new(handler.name));
+        let handlers = names.all("/handlers", handlers);
+        let Some(worker) = worker else { return Err(names.into_fail()) };
+        names.check()?;
+        let host = request.host.map(|host| line(&host, HOST_CHARS_MAX));
+        let process = WorkerProcess { host, pid: request.pid, ..WorkerProcess::default() };
+        let principal = caller.principal().clone();
+        let registration = Self { worker, queues, handlers, process, principal };
+        registration.require_within_ceiling(caller)?;
+        Ok(registration)
+    }
+
+    pub fn require_within_ceiling(&self, caller: &Caller) -> Result<(), ApiError> {
+        let queues = placed("/queues", &self.queues);
+        caller.require_within_ceiling(&queues, &placed("/handlers", &self.handlers))
+    }
+
+    pub async fn announce(&self, api: &Api, load: Option<WorkerLoad>) -> Result<(), ApiError> {
+        let Self { worker, queues, handlers, process, principal } = self;
+        let unsubscribed = &[];
+        let announcement =
+            WorkerAnnouncement { worker, principal, queues, unsubscribed, handlers, load, process };
+        api.registry().announce(announcement).await?.then_some(()).ok_or_else(|| self.id_in_use())
+    }
+
+    fn id_in_use(&self) -> ApiError {
+        let detail = format!("worker `{}` was announced by another principal", self.worker);
+        ApiError::new(ProblemKind::Forbidden, detail)
+    }
 }
 
 /// Gives each name with its place.

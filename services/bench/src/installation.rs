@@ -120,7 +120,7 @@ impl BenchInstallation {
     /// and those not confirmed, and deliveries that woke for nothing, by reason.
     pub fn counts(&self) -> BTreeMap<&'static str, u64> {
         let [commits, refused, wakes, unconfirmed] = self.engine.counters().read();
-        let mut counts = self.gauges.unneeded_deliveries.read();
+        let mut counts = self.gauges.deliveries.unneeded.read();
         counts.extend([("commits", commits), ("commits_refused", refused)]);
         counts.extend([("wakes", wakes), ("wakes_unconfirmed", unconfirmed)]);
         counts

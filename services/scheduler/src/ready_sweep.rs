@@ -79,7 +79,12 @@ impl ReadySweep {
             return Ok(());
         }
         let now = engine.now().await?;
+        // The steps of paused tasks must not use up the round.
+        let held = engine.held_tasks(&shared.partitions()).await?;
         let due = |member: &String| {
+            if parse_ready_member(member).is_some_and(|(_, task, _)| held.contains(&task)) {
+                return false;
+            }
             let key = (index.clone(), member.clone());
             self.published.get(&key).is_none_or(|(until, _)| *until <= monotonic)
         };

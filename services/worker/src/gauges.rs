@@ -1,22 +1,18 @@
 //! What a worker counts, for metrics and health.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use standfast_domain::ids::Queue;
-use standfast_engine::labeled_counter::LabeledCounter;
+use standfast_engine::dispatch::DeliveryGauges;
 
 /// Counts of a worker, over all queues and for each.
 #[derive(Debug, Default)]
 pub struct WorkerGauges {
-    /// Deliveries that woke for nothing, by reason.
-    pub unneeded_deliveries: LabeledCounter,
-    /// Deliveries that could not be read.
-    pub malformed: AtomicU64,
-    /// Deliveries that are held because the store does not answer.
-    pub deliveries_held: AtomicU64,
+    /// Step messages that started no attempt.
+    pub deliveries: Arc<DeliveryGauges>,
     queues: Mutex<BTreeMap<Queue, QueueGauges>>,
 }
 
@@ -39,15 +35,6 @@ pub struct QueueGauges {
     pub handed_back: u64,
 }
 
-/// One delivery that is held; it counts until it is dropped.
-pub(crate) struct HeldDelivery<'g>(&'g WorkerGauges);
-
-impl Drop for HeldDelivery<'_> {
-    fn drop(&mut self) {
-        self.0.deliveries_held.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
 /// How an attempt ended, for its queue's counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AttemptResult {
@@ -62,16 +49,10 @@ impl WorkerGauges {
         self.lock().clone()
     }
 
-    /// Counts the attempts of a queue that have ended.
-    pub(crate) fn attempts_ended(&self, queue: &Queue) -> u64 {
-        let queues = self.lock();
-        queues.get(queue).map_or(0, |counts| counts.succeeded + counts.failed + counts.handed_back)
-    }
-
     /// Gives what keeps the worker from taking steps, if anything: a loop that has not looked
     /// for `silent`, a queue without its consumer, a store that does not answer.
     pub fn fault(&self, silent: Duration) -> Option<String> {
-        if self.deliveries_held.load(Ordering::Relaxed) != 0 {
+        if self.deliveries.held.load(Ordering::Relaxed) != 0 {
             return Some("the store does not answer; deliveries are held".to_owned());
         }
         let queues = self.lock();
@@ -85,12 +66,6 @@ impl WorkerGauges {
             }
             (!counts.subscribed).then(|| format!("not subscribed to queue `{queue}`"))
         })
-    }
-
-    /// Counts a delivery as held.
-    pub(crate) fn hold_delivery(&self) -> HeldDelivery<'_> {
-        self.deliveries_held.fetch_add(1, Ordering::Relaxed);
-        HeldDelivery(self)
     }
 
     /// Notes a look at a queue's consumer; true if it came or went.
@@ -158,7 +133,7 @@ mod tests {
         assert_eq!(fault(LONG), "not subscribed to queue `a`");
         gauges.note_subscription(&queue("a"), true);
         assert_eq!(fault(LONG), "");
-        let (one, other) = (gauges.hold_delivery(), gauges.hold_delivery());
+        let (one, other) = (gauges.deliveries.hold(), gauges.deliveries.hold());
         drop(one);
         assert!(fault(LONG).contains("store"));
         drop(other);

@@ -17,7 +17,6 @@ mod directories;
 mod files;
 mod gauges;
 mod log_storage;
-mod queue_consumer;
 mod secrets;
 mod thread_pool;
 mod worker;

@@ -2,8 +2,6 @@
 //! it has room for, until it is told to end.
 
 mod announcement;
-mod chained_steps;
-mod deliveries;
 mod queues;
 mod runtime;
 
@@ -11,20 +9,17 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use standfast_domain::ids::{HandlerName, Principal, Queue, WorkerId};
 use standfast_domain::time::Span;
-use standfast_engine::cancel_notices::CancelNoticeDispatcher;
 use standfast_engine::claims::ClaimService;
+use standfast_engine::dispatch::{Claimant, Dispatcher, Feed, FeedSettings};
 use standfast_engine::ports::BrokerError;
 use standfast_engine::registry::WorkerRegistry;
-use tokio::sync::Notify;
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::AbortOnDropHandle;
 
-use self::queues::QueueLoops;
 use self::runtime::WorkerRuntime;
 use crate::attempt::{AttemptRunner, HandlerExecutor, attempt_settings};
 use crate::builtin::BuiltinHandlers;
@@ -82,13 +77,7 @@ pub struct WorkerService {
     registry: Arc<WorkerRegistry>,
     handlers: BuiltinHandlers,
     names: Arc<BTreeSet<HandlerName>>,
-    /// Requests for claims so far.
-    claim_requests: AtomicU64,
     gauges: Arc<WorkerGauges>,
-    /// Told when the worker takes from one queue more, or one fewer.
-    subscribed: Notify,
-    /// Told when the worker has become full, or has room again.
-    load_changed: Notify,
     follows_queues: bool,
     simulated: Option<Arc<dyn AttemptDirectories>>,
 }
@@ -104,7 +93,6 @@ impl WorkerService {
         let names = handlers.names().filter_map(|name| HandlerName::new(name).ok());
         let names = Arc::new(names.collect());
         let gauges = Arc::new(WorkerGauges::default());
-        let (subscribed, load_changed) = (Notify::new(), Notify::new());
         let follows_queues = false;
         Self {
             settings,
@@ -112,10 +100,7 @@ impl WorkerService {
             registry,
             handlers,
             names,
-            claim_requests: AtomicU64::new(0),
             gauges,
-            subscribed,
-            load_changed,
             follows_queues,
             simulated: None,
         }
@@ -161,45 +146,55 @@ impl WorkerService {
             force_shutdown: hand_back.clone(),
         };
         let worker = Arc::new(self);
-        let notices = Arc::new(CancelNoticeDispatcher::default());
-        let (engine, id) = (worker.claims.engine().clone(), worker.settings.worker.to_string());
-        let listening = AbortOnDropHandle::new(tokio::spawn(notices.clone().run(engine, id)));
-        let runtime = Arc::new(WorkerRuntime::new(worker.clone(), runner, notices, shutdown));
-        let mut loops = QueueLoops::new();
+        let runtime = Arc::new(WorkerRuntime::new(worker.clone(), runner));
+        let feed = worker.feed(runtime.clone(), shutdown.clone());
         for queue in &worker.settings.queues {
-            loops.insert(queue.clone(), runtime.clone().start(queue).await?);
+            feed.subscribe(queue).await?;
         }
-        let announcing = tokio::spawn(runtime.clone().announce());
+        let announcing = tokio::spawn(runtime.announce());
         if worker.follows_queues {
-            runtime.follow_queues(&mut loops).await;
+            queues::follow(worker.claims.engine(), &feed, &shutdown).await;
         }
-        let mut subscriptions = Vec::new();
-        for consuming in loops.into_values() {
-            // A panic there was reported by the runtime.
-            subscriptions.extend(consuming.await.into_iter().flatten());
-        }
-        runtime.running.close();
+        feed.stopped().await;
         tokio::select! {
             biased;
-            () = runtime.running.wait() => {}
+            () = feed.drained() => {}
             () = tokio::time::sleep(grace) => {}
             () = force_shutdown.cancelled() => {}
         }
         hand_back.cancel();
         tokio::select! {
             biased;
-            () = runtime.running.wait() => {}
+            () = feed.drained() => {}
             () = tokio::time::sleep(report_limit) => {}
         }
-        for mut subscription in subscriptions {
-            subscription.close().await; // now nothing of it is held by an attempt
-        }
+        feed.close().await;
         announcing.abort();
-        drop(listening);
         if let Err(error) = worker.registry.withdraw(&worker.settings.worker, None).await {
             tracing::debug!(%error, "announcement not withdrawn; it expires");
         }
         Ok(())
+    }
+
+    fn feed(
+        &self,
+        runtime: Arc<WorkerRuntime>,
+        stop: CancellationToken,
+    ) -> Arc<Feed<WorkerRuntime>> {
+        let WorkerSettings { ref worker, concurrency, chained_steps_max, .. } = self.settings;
+        let (claims, registry) = (self.claims.clone(), self.registry.clone());
+        let dispatcher = Arc::new(Dispatcher::new(claims, registry, worker.to_string()));
+        let claimant = Claimant {
+            worker: worker.clone(),
+            principal: self.actor(),
+            handlers: self.names.clone(),
+            length: self.settings.claim_length,
+        };
+        let slots = Arc::new(Semaphore::new(usize::from(concurrency)));
+        let gauges = self.gauges.deliveries.clone();
+        let settings =
+            FeedSettings { claimant, concurrency, slots, chained_steps_max, gauges, stop };
+        Feed::new(dispatcher, runtime, settings)
     }
 
     /// Gives where attempts have their directories and where their handlers run.

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use standfast_domain::ids::Queue;
 use standfast_engine::ports::{
     Acker, Broker, BrokerError, BrokerHealth, BrokerMessage, Delivery, MessageDestination,
-    MessageSource, QueueDepth, Subscription,
+    MessageSource, QueueDepth, Subscription, Topic,
 };
 use tokio::sync::Notify;
 
@@ -41,7 +41,7 @@ enum InProcessQueueKey {
     Rejected,
     Reply(String),
     /// One listener's own; goes with it.
-    Control(u64),
+    Control(Topic, u64),
 }
 
 impl InProcessQueueKey {
@@ -60,7 +60,7 @@ impl InProcessQueueKey {
             MessageSource::Steps(queue) => Self::Steps(queue.clone()),
             MessageSource::Intake => Self::Intake,
             MessageSource::DeadSteps => Self::DeadSteps,
-            MessageSource::Control { .. } => Self::Control(number),
+            MessageSource::Control { topic, .. } => Self::Control(*topic, number),
         }
     }
 
@@ -72,7 +72,7 @@ impl InProcessQueueKey {
             Self::DeadSteps => "steps".to_owned(),
             Self::Rejected => "standfast.rejected".to_owned(),
             Self::Reply(name) => name.clone(),
-            Self::Control(_) => "standfast.control".to_owned(),
+            Self::Control(..) => "standfast.control".to_owned(),
         }
     }
 }
@@ -144,9 +144,11 @@ impl InProcessState {
 
     /// Puts a word at the end of each listener's queue. One that is far behind is told to look
     /// at everything, which is what it would come to.
-    fn notify_listeners(&mut self, body: &Bytes) {
+    fn notify_listeners(&mut self, topic: Topic, body: &Bytes) {
         for (place, shelf) in &mut self.queues {
-            let InProcessQueueKey::Control(_) = place else { continue };
+            if !matches!(place, InProcessQueueKey::Control(of, _) if *of == topic) {
+                continue;
+            }
             let mut body = body.clone();
             if shelf.ready.len() >= CONTROL_MESSAGES_MAX {
                 shelf.ready.clear();
@@ -165,7 +167,7 @@ impl InProcessState {
         else {
             return;
         };
-        if let InProcessQueueKey::Control(_) = place {
+        if let InProcessQueueKey::Control(..) = place {
             self.queues.remove(&place);
             return;
         }
@@ -263,8 +265,8 @@ impl Broker for InProcessBroker {
         messages.into_iter().map(|message| state.publish(message)).collect()
     }
 
-    fn notify_listeners(&self, body: Bytes) {
-        self.lock().notify_listeners(&body);
+    fn notify_listeners(&self, topic: Topic, body: Bytes) {
+        self.lock().notify_listeners(topic, &body);
     }
 
     async fn subscribe(
@@ -447,7 +449,7 @@ impl Acker for InProcessAcker {
             InProcessQueueKey::DeadSteps
             | InProcessQueueKey::Rejected
             | InProcessQueueKey::Reply(_)
-            | InProcessQueueKey::Control(_) => None,
+            | InProcessQueueKey::Control(..) => None,
         };
         if let Some(target) = target {
             let from = place.routing_key();

@@ -13,21 +13,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::stage::CancelNotice;
 use tokio::sync::Notify;
-
-use crate::Engine;
-use crate::ports::{MessageSource, Subscription};
-
-/// Messages that the broker may send ahead: enough that a flood needs no round trip for each.
-const PREFETCH: u16 = 500;
-/// The pause before the broker is asked again for a subscription that it has refused.
-const RESUBSCRIBE_PAUSE: Duration = Duration::from_secs(30);
 
 /// The attempts that somebody in this process waits for.
 #[derive(Default)]
@@ -126,7 +117,7 @@ impl CancelNoticeDispatcher {
     }
 
     /// Takes what was said. Whoever says nothing wants everything looked at.
-    fn dispatch(&self, body: &[u8]) {
+    pub(crate) fn dispatch(&self, body: &[u8]) {
         let table = self.lock();
         if body.is_empty() {
             table.values().flatten().for_each(|listening| listening.notify.notify_one());
@@ -141,35 +132,6 @@ impl CancelNoticeDispatcher {
             if at.is_none_or(|(step, attempt)| word.matches(step, *attempt)) {
                 listening.notify.notify_one();
             }
-        }
-    }
-
-    /// Listens until dropped, under a name that no other listener has. A broker that refuses is
-    /// asked again: looks and heartbeats do meanwhile.
-    pub async fn run(self: Arc<Self>, engine: Engine, listener: String) {
-        let mut refused = false;
-        loop {
-            let source = MessageSource::Control { listener: listener.clone() };
-            match engine.broker().subscribe(source, PREFETCH).await {
-                Ok(subscription) => {
-                    refused = false;
-                    self.dispatch(&[]); // what was said before
-                    self.receive_notices(subscription).await;
-                }
-                Err(fault) if !refused => {
-                    tracing::warn!(%fault, "stops are heard of by looks and heartbeats; retrying");
-                    refused = true;
-                }
-                Err(_) => {}
-            }
-            tokio::time::sleep(RESUBSCRIBE_PAUSE).await;
-        }
-    }
-
-    async fn receive_notices(&self, mut subscription: Box<dyn Subscription>) {
-        while let Some(delivery) = subscription.next().await {
-            self.dispatch(&delivery.body);
-            delivery.acker.ack().await;
         }
     }
 }

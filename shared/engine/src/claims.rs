@@ -16,11 +16,8 @@ use standfast_domain::commit::IndexScope;
 use standfast_domain::decide::Command;
 use standfast_domain::error::{CommandRejection, DecideError};
 use standfast_domain::hold::HoldReason;
-use standfast_domain::ids::{HandlerName, Partition, Principal, Queue, StepId, TaskId, WorkerId};
-use standfast_domain::index::{
-    CLAIM_REQUESTS, claim_request_range, parse_claim_request_member, parse_ready_member,
-    ready_index,
-};
+use standfast_domain::ids::{HandlerName, Partition, Principal, StepId, TaskId, WorkerId};
+use standfast_domain::index::{CLAIM_REQUESTS, claim_request_range, parse_claim_request_member};
 use standfast_domain::outcome::Artifact;
 use standfast_domain::plan::LiteralInput;
 use standfast_domain::record::{ClaimRequestId, Key, Record};
@@ -301,34 +298,6 @@ impl ClaimService {
     ) -> Result<(), EngineError> {
         self.engine.execute(task, Command::HandBack { at, why }, actor, Vec::new()).await?;
         Ok(())
-    }
-
-    /// Gives the oldest ready steps of a queue after a place, from its beginning if that is
-    /// empty; and the place to go on from, if there may be more. Hints: some may be taken already.
-    pub async fn ready_steps(
-        &self,
-        queue: &Queue,
-        after: &str,
-        limit: usize,
-    ) -> Result<(Vec<(TaskId, StepId)>, Option<String>), EngineError> {
-        let ranges: Vec<IndexRange> = Partition::all()
-            .map(|partition| IndexRange {
-                index_scope: IndexScope::Partition(partition),
-                index: ready_index(queue),
-                after: after.to_owned(),
-                before: None,
-                limit,
-                reverse: false,
-            })
-            .collect();
-        let pages = self.engine.store().read_ranges(&ranges).await?;
-        let mut members: Vec<String> = pages.into_iter().flatten().collect();
-        members.sort();
-        let more = members.len() >= limit;
-        members.truncate(limit);
-        let steps = members.iter().filter_map(|member| parse_ready_member(member));
-        let steps = steps.map(|(_, task, step)| (task, step)).collect();
-        Ok((steps, members.pop().filter(|_| more)))
     }
 }
 

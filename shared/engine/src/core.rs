@@ -10,8 +10,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use standfast_domain::commit::{Commit, CommitId, CommitResult, StoredRecord};
 use standfast_domain::ids::{StepId, TaskId};
+use standfast_domain::results::may_have_result;
 use standfast_domain::stage::{CancelNotice, Wake};
 use standfast_domain::time::Time;
+use standfast_domain::view::View;
 use tokio::sync::{broadcast, mpsc, watch};
 
 use crate::cancel_notices;
@@ -21,7 +23,9 @@ use crate::crash;
 use crate::outbox::{Outbox, OutboxSummary};
 use crate::ports::{
     Broker, BrokerMessage, Clock, LoadRequest, MessageDestination, RandomSource, Store, StoreError,
+    Topic,
 };
+use crate::result_notices::ResultNotices;
 use crate::statistics::AttemptStatistics;
 use crate::store_monitor::{MonitoredStore, StoreMonitor};
 use crate::time::StoreClock;
@@ -109,6 +113,7 @@ pub(crate) struct EngineCore {
     /// Deferred work that is not done yet.
     pub pending_work: watch::Sender<usize>,
     changed_tasks: broadcast::Sender<TaskId>,
+    pub result_notices: ResultNotices,
     pub outbox: Outbox,
     pub counters: EngineCounters,
     /// How the attempts ended that this process has stored.
@@ -136,6 +141,7 @@ impl EngineCore {
         let core = Self {
             store: Arc::new(noted),
             store_monitor: standing,
+            result_notices: ResultNotices::start(broker.clone(), ids.clone()),
             broker,
             clock,
             ids,
@@ -190,6 +196,14 @@ impl EngineCore {
         let _ = self.changed_tasks.send(task.clone()); // nobody may be listening
     }
 
+    /// Notifies waiters after a commit to a task.
+    pub fn notify_committed(&self, view: &View) {
+        self.notify_changed(view.task());
+        if view.header().is_ok_and(may_have_result) {
+            self.result_notices.notify(view.task());
+        }
+    }
+
     /// Sends wakes beside what its caller does. One that is not confirmed is left to the sweep of
     /// the ready index: the message only wakes, what is ready is in the store.
     pub fn wake(self: &Arc<Self>, wakes: Vec<Wake>) {
@@ -210,9 +224,9 @@ impl EngineCore {
 
     /// Tells all workers at once. What is lost they learn by their next heartbeat.
     pub fn send_cancel_notices(&self, recalls: &[CancelNotice]) {
-        recalls
-            .iter()
-            .for_each(|notice| self.broker.notify_listeners(cancel_notices::message(notice)));
+        recalls.iter().for_each(|notice| {
+            self.broker.notify_listeners(Topic::Cancellations, cancel_notices::message(notice))
+        });
     }
 
     /// Leaves something to be done outside of the lane. What is lost with the process, the indexes

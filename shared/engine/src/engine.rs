@@ -2,11 +2,13 @@
 
 mod deliveries;
 mod follow_ups;
+mod held_tasks;
 mod queues;
 mod records;
 mod statistics;
 mod webhooks;
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, Weak};
 
 use standfast_domain::batch::ChainedClaim;
@@ -18,6 +20,7 @@ use tokio::sync::{broadcast, mpsc, oneshot};
 
 pub use self::deliveries::{DeliveryOutcome, DueDelivery};
 use self::follow_ups::run_deferred_work;
+pub(crate) use self::held_tasks::partitions_of;
 use self::queues::KnownQueues;
 pub use self::queues::ReadySteps;
 pub(crate) use self::records::READ_RETRY_TIMEOUT;
@@ -25,6 +28,7 @@ use crate::core::{EngineCore, EngineCounters};
 use crate::creation;
 use crate::lane::{self, CommandRequest, ExecutionResult, LaneMessage};
 use crate::ports::{Broker, Clock, RandomSource, Store, StoreError};
+use crate::result_notices::ResultWatch;
 use crate::{EngineError, StoreMonitor};
 
 /// Lanes of a process: a few, so that each has many commands to put into one commit.
@@ -204,6 +208,11 @@ impl Engine {
     /// Gives counts for metrics.
     pub fn counters(&self) -> &EngineCounters {
         &self.core.counters
+    }
+
+    /// Watches tasks for results that any process stores.
+    pub fn watch_results(&self, tasks: BTreeSet<TaskId>) -> ResultWatch {
+        self.core.result_notices.watch(tasks)
     }
 
     /// Hears of tasks that this process has changed.

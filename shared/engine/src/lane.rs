@@ -451,7 +451,7 @@ impl Lane {
         for (mut batch, mut decided) in stored {
             crash_points(&batch, CommitStage::Woken);
             batch.contention.record_commit();
-            self.core.notify_changed(&batch.task);
+            self.core.notify_committed(&batch.view);
             self.settle_later(&batch);
             self.move_family_later(&batch, &decided.events);
             self.core.statistics.count(&batch.view, &decided.events, now);

@@ -3,6 +3,7 @@
 
 pub mod answer_schema;
 pub mod blobs;
+mod broadcasts;
 pub mod cancel_notices;
 pub mod children;
 pub mod claims;
@@ -11,6 +12,7 @@ mod core;
 pub mod crash;
 mod creation;
 pub mod disk;
+pub mod dispatch;
 mod engine;
 pub mod fork;
 mod hmac;
@@ -25,6 +27,7 @@ pub mod refusals;
 pub mod registry;
 pub mod repair;
 pub mod resolve;
+pub mod result_notices;
 pub mod results;
 pub mod schedulers;
 pub mod signals;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use standfast_domain::commit::{Commit, CommitResult, IndexScope, Scope, StoredRecord};
-use standfast_domain::ids::{Queue, TaskId};
+use standfast_domain::ids::{Partition, Queue, TaskId};
 use standfast_domain::time::Time;
 
 /// The most records, index entries or events that one call may name: a longer script
@@ -57,6 +57,20 @@ pub struct IndexRange {
     pub limit: usize,
     /// True walks from the end towards the start.
     pub reverse: bool,
+}
+
+impl IndexRange {
+    /// Returns the largest first page of a partition's index.
+    pub fn first_page(partition: Partition, index: &str) -> Self {
+        Self {
+            index_scope: IndexScope::Partition(partition),
+            index: index.to_owned(),
+            after: String::new(),
+            before: None,
+            limit: BATCH_MAX,
+            reverse: false,
+        }
+    }
 }
 
 /// What the store's operator should know; read by health and `doctor`.
@@ -170,9 +184,27 @@ pub enum MessageSource {
     /// What [`Broker::notify_listeners`] says, to each that listens, in a queue that goes with it.
     /// An empty body means that something may have been missed.
     Control {
+        /// Which broadcasts to receive.
+        topic: Topic,
         /// A name that no other listener has; operators see it.
         listener: String,
     },
+}
+
+/// The subject of a broadcast between processes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Topic {
+    /// Attempts that may have been cancelled.
+    Cancellations,
+    /// Ready steps whose message reached a worker that cannot run them.
+    Referrals,
+    /// Tasks that may have a result.
+    Results,
+}
+
+impl Topic {
+    /// All topics, in the order of their discriminants.
+    pub const ALL: [Self; 3] = [Self::Cancellations, Self::Referrals, Self::Results];
 }
 
 /// A message that arrived.
@@ -260,7 +292,7 @@ pub trait Broker: Send + Sync {
 
     /// Says something to all that listen to [`MessageSource::Control`], without waiting and without
     /// a promise: it is lost with the process or the broker, or in a flood.
-    fn notify_listeners(&self, body: Bytes);
+    fn notify_listeners(&self, topic: Topic, body: Bytes);
 
     /// Subscribes; at most `prefetch` deliveries are unacknowledged at a time. A crash of the
     /// process hands them back.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use standfast_domain::commit::{CommitId, IndexChange, Scope};
 use standfast_domain::ids::{HandlerName, Principal, Queue, WorkerId};
+use standfast_domain::record::StepState;
 use standfast_domain::time::{Span, Time};
 
 use crate::ports::{BATCH_MAX, LoadRequest};
@@ -37,8 +38,25 @@ pub struct WorkerInfo {
     /// How many attempts it runs, if it says so.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load: Option<WorkerLoad>,
+    /// Where it runs and how it receives steps.
+    #[serde(default)]
+    pub process: WorkerProcess,
     /// Gone unless announced again by then.
     pub expires_at: Time,
+}
+
+/// Where a worker runs and how it receives steps.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WorkerProcess {
+    /// The name of its host.
+    pub host: Option<String>,
+    /// Its process ID.
+    pub pid: Option<u32>,
+    /// True if it also gets steps whose message another consumer has acknowledged.
+    pub receives_referrals: bool,
+    /// The API connection that announces it.
+    pub connection: Option<String>,
 }
 
 /// What a worker says of itself.
@@ -56,6 +74,8 @@ pub struct WorkerAnnouncement<'a> {
     pub handlers: &'a [HandlerName],
     /// How many attempts it runs, if it says so.
     pub load: Option<WorkerLoad>,
+    /// Where it runs and how it receives steps.
+    pub process: &'a WorkerProcess,
 }
 
 /// How many attempts a worker runs, over all its queues.
@@ -94,14 +114,13 @@ impl WaitReason {
 
 /// Says what a step of a queue lacks to be started. A worker that does not tell its load may
 /// have room.
-pub fn wait_reason(
-    workers: &[WorkerInfo],
+pub fn wait_reason<'w>(
+    workers: impl IntoIterator<Item = &'w WorkerInfo>,
     queue: &Queue,
     handler: &HandlerName,
 ) -> Option<WaitReason> {
-    let fits =
-        |worker: &&WorkerInfo| worker.queues.contains(queue) && worker.handlers.contains(handler);
-    let mut fitting = workers.iter().filter(fits).peekable();
+    let fits = |worker: &&WorkerInfo| worker.serves(queue, handler);
+    let mut fitting = workers.into_iter().filter(fits).peekable();
     if fitting.peek().is_none() {
         return Some(WaitReason::NoWorker);
     }
@@ -131,7 +150,7 @@ impl WorkerRegistry {
     /// Announces a worker; to be repeated well within [`ANNOUNCEMENT_TTL`]. Gives false, and
     /// changes nothing, while somebody else's announcement under that id holds.
     pub async fn announce(&self, announced: WorkerAnnouncement<'_>) -> Result<bool, EngineError> {
-        let WorkerAnnouncement { worker, principal, queues, unsubscribed, handlers, load } =
+        let WorkerAnnouncement { worker, principal, queues, unsubscribed, handlers, load, process } =
             announced;
         let now = self.engine.now().await?;
         let info = WorkerInfo {
@@ -141,6 +160,7 @@ impl WorkerRegistry {
             unsubscribed: unsubscribed.to_vec(),
             handlers: handlers.to_vec(),
             load,
+            process: process.clone(),
             expires_at: now.after(ANNOUNCEMENT_TTL),
         };
         let bytes = serde_json::to_vec(&info).expect("plain data");
@@ -184,6 +204,16 @@ impl WorkerRegistry {
             self.forget_workers();
         }
         done
+    }
+
+    /// Withdraws the announcement of a closed connection, unless the worker has reconnected.
+    pub async fn disconnect(&self, worker: &WorkerId, connection: &str) -> Result<(), EngineError> {
+        let (known, version) = self.read_announcement(worker).await?;
+        if known.is_some_and(|known| known.process.connection.as_deref() == Some(connection)) {
+            self.remove(worker.as_str(), version).await?;
+            self.forget_workers();
+        }
+        Ok(())
     }
 
     /// Reads what a worker has announced, and the version of that.
@@ -275,6 +305,17 @@ impl WorkerRegistry {
 }
 
 impl WorkerInfo {
+    /// Returns whether the worker's principal approved a step, and therefore cannot claim it.
+    pub fn has_approved(&self, step: &StepState) -> bool {
+        let votes = step.ask.as_ref().zip(self.principal.as_ref());
+        votes.is_some_and(|(ask, principal)| ask.has_vote_of(principal))
+    }
+
+    /// Returns whether the worker takes steps of a handler from a queue.
+    pub fn serves(&self, queue: &Queue, handler: &HandlerName) -> bool {
+        self.queues.contains(queue) && self.handlers.contains(handler)
+    }
+
     /// True while it stands and is somebody else's. One that names nobody is anyone's.
     fn belongs_to_other(&self, by: &Principal, now: Time) -> bool {
         self.expires_at > now && self.principal.as_ref().is_some_and(|principal| principal != by)
@@ -297,6 +338,7 @@ mod tests {
             unsubscribed: Vec::new(),
             handlers: vec![HandlerName::new(handler).unwrap()],
             load: load.map(|(running, concurrency)| WorkerLoad { concurrency, running }),
+            process: WorkerProcess::default(),
             expires_at: Time(0),
         }
     }

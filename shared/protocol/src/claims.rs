@@ -66,6 +66,9 @@ pub struct AnnounceResponse {
     pub principal: String,
     /// How long until the worker should announce itself again, in milliseconds.
     pub again_ms: u64,
+    /// Whether the API accepts WebSocket connections from workers.
+    #[serde(default)]
+    pub websocket: bool,
 }
 
 /// Asks for an attempt.

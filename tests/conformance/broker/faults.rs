@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use standfast_brokers::rabbitmq::{RabbitBroker, RabbitSettings};
 use standfast_engine::ports::{
-    Broker, BrokerError, MessageDestination, MessageSource, Subscription,
+    Broker, BrokerError, MessageDestination, MessageSource, Subscription, Topic,
 };
 use standfast_tests::private_rabbit::PrivateRabbit;
 use tokio::time::{Instant, timeout};
@@ -104,7 +104,7 @@ case!(connections_closed_over_and_over_come_back, |rabbit, node| {
 });
 
 case!(a_listener_that_was_cut_off_is_told_to_look_and_hears_again, |rabbit, node| {
-    let source = MessageSource::Control { listener: "w-1".to_owned() };
+    let source = MessageSource::Control { topic: Topic::Cancellations, listener: "w-1".to_owned() };
     let mut listener = rabbit.broker.subscribe(source, 10).await.unwrap();
     for round in 0..3 {
         node.rabbitmqctl(&["close_all_connections", "drill"]).await;
@@ -113,7 +113,7 @@ case!(a_listener_that_was_cut_off_is_told_to_look_and_hears_again, |rabbit, node
         let mut heard: Vec<Bytes> = Vec::new();
         while heard.last() != Some(&word) {
             assert!(Instant::now() < deadline, "the word is heard again: {heard:?}");
-            rabbit.broker.notify_listeners(word.clone());
+            rabbit.broker.notify_listeners(Topic::Cancellations, word.clone());
             let next = timeout(Duration::from_millis(200), listener.next()).await;
             if let Ok(Some(delivery)) = next {
                 delivery.acker.ack().await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use standfast_engine::ports::{BrokerError, MessageDestination, MessageSource};
+use standfast_engine::ports::{BrokerError, MessageDestination, MessageSource, Topic};
 use tokio::time::timeout;
 
 use crate::rig::{
@@ -244,7 +244,7 @@ pub async fn a_closed_subscription_ends(rig: &BrokerUnderTest) {
 }
 
 fn control(listener: &str) -> MessageSource {
-    MessageSource::Control { listener: listener.to_owned() }
+    MessageSource::Control { topic: Topic::Cancellations, listener: listener.to_owned() }
 }
 
 fn control_message(number: usize) -> Bytes {
@@ -256,7 +256,7 @@ pub async fn control_messages_reach_all_subscribers(rig: &BrokerUnderTest) {
     let mut second = rig.subscribe(control("w-2"), 10).await;
     let mut steps_of_work = rig.subscribe(source(), 10).await;
     for number in 0..3 {
-        rig.broker().notify_listeners(control_message(number));
+        rig.broker().notify_listeners(Topic::Cancellations, control_message(number));
     }
     for listener in [&mut first, &mut second] {
         for number in 0..3 {
@@ -273,12 +273,12 @@ pub async fn dropped_listeners_cost_nothing(rig: &BrokerUnderTest) {
     let mut first = rig.subscribe(control("w-1"), 1).await;
     let mut second = rig.subscribe(control("w-2"), 1).await;
     first.close().await;
-    rig.broker().notify_listeners(control_message(1));
+    rig.broker().notify_listeners(Topic::Cancellations, control_message(1));
     let delivery = next(&mut second).await;
     assert_eq!(delivery.body, control_message(1));
     let mut first = rig.subscribe(control("w-1"), 1).await;
     assert_no_delivery(&mut first).await;
-    rig.broker().notify_listeners(control_message(2));
+    rig.broker().notify_listeners(Topic::Cancellations, control_message(2));
     assert_eq!(next(&mut first).await.body, control_message(2));
     drop(delivery);
 }
@@ -287,12 +287,12 @@ pub async fn a_flood_of_control_messages_keeps_the_newest(rig: &BrokerUnderTest)
     let mut listener = rig.subscribe(control("w-1"), 100).await;
     let mut slow = rig.subscribe(control("w-2"), 1).await;
     for number in 0..30_000 {
-        rig.broker().notify_listeners(control_message(number));
+        rig.broker().notify_listeners(Topic::Cancellations, control_message(number));
     }
     // Some of the flood was dropped on its way; what is said after it is not.
     let heard_last = async {
         loop {
-            rig.broker().notify_listeners(control_message(99_999));
+            rig.broker().notify_listeners(Topic::Cancellations, control_message(99_999));
             for _ in 0..1_000 {
                 let Ok(delivery) = timeout(Duration::from_millis(200), listener.next()).await
                 else {

@@ -9,7 +9,6 @@ pub(crate) mod hold;
 pub(crate) mod lease;
 pub(crate) mod log;
 mod readable;
-#[cfg_attr(not(test), expect(dead_code, reason = "no route returns results yet"))]
 pub(crate) mod result;
 pub(crate) mod step;
 pub(crate) mod stop;

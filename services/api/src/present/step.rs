@@ -82,6 +82,7 @@ pub(crate) fn waiting_for(
     else {
         return None;
     };
+    let workers = workers.iter().filter(|worker| !worker.has_approved(state));
     wait_reason(workers, queue, handler).and_then(|reason| WaitingFor::parse(reason.as_str()))
 }
 

@@ -164,7 +164,7 @@ async fn a_running_step_says_how_long_it_may_take_and_be_silent() {
 #[tokio::test]
 async fn a_worker_that_waits_for_word_hears_of_a_stop_at_once() {
     let world = TestApi::open().await;
-    let free = world.api.control().free();
+    let free = world.api.control_waits.available_permits();
     for (mode, stop) in [("drain", false), ("halt", true)] {
         let task = world.submit(&one(json!({"timeout": {"attempt": "1h"}}))).await;
         let claim = world.claim().await;
@@ -186,7 +186,7 @@ async fn a_worker_that_waits_for_word_hears_of_a_stop_at_once() {
         world.complete(&claim, json!({"status": "succeeded"})).await;
         assert_eq!(world.get(&word(0)).await.problem(), "fenced", "it is over");
     }
-    assert_eq!(world.api.control().free(), free, "every place is free again");
+    assert_eq!(world.api.control_waits.available_permits(), free, "every place is free again");
 }
 
 #[tokio::test]
@@ -232,6 +232,7 @@ async fn a_ready_step_whose_workers_are_cut_off_from_its_queue_says_so() {
     let echo = HandlerName::new("echo").unwrap();
     let queues = std::slice::from_ref(&queue);
     let announced = WorkerAnnouncement {
+        process: &Default::default(),
         worker: &worker,
         principal: &Principal::system(),
         queues,

@@ -7,6 +7,7 @@ mod bounds;
 mod bulk_rewinds;
 mod bulk_stops;
 mod checkpoints;
+mod connections;
 mod counted;
 mod effects;
 mod forks;
@@ -17,6 +18,7 @@ mod listing;
 mod outcomes;
 mod questions;
 mod queues;
+mod result_waits;
 mod rewinds;
 mod rights;
 mod signals;
@@ -75,6 +77,7 @@ pub(crate) struct TestApi {
     pub api: Api,
     pub shutdown: CancellationToken,
     pub store: Arc<CountingStore<RedbStore>>,
+    broker: Arc<InProcessBroker>,
     router: Router,
     _dir: TempDir,
 }
@@ -111,7 +114,7 @@ impl TestApi {
         let broker = Arc::new(InProcessBroker::default());
         let engine = Engine::start(
             store.clone(),
-            broker,
+            broker.clone(),
             Arc::new(SystemClock::default()),
             Arc::new(SystemRandom),
         );
@@ -138,7 +141,13 @@ impl TestApi {
         };
         let shutdown = CancellationToken::new();
         let api = Api::new(parts, shutdown.clone());
-        Self { router: api.router(), api, shutdown, store, _dir: dir }
+        Self { router: api.router(), api, shutdown, store, broker, _dir: dir }
+    }
+
+    /// Starts the engine of another process on the same store and broker.
+    pub fn second_engine(&self) -> Engine {
+        let clock = Arc::new(SystemClock::default());
+        Engine::start(self.store.clone(), self.broker.clone(), clock, Arc::new(SystemRandom))
     }
 
     /// Makes a token; from then on every request needs one.

@@ -308,15 +308,8 @@ async fn steps_of_other_handlers_hide_none_behind_them() {
     let steps: Vec<Value> = (0..520).map(step).collect();
     world.submit(&json!({"kind": "k", "steps": steps})).await;
     let task = world.submit(&chain(&["a"])).await;
-    let ready = async || {
-        let queue = standfast_domain::ids::Queue::new("default").unwrap();
-        let (first, more) = world.api.claims().ready_steps(&queue, "", 500).await.unwrap();
-        let more = more?;
-        Some(
-            first.len() + world.api.claims().ready_steps(&queue, &more, 500).await.unwrap().0.len(),
-        )
-    };
-    while ready().await != Some(521) {
+    let queue = standfast_domain::ids::Queue::new("default").unwrap();
+    while world.api.engine().ready_steps(&queue).await.unwrap().count != 521 {
         tokio::task::yield_now().await; // roots are opened in several commits
     }
     let claim = world.claim().await;

@@ -208,10 +208,24 @@ pub async fn serve_admin(
 
 /// Binds an address, or says what to do.
 pub async fn listen(address: SocketAddr) -> Result<TcpListener, CliError> {
+    raise_open_file_limit();
     TcpListener::bind(address).await.map_err(|error| {
         CliError::new(format!("failed to listen on {address}: {error}"))
             .and("is another process there?")
     })
+}
+
+/// Each waiting client holds a connection, and the usual soft limit is 1,024 open files.
+fn raise_open_file_limit() {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+    // Bounded, because `exec` steps inherit it and some programs iterate over all descriptors.
+    const OPEN_FILES: u64 = 65_536;
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    let wanted = maximum.map_or(OPEN_FILES, |maximum| maximum.min(OPEN_FILES));
+    let current = current.map(|current| current.max(wanted));
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, maximum }) {
+        tracing::debug!(%error, "failed to raise the limit of open files");
+    }
 }
 
 async fn forward_signals(

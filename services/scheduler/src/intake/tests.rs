@@ -21,7 +21,8 @@ use standfast_engine::blobs::BlobStore;
 use standfast_engine::installation::Installation;
 use standfast_engine::outbox::{OUTBOX_MAX, OutboxSummary};
 use standfast_engine::ports::{
-    Acker, BATCH_MAX, Broker, BrokerHealth, Clock, IndexRange, QueueDepth, StoreError, Subscription,
+    Acker, BATCH_MAX, Broker, BrokerHealth, Clock, IndexRange, QueueDepth, StoreError,
+    Subscription, Topic,
 };
 use standfast_engine::submission::RETENTION_DEFAULT;
 use standfast_engine::time::SystemRandom;
@@ -98,8 +99,8 @@ impl Broker for UnreliableBroker {
         }
     }
 
-    fn notify_listeners(&self, body: Bytes) {
-        self.inner.notify_listeners(body);
+    fn notify_listeners(&self, topic: Topic, body: Bytes) {
+        self.inner.notify_listeners(topic, body);
     }
 
     async fn subscribe(

@@ -1,10 +1,11 @@
 //! Says again and again that the worker lives, and how full it is.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use standfast_domain::ids::{HandlerName, Queue};
-use standfast_engine::registry::{ANNOUNCEMENT_TTL, WorkerAnnouncement, WorkerLoad};
+use standfast_engine::registry::{ANNOUNCEMENT_TTL, WorkerAnnouncement, WorkerLoad, WorkerProcess};
 
 use super::runtime::WorkerRuntime;
 
@@ -19,6 +20,12 @@ impl WorkerRuntime {
         let worker = &self.worker;
         let names: Vec<HandlerName> = worker.names.iter().cloned().collect();
         let (id, principal) = (&worker.settings.worker, &self.runner.actor);
+        let process = WorkerProcess {
+            host: Some(rustix::system::uname().nodename().to_string_lossy().into_owned()),
+            pid: Some(std::process::id()),
+            receives_referrals: true,
+            connection: None,
+        };
         loop {
             let known = worker.gauges.queues();
             let queues: Vec<Queue> = known.keys().cloned().collect();
@@ -30,27 +37,27 @@ impl WorkerRuntime {
                 unsubscribed: &cut_off.map(|(queue, _)| queue).collect::<Vec<_>>(),
                 handlers: &names,
                 load: Some(self.load()),
+                process: &process,
             };
             if let Err(error) = worker.registry.announce(announced).await {
                 tracing::debug!(%error, "worker not announced");
             }
             let loaded = async {
-                worker.load_changed.notified().await;
+                self.load_changed.notified().await;
                 tokio::time::sleep(LOAD_ANNOUNCE_DELAY).await;
             };
             tokio::select! {
                 biased;
                 () = tokio::time::sleep(ANNOUNCEMENT_TTL.to_std() / 3) => {}
-                () = worker.subscribed.notified() => {}
+                () = self.subscriptions_changed.notified() => {}
                 () = loaded => {}
-                () = self.shutdown.cancelled() => return,
+                () = self.runner.shutdown.cancelled() => return,
             }
         }
     }
 
     fn load(&self) -> WorkerLoad {
         let concurrency = u32::from(self.worker.settings.concurrency);
-        let free = u32::try_from(self.slots.available_permits()).unwrap_or(u32::MAX);
-        WorkerLoad { concurrency, running: concurrency.saturating_sub(free) }
+        WorkerLoad { concurrency, running: self.running.load(Ordering::Relaxed) }
     }
 }

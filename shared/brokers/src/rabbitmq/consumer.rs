@@ -367,10 +367,13 @@ impl ConsumerTask {
     /// Gives the queue to consume. A listener to control has a new one each time: the broker may
     /// not have noticed yet that the connection before is gone, and the queue of it with it.
     async fn own_queue(&self, channel: &Channel) -> Result<String, BrokerError> {
-        let MessageSource::Control { .. } = self.source else { return Ok(self.queue.clone()) };
+        let MessageSource::Control { topic, .. } = self.source else {
+            return Ok(self.queue.clone());
+        };
         let number = self.opened.fetch_add(1, Ordering::Relaxed) + 1;
         let queue = format!("{}.{number}", self.queue);
-        topology::declare_listener(channel, &self.context.settings.names, &queue).await?;
+        let exchange = self.context.settings.names.broadcast_exchange(topic);
+        topology::declare_listener(channel, &exchange, &queue).await?;
         Ok(queue)
     }
 

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use tracing::{debug, warn};
 
 use super::connection::{ConnectionHandle, RabbitConnection, RetryBackoff, open_channel};
-use super::settings::{BrokerNames, PREFIX, short_string};
+use super::settings::{PREFIX, short_string};
 use super::topology;
 
 /// Words that wait while the broker is away; more are dropped. Some 200 bytes each.
@@ -40,26 +40,22 @@ impl Drop for ControlPublisher {
 
 impl ControlPublisher {
     /// Begins to speak over a connection.
-    pub(crate) fn start(names: BrokerNames, link: ConnectionHandle) -> Self {
+    pub(crate) fn start(exchange: String, link: ConnectionHandle) -> Self {
         let (messages, said) = mpsc::channel(PENDING_MESSAGES_MAX);
-        let task = tokio::spawn(run_publisher(names, link, said)).abort_handle();
+        let task = tokio::spawn(run_publisher(exchange, link, said)).abort_handle();
         Self { messages, task }
     }
 
     /// Takes a word, or drops it if too many wait.
     pub(crate) fn publish(&self, body: Bytes) {
         if self.messages.try_send(body).is_err() {
-            debug!("a control message was dropped; heartbeats tell the same");
+            debug!("a broadcast was dropped because the buffer is full");
         }
     }
 }
 
 /// Opens channel after channel and sends what waits. A fault that stays is logged once.
-async fn run_publisher(
-    names: BrokerNames,
-    link: ConnectionHandle,
-    mut said: mpsc::Receiver<Bytes>,
-) {
+async fn run_publisher(exchange: String, link: ConnectionHandle, mut said: mpsc::Receiver<Bytes>) {
     let mut next = None;
     let mut pauses = RetryBackoff::new();
     let mut warned = false;
@@ -68,31 +64,31 @@ async fn run_publisher(
             next = said.recv().await;
         }
         let Some(live) = link.wait_unblocked().await.filter(|_| next.is_some()) else { return };
-        let fault = match open(&names, &live).await {
+        let fault = match open(&exchange, &live).await {
             Ok(channel) => {
                 (pauses, warned) = (RetryBackoff::new(), false);
-                send(&names, &channel, &mut next, &mut said).await
+                send(&exchange, &channel, &mut next, &mut said).await
             }
             Err(fault) => Some(fault),
         };
         let Some(fault) = fault else { return };
         if !warned {
-            warn!(%fault, "workers hear of stops by their heartbeats alone; retrying");
+            warn!(%fault, exchange, "failed to broadcast; retrying");
             warned = true;
         }
         tokio::time::sleep(pauses.next()).await;
     }
 }
 
-async fn open(names: &BrokerNames, live: &RabbitConnection) -> Result<Channel, BrokerError> {
+async fn open(exchange: &str, live: &RabbitConnection) -> Result<Channel, BrokerError> {
     let channel = open_channel(live).await?;
-    topology::declare_control(&channel, names).await?;
+    topology::declare_control(&channel, exchange).await?;
     Ok(channel)
 }
 
 /// Sends until the channel fails; none once nobody speaks any more.
 async fn send(
-    names: &BrokerNames,
+    exchange: &str,
     channel: &Channel,
     next: &mut Option<Bytes>,
     said: &mut mpsc::Receiver<Bytes>,
@@ -102,7 +98,7 @@ async fn send(
             Some(body) => body.clone(),
             None => next.insert(said.recv().await?).clone(),
         };
-        match timeout(WRITE_TIMEOUT, publish(names, channel, &body)).await {
+        match timeout(WRITE_TIMEOUT, publish(exchange, channel, &body)).await {
             Ok(Ok(())) => *next = None,
             Ok(Err(fault)) => return Some(fault),
             Err(_) => {
@@ -113,13 +109,13 @@ async fn send(
     }
 }
 
-async fn publish(names: &BrokerNames, channel: &Channel, body: &[u8]) -> Result<(), BrokerError> {
+async fn publish(exchange: &str, channel: &Channel, body: &[u8]) -> Result<(), BrokerError> {
     let properties = BasicProperties::default()
         .with_delivery_mode(TRANSIENT)
         .with_content_type(short_string("application/json")?)
         .with_app_id(short_string(PREFIX)?);
     let options = BasicPublishOptions { mandatory: false, immediate: false };
-    let exchange = short_string(names.control_exchange())?;
+    let exchange = short_string(exchange)?;
     let sent = channel.basic_publish(exchange, short_string("")?, options, body, properties).await;
     sent.map(drop).map_err(|error| BrokerError::Unavailable(error.to_string()))
 }

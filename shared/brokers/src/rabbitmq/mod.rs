@@ -31,7 +31,7 @@ use lapin::types::{AMQPValue, FieldTable};
 use standfast_domain::ids::Queue;
 use standfast_engine::ports::{
     Broker, BrokerError, BrokerHealth, BrokerMessage, MessageDestination, MessageSource,
-    QueueDepth, Subscription,
+    QueueDepth, Subscription, Topic,
 };
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -80,7 +80,8 @@ pub struct RabbitBroker {
     settings: Arc<RabbitSettings>,
     publisher: Publisher,
     publish_probe: PublishProbe,
-    control_publisher: ControlPublisher,
+    /// One per topic, so that a burst on one drops no message of another.
+    control_publishers: [ControlPublisher; Topic::ALL.len()],
     publishing: ConnectionHandle,
     consuming: ConnectionHandle,
     counts: Arc<SharedRabbitCounters>,
@@ -107,7 +108,12 @@ impl RabbitBroker {
         let broker = Self {
             publisher: Publisher::start(publishing.clone(), counts.clone()),
             publish_probe: PublishProbe::start(settings.clone(), publishing.clone()),
-            control_publisher: ControlPublisher::start(settings.names.clone(), publishing.clone()),
+            control_publishers: Topic::ALL.map(|topic| {
+                ControlPublisher::start(
+                    settings.names.broadcast_exchange(topic),
+                    publishing.clone(),
+                )
+            }),
             settings,
             publishing,
             consuming,
@@ -338,8 +344,8 @@ impl Broker for RabbitBroker {
             .collect()
     }
 
-    fn notify_listeners(&self, body: Bytes) {
-        self.control_publisher.publish(body);
+    fn notify_listeners(&self, topic: Topic, body: Bytes) {
+        self.control_publishers[topic as usize].publish(body);
     }
 
     async fn subscribe(

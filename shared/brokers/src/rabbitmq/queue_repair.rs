@@ -220,7 +220,10 @@ mod tests {
         let listener = "w".to_owned();
         assert!(
             !is_dispensable(&MessageSource::Intake)
-                && !is_dispensable(&MessageSource::Control { listener })
+                && !is_dispensable(&MessageSource::Control {
+                    topic: standfast_engine::ports::Topic::Results,
+                    listener
+                })
         );
     }
 }

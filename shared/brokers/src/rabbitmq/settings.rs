@@ -6,7 +6,7 @@ use std::time::Duration;
 use lapin::types::ShortString;
 use lapin::uri::AMQPUri;
 use standfast_domain::ids::{Queue, check_name};
-use standfast_engine::ports::{BrokerError, MessageSource};
+use standfast_engine::ports::{BrokerError, MessageSource, Topic};
 
 /// Seconds between heartbeats unless the URL says otherwise: a dead peer is noticed after twice
 /// that. The broker's own default of 60 s would leave a worker deaf for two minutes.
@@ -174,6 +174,15 @@ impl BrokerNames {
         format!("{}.control", self.prefix)
     }
 
+    /// The fanout exchange of a topic.
+    pub fn broadcast_exchange(&self, topic: Topic) -> String {
+        match topic {
+            Topic::Cancellations => self.control_exchange(),
+            Topic::Referrals => format!("{}.referrals", self.prefix),
+            Topic::Results => format!("{}.results", self.prefix),
+        }
+    }
+
     /// The exchange of what happens to tasks: `standfast.events`.
     pub fn events_exchange(&self) -> String {
         format!("{}.events", self.prefix)
@@ -194,7 +203,9 @@ impl BrokerNames {
             MessageSource::Steps(queue) => self.steps(queue),
             MessageSource::Intake => self.intake(),
             MessageSource::DeadSteps => self.dead_steps(),
-            MessageSource::Control { listener } => self.control(listener),
+            MessageSource::Control { topic, listener } => {
+                format!("{}.{listener}", self.broadcast_exchange(*topic))
+            }
         }
     }
 }

@@ -10,6 +10,7 @@
 //!                           standfast.dead.steps   standfast.rejected
 //!
 //! exchange standfast.control ── to all ──▶ standfast.control.LISTENER.N, one a process
+//! exchanges standfast.referrals and standfast.results: the same
 //! exchange standfast.events ── hold.opened.KIND, task.completed.KIND, … ──▶ queues of others
 //! ```
 //!
@@ -28,7 +29,7 @@ use lapin::options::{
 use lapin::types::{AMQPValue, FieldTable};
 use lapin::{Channel, ErrorKind, ExchangeKind};
 use standfast_domain::ids::Queue;
-use standfast_engine::ports::{BrokerError, MessageSource};
+use standfast_engine::ports::{BrokerError, MessageSource, Topic};
 use tokio::time::timeout;
 
 use super::settings::{BrokerNames, CALL_TIMEOUT, short_string};
@@ -132,7 +133,8 @@ pub(crate) async fn remove(
         let delete = channel.queue_delete(short_string(queue)?, QueueDeleteOptions::default());
         delete.await.map_err(away)?;
     }
-    for exchange in [names.exchange(), names.dead_exchange(), names.events_exchange()] {
+    let exchanges = [names.exchange(), names.dead_exchange(), names.events_exchange()];
+    for exchange in exchanges.into_iter().chain(Topic::ALL.map(|it| names.broadcast_exchange(it))) {
         let delete =
             channel.exchange_delete(short_string(exchange)?, ExchangeDeleteOptions::default());
         delete.await.map_err(away)?;
@@ -148,7 +150,7 @@ pub(crate) async fn declare_base(
     let (exchange, dead) = (names.exchange(), names.dead_exchange());
     declare_exchange(channel, &exchange, ExchangeKind::Direct).await?;
     declare_exchange(channel, &dead, ExchangeKind::Direct).await?;
-    declare_control(channel, names).await?;
+    declare_control(channel, &names.control_exchange()).await?;
     declare_exchange(channel, &names.events_exchange(), ExchangeKind::Topic).await?;
     declare_queue(channel, &names.rejected(), retained_arguments()?).await?;
     bind(channel, &names.rejected(), &dead, DEAD_INTAKE_KEY).await?;
@@ -162,19 +164,17 @@ pub(crate) async fn declare_base(
 }
 
 /// Declares the exchange of what all listeners are to hear.
-pub(crate) async fn declare_control(
-    channel: &Channel,
-    names: &BrokerNames,
-) -> Result<(), BrokerError> {
-    Ok(declare_exchange(channel, &names.control_exchange(), ExchangeKind::Fanout).await?)
+pub(crate) async fn declare_control(channel: &Channel, exchange: &str) -> Result<(), BrokerError> {
+    Ok(declare_exchange(channel, exchange, ExchangeKind::Fanout).await?)
 }
 
 /// Declares a listener's own queue, which goes with its connection or its consumer.
 pub(crate) async fn declare_listener(
     channel: &Channel,
-    names: &BrokerNames,
+    exchange: &str,
     queue: &str,
 ) -> Result<(), BrokerError> {
+    declare_control(channel, exchange).await?;
     let options = QueueDeclareOptions { exclusive: true, auto_delete: true, ..Default::default() };
     let arguments = table([
         ("x-queue-type", text("classic")), // the only one that can be exclusive
@@ -183,7 +183,7 @@ pub(crate) async fn declare_listener(
     ])?;
     let call = channel.queue_declare(short_string(queue)?, options, arguments);
     call_with_timeout(&format!("queue `{queue}`"), call).await?;
-    Ok(bind(channel, queue, &names.control_exchange(), "").await?)
+    Ok(bind(channel, queue, exchange, "").await?)
 }
 
 async fn declare_steps(

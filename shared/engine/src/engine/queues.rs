@@ -1,6 +1,6 @@
 //! The installation's list of queues: where the sweep of what is ready looks.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use standfast_domain::commit::{IndexChange, IndexScope, Scope};
@@ -9,7 +9,7 @@ use standfast_domain::index::{parse_ready_member, ready_index};
 use standfast_domain::plan::{StepPlan, nested_steps};
 use standfast_domain::time::Time;
 
-use super::Engine;
+use super::{Engine, partitions_of};
 use crate::EngineError;
 use crate::ports::{BATCH_MAX, IndexRange};
 
@@ -90,27 +90,36 @@ impl Engine {
         Ok(names.into_iter().filter_map(|name| Queue::new(name).ok()).collect())
     }
 
-    /// Counts a queue's steps that are ready and not claimed, over all partitions. The broker's own
-    /// depth says less: messages only wake, and one may be lost or doubled.
+    /// Counts the steps of a queue that are waiting for a worker, excluding those of held tasks.
+    /// The broker's queue depth is less exact, because messages can be lost or duplicated.
     pub async fn ready_steps(&self, queue: &Queue) -> Result<ReadySteps, EngineError> {
         let index = ready_index(queue);
-        let homes: Vec<(IndexScope, String)> =
+        let indexes: Vec<(IndexScope, String)> =
             Partition::all().map(|p| (IndexScope::Partition(p), index.clone())).collect();
-        let count: u64 = self.core.store.count_entries(&homes).await?.iter().sum();
-        if count == 0 {
-            return Ok(ReadySteps::default());
+        let counts = self.core.store.count_entries(&indexes).await?;
+        let mut counts: BTreeMap<Partition, u64> =
+            Partition::all().zip(counts).filter(|(_, count)| *count > 0).collect();
+        let held = self.held_trees(&Vec::from_iter(counts.keys().copied())).await?;
+        // Only partitions with held tasks have to be counted entry by entry.
+        let mixed = partitions_of(&held);
+        counts.retain(|partition, _| !mixed.contains(partition));
+        let (mut count, mut oldest_since) = (counts.values().sum(), None);
+        self.visit_indexes(std::slice::from_ref(&index), &mixed, |member| {
+            if let Some((since, ..)) = parse_ready_member(member).filter(|it| !held.contains(&it.1))
+            {
+                count += 1;
+                oldest_since = Some(since.min(oldest_since.unwrap_or(since)));
+            }
+        })
+        .await?;
+        let first =
+            |partition| IndexRange { limit: 1, ..IndexRange::first_page(partition, &index) };
+        let ranges: Vec<IndexRange> = counts.into_keys().map(first).collect();
+        if !ranges.is_empty() {
+            let pages = self.core.store.read_ranges(&ranges).await?;
+            let since = pages.iter().flatten().filter_map(|it| Some(parse_ready_member(it)?.0));
+            oldest_since = since.chain(oldest_since).min();
         }
-        let first = |(index_scope, index)| IndexRange {
-            index_scope,
-            index,
-            after: String::new(),
-            before: None,
-            limit: 1,
-            reverse: false,
-        };
-        let ranges: Vec<IndexRange> = homes.into_iter().map(first).collect();
-        let pages = self.core.store.read_ranges(&ranges).await?;
-        let since = pages.iter().flatten().filter_map(|entry| Some(parse_ready_member(entry)?.0));
-        Ok(ReadySteps { count, oldest_since: since.min() })
+        Ok(ReadySteps { count, oldest_since })
     }
 }

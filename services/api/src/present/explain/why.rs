@@ -1,5 +1,7 @@
 //! 2: why a task is not moving, and who or what can change that.
 
+use standfast_domain::ids::Principal;
+use standfast_domain::plan::Uses;
 use standfast_domain::record::{Claim, StepStatus};
 use standfast_domain::time::Time;
 use standfast_protocol::explain::{MissingProcess, TaskBlockers, WaitingStep};
@@ -136,6 +138,14 @@ fn not_starting(facts: &ExplainContext<'_>, live: &ActiveStep, since: Time) -> W
     }
 }
 
+/// Returns the principal of a worker that could run a step if it had not approved it.
+fn approving_worker(facts: &ExplainContext<'_>, live: &ActiveStep) -> Option<Principal> {
+    let plan = &facts.definitions.get(&live.step)?.plan;
+    let Uses::Handler(handler) = &plan.uses else { return None };
+    let mut serving = facts.workers.iter().filter(|worker| worker.serves(&plan.queue, handler));
+    serving.find(|worker| worker.has_approved(&live.state))?.principal.clone()
+}
+
 fn not_starting_lines(
     facts: &ExplainContext<'_>,
     live: &ActiveStep,
@@ -160,6 +170,17 @@ fn not_starting_lines(
     let mut lines = match (found.waiting_for, held) {
         (_, Some(hold)) => {
             vec![format!("`{name}` is ready and waits for the hold `{}`", hold.reason)]
+        }
+        (Some(WaitingFor::NoWorker), None)
+            if let Some(approver) = approving_worker(facts, live) =>
+        {
+            vec![
+                format!("`{name}` has waited {waited}: its only workers use an approver's token"),
+                format!("{approver} approved it, and a step never runs as its own approver"),
+                "give the worker its own token: \
+                 standfast token create --role worker --principal worker:NAME"
+                    .to_owned(),
+            ]
         }
         (Some(reason), None) => {
             let definition = facts.definitions.get(&live.step);

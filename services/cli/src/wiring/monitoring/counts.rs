@@ -120,13 +120,13 @@ fn of_worker(
         name,
         "Deliveries that woke for nothing, by reason",
         "reason",
-        &gauges.unneeded_deliveries,
+        &gauges.deliveries.unneeded,
     )?;
     let name = "standfast_worker_deliveries_malformed";
-    page.counter(name, "Deliveries that could not be read", read(&gauges.malformed))?;
+    page.counter(name, "Deliveries that could not be read", read(&gauges.deliveries.malformed))?;
     let name = "standfast_worker_deliveries_held";
     let help = "Deliveries held because the store does not answer";
-    page.gauge(name, help, &[], read(&gauges.deliveries_held))?;
+    page.gauge(name, help, &[], read(&gauges.deliveries.held))?;
     let queues: Vec<(String, QueueGauges)> =
         gauges.queues().into_iter().map(|(queue, counts)| (queue.to_string(), counts)).collect();
     let of = |value: fn(&QueueGauges) -> u64| {

@@ -1,19 +1,18 @@
-//! What a worker receives of one queue: as much as it can run, and a reserve while its attempts
-//! are short.
+//! One worker's subscriptions to one queue.
 //!
-//! A delivery that waits within a worker is one that no other worker has. So the prefetch is the
-//! worker's own concurrency, and while attempts last long it stays so. While they are over within
-//! moments, the way to the broker and back would leave slots empty; then a second subscription
-//! keeps more at hand. As soon as attempts grow longer it ceases, and what it has not given goes
-//! back at once.
+//! A prefetched message is unavailable to other workers, so the prefetch equals the worker's
+//! concurrency. With very short attempts, the round trip to the broker would leave slots empty, so
+//! a second subscription keeps a reserve. It is cancelled as soon as attempts get longer.
 
 use std::time::Duration;
 
 use standfast_domain::ids::Queue;
-use standfast_engine::Engine;
-use standfast_engine::ports::{BrokerError, Delivery, MessageSource, Subscription};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::Engine;
+use crate::ports::{BrokerError, Delivery, MessageSource, Subscription};
 
 /// The shortest time between two looks at how many attempts have ended.
 const ADJUST_INTERVAL_MIN: Duration = Duration::from_millis(100);
@@ -30,12 +29,44 @@ const COOLDOWN_MIN: Duration = Duration::from_secs(1);
 const COOLDOWN_MAX: Duration = Duration::from_secs(60);
 /// The least that a reserve holds: what many short attempts need while the broker is asked.
 const RESERVE_MIN: u16 = 200;
+/// The delay before a rejected subscription is retried.
+const SUBSCRIBE_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 type PendingSubscription = JoinHandle<Result<Box<dyn Subscription>, BrokerError>>;
 
+/// The subscription that lasts as long as the consumer.
+enum MainSubscription {
+    Opening(AbortOnDropHandle<Box<dyn Subscription>>),
+    Open(Box<dyn Subscription>),
+}
+
+impl MainSubscription {
+    fn open(engine: Engine, queue: Queue, prefetch: u16) -> Self {
+        Self::Opening(AbortOnDropHandle::new(tokio::spawn(async move {
+            loop {
+                match engine.broker().subscribe(MessageSource::Steps(queue.clone()), prefetch).await
+                {
+                    Ok(subscription) => return subscription,
+                    Err(error) => tracing::warn!(%queue, %error, "failed to subscribe; retrying"),
+                }
+                tokio::time::sleep(SUBSCRIBE_RETRY_DELAY).await;
+            }
+        })))
+    }
+
+    async fn next(&mut self) -> Option<Delivery> {
+        loop {
+            match self {
+                Self::Opening(opening) => *self = Self::Open(opening.await.ok()?),
+                Self::Open(subscription) => return subscription.next().await,
+            }
+        }
+    }
+}
+
 /// Where the next message may come from.
 struct DeliverySources {
-    main: Box<dyn Subscription>,
+    main: MainSubscription,
     reserve: Option<Box<dyn Subscription>>,
     opening: Option<PendingSubscription>,
 }
@@ -120,13 +151,15 @@ pub(crate) struct QueueConsumer {
 }
 
 impl QueueConsumer {
-    /// Begins with what was subscribed.
+    /// Creates a consumer. Without `main`, it subscribes in the background.
     pub(crate) fn new(
         engine: Engine,
         queue: Queue,
         concurrency: u16,
-        main: Box<dyn Subscription>,
+        main: Option<Box<dyn Subscription>>,
     ) -> Self {
+        let open = || MainSubscription::open(engine.clone(), queue.clone(), concurrency);
+        let main = main.map_or_else(open, MainSubscription::Open);
         Self {
             engine,
             queue,
@@ -146,7 +179,7 @@ impl QueueConsumer {
 
     /// True while the broker has the main consumer.
     pub(crate) fn subscribed(&self) -> bool {
-        self.sources.main.is_subscribed()
+        matches!(&self.sources.main, MainSubscription::Open(main) if main.is_subscribed())
     }
 
     /// Looks at how many attempts of the queue have ended since the start, and opens or ends the
@@ -162,7 +195,7 @@ impl QueueConsumer {
         if !short {
             return self.end_reserve().await;
         }
-        if !doubled && self.cooldown.is_over(self.adjusted_at) {
+        if !doubled && self.subscribed() && self.cooldown.is_over(self.adjusted_at) {
             self.cooldown.start(self.adjusted_at);
             let (engine, queue) = (self.engine.clone(), self.queue.clone());
             let prefetch = reserve_size(self.concurrency);
@@ -191,7 +224,10 @@ impl QueueConsumer {
         if let Some(mut opening) = opening {
             reserve = await_subscription(&mut opening).await;
         }
-        let mut all = vec![main];
+        let mut all = match main {
+            MainSubscription::Open(main) => vec![main],
+            MainSubscription::Opening(_) => Vec::new(),
+        };
         all.extend(reserve);
         for subscription in &mut all {
             subscription.cancel().await;
@@ -232,9 +268,9 @@ mod tests {
 
     use async_trait::async_trait;
     use bytes::Bytes;
-    use standfast_engine::ports::Acker;
 
     use super::*;
+    use crate::ports::Acker;
 
     const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -343,7 +379,7 @@ mod tests {
             Ok(Box::new(StubSubscription(VecDeque::from([delivery("early")])))
                 as Box<dyn Subscription>)
         });
-        let main = Box::new(StubSubscription(VecDeque::new()));
+        let main = MainSubscription::Open(Box::new(StubSubscription(VecDeque::new())));
         let mut sources = DeliverySources { main, reserve: None, opening: Some(opening) };
         let given = tokio::time::timeout(PATIENCE, sources.next()).await.expect("it is given");
         assert_eq!(given.and_then(|delivery| delivery.message_id).as_deref(), Some("early"));

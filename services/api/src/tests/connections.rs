@@ -1,0 +1,328 @@
+//! Workers on real WebSocket connections.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use futures::{SinkExt, StreamExt};
+use serde_json::{Value, json};
+use standfast_domain::ids::{Principal, Queue};
+use standfast_engine::ports::MessageSource;
+use standfast_engine::tokens::Role;
+use tokio::net::{TcpListener, TcpStream};
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::client::IntoClientRequest;
+
+use super::{TestApi, chain, request};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+struct TestWorker {
+    id: Value,
+    socket: WebSocketStream<TcpStream>,
+    inbox: VecDeque<Value>,
+}
+
+fn hello(worker: &str, handler: &str) -> Value {
+    json!({"type": "hello", "body": {
+        "worker": worker, "queues": ["idle", "default"], "handlers": [{"name": handler}],
+        "concurrency": 2, "host": "box", "pid": 7,
+    }})
+}
+
+impl TestWorker {
+    async fn open(world: &TestApi, hello: Value, token: Option<&str>) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        tokio::spawn(crate::serve(listener, world.api.clone()));
+        let mut request =
+            format!("ws://{address}/v1/workers/connect").into_client_request().unwrap();
+        if let Some(token) = token {
+            request
+                .headers_mut()
+                .insert("authorization", format!("Bearer {token}").parse().unwrap());
+        }
+        let stream = TcpStream::connect(address).await.unwrap();
+        let (socket, _) = tokio_tungstenite::client_async(request, stream).await.unwrap();
+        let mut worker =
+            Self { id: hello["body"]["worker"].clone(), socket, inbox: VecDeque::new() };
+        worker.send(hello).await;
+        worker
+    }
+
+    async fn connect(world: &TestApi, hello: Value, slots: u32) -> Self {
+        let mut worker = Self::open(world, hello, None).await;
+        worker.receive("welcome").await;
+        worker.send(json!({"type": "credit", "slots": slots})).await;
+        worker
+    }
+
+    async fn send(&mut self, message: impl ToString) {
+        self.socket.send(message.to_string().into()).await.unwrap();
+    }
+
+    /// Returns the next message of a type. Others stay in the inbox.
+    async fn receive(&mut self, kind: &str) -> Value {
+        let deadline = tokio::time::Instant::now() + PATIENCE;
+        loop {
+            if let Some(at) = self.inbox.iter().position(|message| message["type"] == kind) {
+                return self.inbox.remove(at).unwrap();
+            }
+            let frame = tokio::time::timeout_at(deadline, self.socket.next()).await;
+            let Ok(Some(Ok(frame))) = frame else { panic!("no {kind} after {:?}", self.inbox) };
+            for line in frame.to_text().unwrap().lines() {
+                let message: Value = serde_json::from_str(line).unwrap();
+                match message["type"] == "ping" {
+                    true => self.send(json!({"type": "pong"})).await,
+                    false => self.inbox.push_back(message),
+                }
+            }
+        }
+    }
+
+    async fn claim(&mut self) -> Value {
+        self.receive("claim").await["claim"].take()
+    }
+
+    fn request(&self, kind: &str, claim: &Value) -> Value {
+        let body = json!({"worker": self.id, "attempt": claim["attempt"], "epoch": claim["epoch"]});
+        json!({"type": kind, "id": 1, "task": claim["task"], "step": claim["step"], "body": body})
+    }
+
+    fn completion(&self, claim: &Value, release: bool) -> Value {
+        let mut message = self.request("complete", claim);
+        message["body"]["outcome"] = json!({"status": "succeeded", "output": "OUTPUT"});
+        message["release"] = json!(release);
+        message
+    }
+
+    async fn call(&mut self, message: impl ToString) -> Value {
+        self.send(message).await;
+        self.receive("response").await
+    }
+
+    async fn complete(&mut self, claim: &Value, release: bool) {
+        let response = self.call(self.completion(claim, release)).await;
+        assert_eq!(response["status"], 200, "{response}");
+    }
+
+    async fn run(&mut self, steps: usize) -> Vec<Value> {
+        let mut claims = Vec::new();
+        for _ in 0..steps {
+            let claim = self.claim().await;
+            self.complete(&claim, true).await;
+            claims.push(claim);
+        }
+        claims
+    }
+}
+
+fn parallel(handler: &str, steps: usize) -> Value {
+    let steps = (0..steps).map(|n| json!({"id": format!("s{n}"), "uses": handler}));
+    json!({"kind": "test", "steps": Value::from_iter(steps)})
+}
+
+fn default_queue() -> Queue {
+    Queue::new("default").unwrap()
+}
+
+async fn until(mut condition: impl AsyncFnMut() -> bool) {
+    let reached = async {
+        while !condition().await {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, reached).await.expect("the condition to hold");
+}
+
+async fn ready(world: &TestApi) -> u64 {
+    world.api.engine().ready_steps(&default_queue()).await.unwrap().count
+}
+
+async fn messages(world: &TestApi) -> u64 {
+    world.api.engine().broker().depth(&default_queue()).await.unwrap().ready
+}
+
+#[tokio::test]
+async fn a_chain_runs_on_one_slot_and_one_message_beside_an_idle_queue() {
+    let world = TestApi::open().await;
+    let mut worker = TestWorker::connect(&world, hello("w", "echo"), 1).await;
+    let task = world.submit(&chain(&["a", "b", "c"])).await;
+    assert_eq!(worker.run(3).await[2]["step"], "c");
+    assert_eq!(world.get(&format!("/v1/tasks/{task}/result")).await.json()["output"], "OUTPUT");
+    assert_eq!(world.api.engine().counters().read()[2], 1, "step messages");
+    let listed = &world.get("/v1/workers").await.json()["workers"][0];
+    assert_eq!((&listed["host"], &listed["pid"]), (&json!("box"), &json!(7)));
+    drop(worker);
+    until(async || world.announced().await.is_empty()).await;
+}
+
+#[tokio::test]
+async fn steps_prefetched_for_a_worker_without_credit_run_on_another() {
+    let world = TestApi::open().await;
+    let mut busy = TestWorker::connect(&world, hello("busy", "echo"), 1).await;
+    world.submit(&parallel("echo", 3)).await;
+    let claim = busy.claim().await;
+    busy.complete(&claim, false).await;
+    TestWorker::connect(&world, hello("idle", "echo"), 1).await.run(2).await;
+    busy.send(json!({"type": "drain"})).await;
+    busy.receive("drained").await;
+    assert_eq!(busy.inbox, [] as [Value; 0]);
+}
+
+#[tokio::test]
+async fn workers_with_different_handlers_share_a_queue() {
+    let world = TestApi::open().await;
+    let mut slow = TestWorker::connect(&world, hello("w1", "slow"), 1).await;
+    let mut quick = TestWorker::connect(&world, hello("w2", "quick"), 1).await;
+    world.submit(&parallel("slow", 30)).await;
+    world.submit(&parallel("quick", 10)).await;
+    assert!(quick.run(10).await.iter().all(|claim| claim["handler"] == "quick"));
+    assert!(slow.run(30).await.iter().all(|claim| claim["handler"] == "slow"));
+    until(async || messages(&world).await == 0).await;
+}
+
+#[tokio::test]
+async fn a_worker_that_consumes_amqp_itself_gets_its_message_back() {
+    let world = TestApi::open().await;
+    let own = json!({"worker": "amqp", "queues": ["default"], "handlers": [{"name": "own"}]});
+    world.post("/v1/workers", &own).await;
+    let _other = TestWorker::connect(&world, hello("w", "echo"), 1).await;
+    let (task, engine) = (world.submit(&parallel("own", 1)).await, world.api.engine());
+    until(async || engine.counters().read()[2] > 1).await;
+    let mut queue =
+        engine.broker().subscribe(MessageSource::Steps(default_queue()), 1).await.unwrap();
+    let delivery = tokio::time::timeout(PATIENCE, queue.next()).await.unwrap().unwrap();
+    assert_eq!(serde_json::from_slice::<Value>(&delivery.body).unwrap()["task"], task);
+}
+
+#[tokio::test]
+async fn polling_workers_leave_no_messages() {
+    let world = TestApi::open().await;
+    world.submit(&parallel("echo", 100)).await;
+    until(async || messages(&world).await == 100).await;
+    let poll = json!({"worker": "w", "queues": ["idle", "default"], "handlers": ["echo"]});
+    assert_eq!(world.post("/v1/claims", &poll).await.status, 200);
+    until(async || messages(&world).await == 0).await;
+    for _ in 1..100 {
+        world.claim().await;
+    }
+}
+
+#[tokio::test]
+async fn the_steps_of_paused_tasks_and_their_children_neither_count_nor_block() {
+    let world = TestApi::open().await;
+    let with = json!({"each": [1, 2, 3], "plan": parallel("echo", 2)});
+    let parent = json!({"kind": "test", "steps": [{"id": "all", "uses": "task", "with": with}]});
+    let paused = [world.submit(&parent).await, world.submit(&parallel("echo", 600)).await];
+    until(async || ready(&world).await == 606).await;
+    for task in &paused {
+        assert_eq!(world.post(&format!("/v1/tasks/{task}/pause"), &json!({})).await.status, 200);
+    }
+    let task = world.submit(&parallel("echo", 2)).await;
+    assert_eq!(ready(&world).await, 2);
+    assert_eq!(world.claim().await["task"], task);
+    let mut worker = TestWorker::connect(&world, hello("w2", "echo"), 1).await;
+    assert_eq!(worker.run(1).await[0]["task"], task);
+    world.post(&format!("/v1/tasks/{}/resume", paused[0]), &json!({})).await;
+    worker.run(6).await;
+    assert_eq!(ready(&world).await, 0);
+}
+
+#[tokio::test]
+async fn a_reconnect_keeps_running_attempts_and_recovers_undelivered_ones_uncharged() {
+    let world = TestApi::open().await;
+    let mut first = TestWorker::connect(&world, hello("w", "echo"), 2).await;
+    for _ in 0..2 {
+        world.submit(&chain(&["a"])).await; // allows one attempt
+    }
+    let (running, undelivered) = (first.claim().await, first.claim().await);
+    drop(first);
+    let mut again = hello("w", "echo");
+    again["attempts"] = json!([{"task": running["task"], "step": "a", "attempt": 1}]);
+    let mut second = TestWorker::connect(&world, again, 1).await;
+    let recovered = second.claim().await;
+    assert_eq!((&recovered["task"], &recovered["attempt"]), (&undelivered["task"], &json!(2)));
+    second.complete(&running, true).await;
+    second.complete(&recovered, true).await;
+}
+
+#[tokio::test]
+async fn a_cancellation_is_pushed_and_ends_the_chain() {
+    let world = TestApi::open().await;
+    let mut worker = TestWorker::connect(&world, hello("w", "echo"), 1).await;
+    let task = world.submit(&chain(&["a", "b"])).await;
+    let claim = worker.claim().await;
+    world.post(&format!("/v1/tasks/{task}/stop"), &json!({})).await;
+    assert_eq!(worker.receive("cancel").await["task"], task);
+    assert_eq!(worker.call(worker.request("heartbeat", &claim)).await["body"]["stop"], true);
+    worker.complete(&claim, true).await;
+    let other = world.submit(&chain(&["c"])).await;
+    assert_eq!(worker.claim().await["task"], other);
+}
+
+#[tokio::test]
+async fn an_invalid_request_fails_alone_and_any_other_invalid_message_closes() {
+    let world = TestApi::open().await;
+    let mut worker = TestWorker::connect(&world, hello("w", "echo"), 1).await;
+    world.submit(&parallel("echo", 2)).await;
+    let claim = worker.claim().await;
+    for output in [r#""\ud83d""#, r#"{"a":1,"a":2}"#, "99999999999999999999"] {
+        let invalid = worker.completion(&claim, false).to_string().replace("\"OUTPUT\"", output);
+        assert_eq!(worker.call(invalid).await["status"], 400, "{output}");
+    }
+    worker.complete(&claim, true).await;
+    worker.complete(&claim, false).await; // a retry
+    worker.run(1).await;
+    worker.send("{").await;
+    assert_eq!(worker.receive("error").await["status"], 400);
+}
+
+#[tokio::test]
+async fn a_connection_is_bound_to_its_origin_and_token() {
+    let world = TestApi::open().await;
+    let foreign = request("GET", "/v1/workers/connect", &[("origin", "http://other.example")], "");
+    assert_eq!(world.send(foreign).await.status, 403);
+    world.submit(&chain(&["a"])).await;
+    let claim = world.claim().await;
+    let principal = Principal::new("worker:other").unwrap();
+    let token = world.api.tokens().create(Role::Worker, &principal, "test").await.unwrap();
+    let mut greeting = hello("w", "echo");
+    greeting["attempts"] = json!([{"task": claim["task"], "step": "a", "attempt": 1}]);
+    let mut worker = TestWorker::open(&world, greeting, Some(&token.secret)).await;
+    assert_eq!(worker.call(worker.completion(&claim, true)).await["status"], 409);
+    world.api.tokens().revoke(&token.id).await.unwrap();
+    assert_eq!(worker.receive("error").await["status"], 401);
+}
+
+#[tokio::test]
+async fn an_approved_step_runs_on_a_local_worker_but_not_under_its_approver() {
+    for is_local in [true, false] {
+        let world = TestApi::open().await;
+        let token = match is_local {
+            true => None,
+            false => Some(world.token(Role::Admin, "user:me").await),
+        };
+        let bearer = token.as_ref().map(|token| format!("Bearer {token}"));
+        let mut headers = vec![super::JSON];
+        headers.extend(bearer.as_deref().map(|bearer| ("authorization", bearer)));
+        let send = async |method, path: &str, body: Value| {
+            world.send(request(method, path, &headers, body.to_string())).await.json()
+        };
+        let mut worker = TestWorker::open(&world, hello("w", "echo"), token.as_deref()).await;
+        worker.receive("welcome").await;
+        let plan = json!({"kind": "test", "steps": [{"id": "a", "uses": "echo", "approval": {}}]});
+        let task = send("POST", "/v1/tasks", plan).await["url"].as_str().unwrap().to_owned();
+        let question = send("GET", &format!("{task}/steps/a/question"), Value::Null).await;
+        let answer = json!({"answer": "approve", "digest": question["digest"]});
+        send("POST", &format!("{task}/steps/a/answers"), answer).await;
+        worker.send(json!({"type": "credit", "slots": 1})).await;
+        if !is_local {
+            let why = send("GET", &format!("{task}/explain"), Value::Null).await["why"].to_string();
+            assert!(why.contains("user:me approved") && why.contains("--role worker"), "{why}");
+            let token = world.token(Role::Worker, "worker:own").await;
+            worker = TestWorker::open(&world, hello("w2", "echo"), Some(&token)).await;
+            worker.send(json!({"type": "credit", "slots": 1})).await;
+        }
+        worker.run(1).await;
+    }
+}
