@@ -1,0 +1,109 @@
+"""The processes of one benchmark run: a private Redis, a RabbitMQ virtual host and the system."""
+
+import os
+import signal
+import socket
+import subprocess
+import tempfile
+import time
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+STARTUP_SECONDS = 60
+JOB_SECONDS = 300
+# RabbitMQ refreshes the message counts of quorum queues every five seconds.
+STATISTICS_SECONDS = 6
+
+
+def free_port() -> int:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return int(listener.getsockname()[1])
+
+
+def rabbitmqctl(*arguments: str) -> str:
+    return subprocess.check_output(["rabbitmqctl", "--silent", *arguments], text=True)
+
+
+def kill(process: subprocess.Popen[bytes]) -> None:
+    with suppress(ProcessLookupError):
+        os.killpg(process.pid, signal.SIGKILL)
+    process.wait()
+
+
+class Servers(ExitStack):
+    """Starts processes on loopback, and removes them and their data on exit."""
+
+    def __init__(self, log: Path) -> None:
+        super().__init__()
+        self._log = self.enter_context(log.open("w"))
+        self._data = Path(self.enter_context(tempfile.TemporaryDirectory()))
+        self._vhost = f"standfast-bench-{os.getpid()}"
+        self._env = {k: v for k, v in os.environ.items() if not k.startswith("STANDFAST_")}
+        self._pids: dict[str, int] = {}
+
+    def start(self, name: str, *command: str | Path) -> None:
+        process = subprocess.Popen(
+            command,
+            cwd=self._data,
+            env=self._env,
+            stdout=self._log,
+            stderr=self._log,
+            start_new_session=True,
+        )
+        self._pids[name] = process.pid
+        self.callback(kill, process)
+
+    def output(self, *command: str | Path) -> str:
+        try:
+            return subprocess.check_output(
+                command, env=self._env, stderr=self._log, text=True, timeout=JOB_SECONDS
+            ).strip()
+        except subprocess.SubprocessError as error:
+            raise SystemExit(f"{error}\nsee {self._log.name}") from error
+
+    def start_redis_and_vhost(self) -> None:
+        port = free_port()
+        options = ["--bind", "127.0.0.1", "--port", str(port), "--appendonly", "yes", "--save", ""]
+        self.start("redis", "redis-server", *options)
+        rabbitmqctl("add_vhost", self._vhost)
+        self.callback(rabbitmqctl, "delete_vhost", self._vhost)
+        rabbitmqctl("set_permissions", "-p", self._vhost, "guest", ".*", ".*", ".*")
+        self._env["STANDFAST_REDIS"] = f"redis://127.0.0.1:{port}"
+        self._env["STANDFAST_AMQP"] = f"amqp://guest:guest@127.0.0.1:5672/{self._vhost}"
+        self._wait_for(port)
+
+    def start_standfast(self, binary: Path) -> None:
+        port = free_port()
+        self._env["STANDFAST_BLOBS"] = (self._data / "blobs").as_uri()
+        token = self.output(binary, "token", "create", "--role=admin", "--principal=user:bench")
+        self.start("api", binary, "api", "--listen", f"127.0.0.1:{port}")
+        self.start("scheduler", binary, "scheduler")
+        self._env |= {"STANDFAST_TOKEN": token, "STANDFAST_URL": f"http://127.0.0.1:{port}"}
+        self._wait_for(port)
+
+    def start_restate(self, binary: Path) -> None:
+        node, ingress, admin, service = (free_port() for _ in range(4))
+        config = self._data / "restate.toml"
+        config.write_text(
+            'bind-ip = "127.0.0.1"\nlisten-mode = "tcp"\ndisable-telemetry = true\n'
+            f"default-num-partitions = 4\nbind-port = {node}\n"
+            f"ingress.bind-port = {ingress}\nadmin.bind-port = {admin}\n"
+        )
+        self._env |= {"BENCH_PORTS": f"{ingress},{admin},{service}", "RESTATE_LOGGING": "ERROR"}
+        self.start("restate", binary, "--config-file", config)
+        self._wait_for(ingress)
+
+    def messages_left(self) -> int:
+        time.sleep(STATISTICS_SECONDS)
+        return sum(map(int, rabbitmqctl("list_queues", "-p", self._vhost, "messages").split()))
+
+    def resident_mib(self, name: str) -> int:
+        return int(self.output("ps", "-o", "rss=", "-p", str(self._pids[name]))) // 1024
+
+    def _wait_for(self, port: int) -> None:
+        deadline = time.monotonic() + STARTUP_SECONDS
+        while time.monotonic() < deadline:
+            with suppress(OSError), socket.create_connection(("127.0.0.1", port)):
+                return
+            time.sleep(0.1)
+        raise SystemExit(f"a server did not start; see {self._log.name}")
