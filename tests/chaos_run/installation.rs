@@ -1,15 +1,13 @@
 //! All processes of the run: the product's, those outside, the broker and the store.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use standfast_tests::binary::ChildProcess;
 use standfast_tests::cluster::ManagedProcess;
 use standfast_tests::private_rabbit::PrivateRabbit;
 use standfast_tests::private_redis::free_port;
-use standfast_tests::processes::{ServiceInstallation, examples_directory, python_with_pika};
-
-use crate::plans::OUTSIDE;
+use standfast_tests::processes::ServiceInstallation;
+use standfast_tests::sdk_workers::sdk_worker;
 
 /// How long claims last: short, so that many are taken over.
 const CLAIM: &str = "6s";
@@ -76,14 +74,9 @@ impl ChaosInstallation {
     }
 
     fn outside(&self, number: usize) -> ChildProcess {
-        let mut command = python_with_pika();
-        command
-            .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("chaos_run/worker.py"))
-            .args(["--url", &self.urls[number], "--token", &self.worker_token])
-            .args(["--queue", OUTSIDE])
-            .env("STANDFAST_EXAMPLES", examples_directory().join("python"))
-            .env("STANDFAST_LEDGER", self.installation.start_log_path())
-            .env("PYTHONDONTWRITEBYTECODE", "1");
+        let script = ["chaos_run/worker.py", "chaos_run/worker.mjs"][number];
+        let mut command = sdk_worker(script, &self.urls[number], &self.worker_token);
+        command.env("STANDFAST_LEDGER", self.installation.start_log_path());
         ChildProcess::start(
             command,
             &self.installation.path().join(format!("outside-{number}.log")),

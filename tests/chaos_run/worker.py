@@ -1,68 +1,61 @@
-"""Workers outside: the shipped example with handlers that the run counts.
-
-Used by ./tests/chaos; STANDFAST_LEDGER is the file in which each start is written down.
-"""
+"""The Python worker of the chaos run. It records each attempt in the file STANDFAST_LEDGER."""
 
 import os
-import sys
 import time
 import urllib.error
 import urllib.request
+from typing import Any
 
-sys.path.insert(0, os.environ["STANDFAST_EXAMPLES"])
-import worker  # the path above leads to it
+from standfast import Attempt, NotSent, Worker
+
+TIMEOUT_SECONDS = 30
+
+worker = Worker(queues=["outside"], concurrency=4, grace=5)
 
 
-def note(attempt):
-    claim = attempt.claim
-    line = f"{claim['task']}/{claim['step']} {claim['round']} {claim['attempt']}\n"
+def record(attempt: Attempt) -> None:
     with open(os.environ["STANDFAST_LEDGER"], "a", encoding="utf-8") as ledger:
-        ledger.write(line)
+        ledger.write(f"{attempt.task}/{attempt.step} {attempt.round} {attempt.number}\n")
 
 
-def noted(text_input, attempt):
-    note(attempt)
-    for n in range(int(text_input.get("tenths", 1))):
-        attempt.heartbeat(f"tenth {n}")
-        if attempt.cancelled.wait(0.1):
-            raise worker.Cancelled("told to end")
-    return {"said": text_input["say"]}
+@worker.handler
+def noted(input: dict[str, Any], attempt: Attempt) -> dict[str, str]:
+    record(attempt)
+    for n in range(input.get("tenths", 1)):
+        attempt.progress(f"tenth {n}")
+        time.sleep(0.1)
+    return {"said": input["say"]}
 
 
-def order(text_input, attempt):
-    note(attempt)
-    url = text_input["url"]
+@worker.handler
+def order(input: dict[str, Any], attempt: Attempt) -> dict[str, int]:
+    record(attempt)
+    url = input["url"]
 
-    def send(key):
+    def send(key: str) -> dict[str, int]:
         request = urllib.request.Request(url, b"{}", {"Idempotency-Key": key})
         try:
-            with urllib.request.urlopen(request, timeout=worker.ANSWER_SECONDS) as response:
+            with urllib.request.urlopen(request, timeout=TIMEOUT_SECONDS) as response:
                 return {"status": response.status}
         except urllib.error.HTTPError as error:
             if error.code in (409, 429):
-                raise worker.NotLanded("refused", f"the shop said {error.code}") from error
+                raise NotSent(f"the shop returned {error.code}", refused=True) from error
             raise
         except urllib.error.URLError as error:
             if isinstance(error.reason, ConnectionRefusedError):
-                raise worker.NotLanded("not_sent", "the shop is not there") from error
+                raise NotSent("the shop is unavailable") from error
             raise
 
-    def check(_key):
+    def check(_key: str) -> dict[str, int] | None:
         try:
-            with urllib.request.urlopen(url, timeout=worker.ANSWER_SECONDS) as response:
+            with urllib.request.urlopen(url, timeout=TIMEOUT_SECONDS) as response:
                 return {"status": response.status}
         except urllib.error.HTTPError as error:
             if error.code == 404:
                 return None
             raise
 
-    return attempt.effect(text_input["name"], text_input["class"], {"url": url}, send, check)
+    return attempt.effect(input["name"], input["class"], {"url": url}, send, check=check)
 
 
-worker.HANDLERS.clear()
-worker.HANDLERS.update({"noted": noted, "order": order})
-worker.WAIT_MS = 2_000
-started = time.monotonic()
-code = worker.main()
-print(f"ended after {time.monotonic() - started:.0f} s with {code}", file=sys.stderr)
-sys.exit(code)
+worker.run()

@@ -10,6 +10,7 @@ mod cancelled;
 mod long_steps;
 mod messages;
 mod outages;
+mod sdk_workers;
 mod stopped;
 mod unresponsive_broker;
 mod unserved;

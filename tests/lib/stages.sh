@@ -22,6 +22,10 @@ stage_python() {
     use_python
 }
 
+stage_typescript() {
+    build_typescript_sdk
+}
+
 stage_format() {
     cargo fmt --all --check
 }
@@ -88,17 +92,12 @@ count_tests() {
 
 # The console, whose built files are committed, and the TypeScript SDK.
 stage_node() {
-    if ! printf 'v20.19\n%s\n' "$(node --version 2>/dev/null)" | sort -VC; then
-        [ "${CI:-}" != true ] || missing "CI needs Node.js 20.19 or newer"
-        skipped "Node.js 20.19 or newer is not installed: the console and the TypeScript SDK are not checked"
-        return
-    fi
+    [ -d shared/sdks/typescript/dist ] || build_typescript_sdk
     require_programs chromium chromium
     STANDFAST_TEST_CHROMIUM="${STANDFAST_TEST_CHROMIUM:-$(command -v chromium)}"
     export STANDFAST_TEST_CHROMIUM
     local package packages="shared/sdks/typescript services/console"
-    # All packages first: the console reads the SDK's types, the SDK's tests the console's server.
-    for package in $packages; do npm --prefix "$package" ci --no-audit --no-fund; done
+    npm --prefix services/console ci --no-audit --no-fund
     for package in $packages; do npm --prefix "$package" run check; done
     npm --prefix services/console run build -- --outDir "$TARGET/console" --emptyOutDir
     diff -r services/console/dist "$TARGET/console" ||

@@ -13,6 +13,7 @@ pub mod namespace;
 pub mod private_rabbit;
 pub mod private_redis;
 pub mod processes;
+pub mod sdk_workers;
 pub mod wait;
 
 /// Makes an HTTP client of a person or program outside of the product.
