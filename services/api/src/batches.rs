@@ -29,7 +29,7 @@ struct RawBatch {
     tasks: Vec<Box<RawValue>>,
 }
 
-/// Submits several tasks. Each is accepted or rejected independently, under its own idempotency key.
+/// Submits several tasks. Each is accepted or rejected independently.
 #[utoipa::path(post, path = paths::TASK_BATCH, tag = "tasks", request_body = BatchRequest,
     responses((status = 200, body = BatchResponse, description = "One result per task")))]
 pub(crate) async fn submit_batch(

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use axum::extract::{FromRequestParts, Query, RawPathParams};
-use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};
+use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE, EXPECT};
 use axum::http::request::Parts as Head;
 use axum::http::{HeaderMap, Uri};
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use serde_path_to_error::Segment;
@@ -142,7 +142,7 @@ pub(crate) fn too_large(bytes_max: usize) -> ApiError {
 }
 
 /// Refuses a body that says beforehand that it is too large.
-pub(crate) fn check_length(headers: &HeaderMap, bytes_max: usize) -> Result<(), ApiError> {
+fn check_length(headers: &HeaderMap, bytes_max: usize) -> Result<(), ApiError> {
     let length = headers.get(CONTENT_LENGTH).and_then(|value| value.to_str().ok());
     let length = length.and_then(|text| text.parse::<u64>().ok());
     match length {
@@ -158,7 +158,14 @@ pub(crate) async fn read_chunks(
     bytes_max: usize,
     mut take: impl FnMut(Bytes) -> Result<(), ApiError>,
 ) -> Result<(), ApiError> {
-    check_length(headers, bytes_max)?;
+    if let Err(error) = check_length(headers, bytes_max) {
+        // A client that is still uploading would see a broken pipe instead of the 413, and retry.
+        if !headers.contains_key(EXPECT) {
+            let discard = body.into_data_stream().try_for_each(|_| std::future::ready(Ok(())));
+            tokio::spawn(tokio::time::timeout(BODY_TIME_MAX, discard));
+        }
+        return Err(error);
+    }
     let all = async {
         let mut stream = body.into_data_stream();
         let mut length = 0;

@@ -150,7 +150,7 @@ impl WorkerRegistry {
     /// Announces a worker; to be repeated well within [`ANNOUNCEMENT_TTL`]. Gives false, and
     /// changes nothing, while somebody else's announcement under that id holds.
     pub async fn announce(&self, announced: WorkerAnnouncement<'_>) -> Result<bool, EngineError> {
-        let WorkerAnnouncement { worker, principal, queues, unsubscribed, handlers, load, process } =
+        let WorkerAnnouncement { worker, principal, queues, unsubscribed, handlers, load, .. } =
             announced;
         let now = self.engine.now().await?;
         let info = WorkerInfo {
@@ -160,7 +160,7 @@ impl WorkerRegistry {
             unsubscribed: unsubscribed.to_vec(),
             handlers: handlers.to_vec(),
             load,
-            process: process.clone(),
+            process: announced.process.clone(),
             expires_at: now.after(ANNOUNCEMENT_TTL),
         };
         let bytes = serde_json::to_vec(&info).expect("plain data");

@@ -4,9 +4,9 @@
 pub const PLAN_BYTES_MAX: usize = 1 << 20;
 /// Bytes of a request that carries no plan, output or artifact.
 pub const REQUEST_BYTES_MAX: usize = 64 << 10;
-/// Bytes of a completion over HTTP: an output and the steps it adds. What is larger belongs into
+/// Bytes of a completion: an output of 16 MiB and the steps that it adds. Larger data belongs in
 /// an artifact.
-pub const COMPLETE_BYTES_MAX: usize = 2 << 20;
+pub const COMPLETE_BYTES_MAX: usize = 18 << 20;
 /// Bytes of an intent or a receipt over HTTP: a request or an answer of the outside world.
 pub const EFFECT_BYTES_MAX: usize = 2 << 20;
 /// How long after its intent an effect may be sent unless its worker says otherwise, in

@@ -373,6 +373,7 @@ mod tests {
     #[test]
     fn who_works_is_named_and_who_is_missing_too() {
         let worker = |queue: &str| WorkerInfo {
+            process: Default::default(),
             worker: WorkerId::new("w").unwrap(),
             principal: None,
             queues: vec![Queue::new(queue).unwrap()],
