@@ -1,12 +1,12 @@
 # shellcheck shell=bash
-# A Python with what the examples and the SDK's tests need: pika for plain AMQP, aiohttp and httpx for
-# the SDK, pydantic for those who use it, hatchling to build the SDK, and mypy and ruff, which check
+# A Python with what the examples and the SDK's tests need: pika for AMQP, the SDK's dependencies,
+# pydantic for its model support, hatchling to build the SDK, and mypy and ruff, which check
 # all Python here. Sourced by tests/run.
 
-PYTHON_PACKAGES=("pika==1.4.4" "aiohttp==3.14.5" "httpx==0.28.1" "sniffio==1.3.1" "pydantic>=2" "hatchling>=1.27" "mypy==2.5.0" "ruff==0.17.8")
+PYTHON_PACKAGES=("pika==1.4.4" "aiohttp==3.14.5" "certifi" "typing-extensions>=4.7" "pydantic>=2" "hatchling>=1.27" "mypy==2.5.0" "ruff==0.17.8")
 
 has_packages() {
-    "$1" -c 'import aiohttp, hatchling, httpx, mypy, pika, pydantic, ruff, sniffio' >/dev/null 2>&1
+    "$1" -c 'import aiohttp, certifi, hatchling, mypy, pika, pydantic, ruff, typing_extensions' >/dev/null 2>&1
 }
 
 # A launcher around `pip install --target`, for a Python that came without the

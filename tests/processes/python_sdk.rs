@@ -13,11 +13,11 @@ fn the_python_sdk_passes_its_tests_once_it_is_installed() {
     install.args(["-m", "pip", "install", "--quiet", "--no-build-isolation", "--no-deps"]);
     let install = install.arg("--target").arg(installed.path()).arg(&source).output().unwrap();
     assert!(install.status.success(), "{}", output_text(&install));
-    for file in ["test_vectors.py", "test_ends.py", "test_sdk.py", "test_amqp.py"] {
-        let mut tests = python_with_pika();
-        tests.env("PYTHONPATH", installed.path()).env("STANDFAST_TEST_BINARY", binary_path());
-        let tests = tests.arg(source.join("tests").join(file)).output().unwrap();
-        let text = output_text(&tests);
-        assert!(tests.status.success() && !text.contains("skipped"), "{text}");
-    }
+    let mut tests = python_with_pika();
+    tests.env("PYTHONPATH", installed.path()).env("STANDFAST_TEST_BINARY", binary_path());
+    tests.args(["-B", "-m", "unittest", "discover", "--buffer", "--start-directory"]);
+    let tests = tests.arg(source.join("tests")).output().unwrap();
+    let text = output_text(&tests);
+    let ran_all = !text.contains("skipped") && !text.contains("Ran 0 tests");
+    assert!(tests.status.success() && ran_all, "{text}");
 }

@@ -3,27 +3,36 @@ queues of their own in the RabbitMQ that STANDFAST_TEST_AMQP names."""
 
 from __future__ import annotations
 
-import contextlib
 import importlib
 import os
 import socket
 import subprocess
 import sys
 import tempfile
-import threading
 import unittest
+import urllib.request
 import uuid
 from concurrent.futures import ThreadPoolExecutor
+from decimal import Decimal
 from typing import Any
 from unittest import mock
 from urllib.parse import urlsplit
 
-import httpx
 import pika
 
-from standfast import ApiError, Client, StandfastError, Unreachable
+from harness import PATIENCE_SECONDS, PROGRAM, Proxy, run_worker, until
+from standfast import (
+    ApiError,
+    Client,
+    Permanent,
+    ResultTimeout,
+    StandfastError,
+    TaskBlocked,
+    TaskCancelled,
+    Unreachable,
+    Worker,
+)
 from standfast.amqp import AmqpPublisher
-from test_sdk import PROGRAM, until
 
 AMQP = os.environ.get("STANDFAST_TEST_AMQP", "amqp://guest:guest@127.0.0.1:5672/%2f")
 DURABLE = ["--appendonly", "yes", "--maxmemory-policy", "noeviction", "--save", ""]
@@ -72,8 +81,10 @@ class Services:
 
     def is_ready(self) -> bool | None:
         try:
-            return httpx.get(f"{self.url}/readyz").is_success or None
-        except httpx.HTTPError:
+            direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+            with direct.open(f"{self.url}/readyz"):
+                return True
+        except OSError:
             return None
 
     def close(self) -> None:
@@ -87,43 +98,6 @@ class Services:
             for exchange in ("", ".dead", ".control", ".events"):
                 channel.exchange_delete(f"{self.prefix}{exchange}")
         self.folder.cleanup()
-
-
-class Line:
-    """A way to the broker that breaks when certain bytes come back, once."""
-
-    def __init__(self, breaks_at: bytes) -> None:
-        self.breaks_at = breaks_at
-        self.server = socket.create_server(("127.0.0.1", 0))
-        address = urlsplit(AMQP)
-        self.broker = (address.hostname or "127.0.0.1", address.port or 5672)
-        user = address.netloc.rpartition("@")[0]
-        netloc = f"{user}@127.0.0.1:{self.server.getsockname()[1]}"
-        self.url = address._replace(netloc=netloc).geturl()
-        threading.Thread(target=self.accept, daemon=True).start()
-
-    def accept(self) -> None:
-        with contextlib.suppress(OSError):  # it is closed
-            while True:
-                near, _ = self.server.accept()
-                far = socket.create_connection(self.broker)
-                for ends in ((near, far), (far, near)):
-                    threading.Thread(target=self.carry, args=ends, daemon=True).start()
-
-    def carry(self, source: socket.socket, target: socket.socket) -> None:
-        with contextlib.suppress(OSError):
-            while data := source.recv(65536):
-                if self.breaks_at in data:
-                    self.breaks_at = b"\0never"
-                    break
-                target.sendall(data)
-        with contextlib.suppress(OSError):
-            target.shutdown(socket.SHUT_RDWR)
-        source.close()
-
-    def close(self) -> None:
-        self.server.shutdown(socket.SHUT_RDWR)
-        self.server.close()
 
 
 def waiting(kind: str) -> dict[str, Any]:
@@ -200,9 +174,9 @@ class Amqp(unittest.TestCase):
 
     def test_a_call_that_does_not_wait_returns_with_the_confirm(self) -> None:
         sent = self.publisher.submit(waiting("quick"), wait=False)
-        task = until("the task", lambda: next(self.client.list(kind="quick"), None))
+        listed = until("the task", lambda: next(self.client.list(kind="quick"), None))
         again = self.publisher.submit(waiting("quick"), key=sent["message_id"])
-        self.assertEqual((again["id"], again["created"]), (task["id"], False))
+        self.assertEqual((again["id"], again["created"]), (listed["id"], False))
 
     def test_threads_share_a_publisher(self) -> None:
         with ThreadPoolExecutor(8) as pool:
@@ -210,12 +184,54 @@ class Amqp(unittest.TestCase):
         self.assertEqual(len({task["id"] for task in tasks}), 40)
 
     def test_a_reply_that_is_lost_with_its_connection_is_asked_for_again(self) -> None:
-        line = Line(breaks_at=b'"submitted"')
-        self.addCleanup(line.close)
-        with self.connect(line.url) as publisher:
+        proxy = Proxy(self, AMQP)
+        proxy.break_at = b'"submitted"'
+        with self.connect(proxy.url) as publisher:
             task = publisher.submit(waiting("lost"))
             self.assertFalse(task["created"])
         self.assertEqual([found["id"] for found in self.client.list(kind="lost")], [task["id"]])
+
+    def test_results_and_errors_arrive_through_the_broker(self) -> None:
+        def halve(amount: Decimal) -> Decimal:
+            if not amount:
+                raise Permanent("nothing to halve")
+            return amount / 2
+
+        run_worker(self, Worker(self.services.url, self.services.token), self.client, halve)
+        for created in (True, False):
+            handle = self.publisher.start(halve, Decimal("2.20"), key="müller-1")
+            self.assertEqual(handle.created, created)
+            self.assertEqual(handle.result(PATIENCE_SECONDS), Decimal("1.10"))
+        with self.assertRaisesRegex(TaskBlocked, "nothing to halve"):
+            self.publisher.start(halve, 0).result(PATIENCE_SECONDS)
+        handle = self.publisher.start_plan(waiting("cancelled"))
+        self.assertRaises(ResultTimeout, handle.result, 0)
+        handle.cancel()
+        self.assertRaises(TaskCancelled, handle.result, PATIENCE_SECONDS)
+
+    def test_a_result_survives_a_lost_connection(self) -> None:
+        proxy = Proxy(self, AMQP)
+        with self.connect(proxy.url) as publisher:
+            handle = publisher.start_plan(waiting("redelivered"))
+            proxy.break_at = b'{"result"'
+            handle.signal("paid", Decimal("1.10"))
+            self.assertEqual(handle.result(PATIENCE_SECONDS), "1.10")
+        self.assertIsNone(proxy.break_at)
+
+    def test_a_silent_broker_is_retried(self) -> None:
+        proxy = Proxy(self, AMQP)
+        silences = [b""]
+        proxy.intercept = lambda _: silences.pop() if silences else None
+        with self.connect(f"{proxy.url}?stack_timeout=1") as publisher:
+            self.assertTrue(publisher.submit(waiting("silent"))["created"])
+
+    def test_an_unknown_vhost_is_not_retried(self) -> None:
+        proxy = Proxy(self, AMQP)
+        url = urlsplit(proxy.url)._replace(path=f"/{self.services.prefix}").geturl()
+        with self.connect(url, patience=10) as publisher:
+            with self.assertRaisesRegex(StandfastError, "vhost"):
+                publisher.submit(waiting("bad"))
+        self.assertEqual(proxy.count(b"AMQP\0"), 1)
 
     def test_without_pika_the_error_says_what_to_install(self) -> None:
         with mock.patch.dict(sys.modules, {"pika": None}):

@@ -1,5 +1,4 @@
-"""What a worker tells an api, and how it ends when that refuses it, or falls silent, at the wrong
-moment."""
+"""The requests of a polling worker, against a scripted API that fails at chosen moments."""
 
 from __future__ import annotations
 

@@ -1,324 +1,335 @@
-"""One attempt while it runs: gives its machine the time and what has happened, and does what it
-says. All of it is on the worker's own event loop, whatever the handler does meanwhile."""
+"""Drives one attempt: feeds events to its state machine and carries out the actions.
+
+This runs on the worker's own event loop, whatever the handler does meanwhile. An ordinary attempt
+uses only callbacks; tasks are created for HTTP requests.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import hashlib
-import json
+import contextlib
 import logging
 import random
-import threading
-import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from fractions import Fraction
 from typing import Any
 
-from . import _http
-from ._answers import failed, is_fenced, report_answer
-from ._costs import Costs
-from ._exchange import EffectExchange, Perform
-from ._http import Call
+from ._codec import dumps
+from ._handlers import Handler
 from ._machine import AttemptMachine, Settings
-from ._session import Session
-from .errors import (
-    ApiError,
-    AttemptEnded,
-    LimitReached,
-    Permanent,
-    StandfastError,
-    Unreachable,
-)
+from ._transport.loops import TaskSet
+from ._transport.retries import backoff
+from ._transport.session import RESPONSE_SECONDS, Call, path
+from ._worker.effects import LIMITS, EffectExchange
+from ._worker.invocation import Invocation
+from ._worker.link import Link
+from ._worker.logs import LogWriter
+from ._worker.outcomes import completion_of, failed, is_fenced, report_answer
+from ._worker.socket import Reply, now_ms
+from ._worker.state import AttemptState, Perform, Returned
+from .errors import ApiError, AttemptEnded, LimitReached, StandfastError
+from .types import Json
 
 HEARTBEAT_SECONDS = 10.0
-"""Longest wait for the answer to one heartbeat; the next one is then due anyway."""
+"""The timeout of a heartbeat. By then, the next one is due."""
 
 LISTEN_AFTER_SECONDS = 0.25
-"""How long an attempt runs before it listens for word that it is to end. Shorter ones cost no such
-request. What the api knew before, it says at once."""
+"""Without a WebSocket, attempts that run longer than this poll for their cancellation."""
 
 CONTROL_SECONDS = 25
-"""How long one request waits for word that the attempt is to end."""
+"""The duration of one such poll."""
 
-LOG_GATHER_SECONDS = 0.3
-"""How long lines are gathered before they are sent."""
+SOCKET_BYTES_MAX = 4 << 20
+"""A larger completion goes over HTTP, so it does not delay other attempts' heartbeats."""
 
-FINAL_LOG_SECONDS = 5.0
-"""How long the rest of a log may hold up a result."""
-
-LOG_BYTES_MAX = 60_000
-"""Bytes of log that one request carries."""
+_SETTINGS = [Settings(retry_jitter_permille=jitter) for jitter in range(0, 250, 10)]
+_random = random.Random()  # Leaves the sequence of a handler that seeds `random` alone.
 
 log = logging.getLogger("standfast")
 
-Outcome = dict[str, Any]
 
-
-class RunningAttempt:
-    """The attempt of one claim."""
+class RunningAttempt(AttemptState):
+    """A claimed attempt. It occupies a slot until its handler has really returned."""
 
     def __init__(
-        self, http: Session, worker: str, claim: dict[str, Any], requested_at: float
+        self, link: Link, handler: Handler, claim: Json, on_end: Callable[[], None]
     ) -> None:
-        self.facts = claim
-        self.loop = asyncio.get_running_loop()
-        #: Set when the handler is to end.
-        self.cancelled = threading.Event()
-        self._http = http
-        self._holder = {"worker": worker, "attempt": claim["attempt"], "epoch": claim["epoch"]}
-        self._place = ("claims", claim["task"], claim["step"])
-        settings = Settings(retry_jitter_permille=random.randrange(250))
-        terms = {**claim, "requested_at_ms": requested_at}
-        self._machine = AttemptMachine(terms, settings, self.now())
-        self._over = asyncio.Event()
-        self._wake: asyncio.TimerHandle | None = None
-        self._doing: set[asyncio.Task[None]] = set()
+        super().__init__(claim, link.mailbox)
+        self._link, self._handler, self._on_end = link, handler, on_end
+        self._holder = {"worker": link.worker, "attempt": claim["attempt"], "epoch": claim["epoch"]}
+        self._machine = AttemptMachine(claim, _random.choice(_SETTINGS), now_ms())
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_at = float("inf")
+        self._tasks = TaskSet()
         self._effects: dict[str, EffectExchange] = {}
-        self._run: Callable[[], Awaitable[Outcome]]
-        self._cancel_handler: Callable[[], object] = lambda: None
-        self._outcome: Outcome | None = None
-        #: What a success has beside its output.
-        self.results: Outcome = {"artifacts": [], "then": []}
-        self.costs = Costs()
-        #: Why the api refused an outcome for what it holds.
-        self._refusal = ""
-        self._details: str | None = None
-        self._log = bytearray()
-        self._log_bytes = 0
-        self._sending_log = asyncio.Lock()
+        self._log: LogWriter | None = None
+        #: Set while the handler runs.
+        self._invocation: Invocation | None = None
+        self._has_slot = True
+        self._is_listening = False
+        #: After a failure, requests use HTTP, in case the socket is the problem.
+        self._prefers_http = False
+        self._completion: Json = {}
+        #: Why the server rejected the handler's outcome.
+        self._rejection = ""
+        self._progress: str | None = None
 
-    @staticmethod
-    def now() -> float:
-        """Gives the time that the machine knows, in milliseconds."""
-        return time.monotonic() * 1000
+    def __str__(self) -> str:
+        return f"{self._handler.name} ({self.claim['task']}/{self.claim['step']})"
 
-    async def finish(
-        self, run: Callable[[], Awaitable[Outcome]], cancel: Callable[[], object]
-    ) -> None:
-        """Runs the attempt to its end, whatever that is. `run` runs the handler, and `cancel` ends
-        it if that can be done."""
-        self._run, self._cancel_handler = run, cancel
-        listen = self.loop.call_later(LISTEN_AFTER_SECONDS, lambda: self._begin(self._listen()))
-        self.handle({"type": "handler_ready"})
-        await self._over.wait()
-        listen.cancel()
-        for task in self._doing:
-            task.cancel()
-        await asyncio.gather(*self._doing, return_exceptions=True)
+    def handle(self, event: Json) -> None:
+        """Passes an event to the machine and starts the resulting actions."""
+        now = now_ms()
+        for action in self._machine.handle(now, event):
+            self._execute(action)
+        # Waking early is harmless, so the timer is replaced only by an earlier one.
+        wake_at = self._machine.next_wake()
+        if wake_at is not None and wake_at < self._timer_at:
+            if self._timer:
+                self._timer.cancel()
+            self._timer_at = wake_at
+            self._timer = self.mailbox.loop.call_later((wake_at - now) / 1000, self._wake)
 
-    def handle(self, what: dict[str, Any]) -> None:
-        """Tells the machine what has happened now, and begins what is to be done."""
-        for action in self._machine.handle(self.now(), what):
-            self._begin(self._do(action))
-        if self._wake is not None:
-            self._wake.cancel()
-        at = self._machine.next_wake()
-        if at is not None:
-            pause = max(0.0, at - self.now()) / 1000
-            self._wake = self.loop.call_later(pause, self.handle, {"type": "time_passed"})
+    def _wake(self) -> None:
+        self._timer, self._timer_at = None, float("inf")
+        self.handle({"type": "time_passed"})
 
-    def _begin(self, work: Any) -> None:
-        task = asyncio.create_task(work)
-        self._doing.add(task)
-        task.add_done_callback(self._doing.discard)
+    def _execute(self, action: Json) -> None:
+        match action["type"]:
+            case "start_handler":
+                self._invocation = Invocation(self._link.executor, self._handler, self, self._done)
+                self._invocation.start()
+            case "complete":
+                self._report("complete", self._completion_body(action.get("failure")))
+            case "end":
+                self._end()
+            case "hand_back":
+                self._report("hand_back", {"reason": "the worker is shutting down"})
+            case "send_heartbeat":
+                body: Json = {"details": self._progress} if action["progress"] == "details" else {}
+                if cost := self.costs.total():
+                    body["cost"] = cost
+                self._request("heartbeat", body, HEARTBEAT_SECONDS, self._renewed)
+            case "cancel_handler":
+                self.cancelled = True
+                self._cancel_when_idle()
+            case "abandon_handler":
+                self._abandon()
+            case "end_effect":
+                self._effects.pop(action["effect"]).end(action["end"])
+                self._cancel_when_idle()
+            case _:
+                self._tasks.spawn(self._advance(self._effects[action["effect"]], action))
 
-    async def effect(self, name: str, intent: dict[str, Any], perform: Perform) -> Any:
-        """Changes something outside once, and gives what the outside has answered."""
-        exchange = self._effects[name] = EffectExchange(self, name, intent, perform)
-        self.handle({"type": "effect_requested", "effect": name, **exchange.terms})
-        try:
-            return await exchange.result
-        finally:
-            del self._effects[name]
-            self._cancel_when_idle()
+    def _done(self, returned: Returned) -> None:
+        """Runs on the handler's thread, because formatting an exception calls user code."""
+        if returned.error is None:
+            outcome = {"status": "succeeded", "output": returned.value, **self.on_success}
+            self.mailbox.post(self._handler_ended, {"outcome": outcome, **self.task_result})
+            return
+        completion = completion_of(returned.error)
+        if not self.cancelled and completion["outcome"]["class"] != "rate_limited":
+            with contextlib.suppress(Exception):
+                log.warning("%s failed", str(self), exc_info=returned.error)
+        self.mailbox.post(self._handler_ended, completion)
+
+    def _handler_ended(self, completion: Json) -> None:
+        self._invocation = None
+        self._completion = self._completion or completion
+        if self._machine.is_over:
+            self._release_slot()
+        self.handle({"type": "handler_ended", "result": completion["outcome"]})
 
     def _cancel_when_idle(self) -> None:
-        """Ends the handler, but not what it has sent: the receipt would be lost."""
-        if self.cancelled.is_set() and not self._effects:
-            self._cancel_handler()
+        """Cancels the handler unless an effect is in flight, whose receipt would be lost."""
+        if self.cancelled and self._invocation and not self._effects:
+            self._invocation.cancel()
 
-    async def post(self, action: str, more: dict[str, Any], timeout: float | None = None) -> Any:
-        """Sends one request about the attempt, once."""
-        path = _http.path(*self._place, *action.split("/"))
-        call = Call("POST", path, body={**self._holder, **more})
+    def _abandon(self) -> None:
+        log.warning(
+            "%s is still running after it was cancelled, and keeps its slot until it returns; "
+            "long-running handlers should check `attempt.cancelled`",
+            str(self),
+        )
+        self._completion = {"outcome": failed("cancelled", "the handler did not stop in time")}
+        if self._invocation:
+            self._invocation.cancel()
+
+    def _release_slot(self, *, credited: bool = False) -> bool:
+        if not self._has_slot or self._invocation:
+            return False
+        self._has_slot = False
+        self._link.release_slot(credited=credited)
+        return True
+
+    def _end(self) -> None:
+        if self._timer:
+            self._timer.cancel()
+        while self._effects:
+            self._effects.popitem()[1].end("cancelled")
+        self._tasks.cancel()
+        self._release_slot()
+        self._on_end()
+
+    def _completion_body(self, failure: Json | None) -> Json:
+        """Returns the handler's own outcome, or the failure that replaces it."""
+        body = dict(self._completion)
+        if failure:
+            own = body.get("outcome", {}).get("message", "the handler was not started")
+            messages = {
+                "deadline": f"the attempt timed out: {own}",
+                "silence": "the handler reported no progress within `timeout.heartbeat`",
+                "cancelled": own,
+                "outcome_refused": f"the server rejected the outcome: {self._rejection}",
+            }
+            body["outcome"] = failed(failure["class"], messages[failure["cause"]])
+            body.pop("result", None)
+        if self._rejection or self._link.is_legacy:
+            body.pop("error", None)
+        cost = self.costs.total()
+        body["outcome"]["cost_usd_micros"] = round(cost.pop("usd", 0) * 1_000_000)
+        return {**body, "cost": cost} if cost else body
+
+    def _report(self, kind: str, body: Json) -> None:
+        if self._log:
+            self._tasks.spawn(self._report_after(self._log, kind, body))
+        else:
+            self._request(kind, body, RESPONSE_SECONDS, self._reported)
+
+    async def _report_after(self, writer: LogWriter, kind: str, body: Json) -> None:
+        await writer.flush()
+        self._request(kind, body, RESPONSE_SECONDS, self._reported)
+
+    def _reported(self, response: Json | StandfastError) -> None:
+        if not isinstance(response, StandfastError):
+            self.handle({"type": "report_answered", "answer": "accepted"})
+            return
+        answer = report_answer(response)
+        if answer == "refused":
+            self._rejection = str(response)
+        retrying = ", retrying" if answer == "unreachable" else ""
+        log.warning("could not report %s%s: %s", str(self), retrying, response)
+        self._failed(response, {"type": "report_answered", "answer": answer})
+
+    def _renewed(self, response: Json | StandfastError) -> None:
+        if isinstance(response, StandfastError):
+            status = "refused" if is_fenced(response) else "unreachable"
+            self._failed(response, {"type": "heartbeat_answered", "answer": {"status": status}})
+        else:
+            status = "end_requested" if response["stop"] else "renewed"
+            answer = {"status": status, "expires_ms": response["expires_ms"]}
+            self.handle({"type": "heartbeat_answered", "answer": answer})
+
+    def _failed(self, error: StandfastError, event: Json) -> None:
+        self._prefers_http = True
+        delay = error.retry_after if isinstance(error, ApiError) else None
+        self.mailbox.loop.call_later(delay or 0, self.handle, event)
+
+    def _path(self, *segments: str) -> str:
+        return path("claims", self.claim["task"], self.claim["step"], *segments)
+
+    def _request(self, kind: str, body: Json, timeout: float, reply: Reply) -> None:
+        """Sends a heartbeat or report once, over the socket if possible."""
+        content, socket = dumps({**self._holder, **body}), self._link.socket
+        if socket and not self._prefers_http and len(content) <= SOCKET_BYTES_MAX:
+            envelope = {"type": kind, "task": self.claim["task"], "step": self.claim["step"]}
+            if kind != "heartbeat" and self._release_slot(credited=True):
+                envelope["release"] = True
+            socket.request(envelope, content, timeout, reply)
+        else:
+            call = Call("POST", self._path(kind.replace("_", "-")), content, timeout=timeout)
+            self._tasks.spawn(self._request_over_http(call, reply))
+
+    async def _request_over_http(self, call: Call, reply: Reply) -> None:
         try:
-            return await self._http.request(call, timeout)
+            response = await self._link.session.request(call)
+        except StandfastError as error:
+            response = error
+        reply(response)
+
+    def listen(self) -> None:
+        """Polls for a cancellation for as long as no socket can deliver one."""
+        if not self._is_listening and not self._machine.is_over:
+            self._is_listening = True
+            self._tasks.spawn(self._listen())
+
+    async def _listen(self) -> None:
+        await asyncio.sleep(LISTEN_AFTER_SECONDS)
+        params = {**self._holder, "wait_ms": CONTROL_SECONDS * 1000}
+        timeout = CONTROL_SECONDS + RESPONSE_SECONDS
+        call = Call("GET", self._path("control"), params=params, timeout=timeout)
+        delays = backoff()
+        while self._link.socket is None:
+            try:
+                if (await self._link.session.request(call))["stop"]:
+                    break
+            except StandfastError as error:
+                if report_answer(error) != "unreachable":
+                    break
+                await asyncio.sleep(next(delays))
+            await asyncio.sleep(1)
+        self._is_listening = False
+        self.handle({"type": "cancel_notice"})  # Only a hint: the machine checks by heartbeat.
+
+    async def _advance(self, exchange: EffectExchange, action: Json) -> None:
+        self.handle({**await exchange.execute(action), "effect": action["effect"]})
+
+    async def _post(self, body: Json, *segments: str) -> Any:
+        call = Call("POST", self._path(*segments), dumps({**self._holder, **body}))
+        try:
+            return await self._link.session.request(call)
         except ApiError as error:
             await asyncio.sleep(error.retry_after or 0)
             raise
 
-    async def _do(self, action: dict[str, Any]) -> None:
-        kind = action["type"]
-        if kind == "start_handler":
-            self._outcome = await self._run()
-            if self._outcome["status"] == "succeeded":
-                self._outcome |= self.results
-            result = {k: self._outcome[k] for k in ("status", "class") if k in self._outcome}
-            self.handle({"type": "handler_ended", "result": result})
-        elif kind == "cancel_handler":
-            self.cancelled.set()
-            self._cancel_when_idle()
-        elif kind == "abandon_handler":
-            self._cancel_handler()
-            why = "the handler did not end when it was told to"
-            self._outcome = self._outcome or failed("cancelled", why)
-        elif kind == "send_heartbeat":
-            answer = await self._renew(action["progress"])
-            self.handle({"type": "heartbeat_answered", "answer": answer})
-        elif kind == "complete":
-            outcome = self._reported(action.get("failure"))
-            cost = self.costs.told()
-            outcome["cost_usd_micros"] = round(cost.pop("usd", 0) * 1_000_000)
-            await self._report("complete", {"outcome": outcome, **({"cost": cost} if cost else {})})
-        elif kind == "hand_back":
-            await self._report("hand-back", {"reason": "the worker is shutting down"})
-        elif kind == "end":
-            for exchange in list(self._effects.values()):
-                exchange.end("cancelled")
-            self._over.set()
-        elif action["effect"] in self._effects:
-            await self._effects[action["effect"]].take(action)
+    def holds_claim(self) -> bool:
+        return self._machine.holds_claim(now_ms())
 
-    async def _renew(self, progress: str) -> dict[str, Any]:
-        news: dict[str, Any] = {"details": self._details} if progress == "details" else {}
-        if cost := self.costs.told():
-            news["cost"] = cost
-        try:
-            answer = await self.post("heartbeat", news, HEARTBEAT_SECONDS)
-        except (ApiError, Unreachable) as error:
-            return {"status": "refused" if is_fenced(error) else "unreachable"}
-        status = "end_requested" if answer["stop"] else "renewed"
-        return {"status": status, "expires_ms": answer["expires_ms"]}
+    def log(self, line: bytes) -> None:
+        if self._machine.is_over:
+            return
+        if self._log is None:
+            self._log = LogWriter(self._link.session, self._path("log"), self._holder, self._tasks)
+        self._log.append(line)
 
-    async def _report(self, action: str, body: dict[str, Any]) -> None:
-        if self._log:
-            try:
-                await asyncio.wait_for(self.flush_log(), FINAL_LOG_SECONDS)
-            except asyncio.TimeoutError:
-                pass
-        answer = "accepted"
-        try:
-            await self.post(action, body)
-        except (ApiError, Unreachable) as error:
-            answer = report_answer(error)
-            if answer == "refused":
-                self._refusal = str(error)
-            step = "/".join(self._place[1:])
-            log.warning("%s: %s is %s: %s", step, action, answer, error)
-        self.handle({"type": "report_answered", "answer": answer})
-
-    def _reported(self, failure: dict[str, str] | None) -> Outcome:
-        """Gives the handler's own outcome, or the failure that takes its place."""
-        own = self._outcome or {}
-        if failure is None:
-            return own
-        said = own.get("message", "it was told to end before it began")
-        messages = {
-            "deadline": f"the attempt's time was over: {said}",
-            "silence": "the handler gave no sign of life within the step's `timeout.heartbeat`",
-            "cancelled": said,
-            "outcome_refused": f"the outcome was refused: {self._refusal}",
-        }
-        return failed(failure["class"], messages[failure["cause"]])
-
-    async def _listen(self) -> None:
-        """Waits for word that the attempt is to end. It is not believed: a heartbeat asks."""
-        params = {**self._holder, "wait_ms": CONTROL_SECONDS * 1000}
-        path = _http.path(*self._place, "control")
-        call = Call("GET", path, params=params, wait=CONTROL_SECONDS)
-        pauses = _http.pauses()
-        while True:
-            try:
-                if (await self._http.request(call))["stop"]:
-                    break
-                pauses = _http.pauses()
-                await asyncio.sleep(1.0)
-            except (ApiError, Unreachable) as error:
-                if is_fenced(error):
-                    break
-                if report_answer(error) != "unreachable":
-                    return  # an api without notices: heartbeats do alone
-                await asyncio.sleep(next(pauses))
-        self.handle({"type": "cancel_notice"})
+    def progress(self, text: str) -> None:
+        self._progress = text
+        self.handle({"type": "progress", "details": True})
 
     async def reserve(self, more: dict[str, Fraction]) -> None:
-        """Reserves what the attempt is about to cost, beyond what it has cost so far."""
-        body = {**self._holder, "cost": self.costs.told(more)}
-        call = Call("POST", _http.path(*self._place, "reserve"), body=body)
+        call = Call.post(self._path("reserve"), {**self._holder, "cost": self.costs.total(more)})
         try:
-            answer = json.loads(await self._http.send(call))
+            response = await self._link.session.send(call)
         except ApiError as error:
             if error.type == "limit_reached":
                 raise LimitReached(error.detail) from None
             if error.type == "fenced":
                 raise AttemptEnded(error.detail) from None
             raise
-        if self.cancelled.is_set() or answer.get("stop"):
-            raise AttemptEnded("the attempt was told to end")
+        if self.cancelled or response.get("stop"):
+            raise AttemptEnded("the attempt was cancelled")
 
-    async def save_artifact(self, name: str, content: bytes) -> dict[str, Any]:
-        """Keeps bytes under a name, which a success is to have."""
-        path = _http.path(*self._place, "artifacts", name)
-        call = Call("PUT", path, params=self._holder, content=content)
-        view: dict[str, Any] = json.loads(await self._http.send(call))
-        if name not in self.results["artifacts"]:
-            self.results["artifacts"].append(name)
-        return view
+    async def upload(self, name: str, content: bytes) -> Json:
+        url = self._path("artifacts", name)
+        call = Call("PUT", url, content, self._holder, "application/octet-stream")
+        stored: Json = await self._link.session.send(call)
+        names = self.on_success.setdefault("artifacts", [])
+        if name not in names:
+            names.append(name)
+        return stored
 
-    async def input_artifact(self, step: str, name: str) -> bytes:
-        """Reads what an earlier step has left, and checks that it is that."""
-        for known in self.facts["inputs"]:
-            if (known["step"], known["name"]) == (step, name):
-                content = await self._http.send(Call("GET", known["url"]))
-                if hashlib.sha256(content).hexdigest() != known["sha256"]:
-                    raise StandfastError(f"artifact {step}/{name} came with other bytes")
-                return content
-        raise Permanent(f"there is no artifact {step}/{name} of a step that this one needs")
+    async def download(self, artifact: Json) -> bytes:
+        content: bytes = await self._link.session.send(Call("GET", artifact["url"], raw=True))
+        return content
 
-    # For any thread:
-
-    @property
-    def holds_claim(self) -> bool:
-        """True if nobody else can hold the attempt yet."""
-        return self._machine.holds_claim(self.now())
-
-    def progress(self, text: str) -> None:
-        """Takes a sign of life, and where the next attempt can go on."""
-
-        def take() -> None:
-            self._details = text
-            self.handle({"type": "progress", "details": True})
-
-        self.loop.call_soon_threadsafe(take)
-
-    def append_log(self, text: str) -> None:
-        """Keeps a line until it is sent."""
-        line = text.encode(errors="replace") + b"\n"
-
-        def append() -> None:
-            if not self._log:
-                self.loop.call_later(LOG_GATHER_SECONDS, lambda: self._begin(self.flush_log()))
-            self._log.extend(line)
-
-        self.loop.call_soon_threadsafe(append)
-
-    async def flush_log(self) -> None:
-        """Sends what was written; a log that cannot be sent fails nothing."""
-        async with self._sending_log:
-            while self._log:
-                text = bytes(self._log[:LOG_BYTES_MAX])
-                while len(text) < len(self._log) and self._log[len(text)] & 0xC0 == 0x80:
-                    text = text[:-1]  # not in the midst of a character
-                call = Call(
-                    "POST",
-                    _http.path(*self._place, "log"),
-                    params={**self._holder, "offset": self._log_bytes},
-                    content=text,
-                    media_type="text/plain; charset=utf-8",
-                )
-                try:
-                    await self._http.request(call)
-                except (ApiError, Unreachable):
-                    return
-                self._log_bytes += len(text)
-                del self._log[: len(text)]
+    async def effect(self, name: str, intent: Json, perform: Perform) -> Returned:
+        path(name)  # Raises in the handler if the name cannot be sent.
+        if self._machine.is_over:
+            raise AttemptEnded("the attempt has ended")
+        if name in self._effects:
+            raise StandfastError(
+                f"effect {name} is in progress; parallel effects need distinct names"
+            )
+        exchange = self._effects[name] = EffectExchange(name, intent, perform, self._post)
+        self.handle({"type": "effect_requested", "effect": name, "intent": True, **LIMITS})
+        return await exchange.result

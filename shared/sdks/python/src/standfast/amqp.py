@@ -1,47 +1,50 @@
-"""Publishes to Standfast over AMQP. This needs pika: `pip install "standfast[amqp]"`."""
+"""Submits tasks through RabbitMQ. Requires pika: `pip install "standfast[amqp]"`."""
 
 from __future__ import annotations
 
+import asyncio
+import functools
 import json
-import threading
+import os
 import time
 import uuid
-from collections.abc import Mapping
-from queue import Empty, SimpleQueue
-from typing import Any
+from collections.abc import Callable, Coroutine, Mapping
+from datetime import timedelta
+from typing import Any, Generic, cast
+from weakref import WeakValueDictionary
 
-from . import _http
-from .errors import ApiError, StandfastError, Unreachable
+from typing_extensions import Self, TypeVar, Unpack
 
 try:
     import pika
-    from pika import exceptions
 except ImportError as error:
     raise ImportError('standfast.amqp needs pika: pip install "standfast[amqp]"') from error
 
-REPLY_QUEUE = "amq.rabbitmq.reply-to"
-"""RabbitMQ's own queue for replies to one channel: nothing has to be declared."""
+from ._client.plans import NO_INPUT, HandlerCall, encode_plan, idempotency_key
+from ._client.results import output_of, seconds, timed_out
+from ._codec import dumps, encode
+from ._transport.broker import REPLY_QUEUE, BrokerConnection
+from ._transport.endpoint import clean_token
+from ._transport.loops import background_loop, block_on, settle
+from ._transport.retries import PATIENCE_SECONDS, Retries, is_transient
+from .errors import ApiError, ConfigurationError, StandfastError, Unreachable
+from .types import Json, StartOptions
 
-CLOSE_SECONDS = 5.0
-"""How long it may take to say goodbye to a broker."""
+TRY_SECONDS_MIN = 1.0
+"""The time that a try gets even if `patience` is used up."""
 
-LOGIN_ERRORS = (exceptions.ProbableAuthenticationError, exceptions.ProbableAccessDeniedError)
-PASSING_ERRORS = (
-    exceptions.AMQPConnectionError,
-    exceptions.ChannelWrongStateError,
-    exceptions.NackError,  # the queue is full, or its node is away
-    OSError,
-)
-
-Json = dict[str, Any]
+R = TypeVar("R", default=Any)
 
 
 class AmqpPublisher:
-    """Publishes to one broker, from any thread. Use it with `with`, or `close` it.
+    """Publishes to one broker. It connects on first use and is thread- and fork-safe.
 
-    It connects at the first call. Each call returns when the reply has come, or with `wait=False`
-    when the broker has taken the message. While the broker is away, a call is repeated under the
-    same message id, so that it counts once.
+    `url` has the form `amqp://user:password@host/vhost`. The publisher acts as the principal of
+    `token`, or else as the broker user. While the broker is unavailable, a call is retried with
+    the same message ID for `patience` seconds.
+
+    Calls wait for the server's reply. With `wait=False`, they return the `message_id` as soon as
+    the broker has confirmed the message.
     """
 
     def __init__(
@@ -50,42 +53,84 @@ class AmqpPublisher:
         *,
         token: str | None = None,
         exchange: str = "standfast",
-        patience: float = _http.PATIENCE_SECONDS,
+        patience: float = PATIENCE_SECONDS,
     ) -> None:
-        """Takes an address such as `amqp://user:password@host`, whose user is who publishes unless
-        there is a token, and after how many seconds a call gives up."""
-        if not url.startswith(("amqp://", "amqps://")):
-            raise ValueError("the address of a broker begins with amqp:// or amqps://")
-        self._parameters = pika.URLParameters(url)
-        self._sender: Json = {"user_id": getattr(self._parameters.credentials, "username", None)}
-        if token is not None:
-            self._sender = {"headers": {"standfast-token": token}}
+        try:
+            if not url.strip().startswith(("amqp://", "amqps://")):
+                raise ValueError
+            self._parameters = pika.URLParameters(url.strip())
+        except (ValueError, TypeError):
+            # The parser's own message can contain part of the password.
+            raise ConfigurationError(
+                "the broker URL must be amqp:// or amqps:// followed by user:password@host/vhost, "
+                "with special characters percent-encoded and only options that pika supports"
+            ) from None
+        self._headers = {} if token is None else {"standfast-token": clean_token(token)}
+        self._user = (
+            None if self._headers else getattr(self._parameters.credentials, "username", None)
+        )
         self._exchange, self._patience = exchange, patience
-        self._connecting = threading.Lock()
-        self._session: _Session | None = None
+        self._sessions: dict[int, _Session] = {}
 
-    def __enter__(self) -> AmqpPublisher:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
         self.close()
 
     def close(self) -> None:
-        """Closes the connection."""
-        with self._connecting:
-            if self._session is not None:
-                self._session.close()
-                self._session = None
+        """Closes the connection. Handles stop receiving results."""
+        if session := self._sessions.pop(os.getpid(), None):
+            block_on(session.close())
 
-    def submit(self, plan: Mapping[str, Any], *, key: str | None = None, wait: bool = True) -> Json:
-        """Submits a plan; gives the task's `id`. The same key and plan again are the same task."""
-        return self._send("submit", {"plan": dict(plan)}, plan.get("idempotency_key") or key, wait)
+    def start(
+        self,
+        handler: str | Callable[..., Any],
+        input: Any = NO_INPUT,
+        *,
+        result_type: type[R] | None = None,
+        key: str | None = None,
+        **options: Unpack[StartOptions],
+    ) -> AmqpTaskHandle[R]:
+        """Starts a task that calls a handler. See `Client.start`."""
+        call = HandlerCall(handler, result_type, options)
+        return self.start_plan(call.plan(input), result_type=call.result_type, key=key)
+
+    def start_plan(
+        self, plan: Mapping[str, Any], *, result_type: type[R] | None = None, key: str | None = None
+    ) -> AmqpTaskHandle[R]:
+        """Submits a plan and returns a handle that receives its result through the broker."""
+        session, body = self._session(), {"plan": encode_plan(plan)}
+        properties = self._properties(plan.get("idempotency_key") or key, True, session.queue)
+        result = session.results[properties.correlation_id] = background_loop().create_future()
+        submission = self._send("submit", body, properties)
+        return AmqpTaskHandle(
+            self, submission, result_type or Any, functools.partial(session.result, result)
+        )
+
+    def submit(
+        self,
+        plan: Mapping[str, Any],
+        *,
+        key: str | None = None,
+        wait: bool = True,
+        result_to: str | None = None,
+    ) -> Json:
+        """Submits a plan. Repeating a `key` with the same plan returns the existing task.
+
+        `result_to` names an existing queue to which the server publishes the task's result.
+        """
+        body = {"plan": encode_plan(plan)}
+        return self._send(
+            "submit", body, self._properties(plan.get("idempotency_key") or key, wait, result_to)
+        )
 
     def stop(
         self, task: str, *, mode: str = "halt", reason: str | None = None, wait: bool = True
     ) -> Json:
-        """Stops a task. Twice is once."""
-        return self._send("stop", {"task": task, "mode": mode, "reason": reason}, None, wait)
+        """Cancels a task. Idempotent."""
+        body = encode({"task": task, "mode": mode, "reason": reason}, "stop")
+        return self._send("stop", body, self._properties(None, wait))
 
     def signal(
         self,
@@ -97,125 +142,152 @@ class AmqpPublisher:
         id: str | None = None,
         wait: bool = True,
     ) -> Json:
-        """Sends a signal to a task, or to all that wait for it; gives the `tasks` that took it. A
-        task takes the same `id` once."""
-        signal = {"name": name, "task": task, "key": key, "payload": payload}
-        return self._send("signal", signal, id, wait)
+        """Sends a signal to one task, or to all tasks that wait for it. `id` deduplicates it."""
+        body = encode({"name": name, "task": task, "key": key, "payload": payload}, "signal")
+        return self._send("signal", body, self._properties(id, wait))
 
-    def _send(self, routing_key: str, body: Json, message_id: str | None, wait: bool) -> Json:
-        """Publishes until it is answered; without a reply to wait for, gives the `message_id`."""
-        message_id = message_id or f"py-{uuid.uuid4().hex}"
-        properties = pika.BasicProperties(
-            content_type="application/json",
-            delivery_mode=2,  # persistent
-            message_id=message_id,
-            reply_to=REPLY_QUEUE if wait else None,
-            **self._sender,
+    def _session(self) -> _Session:
+        pid = os.getpid()
+        return self._sessions.get(pid) or self._sessions.setdefault(
+            pid, _Session(self._parameters, self._exchange, self._patience)
         )
-        message = (self._exchange, routing_key, json.dumps(body, allow_nan=False).encode())
-        end = time.monotonic() + self._patience
-        pauses = _http.pauses()
+
+    def _properties(self, key: str | None, wait: bool, result_to: str | None = None) -> Any:
+        message_id = idempotency_key(key)
+        headers: Any = {
+            **self._headers,
+            **({"standfast-result-to": result_to} if result_to else {}),
+        }
+        return pika.BasicProperties(
+            content_type="application/json",
+            delivery_mode=2,  # Persistent.
+            message_id=message_id,
+            # Without a reply, the message ID is all that the caller can match a result by.
+            correlation_id=message_id if result_to and not wait else uuid.uuid4().hex,
+            reply_to=REPLY_QUEUE if wait else None,
+            user_id=self._user,
+            headers=headers,
+        )
+
+    def _send(self, routing_key: str, body: Json, properties: Any) -> Json:
+        reply = block_on(self._session().publish(routing_key, dumps(body), properties))
+        if reply is None:
+            return {"message_id": properties.message_id}
+        ((name, response),) = json.loads(reply).items()
+        if name == "problem":
+            raise ApiError(response["status"], response)
+        return cast(Json, response)
+
+
+class AmqpTaskHandle(Generic[R]):
+    """A task whose result arrives through the broker."""
+
+    def __init__(
+        self,
+        publisher: AmqpPublisher,
+        submission: Json,
+        result_type: Any,
+        receive: Callable[[float | None], Coroutine[Any, Any, bytes | None]],
+    ) -> None:
+        self.id: str = submission["id"]
+        self.created: bool = submission["created"]
+        self._publisher, self._result_type, self._receive = publisher, result_type, receive
+
+    def result(self, timeout: float | timedelta | None = None) -> R:
+        """Waits for the task's first result. Raises like `TaskHandle.result`."""
+        message = block_on(self._receive(seconds(timeout)))
+        if message is None:
+            raise timed_out(self.id, seconds(timeout))
+        return cast(R, output_of(json.loads(message)["result"], self._result_type))
+
+    def cancel(self, reason: str | None = None, *, mode: str = "halt") -> Json:
+        """Cancels the task. Idempotent."""
+        return self._publisher.stop(self.id, mode=mode, reason=reason)
+
+    def signal(
+        self, name: str, payload: Any = None, *, key: str | None = None, id: str | None = None
+    ) -> Json:
+        """Sends a signal to the task. `id` deduplicates it."""
+        return self._publisher.signal(name, self.id, payload=payload, key=key, id=id)
+
+
+class _Session:
+    """A publisher's state in one process. Its result queue outlives each connection."""
+
+    def __init__(self, parameters: pika.URLParameters, exchange: str, patience: float) -> None:
+        self._parameters, self._exchange, self._patience = parameters, exchange, patience
+        self.queue = f"{exchange}.results.{uuid.uuid4().hex}"
+        #: By correlation ID, for as long as the handle exists.
+        self.results: WeakValueDictionary[str, asyncio.Future[bytes]] = WeakValueDictionary()
+        self._connection: BrokerConnection | None = None
+        self._listener: asyncio.Task[StandfastError] | None = None
+        self._is_closed = False
+
+    async def close(self) -> None:
+        self._is_closed = True
+        if self._connection:
+            await self._connection.close(self.queue)
+
+    async def publish(self, routing_key: str, body: bytes, properties: Any) -> bytes | None:
+        async def once() -> Any:
+            connection = self._connect()
+            if properties.correlation_id in self.results:
+                await connection.consume(self.queue, self._receive)
+                self._listening()
+            return await connection.publish(self._exchange, routing_key, body, properties)
+
+        retries, end = Retries(self._patience), time.monotonic() + self._patience
+        unknown = f"message {properties.message_id} got no reply, but may still be processed"
         while True:
             try:
-                reply = self._connected().publish(message, properties, end - time.monotonic())
-                return {"message_id": message_id} if reply is None else _read(reply)
-            except (exceptions.AMQPError, OSError) as error:
-                if (refusal := _refusal(error)) is not None:
-                    raise refusal from error
-                pause = next(pauses)
-                if time.monotonic() + pause > end:
-                    why = f"no answer to message {message_id}, which may still be taken: {error!r}"
-                    raise Unreachable(why) from error
-            time.sleep(pause)
+                return cast(
+                    bytes | None,
+                    await asyncio.wait_for(once(), max(end - time.monotonic(), TRY_SECONDS_MIN)),
+                )
+            except asyncio.TimeoutError:
+                raise Unreachable(unknown) from None
+            except Unreachable as error:
+                await retries.wait(
+                    Unreachable(f"{unknown}: {error}") if is_transient(error) else error
+                )
 
-    def _connected(self) -> _Session:
-        """Gives a session that lives. One from before a fork has no thread here."""
-        with self._connecting:
-            if self._session is None or not self._session.is_alive():
-                self._session = _Session(self._parameters)
-                self._session.start()
-            return self._session
+    async def result(self, future: asyncio.Future[bytes], timeout: float | None) -> bytes | None:
+        """Returns a result message, or `None` after the timeout."""
+        if not future.done():
+            listener = self._listening()
+            either: list[asyncio.Future[Any]] = [future, listener]
+            await asyncio.wait(either, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
+            if listener.done() and not future.done():
+                raise listener.result()
+        return future.result() if future.done() else None
 
+    def _connect(self) -> BrokerConnection:
+        if self._is_closed:
+            raise StandfastError("the publisher was closed")
+        if self._connection is None or self._connection.error:
+            self._connection = BrokerConnection(self._parameters)
+        return self._connection
 
-def _refusal(error: Exception) -> StandfastError | None:
-    """Says why the broker takes nothing; gives `None` if it may do so later."""
-    if isinstance(error, exceptions.UnroutableError):
-        return StandfastError("no scheduler takes messages from this exchange")
-    # pika also takes a connection that is lost during the login for a refusal.
-    is_login_refused = isinstance(error, LOGIN_ERRORS) and "ClosedByBroker" in str(error)
-    if isinstance(error, PASSING_ERRORS) and not is_login_refused:
-        return None
-    return StandfastError(f"the broker refuses this: {error!r}")
+    def _listening(self) -> asyncio.Task[StandfastError]:
+        if self._listener is None or self._listener.done():
+            self._listener = asyncio.create_task(self._listen())
+        return self._listener
 
-
-def _read(reply: bytes) -> Json:
-    """Gives what a reply holds under its one name; raises a problem."""
-    ((name, answer),) = json.loads(reply).items()
-    if name == "problem":
-        raise ApiError(answer["status"], answer)
-    return answer  # type: ignore[no-any-return]
-
-
-class _Session(threading.Thread):
-    """One connection, and the thread that alone uses it: so heartbeats are sent and replies taken
-    whatever the callers do."""
-
-    def __init__(self, parameters: pika.URLParameters) -> None:
-        super().__init__(name="standfast amqp", daemon=True)
-        #: What callers wait for, by correlation id: a reply, `None` for a confirm, or an error.
-        self._answers: dict[str, SimpleQueue[bytes | Exception | None]] = {}
-        self._connection = pika.BlockingConnection(parameters)
-        self._channel = self._connection.channel()
-        self._channel.confirm_delivery()
-        self._channel.basic_consume(REPLY_QUEUE, self._take_reply, auto_ack=True)
-
-    def run(self) -> None:
-        """Works until the connection has ended, and tells those who still wait."""
+    async def _listen(self) -> StandfastError:
+        """Reconnects so that the result queue does not expire. Returns why it gave up."""
+        retries = Retries(self._patience)
         try:
             while True:
-                self._connection.process_data_events(time_limit=None)
-        except Exception as error:
-            for answer in list(self._answers.values()):
-                answer.put(error)
+                try:
+                    connection = self._connect()
+                    await connection.consume(self.queue, self._receive)
+                    await asyncio.shield(connection.closed)
+                    retries = Retries(self._patience)
+                except Unreachable as error:
+                    await retries.wait(error)
+        except StandfastError as error:
+            return error
 
-    def publish(
-        self, message: tuple[str, str, bytes], properties: pika.BasicProperties, timeout: float
-    ) -> bytes | None:
-        """Publishes a message; gives its reply, if it asks for one."""
-        properties.correlation_id = uuid.uuid4().hex
-        answer = self._answers[properties.correlation_id] = SimpleQueue()
-
-        def publish() -> None:
-            try:
-                self._channel.basic_publish(*message, properties, mandatory=True)
-            except Exception as error:
-                answer.put(error)
-                if not self._channel.is_open:
-                    self._connection.close()
-            else:
-                if properties.reply_to is None:
-                    answer.put(None)
-
-        try:
-            self._connection.add_callback_threadsafe(publish)
-            result = answer.get(timeout=max(timeout, 0))
-        except Empty:
-            raise TimeoutError("it takes too long") from None
-        finally:
-            del self._answers[properties.correlation_id]
-        if isinstance(result, Exception):
-            raise result
-        return result
-
-    def _take_reply(self, _channel: Any, _method: Any, properties: Any, body: bytes) -> None:
-        answer = self._answers.get(properties.correlation_id)
-        if answer is not None:
-            answer.put(body)
-
-    def close(self) -> None:
-        """Ends the connection, if it has not ended by itself."""
-        try:
-            self._connection.add_callback_threadsafe(self._connection.close)
-        except exceptions.ConnectionWrongStateError:
-            return
-        self.join(CLOSE_SECONDS)
+    def _receive(self, correlation_id: str, body: bytes) -> None:
+        if future := self.results.get(correlation_id):
+            settle(future, body)

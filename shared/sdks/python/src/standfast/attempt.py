@@ -1,128 +1,159 @@
-"""What a handler is given beside its input."""
+"""The optional second argument of a handler."""
 
 from __future__ import annotations
 
 import asyncio
-import json
+import concurrent.futures
+import contextvars
+import hashlib
+import inspect
 import os
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from pathlib import Path
 from queue import SimpleQueue
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
-from ._costs import Amount, amounts
-from ._running import RunningAttempt
-from .errors import AttemptEnded, Permanent
+from ._client.plans import step_target
+from ._codec import clip, decode, encode
+from ._handlers import return_type
+from ._transport.loops import settle
+from ._worker.costs import Amount, amounts
+from ._worker.state import AttemptState, Returned
+from .errors import AttemptEnded, Permanent, StandfastError
+from .types import Json
 
 ARTIFACT_BYTES_MAX = 64 << 20
-"""The api's limit. It closes the connection on more, which looks as if it were away."""
+"""The server's limit. It closes the connection on a larger upload, which looks like an outage."""
+
+PROGRESS_BYTES_MAX = 4 << 10
+DESCRIPTION_BYTES_MAX = 256
+"""The server's limits on progress text, and on an effect's `target` and `says`."""
 
 T = TypeVar("T")
 
 
-class _Facts:
-    """What an attempt knows of itself."""
+class _BaseAttempt:
+    """The properties and methods that never wait."""
 
-    def __init__(self, running: RunningAttempt) -> None:
-        self._running = running
-        facts = running.facts
-        self.task: str = facts["task"]
-        self.step: str = facts["step"]
-        #: Its number, from 1.
-        self.number: int = facts["attempt"]
-        self.round: int = facts["round"]
-        #: In a new round of `redo`: what has failed.
-        self.failure: Any = facts.get("failure")
-        #: What the attempt before this one said last of its progress.
-        self.last_progress: str | None = facts.get("last_details")
+    def __init__(self, state: AttemptState) -> None:
+        self._state = state
+        claim = state.claim
+        self.task: str = claim["task"]
+        self.step: str = claim["step"]
+        #: The attempt number, starting at 1.
+        self.number: int = claim["attempt"]
+        self.round: int = claim["round"]
+        #: After a `redo`, the failure that caused this round.
+        self.failure: Any = claim.get("failure")
+        #: The last `progress` text of the previous attempt.
+        self.last_progress: str | None = claim.get("last_details")
         #: Artifacts of the steps that this one needs: `step`, `name`, `bytes`, `sha256`, `url`.
-        self.inputs: list[dict[str, Any]] = facts["inputs"]
+        self.inputs: list[Json] = claim.get("inputs", [])
         #: The W3C trace context to continue.
-        self.traceparent: str | None = facts.get("traceparent")
-        #: The same for all attempts of this step in this round: for requests that the other side
-        #: should carry out once. The key of an `effect` stays the same in every round.
+        self.traceparent: str | None = claim.get("traceparent")
+        #: A key for requests to other systems, shared by this step's attempts in this round.
+        #: The key of an `effect` also stays the same across rounds.
         self.idempotency_key = f"{self.task}/{self.step}/{self.round}"
 
     @property
     def cancelled(self) -> bool:
-        """True once the attempt is to end."""
-        return self._running.cancelled.is_set()
+        """Whether the handler should stop, after a cancellation, timeout or shutdown."""
+        return self._state.cancelled
 
     @property
     def holds_claim(self) -> bool:
-        """True if surely no other attempt of the step can run at this moment. Ask right before a
-        request that changes something outside without `effect`."""
-        return self._running.holds_claim
+        """Whether it is certain that no other attempt of this step can start right now.
 
-    def log(self, text: str) -> None:
+        Check this just before a side effect that does not use `effect`.
+        """
+        return self._state.holds_claim()
+
+    def log(self, text: object) -> None:
         """Appends a line to the attempt's log."""
-        self._running.append_log(text)
+        self._state.mailbox.post(self._state.log, f"{text}\n".encode(errors="replace"))
 
-    def progress(self, text: str) -> None:
-        """Says how far the attempt is: a sign of life, and where the next one can go on."""
-        self._running.progress(str(text))
+    def progress(self, text: object) -> None:
+        """Reports progress and resets `timeout.heartbeat`. A retry sees it as `last_progress`."""
+        self._state.mailbox.post(self._state.progress, clip(str(text), PROGRESS_BYTES_MAX))
 
     def cost(self, *, usd: Amount = 0, usd_micros: int = 0, **usage: Amount) -> None:
-        """Adds to what the attempt costs: `usd` in dollars, or `usd_micros` in millionths of one,
-        and whatever else a lease may limit, such as `tokens`. It counts however the attempt ends,
-        and an attempt that goes beyond a limit is told to end."""
-        self._running.costs.add(amounts(usd, usd_micros, usage))
+        """Records spending: dollars, millionths of a dollar, or other meters such as `tokens`.
+
+        Costs count even if the attempt fails. An attempt that exceeds a limit is cancelled.
+        """
+        self._state.costs.add(amounts(usd, usd_micros, usage))
 
     def checkpoint(self, name: str) -> None:
-        """Names the point that is reached when the attempt succeeds."""
-        self._running.results["checkpoint"] = str(name)
+        """Names the checkpoint that the task reaches if this attempt succeeds."""
+        self._state.on_success["checkpoint"] = encode(str(name), "checkpoint")
 
-    def add_step(self, step: dict[str, Any]) -> None:
-        """Adds a step to the task when the attempt succeeds, written as in a plan."""
-        self._running.results["then"].append(json.loads(json.dumps(step, allow_nan=False)))
+    def add_step(self, step: Mapping[str, Any]) -> None:
+        """Adds a step to the task if this attempt succeeds.
 
-    def _intent(self, kind: str, request: Any, words: dict[str, str | None], check: Any) -> Any:
-        """Says what is about to be sent."""
+        The step has the same form as in a plan, and `uses` may be a handler function. Put data in
+        `args`, which is literal. Templates in `with` are evaluated.
+        """
+        if not isinstance(step, Mapping):
+            raise Permanent('add_step takes a mapping such as {"id": …, "uses": …, "args": …}')
+        if callable(step.get("uses")):
+            target = step_target(step["uses"])
+            step = {**target, **step, "uses": target["uses"]}
+        self._state.on_success.setdefault("then", []).append(encode(step, "step"))
+
+    def set_result(self, value: Any) -> None:
+        """Sets the task's result if this attempt succeeds. A plan's `output` takes precedence."""
+        self._state.task_result["result"] = encode(value, "result")
+
+    def _submit(self, work: Coroutine[Any, Any, T]) -> concurrent.futures.Future[T]:
+        loop = self._state.mailbox.loop
+        if os.getpid() != self._state.pid:
+            work.close()
+            raise Permanent("an attempt cannot be used in a child process")
+        if loop.is_closed():
+            work.close()
+            raise AttemptEnded("the worker has stopped")
+        return asyncio.run_coroutine_threadsafe(work, loop)
+
+    async def _download(self, step: str, name: str) -> bytes:
+        for artifact in self.inputs:
+            if (artifact["step"], artifact["name"]) == (step, name):
+                content = await self._state.download(artifact)
+                if hashlib.sha256(content).hexdigest() != artifact["sha256"]:
+                    raise StandfastError(f"artifact {step}/{name} has other bytes than were stored")
+                return content
+        raise Permanent(f"there is no artifact {step}/{name} among the steps that this one needs")
+
+    def _intent(self, kind: str, request: Any, check: object, **texts: str | None) -> Json:
+        if kind not in ("idempotent", "checkable", "irreversible"):
+            raise Permanent(f"`kind` must be idempotent, checkable or irreversible, not {kind!r}")
         if kind == "checkable" and check is None:
-            raise Permanent("a checkable effect needs its `check`")
+            raise Permanent("a checkable effect needs a `check` function")
         if self.cancelled:
-            raise AttemptEnded("the attempt was told to end")
-        given = {name: value for name, value in words.items() if value is not None}
-        return {"class": kind, "request": request, **given}
+            raise AttemptEnded("the attempt was cancelled")
+        given = {k: clip(str(v), DESCRIPTION_BYTES_MAX) for k, v in texts.items() if v is not None}
+        return {"class": kind, "request": encode(request, "request"), **given}
 
 
-def _content(data: bytes | str | os.PathLike[str]) -> bytes:
-    """Gives what an artifact is to hold; raises if that is more than an api takes."""
-    if isinstance(data, str):
-        content = data.encode()
-    elif isinstance(data, os.PathLike):
-        with open(data, "rb") as file:
-            content = file.read(ARTIFACT_BYTES_MAX + 1)
-    else:
-        content = bytes(memoryview(data))
-    if len(content) > ARTIFACT_BYTES_MAX:
-        raise Permanent("an artifact has at most 64 MiB")
-    return content
-
-
-class Attempt(_Facts):
-    """The attempt, for a handler that is an ordinary function."""
-
-    def _wait(self, work: Coroutine[Any, Any, T]) -> T:
-        return asyncio.run_coroutine_threadsafe(work, self._running.loop).result()
+class Attempt(_BaseAttempt):
+    """The current attempt of a synchronous handler."""
 
     def reserve(self, *, usd: Amount = 0, usd_micros: int = 0, **usage: Amount) -> None:
-        """Reserves what a call is about to cost, before it is made; afterwards, tell `cost` what it
-        was. Raises `LimitReached` if the lease leaves no room. For calls side by side, reserve what
-        they cost together."""
-        self._wait(self._running.reserve(amounts(usd, usd_micros, usage)))
+        """Reserves budget before a call, or raises `LimitReached`.
 
-    def artifact(self, name: str, data: bytes | str | os.PathLike[str]) -> dict[str, Any]:
-        """Leaves bytes, a text, or the file at a `Path` under a name, for later steps and for
-        people. The same name again replaces it."""
-        return self._wait(self._running.save_artifact(name, _content(data)))
+        Record the actual amount with `cost` afterwards. For parallel calls, reserve their total.
+        """
+        self._submit(self._state.reserve(amounts(usd, usd_micros, usage))).result()
+
+    def artifact(self, name: str, data: bytes | str | os.PathLike[str]) -> Json:
+        """Stores bytes, a string or the file at a `Path`, replacing any artifact of that name."""
+        return self._submit(self._state.upload(name, _content(data))).result()
 
     def input_artifact(self, step: str, name: str) -> bytes:
-        """Reads an artifact of a step that this one needs, and checks it against its digest."""
-        return self._wait(self._running.input_artifact(step, name))
+        """Downloads an artifact of a step that this one needs, and verifies its digest."""
+        return self._submit(self._download(step, name)).result()
 
     def save_input_artifact(self, step: str, name: str, path: str | os.PathLike[str]) -> None:
-        """The same into a file."""
+        """Writes an `input_artifact` to a file."""
         Path(path).write_bytes(self.input_artifact(step, name))
 
     def effect(
@@ -135,68 +166,59 @@ class Attempt(_Facts):
         check: Callable[[str], T | None] | None = None,
         target: str | None = None,
         says: str | None = None,
+        receipt_type: type[T] | None = None,
     ) -> T:
-        """Changes something outside once; gives the answer, be it that of an earlier attempt.
+        """Performs a side effect once across attempts, and returns its receipt.
 
-        `send(key)` sends exactly `request`. `kind` is `idempotent`, `irreversible`, or `checkable`
-        with a `check(key)`. `target` and `says` tell people whom it touches and what it does.
+        `send(key)` must send exactly `request`. `kind` is `idempotent`, `irreversible`, or
+        `checkable`, which needs `check(key)`. `target` and `says` describe the effect to operators.
+        Later attempts get the stored receipt, decoded as `receipt_type` or the return annotation
+        of `send`.
         """
-        intent = self._intent(kind, request, {"target": target, "says": says}, check)
-        functions = {"send": send, "check": check}
-        loop = self._running.loop
-        asked: SimpleQueue[tuple[str, str, asyncio.Future[Any]] | None] = SimpleQueue()
+        intent = self._intent(kind, request, check, target=target, says=says)
+        functions: Json = {"send": send, "check": check}
+        mailbox = self._state.mailbox
+        calls: SimpleQueue[tuple[str, str, asyncio.Future[Returned]] | None] = SimpleQueue()
 
-        def perform(what: str, key: str) -> asyncio.Future[Any]:
-            reply = loop.create_future()
-            asked.put((what, key, reply))
+        def perform(function: str, key: str) -> asyncio.Future[Returned]:
+            reply = mailbox.loop.create_future()
+            calls.put((function, key, reply))
             return reply
 
-        effect = self._running.effect(name, intent, perform)
-        future = asyncio.run_coroutine_threadsafe(effect, loop)
-        future.add_done_callback(lambda _: asked.put(None))
-        # The functions run here, on the handler's own thread.
-        while (call := asked.get()) is not None:
-            what, key, reply = call
+        future = self._submit(self._state.effect(name, intent, perform))
+        future.add_done_callback(lambda _: calls.put(None))
+        # The functions run on the handler's thread, where its thread-local state is.
+        for function, key, reply in iter(calls.get, None):
             try:
-                result = functions[what](key)  # type: ignore[misc]
-            except Exception as error:
-                loop.call_soon_threadsafe(_settle, reply, None, error)
-            else:
-                loop.call_soon_threadsafe(_settle, reply, result, None)
-        return future.result()  # type: ignore[no-any-return]
+                value = functions[function](key)
+                returned = Returned(asyncio.run(value) if inspect.iscoroutine(value) else value)
+            except BaseException as error:
+                returned = Returned(error=error)
+            mailbox.post(settle, reply, returned)
+        return cast(T, _receipt(future.result(), receipt_type, send))
 
 
-def _settle(reply: asyncio.Future[Any], result: Any, error: Exception | None) -> None:
-    """Answers, if somebody still waits."""
-    if reply.done():
-        return
-    if error is None:
-        reply.set_result(result)
-    else:
-        reply.set_exception(error)
-
-
-class AsyncAttempt(_Facts):
-    """The attempt, for a handler that is an `async` function."""
+class AsyncAttempt(_BaseAttempt):
+    """The current attempt of an `async` handler."""
 
     async def _wait(self, work: Coroutine[Any, Any, T]) -> T:
-        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self._running.loop))
+        return await asyncio.wrap_future(self._submit(work))
 
     async def reserve(self, *, usd: Amount = 0, usd_micros: int = 0, **usage: Amount) -> None:
-        """Reserves what a call is about to cost, before it is made; as `Attempt.reserve`."""
-        await self._wait(self._running.reserve(amounts(usd, usd_micros, usage)))
+        """Reserves budget before a call. See `Attempt.reserve`."""
+        await self._wait(self._state.reserve(amounts(usd, usd_micros, usage)))
 
-    async def artifact(self, name: str, data: bytes | str | os.PathLike[str]) -> dict[str, Any]:
-        """Leaves bytes, a text, or the file at a `Path`; as `Attempt.artifact`."""
+    async def artifact(self, name: str, data: bytes | str | os.PathLike[str]) -> Json:
+        """Stores bytes, a string or the file at a `Path`, replacing any artifact of that name."""
         content = await asyncio.to_thread(_content, data)
-        return await self._wait(self._running.save_artifact(name, content))
+        return await self._wait(self._state.upload(name, content))
 
     async def input_artifact(self, step: str, name: str) -> bytes:
-        """Reads an artifact of a step that this one needs, and checks it against its digest."""
-        return await self._wait(self._running.input_artifact(step, name))
+        """Downloads an artifact of a step that this one needs, and verifies its digest."""
+        return await self._wait(self._download(step, name))
 
     async def save_input_artifact(self, step: str, name: str, path: str | os.PathLike[str]) -> None:
-        """The same into a file."""
+        """Writes an `input_artifact` to a file."""
         content = await self.input_artifact(step, name)
         await asyncio.to_thread(Path(path).write_bytes, content)
 
@@ -210,17 +232,45 @@ class AsyncAttempt(_Facts):
         check: Callable[[str], Awaitable[T | None]] | None = None,
         target: str | None = None,
         says: str | None = None,
+        receipt_type: type[T] | None = None,
     ) -> T:
-        """Changes something outside once; as `Attempt.effect`, with functions to await."""
-        intent = self._intent(kind, request, {"target": target, "says": says}, check)
-        functions = {"send": send, "check": check}
-        own_loop = asyncio.get_running_loop()
+        """Performs a side effect once across attempts. See `Attempt.effect`."""
+        intent = self._intent(kind, request, check, target=target, says=says)
+        functions: Json = {"send": send, "check": check}
+        loop, context = asyncio.get_running_loop(), contextvars.copy_context()
 
-        async def call(what: str, key: str) -> Any:
-            return await functions[what](key)  # type: ignore[misc]
+        async def call(function: str, key: str) -> Returned:
+            try:
+                value = functions[function](key)
+                return Returned(await value if inspect.isawaitable(value) else value)
+            except BaseException as error:
+                return Returned(error=error)
 
-        def perform(what: str, key: str) -> asyncio.Future[Any]:
-            calling = asyncio.run_coroutine_threadsafe(call(what, key), own_loop)
+        def perform(function: str, key: str) -> asyncio.Future[Returned]:
+            calling = context.run(asyncio.run_coroutine_threadsafe, call(function, key), loop)
             return asyncio.wrap_future(calling)
 
-        return await self._wait(self._running.effect(name, intent, perform))  # type: ignore[no-any-return]
+        returned = await self._wait(self._state.effect(name, intent, perform))
+        return cast(T, _receipt(returned, receipt_type, send))
+
+
+def _receipt(returned: Returned, receipt_type: Any, send: Callable[..., Any]) -> Any:
+    if returned.error is not None:
+        raise returned.error
+    # An operator may confirm an effect without a receipt.
+    if returned.stored and returned.value is not None:
+        return decode(returned.value, receipt_type or return_type(send), "receipt")
+    return returned.value
+
+
+def _content(data: bytes | str | os.PathLike[str]) -> bytes:
+    if isinstance(data, str):
+        content = data.encode()
+    elif isinstance(data, os.PathLike):
+        with open(data, "rb") as file:
+            content = file.read(ARTIFACT_BYTES_MAX + 1)
+    else:
+        content = bytes(memoryview(data))
+    if len(content) > ARTIFACT_BYTES_MAX:
+        raise Permanent("an artifact can have at most 64 MiB")
+    return content

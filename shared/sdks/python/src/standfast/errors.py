@@ -1,61 +1,146 @@
-"""What can go wrong, and what a handler raises to say what follows."""
+"""Exceptions that the SDK raises, and exceptions that handlers raise to control retries."""
 
 from __future__ import annotations
 
 from typing import Any
 
+from .types import TaskResult
+
 
 class StandfastError(Exception):
-    """Everything that this package raises."""
+    """Base class of this package's exceptions."""
+
+
+class ConfigurationError(StandfastError, ValueError):
+    """A URL, token or proxy setting is malformed."""
 
 
 class Unreachable(StandfastError):
-    """The api, or the broker, did not answer."""
+    """The API or the broker could not be reached."""
 
 
 class ApiError(StandfastError):
-    """The api has refused a request."""
+    """The API rejected a request."""
 
     def __init__(self, status: int, problem: dict[str, Any]) -> None:
         self.status = status
-        #: The stable word for what is wrong, such as `invalid_plan` or `not_found`.
+        #: The response body: an RFC 9457 problem.
+        self.problem = problem
+        #: A stable error code, such as `invalid_plan` or `not_found`.
         self.type = str(problem.get("type", "")).rsplit("/", 1)[-1]
         self.detail = str(problem.get("detail") or problem.get("title") or f"status {status}")
-        #: Every fault of the request: `{"pointer": "/steps/0/uses", "message": "…"}`.
+        #: One entry per invalid field: `{"pointer": "/steps/0/uses", "message": "…"}`.
         self.errors: list[dict[str, str]] = problem.get("errors") or []
-        #: Seconds after which the same request may work.
+        #: Seconds to wait before a retry.
         self.retry_after: float | None = None
         if (milliseconds := problem.get("retry_after_ms")) is not None:
             self.retry_after = milliseconds / 1000
-        places = [f"{error['pointer']}: {error['message']}" for error in self.errors]
-        super().__init__("\n  ".join([self.detail, *places]))
+        fields = [f"{error['pointer']}: {error['message']}" for error in self.errors]
+        super().__init__("\n  ".join([self.detail, *fields]))
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), (self.status, self.problem)
 
     @property
     def passes(self) -> bool:
-        """True if the same request may work later."""
+        """Whether the error is transient, so that a retry may succeed."""
         return self.status == 429 or self.status >= 500
 
 
+class BatchError(StandfastError):
+    """Some items of a batch failed. The others were submitted."""
+
+    def __init__(self, results: list[Any]) -> None:
+        #: For each item, in order: its handle or response, or its exception.
+        self.results = results
+        #: The exceptions by item index.
+        self.errors = {i: item for i, item in enumerate(results) if isinstance(item, Exception)}
+        index, first = next(iter(self.errors.items()))
+        super().__init__(
+            f"{len(self.errors)} of {len(results)} items failed; item {index}: {first}"
+        )
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), (self.results,)
+
+
+class CodecError(StandfastError, TypeError, ValueError):
+    """A value cannot be converted to or from JSON. The message names its path.
+
+    In a handler, this is a permanent failure.
+    """
+
+
+class RemoteTraceback(Exception):
+    """The `__cause__` of a `TaskError`, which makes Python print the handler's traceback."""
+
+
+class TaskError(StandfastError):
+    """A task failed, is blocked or was cancelled."""
+
+    def __init__(self, result: TaskResult) -> None:
+        error = result.get("error") or {"message": result["status"]}
+        self.result = result
+        self.task = result["task"]
+        self.message = error["message"]
+        self.reason = error.get("reason")
+        #: The task in which `step` failed, which may be a child task.
+        self.failed_task = error.get("task", self.task)
+        self.step = error.get("step")
+        #: The class name of the handler's exception, such as `KeyError`.
+        self.type = error.get("type")
+        self.traceback = error.get("stack")
+        self.cause = error.get("cause")
+        where = f" at step {self.step}" if self.step else ""
+        if self.failed_task != self.task:
+            where += f" in child task {self.failed_task}"
+        super().__init__(f"task {self.task} {result['status']}{where}: {self.message}")
+        if self.traceback:
+            self.__cause__ = RemoteTraceback(f"\n{self.traceback.rstrip()}")
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), (self.result,)
+
+
+class TaskFailed(TaskError):
+    """A task failed."""
+
+
+class TaskBlocked(TaskFailed):
+    """A step failed permanently, exhausted its retries or was rejected.
+
+    The task waits for an operator. If they retry the step, `result()` can be called again.
+    """
+
+
+class TaskCancelled(TaskError):
+    """A task was cancelled."""
+
+
+class ResultTimeout(StandfastError, TimeoutError):
+    """A task had no result within the timeout. The task keeps running."""
+
+
 class Permanent(StandfastError):
-    """Raised by a handler when another attempt would not help."""
+    """Raise this in a handler to fail the step without further attempts."""
 
 
 class LimitReached(StandfastError):
-    """The task's lease leaves no room for what was to be reserved."""
+    """A reservation would exceed the task's budget."""
 
 
 class RateLimited(StandfastError):
-    """Raised by a handler when somebody has asked for fewer requests."""
+    """Raise this in a handler to retry later, optionally after `retry_after` seconds."""
 
     def __init__(self, message: str = "", *, retry_after: float | None = None) -> None:
-        super().__init__(message or "asked for fewer requests")
+        super().__init__(message or "rate limited")
         self.retry_after = retry_after
 
 
 class NotSent(StandfastError):
-    """Raised by the `send` of an effect when it is certain that it has not happened.
+    """Raise this in an effect's `send` function if the effect certainly did not happen.
 
-    `refused` means that the other side has said no; otherwise nothing has left this process.
+    Set `refused` if the other system rejected the request. Otherwise it never left this process.
     """
 
     def __init__(self, message: str = "", *, refused: bool = False) -> None:
@@ -64,4 +149,4 @@ class NotSent(StandfastError):
 
 
 class AttemptEnded(StandfastError):
-    """The attempt is over: its task is ending, or another worker has the step."""
+    """The attempt is over: it was cancelled, or another worker has taken the step."""

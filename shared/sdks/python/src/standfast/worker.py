@@ -1,358 +1,175 @@
-"""A worker: functions that run steps, and the process around them.
+"""Runs your functions as steps.
 
-The worker's own requests have a thread with an event loop of their own, so that neither a function
-that computes nor one that blocks keeps a heartbeat from being sent.
+The worker talks to the server from a thread with its own event loop, so a handler that computes
+or blocks does not delay heartbeats.
 """
 
 from __future__ import annotations
 
 import asyncio
-import inspect
-import json
-import logging
-import signal
+import contextlib
+import multiprocessing
 import threading
-import time
-import typing
 import uuid
-from collections.abc import Callable, Coroutine
-from concurrent.futures import Future
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any, TypeVar, overload
 
-from . import _http
-from ._answers import failed
-from ._http import Call
-from ._running import RunningAttempt
-from ._session import Session
-from .attempt import AsyncAttempt, Attempt
-from .errors import ApiError, AttemptEnded, Permanent, RateLimited, Unreachable
+from typing_extensions import Self
 
-CLAIM_SECONDS = 20
-"""How long one request waits for a step."""
+from ._handlers import Handler
+from ._transport.endpoint import DEFAULT_URL, Target
+from ._transport.loops import Mailbox, new_loop, settle
+from ._transport.session import Session
+from ._worker.invocation import Executor
+from ._worker.link import Link
+from ._worker.process import close_loop, run_until, stop_on_signals
+from ._worker.runner import Runner
 
 GRACE_SECONDS = 20.0
-"""How long running attempts may go on once the worker is to end."""
-
-ANNOUNCE_RETRY_SECONDS = 1.0
-"""How soon an announcement is repeated that was not answered."""
-
-LOOK_SECONDS = 0.1
-"""How often it is looked whether the worker is to end."""
-
-log = logging.getLogger("standfast")
+"""How long running attempts may continue by default after `stop`."""
 
 F = TypeVar("F", bound=Callable[..., Any])
 
 
-@dataclass(frozen=True)
-class _Handler:
-    """A function, and how it wants to be called."""
-
-    function: Callable[..., Any]
-    is_async: bool
-    takes_attempt: bool
-    #: The Pydantic model of its input, if it has one.
-    model: Any
-
-    @classmethod
-    def of(cls, function: Callable[..., Any]) -> _Handler:
-        parameters = list(inspect.signature(function).parameters.values())
-        if not 1 <= len(parameters) <= 2:
-            raise TypeError(f"{function.__name__} must take the input, and maybe the attempt")
-        annotation = typing.get_type_hints(function).get(parameters[0].name)
-        model = annotation if hasattr(annotation, "model_validate") else None
-        is_async = inspect.iscoroutinefunction(function)
-        return cls(function, is_async, len(parameters) == 2, model)
-
-    def arguments(self, running: RunningAttempt) -> list[Any]:
-        """Gives what to call it with; an input that does not fit its model fails for good."""
-        given = running.facts["input"]
-        if self.model is not None:
-            try:
-                given = self.model.model_validate(given)
-            except ValueError as error:
-                raise Permanent(f"the input does not fit: {error}") from error
-        attempt = (AsyncAttempt if self.is_async else Attempt)(running)
-        return [given, attempt][: 1 + self.takes_attempt]
-
-
 class Worker:
-    """Runs steps of one installation, several at a time."""
+    """Runs up to `concurrency` steps from `queues` at a time. It connects when it is run.
+
+    `url` and `token` have the same defaults as for `Client`. The token needs the `worker` role.
+    """
 
     def __init__(
         self,
         url: str | None = None,
         token: str | None = None,
         *,
-        queues: list[str] | None = None,
+        queues: str | Iterable[str] | None = None,
         concurrency: int = 8,
         grace: float = GRACE_SECONDS,
     ) -> None:
-        """Takes an address and a token of role `worker`, by default those of STANDFAST_URL and
-        STANDFAST_TOKEN, and how many attempts may run at a time."""
-        if concurrency < 1:
-            raise ValueError("concurrency must be at least 1")
-        self._settings = _http.settings(url, token)
-        self._queues = queues or ["default"]
-        self._concurrency, self._grace = concurrency, grace
-        self._handlers: dict[str, _Handler] = {}
-        self._id = f"py-{uuid.uuid4().hex}"
-        self._ends = threading.Event()
-        self._must_end_at: float | None = None
-        #: Why the api gives this worker nothing more.
-        self._refusal: ApiError | None = None
-        self._attempts: set[RunningAttempt] = set()
-        #: Where `async` handlers run: the loop of whoever called `run`.
-        self._user_loop: asyncio.AbstractEventLoop | None = None
+        if not isinstance(concurrency, int) or concurrency < 1:
+            raise ValueError(f"`concurrency` must be an integer of at least 1, not {concurrency!r}")
+        self._target = Target.of(url, token)
+        names = [queues] if isinstance(queues, str) else queues or ()
+        self._queues = list(dict.fromkeys(names)) or ["default"]
+        self._concurrency, self._grace = concurrency, float(grace)
+        self._handlers: dict[str, Handler] = {}
+        self._is_stopped = self._is_running = False
+        self._active: tuple[Mailbox, Runner] | None = None
 
     @classmethod
-    def local(cls, folder: str | Path = ".standfast", **more: Any) -> Worker:
-        """Works for the server of this machine that works on a folder."""
-        return cls(*_http.local(folder), **more)
+    def local(cls, folder: str | Path | None = None, **more: Any) -> Self:
+        """Creates a worker for the `standfast dev` server of a data folder."""
+        worker = cls(DEFAULT_URL, "", **more)
+        worker._target = Target.local(folder)
+        return worker
 
     @overload
     def handler(self, name: F) -> F: ...
 
     @overload
-    def handler(self, name: str) -> Callable[[F], F]: ...
+    def handler(self, name: str | None = None) -> Callable[[F], F]: ...
 
-    def handler(self, name: Any) -> Any:
-        """Makes a function a handler, under its own name or another one: `@worker.handler` or
-        `@worker.handler("shout")`."""
+    def handler(self, name: Any = None) -> Any:
+        """Registers a function as a handler and returns it unchanged.
+
+        Use `@worker.handler`, or `@worker.handler("name")` to choose the name. The function takes
+        the step's input and, optionally, the attempt.
+        """
         if callable(name):
-            self._handlers[name.__name__] = _Handler.of(name)
-            return name
+            return self.handler()(name)
 
-        def add(function: F) -> F:
-            self._handlers[name] = _Handler.of(function)
+        def register(function: F) -> F:
+            handler = Handler(function, name)
+            if handler.name == "<lambda>":
+                raise TypeError('a lambda needs a name: worker.handler("name")(function)')
+            handler.register(self._queues)
+            self._handlers[handler.name] = handler
+            if active := self._active:
+                active[0].post(active[1].offer_handlers)
             return function
 
-        return add
+        return register
 
     def stop(self) -> None:
-        """Ends the worker within its grace period; the second time at once. For any thread."""
-        grace = 0.0 if self._ends.is_set() else self._grace
-        self._must_end_at = time.monotonic() + grace
-        self._ends.set()
+        """Starts a graceful shutdown. A second call skips the grace period. Thread-safe."""
+        grace = 0.0 if self._is_stopped else self._grace
+        self._is_stopped = True
+        if active := self._active:
+            active[0].post(active[1].stop, grace)
 
     def run(self) -> None:
-        """Works until the process is told to end (SIGTERM, Ctrl-C) or `stop` is called. If the api
-        refuses the worker, what runs may end first, and then this raises why."""
-        asyncio.run(self.serve())
+        """Works until SIGTERM, Ctrl-C or `stop`.
+
+        If the server rejects the worker, this lets running attempts finish and raises `ApiError`.
+        """
+        if asyncio._get_running_loop():
+            raise RuntimeError("an event loop is already running; use `await worker.serve()`")
+        loop = asyncio.new_event_loop()
+        asyncio.set_event_loop(loop)
+        try:
+            with self._running(loop) as finished:
+                run_until(finished)
+        finally:
+            asyncio.set_event_loop(None)
+            close_loop(loop)
 
     async def serve(self) -> None:
-        """The same within an event loop, in which `async` handlers run."""
+        """Like `run`, but `async` handlers run on the current event loop.
+
+        Cancelling it starts a graceful shutdown and waits for that.
+        """
+        with self._running(asyncio.get_running_loop()) as finished:
+            try:
+                await asyncio.shield(finished)
+            except asyncio.CancelledError:
+                if not self._is_stopped:
+                    self.stop()
+                await asyncio.shield(finished)
+                raise
+
+    @contextlib.contextmanager
+    def _running(self, loop: asyncio.AbstractEventLoop) -> Iterator[asyncio.Future[None]]:
+        """Starts the worker's thread, and yields a future for its end."""
         if not self._handlers:
-            raise ValueError("a worker needs a handler: see Worker.handler")
-        self._user_loop = asyncio.get_running_loop()
-        if threading.current_thread() is threading.main_thread():
-            for number in (signal.SIGTERM, signal.SIGINT):
-                self._user_loop.add_signal_handler(number, self.stop)
-        failures: list[BaseException] = []
+            raise ValueError("the worker has no handlers; register one with @worker.handler")
+        if self._is_running:
+            raise RuntimeError("the worker is already running")
+        if getattr(multiprocessing.current_process(), "_inheriting", False):
+            raise RuntimeError(
+                'with multiprocessing, run the worker under `if __name__ == "__main__":`'
+            )
+        self._is_running = True
+        executor, finished = Executor(loop), loop.create_future()
 
         def work() -> None:
+            own_loop, failure = new_loop(), None
             try:
-                asyncio.run(self._work())
-            except BaseException as error:
-                failures.append(error)
-
-        thread = threading.Thread(target=work, name="standfast", daemon=True)
-        thread.start()
-        try:
-            while thread.is_alive():
-                await asyncio.sleep(LOOK_SECONDS)
-        except asyncio.CancelledError:
-            self.stop()
-            raise
-        if failures:
-            raise failures[0]
-
-    async def _work(self) -> None:
-        slots = asyncio.Semaphore(self._concurrency)
-        async with Session(**self._settings) as http:
-            again = await self._patiently(lambda: self._announce(http))
-            if again is None:
-                return
-            beside = [
-                asyncio.create_task(self._keep_announcing(http, again)),
-                asyncio.create_task(self._force_in_time()),
-            ]
-            try:
-                await asyncio.gather(*[self._take(http, slots, queue) for queue in self._queues])
+                own_loop.run_until_complete(self._work(Mailbox(own_loop), executor))
+            except Exception as error:
+                failure = error
             finally:
-                for task in beside:
-                    task.cancel()
-                await asyncio.gather(*beside, return_exceptions=True)
-        if self._refusal is not None:
-            raise self._refusal
+                self._active, self._is_running = None, False
+                close_loop(own_loop)
+                executor.close()
+                executor.mailbox.post(settle, finished, failure)
 
-    async def _announce(self, http: Session, leaving: bool = False) -> float:
-        body = {
-            "worker": self._id,
-            "queues": self._queues,
-            "handlers": [{"name": name} for name in self._handlers],
-            "concurrency": self._concurrency,
-            "running": len(self._attempts),
-            "leaving": leaving,
-        }
-        call = Call("POST", _http.path("workers"), body=body)
-        answer = await http.request(call)
-        return float(answer["again_ms"]) / 1000
-
-    async def _keep_announcing(self, http: Session, again: float) -> None:
-        """Says who is here, and once that it ends: that also ends claims that wait."""
-        while True:
-            due = time.monotonic() + again
-            while time.monotonic() < due and not self._ends.is_set():
-                await asyncio.sleep(LOOK_SECONDS)
-            leaving = self._ends.is_set()
+        with stop_on_signals(loop, self.stop):
+            threading.Thread(target=work, name="standfast-worker", daemon=True).start()
             try:
-                again = await self._announce(http, leaving)
-            except (ApiError, Unreachable):
-                again = ANNOUNCE_RETRY_SECONDS
-            if leaving:
-                return
-
-    async def _force_in_time(self) -> None:
-        """Has running attempts handed back once the worker's grace period is over."""
-        while not self._is_forced():
-            await asyncio.sleep(LOOK_SECONDS)
-        for running in list(self._attempts):
-            running.handle({"type": "force_shutdown"})
-
-    def _is_forced(self) -> bool:
-        """True once the grace period is over."""
-        return self._must_end_at is not None and time.monotonic() >= self._must_end_at
-
-    async def _patiently(self, call: Callable[[], Coroutine[Any, Any, Any]]) -> Any:
-        """Repeats a call while the api is away; gives None once the worker is to end."""
-        pauses = _http.pauses()
-        while not self._ends.is_set():
-            try:
-                return await call()
-            except ApiError as error:
-                if not error.passes:
-                    raise
-                log.warning("the api says: %s", error)
-            except Unreachable as error:
-                log.warning("the api does not answer: %s", error)
-            await asyncio.sleep(next(pauses))
-        return None
-
-    async def _take(self, http: Session, slots: asyncio.Semaphore, queue: str) -> None:
-        """Claims steps of a queue while there is room, and runs them."""
-        running: set[asyncio.Task[None]] = set()
-        while not self._ends.is_set():
-            await slots.acquire()
-            claim = None
-            try:
-                claim = await self._patiently(self._claiming(http, queue))
-            except ApiError as error:
-                self._refusal = self._refusal or error
-                if not self._ends.is_set():
+                yield finished
+            finally:
+                if not finished.done():
                     self.stop()
-            if claim is None:
-                slots.release()
-                continue
-            task = asyncio.create_task(self._run(claim))
-            running.add(task)
 
-            def ended(task: asyncio.Task[None]) -> None:
-                running.discard(task)
-                slots.release()
-
-            task.add_done_callback(ended)
-        while running:
-            await asyncio.wait(running)
-
-    def _claiming(
-        self, http: Session, queue: str
-    ) -> Callable[[], Coroutine[Any, Any, RunningAttempt | None]]:
-        """Gives the call that asks for a step; repeated, it gets the same one."""
-        wait_ms = CLAIM_SECONDS * 1000
-        body = {"worker": self._id, "queue": queue, "handlers": list(self._handlers)}
-        call = Call(
-            "POST",
-            _http.path("claims"),
-            body={**body, "wait_ms": wait_ms},
-            key=uuid.uuid4().hex,
-            wait=CLAIM_SECONDS,
-        )
-
-        async def claim() -> RunningAttempt | None:
-            asked = RunningAttempt.now()
-            facts = await http.request(call)
-            return None if facts is None else RunningAttempt(http, self._id, facts, asked)
-
-        return claim
-
-    async def _run(self, running: RunningAttempt) -> None:
-        """Runs an attempt to its end, whatever that is, and reports it."""
-        handler = self._handlers[running.facts["handler"]]
-        future: Future[Any] | None = None
-
-        async def run() -> dict[str, Any]:
-            nonlocal future
-            try:
-                arguments = handler.arguments(running)
-            except Permanent as error:
-                return failed("permanent", error)
-            if handler.is_async:
-                assert self._user_loop is not None
-                coroutine = handler.function(*arguments)
-                future = asyncio.run_coroutine_threadsafe(coroutine, self._user_loop)
-            else:
-                future = call_in_thread(handler.function, arguments)
-            return await outcome_of(running.facts["handler"], future)
-
-        def cancel() -> None:
-            if handler.is_async and future is not None:  # a thread cannot be ended
-                future.cancel()
-
-        self._attempts.add(running)
+    async def _work(self, mailbox: Mailbox, executor: Executor) -> None:
+        session = Session(self._target)
         try:
-            if self._ends.is_set():
-                running.handle({"type": "shutdown"})
-            if self._is_forced():
-                running.handle({"type": "force_shutdown"})
-            await running.finish(run, cancel)
+            # The ID is chosen here, so processes forked from one `Worker` each have their own.
+            link = Link(f"py-{uuid.uuid4().hex}", session, mailbox, executor, self._concurrency)
+            runner = Runner(link, self._handlers, self._queues)
+            self._active = mailbox, runner
+            if not self._is_stopped:
+                await runner.run(self._grace)
         finally:
-            self._attempts.discard(running)
-
-
-def call_in_thread(function: Callable[..., Any], arguments: list[Any]) -> Future[Any]:
-    """Calls a function on a thread of its own, which does not keep the process from ending."""
-    future: Future[Any] = Future()
-
-    def call() -> None:
-        future.set_running_or_notify_cancel()
-        try:
-            future.set_result(function(*arguments))
-        except BaseException as error:
-            future.set_exception(error)
-
-    threading.Thread(target=call, name=f"standfast {function.__name__}", daemon=True).start()
-    return future
-
-
-async def outcome_of(handler: str, future: Future[Any]) -> dict[str, Any]:
-    """Says what a handler's end means."""
-    try:
-        output = await asyncio.wrap_future(future)
-        if hasattr(output, "model_dump"):
-            output = output.model_dump(mode="json")
-        json.dumps(output, allow_nan=False)
-        return {"status": "succeeded", "output": output}
-    except Permanent as error:
-        return failed("permanent", error)
-    except RateLimited as error:
-        return failed("rate_limited", error, error.retry_after)
-    except (AttemptEnded, asyncio.CancelledError) as error:
-        return failed("cancelled", str(error) or "the attempt was told to end")
-    except TimeoutError as error:
-        return failed("timeout", error)
-    except Exception as error:  # whatever it is, the next attempt may go better
-        log.warning("%s failed", handler, exc_info=error)
-        return failed("retryable", error)
+            await session.close()

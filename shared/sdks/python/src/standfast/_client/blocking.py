@@ -1,0 +1,86 @@
+"""Blocking versions of the operations, with the same signatures and docstrings."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from typing import Any, Concatenate, ParamSpec, TypeVar
+
+from .._transport.loops import block_on
+from .operations import Operations
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def _method(
+    operation: Callable[Concatenate[Operations, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[BlockingOperations, P], T]:
+    def method(self: BlockingOperations, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return block_on(operation(self._operations, *args, **kwargs))
+
+    return _document(method, operation)
+
+
+def _iterator(
+    operation: Callable[Concatenate[Operations, P], AsyncIterator[T]],
+) -> Callable[Concatenate[BlockingOperations, P], Iterator[T]]:
+    async def advance(items: AsyncIterator[T]) -> T | None:
+        return await anext(items, None)
+
+    def method(self: BlockingOperations, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[T]:
+        items = operation(self._operations, *args, **kwargs)
+        while (item := block_on(advance(items))) is not None:
+            yield item
+
+    return _document(method, operation)
+
+
+def _document(method: Callable[P, T], operation: Callable[..., Any]) -> Callable[P, T]:
+    functools.update_wrapper(method, operation)
+    # Tools such as `mock.create_autospec` would follow `__wrapped__` and see a coroutine function.
+    vars(method)["__signature__"] = inspect.signature(vars(method).pop("__wrapped__"))
+    return method
+
+
+class BlockingOperations:
+    """Runs each operation on the background event loop."""
+
+    _operations: Operations
+
+    close = _method(Operations.close)
+    submit = _method(Operations.submit)
+    get = _method(Operations.get)
+    status = _method(Operations.status)
+    events = _iterator(Operations.events)
+    wait = _method(Operations.wait)
+    explain = _method(Operations.explain)
+    step = _method(Operations.step)
+    steps = _iterator(Operations.steps)
+    logs = _method(Operations.logs)
+    follow_logs = _iterator(Operations.follow_logs)
+    artifacts = _method(Operations.artifacts)
+    artifact = _method(Operations.artifact)
+    list = _iterator(Operations.list)
+    search = _iterator(Operations.search)
+    inbox = _iterator(Operations.inbox)
+    queues = _method(Operations.queues)
+    workers = _method(Operations.workers)
+    report = _method(Operations.report)
+    lease = _method(Operations.lease)
+    change_lease = _method(Operations.change_lease)
+    answer = _method(Operations.answer)
+    signal = _method(Operations.signal)
+    stop = _method(Operations.stop)
+    pause = _method(Operations.pause)
+    resume = _method(Operations.resume)
+    checkpoints = _method(Operations.checkpoints)
+    rewind_plan = _method(Operations.rewind_plan)
+    rewind = _method(Operations.rewind)
+    fork_plan = _method(Operations.fork_plan)
+    fork = _method(Operations.fork)
+    count_rewinds = _method(Operations.count_rewinds)
+    rewind_many = _method(Operations.rewind_many)
+    verify = _method(Operations.verify)
+    repair = _method(Operations.repair)

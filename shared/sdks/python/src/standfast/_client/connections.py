@@ -1,0 +1,81 @@
+"""A client's connections, opened on first use and closed with their event loop."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator
+from typing import Any
+
+from .._transport.endpoint import Target
+from .._transport.retries import Retries
+from .._transport.session import RESPONSE_SECONDS, Call, Session
+from .results import Results
+from .submissions import Submissions
+
+REQUESTS_MAX = 64
+"""Ordinary requests in flight. Long polls have their own limit, so they cannot delay these."""
+
+LONG_POLLS_MAX = 500
+"""Event and log polls in flight: half of what one API process accepts."""
+
+# Keeps the garbage collector from finalizing a session before it has been closed.
+_open: set[Connection] = set()
+
+
+class Connection:
+    """The state of one client on one event loop."""
+
+    def __init__(self, session: Session) -> None:
+        self.session = session
+        self.submissions = Submissions(session)
+        self.results = Results(session)
+        self._requests = asyncio.Semaphore(REQUESTS_MAX)
+        self._long_polls = asyncio.Semaphore(LONG_POLLS_MAX)
+
+    async def send(self, call: Call) -> Any:
+        retries = Retries(self.session.patience, idempotent=call.idempotent)
+        async with self._long_polls if call.timeout > RESPONSE_SECONDS else self._requests:
+            return await self.session.send(call, retries)
+
+
+async def _lifetime(connection: Connection) -> AsyncGenerator[None, None]:
+    """Closes a connection that its user did not close.
+
+    asyncio finalizes a suspended generator when it is dropped or its loop shuts down.
+    """
+    _open.add(connection)
+    try:
+        yield
+    finally:
+        await connection.submissions.close()
+        await connection.results.close()
+        await connection.session.close()
+        _open.discard(connection)
+
+
+class Connections:
+    """One connection per event loop, so a client works across threads, loops and forks."""
+
+    def __init__(self, target: Target, patience: float) -> None:
+        self.target, self._patience = target, patience
+        self._by_loop: dict[
+            asyncio.AbstractEventLoop, tuple[Connection, AsyncGenerator[None, None]]
+        ] = {}
+
+    async def get(self) -> Connection:
+        loop = asyncio.get_running_loop()
+        if loop not in self._by_loop:
+            for other in list(self._by_loop):
+                if other.is_closed():
+                    self._by_loop.pop(other, None)
+            connection = Connection(Session(self.target, self._patience))
+            lifetime = _lifetime(connection)
+            self._by_loop[loop] = connection, lifetime
+            await anext(lifetime)
+        return self._by_loop[loop][0]
+
+    async def close(self) -> None:
+        entry = self._by_loop.get(asyncio.get_running_loop())
+        self._by_loop.clear()  # Other loops finalize theirs.
+        if entry:
+            await entry[1].aclose()

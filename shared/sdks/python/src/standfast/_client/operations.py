@@ -1,0 +1,336 @@
+"""The API's operations. `AsyncClient` inherits them and `Client` wraps them."""
+
+from __future__ import annotations
+
+import builtins
+import json
+from collections.abc import AsyncIterator, Mapping
+from typing import Any, TypeVar, cast
+
+from .. import types
+from .._codec import dumps, encode
+from .._transport.endpoint import Target
+from .._transport.session import RESPONSE_SECONDS, Call, path
+from ..errors import ApiError, StandfastError
+from ..types import Json
+from .connections import Connections
+from .plans import encode_plan, idempotency_key, task_id
+from .results import WAIT_SECONDS, timed_out
+
+T = TypeVar("T")
+
+
+def _given(**fields: Any) -> Json:
+    return {name: value for name, value in fields.items() if value is not None}
+
+
+def _get(*segments: str, **params: Any) -> Call:
+    query = encode(_given(**params), "query")
+    query = {k: json.dumps(v) if isinstance(v, bool) else v for k, v in query.items()}
+    timeout = RESPONSE_SECONDS + query.get("wait_ms", 0) / 1000
+    return Call("GET", path(*segments), params=query, timeout=timeout)
+
+
+def _post(*segments: str, **fields: Any) -> Call:
+    body = {name.rstrip("_"): encode(value, name) for name, value in _given(**fields).items()}
+    return Call("POST", path(*segments), dumps(body))
+
+
+def _accumulate(total: Json, page: Json) -> None:
+    """Adds a page's counts and lists to the total. Strings keep their first value."""
+    for name, value in page.items():
+        if name not in total:
+            total[name] = value
+        elif not isinstance(value, str):
+            total[name] += value
+
+
+class Operations:
+    """Requests that return plain data."""
+
+    def __init__(self, target: Target, patience: float) -> None:
+        self._connections = Connections(target, patience)
+
+    async def close(self) -> None:
+        """Closes the connections. Calls that are still waiting raise `StandfastError`."""
+        await self._connections.close()
+
+    async def _send(self, _: type[T], call: Call) -> T:
+        return cast(T, await (await self._connections.get()).send(call))
+
+    async def _items(self, name: str, *segments: str, **params: Any) -> AsyncIterator[Any]:
+        while True:
+            page = await self._send(Json, _get(*segments, **params))
+            for item in page[name]:
+                yield item
+            if page.get("next_cursor") is None:
+                return
+            params["cursor"] = page["next_cursor"]
+
+    async def _submit(self, item: bytes) -> types.Submission:
+        return await (await self._connections.get()).submissions.submit(item)
+
+    async def _submit_all(
+        self, items: builtins.list[bytes]
+    ) -> builtins.list[types.Submission | StandfastError]:
+        return await (await self._connections.get()).submissions.submit_all(items)
+
+    async def _result(self, task: str, timeout: float | None) -> types.TaskResult:
+        if timeout is None or timeout > 0:
+            return await (await self._connections.get()).results.wait(task_id(task), timeout)
+        result = await self.status(task)
+        if result["status"] == "pending":
+            raise timed_out(task, timeout)
+        return result
+
+    async def submit(self, plan: Mapping[str, Any], *, key: str | None = None) -> types.Submission:
+        """Submits a plan. Repeating a `key` with the same plan returns the existing task."""
+        body = dumps({"plan": encode_plan(plan)})
+        key = None if plan.get("idempotency_key") else idempotency_key(key)
+        return await self._send(types.Submission, Call("POST", path("tasks"), body, key=key))
+
+    async def get(self, task: str) -> types.Task:
+        """Returns a task."""
+        return await self._send(types.Task, _get("tasks", task))
+
+    async def status(self, task: str) -> types.TaskResult:
+        """Returns a task's status, with its output or error if it has one. Does not wait."""
+        return await self._send(types.TaskResult, _get("tasks", task, "result"))
+
+    async def events(self, task: str, after: str | None = None) -> AsyncIterator[types.Event]:
+        """Yields a task's past and future events until it ends."""
+        while True:
+            page = await self._send(
+                Json, _get("tasks", task, "events", after=after, wait_ms=WAIT_SECONDS * 1000)
+            )
+            for event in page["events"]:
+                yield event
+            if page.get("ended"):
+                return
+            after = page["next"]
+
+    async def wait(self, task: str) -> types.Task:
+        """Waits until a task ends, and returns it.
+
+        Unlike a handle's `result`, this keeps waiting while the task is blocked and does not raise
+        if it fails.
+        """
+        try:
+            state = (await self._result(task, None))["state"]
+            ended = state in ("completed", "failed", "cancelled")
+        except ApiError as error:
+            if error.type != "not_found":
+                raise
+            ended = False  # An older server has no result route.
+        if not ended:
+            async for _ in self.events(task):
+                pass
+        return await self.get(task)
+
+    async def explain(self, task: str) -> types.Explanation:
+        """Explains a task's state, what happens next, and what stopping it would do."""
+        return await self._send(types.Explanation, _get("tasks", task, "explain"))
+
+    async def step(self, task: str, step: str) -> types.Step:
+        """Returns a step with its input and output."""
+        return await self._send(types.Step, _get("tasks", task, "steps", step))
+
+    def steps(self, task: str) -> AsyncIterator[types.Step]:
+        """Yields a task's steps in plan order."""
+        return self._items("steps", "tasks", task, "steps")
+
+    async def logs(self, task: str, step: str = "main", *, attempt: int | None = None) -> str:
+        """Returns what an attempt has logged so far. The default is the latest attempt."""
+        return "".join([text async for text in self._log(task, step, attempt, wait_ms=0)])
+
+    def follow_logs(
+        self, task: str, step: str = "main", *, attempt: int | None = None
+    ) -> AsyncIterator[str]:
+        """Yields an attempt's log in chunks as it is written, until the attempt ends."""
+        return self._log(task, step, attempt, wait_ms=WAIT_SECONDS * 1000)
+
+    async def _log(
+        self, task: str, step: str, attempt: int | None, wait_ms: int
+    ) -> AsyncIterator[str]:
+        segments, offset = ("tasks", task, "steps", step, "log"), 0
+        while True:
+            page = await self._send(
+                Json, _get(*segments, attempt=attempt, offset=offset, wait_ms=wait_ms)
+            )
+            if page.get("dropped_bytes"):
+                yield f"[{page['dropped_bytes']} bytes dropped]\n"
+            if page["text"]:
+                yield page["text"]
+            if page.get("ended") or not (wait_ms or page["text"]):
+                return
+            attempt, offset = page["attempt"] or attempt, page["next_offset"]
+
+    async def artifacts(self, task: str) -> builtins.list[types.Artifact]:
+        """Lists a task's artifacts."""
+        return [item async for item in self._items("artifacts", "tasks", task, "artifacts")]
+
+    async def artifact(self, task: str, step: str, name: str) -> bytes:
+        """Downloads an artifact."""
+        return await self._send(
+            bytes, Call("GET", path("tasks", task, "artifacts", step, name), raw=True)
+        )
+
+    def list(self, /, **filters: Any) -> AsyncIterator[types.Task]:
+        """Yields tasks, newest first. Filters include `state`, `kind`, `owner` and `label`."""
+        return self._items("tasks", "tasks", **filters)
+
+    def search(self, /, text: str, **filters: Any) -> AsyncIterator[types.Task]:
+        """Yields the tasks whose ID, kind, goal or label values contain `text`."""
+        return self.list(text=text, **filters)
+
+    def inbox(self) -> AsyncIterator[types.InboxItem]:
+        """Yields the approvals and other holds that you can answer, oldest first."""
+        return self._items("items", "inbox")
+
+    async def queues(self) -> builtins.list[types.Queue]:
+        """Lists the queues with their backlog, workers and recent throughput."""
+        return [item async for item in self._items("queues", "queues")]
+
+    async def workers(self) -> builtins.list[types.WorkerInfo]:
+        """Lists the online workers with their host, PID, queues and load."""
+        return [item async for item in self._items("workers", "workers")]
+
+    async def report(self, /, **filters: Any) -> builtins.list[types.KindReport]:
+        """Totals outcomes and costs by task kind. Takes the filters of `list`, except `waiting`."""
+        kinds: Json = {}
+        async for part in self._items("kinds", "report", **filters):
+            _accumulate(kinds.setdefault(part["kind"], {}), part)
+        return [kinds[kind] for kind in sorted(kinds)]
+
+    async def lease(self, task: str) -> types.Lease:
+        """Returns a task's permissions, budget and spending."""
+        return await self._send(types.Lease, _get("tasks", task, "lease"))
+
+    async def change_lease(
+        self,
+        task: str,
+        action: str,
+        lease: Mapping[str, Any] | None = None,
+        *,
+        reason: str | None = None,
+    ) -> types.Lease:
+        """Changes a task's lease. `action` is `renew`, `narrow` or `revoke`.
+
+        `lease` has the same form as in a plan. Omitted fields keep their values.
+        """
+        call = _post("tasks", task, "lease", action=action, lease=lease, reason=reason)
+        return await self._send(types.Lease, call)
+
+    async def answer(
+        self, /, task: str, answer: str, step: str | None = None, **fields: Any
+    ) -> types.Answered:
+        """Answers a hold. The fields are `note`, `digest`, `input`, `effect` and `receipt`."""
+        held = ("tasks", task, "steps", step) if step else ("tasks", task)
+        call = _post(*held, "answers", answer=answer, **fields)
+        call.idempotent = False
+        return await self._send(types.Answered, call)
+
+    async def signal(self, /, name: str, task: str | None = None, **fields: Any) -> types.Signaled:
+        """Sends a signal to one task, or to all tasks that wait for it.
+
+        The fields are `payload`, `key` and a deduplication `id`.
+        """
+        fields["id"] = fields.get("id") or idempotency_key()
+        recipient = ("tasks", task) if task else ()
+        return await self._send(types.Signaled, _post(*recipient, "signals", name=name, **fields))
+
+    async def stop(
+        self, task: str, *, mode: str = "halt", reason: str | None = None
+    ) -> types.TaskChange:
+        """Cancels a task. `mode` is `halt`, `drain` or `undo`. Idempotent."""
+        call = _post("tasks", task, "stop", mode=mode, reason=reason)
+        return await self._send(types.TaskChange, call)
+
+    async def pause(self, task: str, *, reason: str | None = None) -> types.TaskChange:
+        """Pauses a task: running attempts finish, and no new ones start."""
+        return await self._send(types.TaskChange, _post("tasks", task, "pause", reason=reason))
+
+    async def resume(self, task: str, *, reason: str | None = None) -> types.TaskChange:
+        """Resumes a paused task."""
+        return await self._send(types.TaskChange, _post("tasks", task, "resume", reason=reason))
+
+    async def checkpoints(self, /, task: str, **fields: Any) -> types.CheckpointPage:
+        """Returns one page of a task's checkpoints. The fields are `limit` and `cursor`."""
+        return await self._send(types.CheckpointPage, _get("tasks", task, "checkpoints", **fields))
+
+    async def rewind_plan(
+        self, /, task: str, to: str | None = None, **fields: Any
+    ) -> types.RewindPlan:
+        """Previews a `rewind` and returns the digest that confirms it."""
+        call = _post("tasks", task, "rewind", "plan", to=to, **fields)
+        return await self._send(types.RewindPlan, call)
+
+    async def rewind(
+        self,
+        /,
+        task: str,
+        digest: str,
+        to: str | None = None,
+        reason: str | None = None,
+        **fields: Any,
+    ) -> types.TaskChange:
+        """Reruns a task from a step or checkpoint, by default from its failed steps. Idempotent.
+
+        `digest` comes from `rewind_plan` with the same arguments. To correct a value, pass `input`
+        (new task inputs) or `output` (`step` and `value`) instead of `to`. `undo`, `undo_all` and
+        `keep` select the effects to undo first.
+        """
+        call = _post("tasks", task, "rewind", digest=digest, to=to, reason=reason, **fields)
+        return await self._send(types.TaskChange, call)
+
+    async def fork_plan(
+        self, /, task: str, from_: str | None = None, **fields: Any
+    ) -> types.ForkPlan:
+        """Previews which steps a `fork` would keep and which it would run."""
+        call = _post("tasks", task, "forks", "plan", from_=from_, **fields)
+        return await self._send(types.ForkPlan, call)
+
+    async def fork(
+        self, /, task: str, from_: str | None = None, *, key: str | None = None, **fields: Any
+    ) -> types.Submission:
+        """Starts a new task from this task's state after a step or checkpoint.
+
+        By default, all finished steps are kept. `input` overrides task inputs and `plan` replaces
+        the plan. `key` is an idempotency key.
+        """
+        call = _post("tasks", task, "forks", from_=from_, **fields)
+        call.key = idempotency_key(key)
+        return await self._send(types.Submission, call)
+
+    async def count_rewinds(self, /, filter: Mapping[str, Any], **fields: Any) -> types.RewindCount:
+        """Previews `rewind_many`. The fields `step` and `class_` select failures."""
+        return cast(
+            types.RewindCount, await self._bulk("rewinds", "count", filter=filter, **fields)
+        )
+
+    async def rewind_many(
+        self, /, filter: Mapping[str, Any], expected: int, **fields: Any
+    ) -> types.Rewound:
+        """Reruns the failed steps of up to `expected` matching tasks.
+
+        If the call is interrupted, repeat it to continue.
+        """
+        total = await self._bulk("rewinds", filter=filter, expected=expected, **fields)
+        return cast(types.Rewound, total)
+
+    async def _bulk(self, *segments: str, **fields: Any) -> Json:
+        total: Json = {}
+        while True:
+            page = await self._send(Json, _post(*segments, **fields))
+            fields["cursor"] = page.pop("next_cursor", None)
+            _accumulate(total, page)
+            if not fields["cursor"]:
+                return total
+
+    async def verify(self, task: str) -> types.VerifyReport:
+        """Checks a task's records against its history."""
+        return await self._send(types.VerifyReport, _get("tasks", task, "verify"))
+
+    async def repair(self, task: str) -> types.RepairReport:
+        """Rebuilds a task's damaged records from its history. Requires the admin role."""
+        return await self._send(types.RepairReport, _post("tasks", task, "repair"))

@@ -1,0 +1,117 @@
+"""Builds the one-step plan that calls a handler."""
+
+from __future__ import annotations
+
+import math
+import os
+import re
+from collections.abc import Callable, Mapping
+from datetime import datetime, timedelta
+from types import MappingProxyType
+from typing import Any
+
+from .._codec import encode
+from .._handlers import Handler
+from ..errors import ApiError
+from ..types import Json, StartOptions
+
+NO_INPUT: Any = MappingProxyType({})
+
+KEY_BYTES_MAX = 255
+"""The limit on an idempotency key, which must fit an AMQP message ID."""
+
+_STEP_OPTIONS = ("queue", "retry", "timeout", "approval", "effect", "undo", "cost")
+
+
+class HandlerCall:
+    """A handler with its options, ready to be given an input."""
+
+    def __init__(
+        self, handler: str | Callable[..., Any], result_type: Any, options: Mapping[str, Any]
+    ) -> None:
+        self._step: Json = {"id": "main", **step_target(handler)}
+        self._plan: Json = {"kind": self._step["uses"]}
+        self.result_type: Any = result_type or (
+            Any if isinstance(handler, str) else Handler.of(handler).output_type
+        )
+        for name, value in options.items():
+            if name not in StartOptions.__annotations__:
+                known = ", ".join(StartOptions.__annotations__)
+                raise TypeError(
+                    f"unknown option {name!r}; pass the handler's input as the second argument. "
+                    f"The options are key, result_type, {known}"
+                )
+            if value is not None and not (name == "approval" and value is False):
+                fields = self._step if name in _STEP_OPTIONS else self._plan
+                fields[name] = encode(_expand(name, value), name)
+
+    def plan(self, value: Any) -> Json:
+        return {**self._plan, "steps": [{**self._step, "args": encode(value, "input")}]}
+
+
+def step_target(handler: str | Callable[..., Any]) -> Json:
+    """Returns the fields that route a step to a handler."""
+    if isinstance(handler, str):
+        return {"uses": handler}
+    found = Handler.of(handler)
+    return {"uses": found.name, **({"queue": found.queue} if found.queue else {})}
+
+
+def encode_plan(plan: Mapping[str, Any]) -> Json:
+    if not isinstance(plan, Mapping):
+        raise TypeError(
+            f"a plan must be a mapping, not {type(plan).__name__}; `start` calls a handler"
+        )
+    encoded: Json = encode(plan, "plan")
+    return encoded
+
+
+def idempotency_key(key: object = None) -> str:
+    """Validates a key, or generates one so that retries are safe."""
+    if key is None or key == "":
+        return f"py-{os.urandom(16).hex()}"
+    text = str(encode(key, "key"))
+    if len(text.encode()) > KEY_BYTES_MAX or re.search(r"[\x00-\x1f\x7f]", text):
+        detail = f"`key` must have at most {KEY_BYTES_MAX} bytes and no control characters"
+        raise ApiError(422, {"type": "invalid_request", "detail": detail})
+    return text
+
+
+def task_id(task: object) -> str:
+    """Validates an ID, so that a bad one cannot fail a request that it shares with others."""
+    if not isinstance(task, str):
+        raise TypeError(f"a task ID must be a string, not {type(task).__name__}")
+    if not task.isprintable() or len(task) > KEY_BYTES_MAX:
+        raise ApiError(404, {"type": "not_found", "detail": f"{task[:40]!r} is not a task ID"})
+    return task
+
+
+def _expand(name: str, value: Any) -> Any:
+    """Converts the short form of an option to its plan field."""
+    if isinstance(value, Mapping):
+        return {k: _duration(v) if isinstance(v, timedelta) else v for k, v in value.items()}
+    match name, value:
+        case "approval", True:
+            return {}
+        case "approvers", str():
+            return [value]
+        case "retry", _:
+            return {"max_attempts": value}
+        case "effect", _:
+            return {"class": value}
+        case "timeout", _:
+            return {"attempt": _duration(value)}
+        case "retention", _:
+            return _duration(value)
+        case "deadline", datetime():
+            return {"at": value.astimezone().isoformat(timespec="milliseconds"), "then": "fail"}
+        case "deadline", _:
+            return {"in": _duration(value), "then": "fail"}
+    return value
+
+
+def _duration(value: Any) -> Any:
+    if isinstance(value, timedelta):
+        value = value.total_seconds()
+    is_seconds = type(value) in (int, float) and math.isfinite(value)
+    return f"{round(value * 1000)}ms" if is_seconds else value

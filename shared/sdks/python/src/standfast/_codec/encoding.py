@@ -1,0 +1,171 @@
+"""Python values to JSON."""
+
+from __future__ import annotations
+
+import base64
+import dataclasses
+import inspect
+import json
+import math
+from collections import UserString
+from collections.abc import (
+    AsyncIterator,
+    ItemsView,
+    Iterator,
+    KeysView,
+    Mapping,
+    Sequence,
+    Set,
+    ValuesView,
+)
+from datetime import date, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from fractions import Fraction
+from pathlib import PurePath
+from typing import Any
+from uuid import UUID
+
+from ..errors import CodecError
+
+DEPTH_MAX = 64
+"""The server's limit on nesting."""
+
+_serialize = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
+
+
+class Invalid(Exception):
+    """A conversion error. It collects its path while unwinding, so valid values pay nothing."""
+
+    path = ""
+
+    def within(self, key: str | int) -> Invalid:
+        is_name = isinstance(key, str) and key.isidentifier()
+        self.path = (f".{key}" if is_name else f"[{key!r}]") + self.path
+        return self
+
+
+def dumps(encoded: Any) -> bytes:
+    """Serializes an already encoded value on one line."""
+    return _serialize(encoded).encode()
+
+
+def clip(text: str, size: int) -> str:
+    """Makes diagnostic text safe to send: valid UTF-8 of at most `size` bytes."""
+    return text[:size].encode(errors="replace")[:size].decode(errors="ignore")
+
+
+def encode(value: Any, name: str, *, lossy: bool = False) -> Any:
+    """Returns a copy of `value` that consists only of JSON types.
+
+    `name` is the root of the path in an error. With `lossy`, invalid parts become `None`.
+    """
+    try:
+        return _encode(value, [], lossy)
+    except Invalid as error:
+        raise CodecError(f"cannot encode {name}{error.path}: {error}") from error.__cause__
+
+
+def _encode(value: Any, parents: list[int], lossy: bool) -> Any:
+    kind = type(value)
+    try:
+        if kind is str:
+            if not value.isascii():
+                value.encode()
+        elif kind is int:
+            if not -(2**63) <= value < 2**64:
+                raise Invalid("the integer exceeds 64 bits; use a string or a Decimal")
+        elif kind is float:
+            if not math.isfinite(value):
+                raise Invalid(f"JSON has no {value}; use None or a string")
+        elif value is not None and kind is not bool:
+            return _compound(value, parents, lossy)
+        return value
+    except Exception as error:
+        if lossy:
+            return None
+        if isinstance(error, Invalid):
+            raise
+        raise Invalid(f"{type(error).__name__}: {error}") from error
+
+
+def _compound(value: Any, parents: list[int], lossy: bool) -> Any:
+    if id(value) in parents:
+        raise Invalid("the value contains itself")
+    if len(parents) >= DEPTH_MAX:
+        raise Invalid(f"the value is nested more than {DEPTH_MAX} levels deep")
+    parents = [*parents, id(value)]
+    if type(value) not in (dict, list):
+        value = _simplify(value)
+    if isinstance(value, dict):
+        fields = {}
+        for key, item in value.items():
+            name = key if type(key) is str and key.isascii() else _key(key)
+            if name in fields:
+                raise Invalid(f"two keys are both encoded as {name!r}")
+            try:
+                fields[name] = _encode(item, parents, lossy)
+            except Invalid as error:
+                error.within(name)
+                raise
+        return fields
+    if isinstance(value, (list, Set)):
+        items = []
+        try:
+            for item in value:
+                items.append(_encode(item, parents, lossy))
+        except Invalid as error:
+            error.within(len(items))
+            raise
+        # A set's order differs between processes, which would change request digests.
+        return items if isinstance(value, list) else sorted(items, key=_order)
+    return _encode(value, parents, lossy)
+
+
+def _order(item: Any) -> tuple[str, float]:
+    return ("", item) if isinstance(item, (int, float)) else (_serialize(item), 0)
+
+
+def _key(key: Any) -> str:
+    encoded = _encode(key, [], False)
+    if isinstance(encoded, (dict, list)):
+        raise Invalid(f"a {type(key).__name__} cannot be a key; use a string")
+    return encoded if isinstance(encoded, str) else _serialize(encoded)
+
+
+def _simplify(value: Any) -> Any:
+    """Converts the outermost layer of a value."""
+    if isinstance(value, Enum):
+        return value.value
+    if isinstance(value, str):
+        return str.__str__(value)
+    if isinstance(value, (int, float)):
+        return int(value) if isinstance(value, int) else float(value)
+    if isinstance(value, (date, time)):
+        return value.isoformat()
+    if isinstance(value, timedelta):
+        seconds, micros = divmod(abs(value) // timedelta(microseconds=1), 1_000_000)
+        number = f"{seconds}.{micros:06}".rstrip("0").rstrip(".")
+        return f"{'-' if value.days < 0 else ''}PT{number}S"
+    if isinstance(value, (Decimal, Fraction, UUID, PurePath, UserString)):
+        return str(value)
+    if isinstance(value, (bytes, bytearray, memoryview)):
+        return base64.b64encode(value).decode()
+    if hasattr(type(value), "model_dump"):
+        return value.model_dump(mode="json")
+    if dataclasses.is_dataclass(type(value)):
+        return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+    if isinstance(value, Mapping):
+        return dict(value)
+    if isinstance(value, (Sequence, KeysView, ValuesView, ItemsView)):
+        return list(value)
+    if isinstance(value, Set):
+        return value
+    if hasattr(type(value), "tolist"):  # NumPy arrays and scalars
+        return value.tolist()
+    advice = "use JSON types, a dataclass or a Pydantic model"
+    if inspect.isawaitable(value):
+        advice = "await it first"
+    elif isinstance(value, (Iterator, AsyncIterator)):
+        advice = "collect its items in a list"
+    raise Invalid(f"the type {type(value).__name__} is not supported; {advice}")

@@ -1,0 +1,1 @@
+"""Finding a server, sending requests to it and retrying them."""

@@ -1,0 +1,152 @@
+"""Runs user code on a thread or the user's event loop, and contains whatever it does."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import inspect
+import os
+import threading
+import traceback
+from collections import deque
+from collections.abc import Callable
+from queue import SimpleQueue
+from typing import Any
+
+from .._codec import encode
+from .._handlers import Handler
+from .._transport.loops import Mailbox
+from ..attempt import AsyncAttempt, Attempt
+from .state import AttemptState, Returned
+
+
+class Executor:
+    """The user's event loop and a pool of threads.
+
+    Unlike those of `ThreadPoolExecutor`, the threads are daemons: a stuck handler cannot keep the
+    process from exiting. The worker's slots bound their number.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.mailbox = Mailbox(loop)
+        self.context = contextvars.copy_context()
+        self._idle: deque[SimpleQueue[Invocation | None]] = deque()
+        self._threads: list[SimpleQueue[Invocation | None]] = []
+
+    def run_in_thread(self, invocation: Invocation) -> None:
+        if self._idle:
+            jobs = self._idle.pop()
+        else:
+            jobs = SimpleQueue()
+            threading.Thread(
+                target=self._work, args=[jobs], name="standfast-handler", daemon=True
+            ).start()
+            self._threads.append(jobs)
+        jobs.put(invocation)
+
+    def close(self) -> None:
+        for jobs in self._threads:
+            jobs.put(None)
+
+    def _work(self, jobs: SimpleQueue[Invocation | None]) -> None:
+        while invocation := jobs.get():
+            proceed = invocation.call_blocking()
+            self._idle.append(jobs)  # Before the slot is freed, or the pool would outgrow it.
+            proceed()
+            del invocation, proceed
+
+
+class Invocation:
+    """One call of a handler.
+
+    `done` is called exactly once, on the handler's thread, with the encoded output or the error.
+    """
+
+    def __init__(
+        self,
+        executor: Executor,
+        handler: Handler,
+        state: AttemptState,
+        done: Callable[[Returned], None],
+    ) -> None:
+        self._executor, self._handler, self._state, self._done = executor, handler, state, done
+        self._context = executor.context.copy()
+        self._task: asyncio.Task[None] | None = None
+        self._attempt: object = None
+        self._cancelled = False
+        if handler.takes_attempt:
+            self._attempt = AsyncAttempt(state) if handler.awaits_attempt else Attempt(state)
+
+    def start(self) -> None:
+        if self._handler.is_async:
+            self._schedule(self._call)
+            return
+        try:
+            self._executor.run_in_thread(self)
+        except RuntimeError as error:  # The system is out of threads.
+            self._done(Returned(error=error))
+
+    def cancel(self) -> None:
+        """Cancels a coroutine. A thread cannot be interrupted."""
+        self._executor.mailbox.post(self._cancel)
+
+    def call_blocking(self) -> Callable[[], None]:
+        """Calls the handler on this thread, and returns what to do next."""
+        try:
+            value = self._context.run(self._call)
+            if inspect.isawaitable(value):
+                # Only now is it known that a wrapper passed the attempt on to async code.
+                if self._attempt is not None:
+                    self._attempt.__class__ = AsyncAttempt
+                return lambda: self._schedule(lambda: value)
+            returned = Returned(encode(value, "output"))
+        except BaseException as error:
+            returned = Returned(error=self._handler.explain(error))
+        return lambda: self._finish(returned)
+
+    def _call(self) -> Any:
+        return self._handler.call(self._state.claim.get("input"), self._attempt)
+
+    def _schedule(self, call: Callable[[], Any]) -> None:
+        self._executor.mailbox.post(self._context.run, self._spawn, call)
+
+    def _spawn(self, call: Callable[[], Any]) -> None:
+        self._task = self._executor.mailbox.loop.create_task(self._await(call))
+        self._task.add_done_callback(self._never_started)
+        if self._cancelled:
+            self._task.cancel()
+
+    def _cancel(self) -> None:
+        self._cancelled = True
+        if self._task:
+            self._task.cancel()
+
+    def _never_started(self, task: asyncio.Task[None]) -> None:
+        if task.cancelled():
+            self._finish(Returned(error=asyncio.CancelledError()))
+
+    async def _await(self, call: Callable[[], Any]) -> None:
+        if self._task:  # An eager task factory gets here before `_spawn` has the task.
+            self._task.remove_done_callback(self._never_started)
+        try:
+            value = call()
+            while inspect.isawaitable(value):
+                value = await value
+            returned = Returned(encode(value, "output"))
+        except BaseException as error:
+            returned = Returned(error=self._handler.explain(error))
+        self._finish(returned)
+
+    def _finish(self, returned: Returned) -> None:
+        if os.getpid() != self._state.pid:
+            _exit_forked_child(returned.error)
+        self._done(returned)
+
+
+def _exit_forked_child(error: BaseException | None) -> None:
+    """Ends a child of `os.fork` that left the handler, so it does not act as a second worker."""
+    code = error.code if isinstance(error, SystemExit) else error
+    if code is None or isinstance(code, int):
+        os._exit(code or 0)
+    traceback.print_exception(error)
+    os._exit(1)

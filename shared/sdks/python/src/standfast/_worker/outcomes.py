@@ -1,0 +1,103 @@
+"""Converts exceptions to outcomes, and the server's errors to inputs of the attempt machine."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import traceback
+from datetime import timedelta
+from typing import Any
+
+from .._codec import clip
+from ..errors import (
+    ApiError,
+    AttemptEnded,
+    CodecError,
+    LimitReached,
+    NotSent,
+    Permanent,
+    RateLimited,
+)
+from ..types import Json
+
+MESSAGE_BYTES_MAX = 2 << 10
+STACK_BYTES_MAX = 16 << 10
+"""The server stores no more than these."""
+
+_SELF_EXPLANATORY = (Permanent, RateLimited, LimitReached, NotSent, AttemptEnded, CodecError)
+
+
+def is_fenced(error: Exception) -> bool:
+    """Whether the server says that this worker no longer holds the claim."""
+    return isinstance(error, ApiError) and error.type in ("fenced", "not_found")
+
+
+def report_answer(error: Exception) -> str:
+    """Classifies a failed request for the attempt machine."""
+    if not isinstance(error, ApiError) or error.passes:
+        return "unreachable"
+    if is_fenced(error):
+        return "fenced"
+    return "refused" if error.status in (400, 409, 413, 422) else "denied"
+
+
+def failed(kind: str, message: str) -> Json:
+    return {"status": "failed", "class": kind, "message": clip(message, MESSAGE_BYTES_MAX)}
+
+
+def completion_of(error: BaseException) -> Json:
+    """Returns the `outcome` and `error` fields that report a handler's exception."""
+    stack = _stack(error)
+    # A task group wraps even a single exception, which should still decide about retries.
+    while type(error).__name__ in ("ExceptionGroup", "BaseExceptionGroup"):
+        members = getattr(error, "exceptions", [])
+        if len({_class(member) for member in members}) != 1:
+            break
+        error = members[0]
+    outcome = failed(_class(error), _summary(error))
+    if isinstance(error, RateLimited):
+        # The delay often comes straight from a header. If it is unusable, the backoff applies.
+        with contextlib.suppress(Exception):
+            delay: Any = error.retry_after
+            seconds = delay.total_seconds() if isinstance(delay, timedelta) else float(delay)
+            outcome["retry_after_ms"] = max(int(seconds * 1000), 0)
+    details = {"type": type(error).__name__, "stack": stack}
+    cause = error.__cause__ if error.__suppress_context__ else error.__context__
+    if cause is not None:
+        details["cause"] = clip(_summary(cause), MESSAGE_BYTES_MAX)
+    return {"outcome": outcome, "error": details}
+
+
+def _class(error: BaseException) -> str:
+    if isinstance(error, (Permanent, CodecError)):
+        return "permanent"
+    if isinstance(error, RateLimited):
+        return "rate_limited"
+    if isinstance(error, AttemptEnded):
+        return "cancelled"
+    return "timeout" if isinstance(error, (TimeoutError, asyncio.TimeoutError)) else "retryable"
+
+
+def _summary(error: BaseException) -> str:
+    name, text = type(error).__name__, ""
+    with contextlib.suppress(BaseException):
+        text = str(error)
+    if not text:
+        return name
+    return text if isinstance(error, _SELF_EXPLANATORY) else f"{name}: {text}"
+
+
+def _stack(error: BaseException) -> str:
+    """Formats a traceback from the user's first frame. A long one loses its middle."""
+    frames = error.__traceback__
+    while frames and str(frames.tb_frame.f_globals.get("__name__")).startswith("standfast."):
+        frames = frames.tb_next
+    try:
+        parts = traceback.format_exception(type(error), error, frames)
+    except BaseException:
+        parts = traceback.format_tb(frames)
+    text = "".join(parts).encode(errors="replace")
+    if len(text) > STACK_BYTES_MAX:
+        half = STACK_BYTES_MAX // 2 - 3
+        text = text[:half] + b"\n...\n" + text[-half:]
+    return text.decode(errors="ignore")

@@ -1,0 +1,273 @@
+"""Obtains claims over a WebSocket or by HTTP polling, and shuts down gracefully."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import logging
+import os
+import platform
+import time
+import uuid
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from .._handlers import Handler
+from .._running import RunningAttempt
+from .._transport.loops import TaskSet
+from .._transport.retries import backoff, is_transient
+from .._transport.session import RESPONSE_SECONDS, Call, path
+from ..errors import ApiError, StandfastError, Unreachable
+from ..types import Json
+from .link import Link
+from .socket import Socket, now_ms
+
+CLAIM_SECONDS = 20
+"""The duration of one long poll for a claim."""
+
+UPGRADE_SECONDS = 10.0
+"""How long the WebSocket handshake may take."""
+
+POLLING_SECONDS = (2.0, 300.0)
+"""The first and the longest period of polling before the WebSocket is tried again."""
+
+STABLE_SECONDS = 5.0
+"""A connection that lasted this long resets the reconnection backoff."""
+
+LEAVE_SECONDS = 3.0
+"""How long a stopping worker waits for claims that are already on their way."""
+
+log = logging.getLogger("standfast")
+
+
+class Runner:
+    """One run of a worker, on the worker's own event loop."""
+
+    def __init__(self, link: Link, handlers: dict[str, Handler], queues: list[str]) -> None:
+        self._link, self._handlers, self._queues = link, handlers, queues
+        self._concurrency = link.free_slots
+        self._attempts: dict[tuple[str, str, int], RunningAttempt] = {}
+        self._stopping = asyncio.Event()
+        self._is_forced = self._is_announced = self._has_warned = False
+        #: True while the server may still send a claim.
+        self._expects_claims = False
+        #: The number of handlers in the latest `hello`.
+        self._offered = 0
+
+    def stop(self, grace: float) -> None:
+        """Stops claiming, and hands back the attempts that still run after `grace` seconds."""
+        self._stopping.set()
+        self._link.changed.set()
+        self._link.mailbox.loop.call_later(grace, self._force)
+
+    def offer_handlers(self) -> None:
+        """Reconnects if handlers were registered after the connection was opened."""
+        if self._link.socket and self._offered != len(self._handlers):
+            self._link.socket.end()
+
+    async def run(self, grace: float) -> None:
+        """Works until stopped. If the server rejects the worker, drains and then raises."""
+        tasks = TaskSet()
+        claiming = tasks.spawn(self._claim())
+        claiming.add_done_callback(lambda _: self.stop(grace))
+        try:
+            await self._stopping.wait()
+            self._broadcast("shutdown")
+            await asyncio.wait([tasks.spawn(self._leave())], timeout=LEAVE_SECONDS)
+            await self._link.until(lambda: not self._attempts)
+        finally:
+            await tasks.close()
+        if not claiming.cancelled():
+            claiming.result()
+
+    def _force(self) -> None:
+        self._is_forced = True
+        self._broadcast("force_shutdown")
+
+    def _broadcast(self, event: str) -> None:
+        for attempt in list(self._attempts.values()):
+            attempt.handle({"type": event})
+
+    async def _leave(self) -> None:
+        if self._link.socket:
+            self._link.socket.send({"type": "drain"})
+        elif self._is_announced:
+            with contextlib.suppress(StandfastError):
+                await self._announce()  # This also ends a waiting poll.
+        await self._link.until(lambda: not self._expects_claims)
+
+    def _expect_claims(self, expected: bool) -> None:
+        self._expects_claims = expected
+        self._link.changed.set()
+
+    async def _claim(self) -> None:
+        """Announces over HTTP before each connection: that tells an outage from a bad proxy."""
+        delays, period = backoff(), POLLING_SECONDS[0]
+        upgrade_error: StandfastError | None = None
+        while (announced := await self._retry(self._announce)) and not self._stopping.is_set():
+            if upgrade_error or self._link.is_legacy:
+                if not self._has_warned:
+                    self._has_warned = True
+                    cause = upgrade_error or "the server needs an upgrade"
+                    log.warning(
+                        "WebSocket is unavailable, so the worker polls over HTTP: %s", cause
+                    )
+                await self._poll_for(period, announced["again_ms"] / 1000)
+                upgrade_error, period = None, min(period * 2, POLLING_SECONDS[1])
+                continue
+            opened = time.monotonic()
+            upgrade_error = await self._connect()
+            if not upgrade_error:
+                if time.monotonic() - opened > STABLE_SECONDS:
+                    delays, period = backoff(), POLLING_SECONDS[0]
+                await asyncio.sleep(next(delays))
+
+    async def _retry(self, request: Callable[[], Awaitable[Any]]) -> Any:
+        """Retries while the server is unavailable. Returns `None` if the worker stops first."""
+        delays, logged = backoff(longest=2.0), ""
+        while not self._stopping.is_set():
+            try:
+                return await request()
+            except StandfastError as error:
+                if not is_transient(error):
+                    raise
+                if str(error) != logged:
+                    logged = str(error)
+                    log.warning("the server is unavailable, retrying: %s", logged)
+            await asyncio.sleep(next(delays))
+        return None
+
+    def _announcement(self) -> Json:
+        return {
+            "worker": self._link.worker,
+            "queues": self._queues,
+            "handlers": [{"name": name} for name in list(self._handlers)],
+            "concurrency": self._concurrency,
+            "running": self._concurrency - self._link.free_slots,
+            "leaving": self._stopping.is_set(),
+            "host": platform.node(),
+            "pid": os.getpid(),
+        }
+
+    async def _announce(self) -> Json:
+        body, session = self._announcement(), self._link.session
+        try:
+            response: Json = await session.request(Call.post(path("workers"), body))
+        except ApiError as error:
+            if error.status != 422:
+                raise
+            del body["host"], body["pid"]  # An older server rejects them.
+            response = await session.request(Call.post(path("workers"), body))
+        self._is_announced = True
+        self._link.is_legacy = not response.get("websocket")
+        return response
+
+    async def _connect(self) -> StandfastError | None:
+        """Works over one connection until it ends. Returns the error if it never opened."""
+        try:
+            upgrade = self._link.session.upgrade(path("workers", "connect"))
+            socket = Socket(await asyncio.wait_for(upgrade, UPGRADE_SECONDS))
+        except asyncio.TimeoutError:
+            return Unreachable("the handshake timed out")
+        except Unreachable as error:
+            return error
+        body = self._announcement()
+        self._offered = len(body["handlers"])
+        held = [{"task": t, "step": s, "attempt": number} for t, s, number in self._attempts]
+        socket.send({"type": "hello", "body": body, "attempts": held, "clock_ms": int(now_ms())})
+        try:
+            await socket.run(lambda message: self._receive(socket, message))
+        except StandfastError as error:
+            if not is_transient(error):
+                raise
+            if self._link.socket is None and isinstance(error, Unreachable):
+                return error
+            log.warning("disconnected from the server: %s", error)
+        finally:
+            self._link.socket = None
+            self._expect_claims(False)
+            for attempt in self._attempts.values():
+                attempt.listen()
+            await socket.close()
+        return None
+
+    def _receive(self, socket: Socket, message: Json) -> None:
+        match message.get("type"):
+            case "claim":
+                self._start(message["claim"], message["clock_ms"])
+            case "cancel":
+                key = message["task"], message["step"], message["attempt"]
+                if attempt := self._attempts.get(key):
+                    attempt.handle({"type": "cancel_notice"})
+            case "welcome":
+                log.info("worker %s is serving %s", self._link.worker, ", ".join(self._queues))
+                self._link.socket = socket
+                self._expect_claims(True)
+                if self._stopping.is_set():
+                    socket.send({"type": "drain"})
+                elif self._link.free_slots > 0:
+                    socket.send({"type": "credit", "slots": self._link.free_slots})
+                self._broadcast("cancel_notice")  # One may have been missed while disconnected.
+                self.offer_handlers()
+            case "drained":
+                self._expect_claims(False)
+
+    async def _poll_for(self, seconds: float, announce_every: float) -> None:
+        tasks, end = TaskSet(), time.monotonic() + seconds
+        tasks.spawn(self._keep_announcing(announce_every))
+        try:
+            while time.monotonic() < end and not self._stopping.is_set():
+                await self._link.until(lambda: self._link.free_slots > 0 or self._stopping.is_set())
+                await self._retry(functools.partial(self._poll, self._claim_call()))
+        finally:
+            await tasks.close()
+
+    async def _keep_announcing(self, interval: float) -> None:
+        while True:
+            await asyncio.sleep(interval)
+            await self._retry(self._announce)
+
+    def _claim_call(self) -> Call:
+        """Builds a poll. Its key makes a retry return the claim whose response was lost."""
+        body: Json = {"worker": self._link.worker, "handlers": list(self._handlers)}
+        body["wait_ms"] = CLAIM_SECONDS * 1000
+        if len(self._queues) == 1:
+            body["queue"] = self._queues[0]
+        elif self._link.is_legacy:  # It takes one queue per poll, so the queues take short turns.
+            self._queues = [*self._queues[1:], self._queues[0]]
+            body |= {"queue": self._queues[0], "wait_ms": 100}
+        else:
+            body["queues"] = self._queues
+        timeout = CLAIM_SECONDS + RESPONSE_SECONDS
+        return Call.post(path("claims"), body, key=uuid.uuid4().hex, timeout=timeout)
+
+    async def _poll(self, call: Call) -> None:
+        requested_at = now_ms()
+        self._expect_claims(True)
+        try:
+            if claim := await self._link.session.request(call):
+                self._start(claim, requested_at)
+        finally:
+            self._expect_claims(False)
+
+    def _start(self, claim: Json, requested_at: float) -> None:
+        key = claim["task"], claim["step"], claim["attempt"]
+        self._link.free_slots -= 1
+        if key in self._attempts:  # A duplicate has used a credit too.
+            self._link.release_slot()
+            return
+
+        def ended() -> None:
+            del self._attempts[key]
+            self._link.changed.set()
+
+        claim["requested_at_ms"] = requested_at
+        attempt = RunningAttempt(self._link, self._handlers[claim["handler"]], claim, ended)
+        self._attempts[key] = attempt
+        if self._stopping.is_set():
+            attempt.handle({"type": "force_shutdown" if self._is_forced else "shutdown"})
+            return
+        attempt.handle({"type": "handler_ready"})
+        if self._link.socket is None:
+            attempt.listen()

@@ -1,0 +1,66 @@
+"""What `Attempt` needs from its environment: a worker, or `standfast.testing`."""
+
+from __future__ import annotations
+
+import os
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from fractions import Fraction
+from typing import Any
+
+from .._transport.loops import Mailbox
+from ..types import Json
+from .costs import Costs
+
+
+@dataclass
+class Returned:
+    """The value or exception of a user's function.
+
+    Exceptions travel as data because futures mishandle `SystemExit` and `StopIteration`.
+    """
+
+    value: Any = None
+    error: BaseException | None = None
+    #: True if the value is the stored receipt of an earlier attempt.
+    stored: bool = False
+
+
+Perform = Callable[[str, str], Awaitable[Returned]]
+"""Calls an effect's `send` or `check` function with the idempotency key."""
+
+
+class AttemptState(ABC):
+    """One attempt. Its methods run on the mailbox's event loop."""
+
+    def __init__(self, claim: Json, mailbox: Mailbox) -> None:
+        self.claim, self.mailbox = claim, mailbox
+        self.pid = os.getpid()
+        self.cancelled = False
+        self.costs = Costs()
+        #: Fields of a successful outcome: `artifacts`, `checkpoint` and `then`.
+        self.on_success: Json = {}
+        #: Has the key `result` once the handler sets the task's result.
+        self.task_result: Json = {}
+
+    @abstractmethod
+    def holds_claim(self) -> bool: ...
+
+    @abstractmethod
+    def log(self, line: bytes) -> None: ...
+
+    @abstractmethod
+    def progress(self, text: str) -> None: ...
+
+    @abstractmethod
+    async def reserve(self, more: dict[str, Fraction]) -> None: ...
+
+    @abstractmethod
+    async def upload(self, name: str, content: bytes) -> Json: ...
+
+    @abstractmethod
+    async def download(self, artifact: Json) -> bytes: ...
+
+    @abstractmethod
+    async def effect(self, name: str, intent: Json, perform: Perform) -> Returned: ...

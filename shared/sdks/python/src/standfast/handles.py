@@ -1,0 +1,80 @@
+"""Typed references to tasks."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import timedelta
+from typing import Any, Generic, TypeVar, cast
+
+from ._client.operations import Operations
+from ._client.plans import task_id
+from ._client.results import output_of, seconds
+from ._transport.loops import block_on
+from .types import Signaled, TaskChange, TaskResult
+
+R = TypeVar("R", covariant=True)
+
+
+class _Handle:
+    def __init__(
+        self, operations: Operations, task: str | Mapping[str, Any], result_type: Any
+    ) -> None:
+        fields: Mapping[str, Any] = task if isinstance(task, Mapping) else {"id": task}
+        #: The task's ID. `Client.task` turns it into a handle again, in any process.
+        self.id = task_id(fields.get("id"))
+        #: Whether the call that returned this handle created the task.
+        self.created: bool = fields.get("created", False)
+        self._operations, self._result_type = operations, result_type
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.id}>"
+
+
+class TaskHandle(_Handle, Generic[R]):
+    """A task whose result has the type `R`."""
+
+    def result(self, timeout: float | timedelta | None = None) -> R:
+        """Waits for the task's result, for at most `timeout` seconds.
+
+        Raises `TaskFailed` (or its subclass `TaskBlocked`), `TaskCancelled` or `ResultTimeout`.
+        A timeout does not cancel the task.
+        """
+        result = block_on(self._operations._result(self.id, seconds(timeout)))
+        return cast(R, output_of(result, self._result_type))
+
+    def status(self) -> TaskResult:
+        """Returns the task's status, with its output or error if it has one. Does not wait."""
+        return block_on(self._operations.status(self.id))
+
+    def cancel(self, reason: str | None = None, *, mode: str = "halt") -> TaskChange:
+        """Cancels the task. `mode` is `halt`, `drain` or `undo`. Idempotent."""
+        return block_on(self._operations.stop(self.id, mode=mode, reason=reason))
+
+    def signal(
+        self, name: str, payload: Any = None, *, key: str | None = None, id: str | None = None
+    ) -> Signaled:
+        """Sends a signal to the task. `id` deduplicates it."""
+        return block_on(self._operations.signal(name, self.id, payload=payload, key=key, id=id))
+
+
+class AsyncTaskHandle(_Handle, Generic[R]):
+    """The asyncio version of `TaskHandle`."""
+
+    async def result(self, timeout: float | timedelta | None = None) -> R:
+        """Waits for the task's result. See `TaskHandle.result`."""
+        result = await self._operations._result(self.id, seconds(timeout))
+        return cast(R, output_of(result, self._result_type))
+
+    async def status(self) -> TaskResult:
+        """Returns the task's status, with its output or error if it has one. Does not wait."""
+        return await self._operations.status(self.id)
+
+    async def cancel(self, reason: str | None = None, *, mode: str = "halt") -> TaskChange:
+        """Cancels the task. `mode` is `halt`, `drain` or `undo`. Idempotent."""
+        return await self._operations.stop(self.id, mode=mode, reason=reason)
+
+    async def signal(
+        self, name: str, payload: Any = None, *, key: str | None = None, id: str | None = None
+    ) -> Signaled:
+        """Sends a signal to the task. `id` deduplicates it."""
+        return await self._operations.signal(name, self.id, payload=payload, key=key, id=id)

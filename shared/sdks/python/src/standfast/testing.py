@@ -1,0 +1,167 @@
+"""Runs a handler in a unit test, without a server."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from fractions import Fraction
+from typing import Any
+
+from typing_extensions import TypedDict, Unpack
+
+from ._client.plans import NO_INPUT
+from ._codec import decode, encode
+from ._handlers import Handler
+from ._transport.loops import Mailbox, background_loop, settle
+from ._worker.invocation import Executor, Invocation
+from ._worker.state import AttemptState, Perform, Returned
+from .errors import AttemptEnded, LimitReached
+from .types import Json
+
+__all__ = ["HandlerRun", "RunOptions", "run_handler", "run_handler_async"]
+
+
+class RunOptions(TypedDict, total=False):
+    """The situation in which the handler runs."""
+
+    #: If false, the handler's exception is returned as `error` instead of raised.
+    check: bool
+    #: The attempt number.
+    number: int
+    last_progress: str
+    #: The value of `attempt.cancelled`.
+    cancelled: bool
+    #: Receipts of effects that have already happened, by name. They are not sent again.
+    receipts: Mapping[str, Any]
+    #: Artifacts of earlier steps, by step and name.
+    input_artifacts: Mapping[tuple[str, str], bytes]
+    #: The budget that `attempt.reserve` checks, such as `{"usd": 1}`.
+    limits: Mapping[str, float]
+
+
+@dataclass
+class HandlerRun:
+    """What a handler did. Values are in the JSON form that the server would store."""
+
+    #: The return value after a round trip through JSON, decoded by the return annotation.
+    output: Any = None
+    error: BaseException | None = None
+    #: The value passed to `set_result`.
+    result: Any = None
+    #: The steps passed to `add_step`.
+    steps: list[Json] = field(default_factory=list)
+    checkpoint: str | None = None
+    logs: list[str] = field(default_factory=list)
+    progress: list[str] = field(default_factory=list)
+    cost: dict[str, float] = field(default_factory=dict)
+    artifacts: dict[str, bytes] = field(default_factory=dict)
+    #: The requests of the effects that this run sent, by name.
+    effects: Json = field(default_factory=dict)
+    #: All receipts by name. Pass them to another run to simulate a retry.
+    receipts: Json = field(default_factory=dict)
+
+
+def run_handler(
+    handler: Callable[..., Any], input: Any = NO_INPUT, **options: Unpack[RunOptions]
+) -> HandlerRun:
+    """Runs one attempt of a synchronous or `async` handler, the way a worker would."""
+    if asyncio._get_running_loop():
+        raise RuntimeError("an event loop is already running; use `await run_handler_async(…)`")
+    return asyncio.run(run_handler_async(handler, input, **options))
+
+
+async def run_handler_async(
+    handler: Callable[..., Any], input: Any = NO_INPUT, **options: Unpack[RunOptions]
+) -> HandlerRun:
+    """Like `run_handler`, on the current event loop."""
+    if unknown := options.keys() - RunOptions.__annotations__.keys():
+        raise TypeError(
+            f"unknown option {min(unknown)!r}; use {', '.join(RunOptions.__annotations__)}"
+        )
+    loop = asyncio.get_running_loop()
+    target, state, executor = Handler(handler), _LocalAttempt(input, options), Executor(loop)
+    finished: asyncio.Future[Returned] = loop.create_future()
+
+    def done(returned: Returned) -> None:
+        # Passes through the attempt's mailbox, to arrive after the last log line.
+        state.mailbox.post(executor.mailbox.post, settle, finished, returned)
+
+    invocation = Invocation(executor, target, state, done)
+    invocation.start()
+    try:
+        returned = await finished
+    except asyncio.CancelledError:
+        state.cancelled = True
+        invocation.cancel()
+        raise
+    finally:
+        executor.close()
+    run = state.run
+    run.error, run.cost = returned.error, state.costs.total()
+    if run.error is None:
+        run.output = decode(returned.value, target.output_type, "output")
+        run.result = state.task_result.get("result")
+        run.steps = state.on_success.get("then", [])
+        run.checkpoint = state.on_success.get("checkpoint")
+    elif options.get("check", True):
+        raise run.error
+    return run
+
+
+class _LocalAttempt(AttemptState):
+    """Records what a worker would send to the server."""
+
+    def __init__(self, value: Any, options: RunOptions) -> None:
+        self._artifacts = options.get("input_artifacts", {})
+        self._limits = options.get("limits", {})
+        claim = {
+            "task": "test",
+            "step": "main",
+            "round": 1,
+            "attempt": options.get("number", 1),
+            "input": encode(value, "input"),
+            "last_details": options.get("last_progress"),
+            "inputs": [_describe(*key, content) for key, content in self._artifacts.items()],
+        }
+        super().__init__(claim, Mailbox(background_loop()))
+        self.cancelled = options.get("cancelled", False)
+        self.run = HandlerRun(receipts=encode(options.get("receipts", {}), "receipts"))
+
+    def holds_claim(self) -> bool:
+        return True
+
+    def log(self, line: bytes) -> None:
+        self.run.logs.append(line.decode().removesuffix("\n"))
+
+    def progress(self, text: str) -> None:
+        self.run.progress.append(text)
+
+    async def reserve(self, more: dict[str, Fraction]) -> None:
+        if self.cancelled:
+            raise AttemptEnded("the attempt was cancelled")
+        for meter, amount in self.costs.total(more).items():
+            if amount > self._limits.get(meter, amount):
+                raise LimitReached(f"{amount} {meter} exceeds the limit of {self._limits[meter]}")
+
+    async def upload(self, name: str, content: bytes) -> Json:
+        self.run.artifacts[name] = content
+        return _describe("main", name, content)
+
+    async def download(self, artifact: Json) -> bytes:
+        return self._artifacts[artifact["step"], artifact["name"]]
+
+    async def effect(self, name: str, intent: Json, perform: Perform) -> Returned:
+        if name in self.run.receipts:
+            return Returned(self.run.receipts[name], stored=True)
+        self.run.effects[name] = intent["request"]
+        returned = await perform("send", f"test/main/{name}/1")
+        if returned.error is None:
+            self.run.receipts[name] = encode(returned.value, "receipt")
+        return returned
+
+
+def _describe(step: str, name: str, content: bytes) -> Json:
+    digest = hashlib.sha256(content).hexdigest()
+    return {"step": step, "name": name, "bytes": len(content), "sha256": digest, "url": ""}

@@ -1,0 +1,373 @@
+"""Types of options and responses. At run time, all of them are plain dictionaries."""
+
+from collections.abc import Mapping, Sequence
+from datetime import datetime, timedelta
+from typing import Any, Literal
+
+from typing_extensions import NotRequired, TypedDict
+
+Json = dict[str, Any]
+
+Duration = float | str | timedelta
+"""Seconds, a string such as `"1h30m"`, or a `timedelta`."""
+
+TaskState = Literal[
+    "queued", "running", "waiting", "blocked", "cancelling", "cancelled", "completed", "failed"
+]
+StepState = Literal[
+    "pending", "ready", "running", "retrying", "held", "succeeded", "failed", "skipped", "cancelled"
+]
+
+
+class StartOptions(TypedDict, total=False):
+    """Options of `start`. A mapping has the same form as the plan field of that name."""
+
+    queue: str
+    #: A number is the maximum number of attempts.
+    retry: int | Mapping[str, Any]
+    #: A duration limits each attempt.
+    timeout: Duration | Mapping[str, Any]
+    approval: bool | Mapping[str, Any]
+    #: A string is the effect's class, such as `irreversible`.
+    effect: str | Mapping[str, Any]
+    undo: Mapping[str, Any]
+    cost: Mapping[str, Any]
+    goal: str
+    labels: Mapping[str, str]
+    lease: Mapping[str, Any]
+    #: With a duration or a time, the task fails when the deadline passes.
+    deadline: Duration | datetime | Mapping[str, Any]
+    retention: Duration
+    approvers: str | Sequence[str]
+    #: Accept the task even if no worker has announced the handler yet.
+    wait_for_handlers: bool
+
+
+class Submission(TypedDict):
+    """The response to a submission. `created` is false if the key was already used."""
+
+    id: str
+    created: bool
+    state: TaskState
+    url: str
+
+
+class ErrorDetails(TypedDict):
+    """The exception that a handler raised."""
+
+    type: NotRequired[str]
+    stack: NotRequired[str]
+    cause: NotRequired[str]
+
+
+class ResultError(ErrorDetails):
+    """Why and where a task failed."""
+
+    message: str
+    reason: NotRequired[str]
+    task: NotRequired[str]
+    step: NotRequired[str]
+
+
+class TaskResult(TypedDict):
+    """A task's status, with its output or error once it has one."""
+
+    task: str
+    state: TaskState
+    status: Literal["pending", "completed", "failed", "blocked", "cancelled"]
+    output: NotRequired[Any]
+    error: NotRequired[ResultError]
+
+
+Failure = TypedDict(
+    "Failure",
+    {
+        "class": str,
+        "message": str,
+        "at": str,
+        "step": NotRequired[str],
+        "error": NotRequired[ErrorDetails],
+    },
+)
+"""The latest failure of a step or task."""
+
+Hold = TypedDict(
+    "Hold",
+    {
+        "class": Literal["waiting", "blocked"],
+        "reason": str,
+        "message": str,
+        "since": str,
+        "ends_by": list[str],
+        "answers": list[dict[str, str]],
+        "step": NotRequired[str],
+        "errors": NotRequired[list[dict[str, str]]],
+        "deadline": NotRequired[str],
+        "then": NotRequired[str],
+        "effect": NotRequired[dict[str, str]],
+        "suggested": NotRequired[str],
+    },
+)
+"""What a task or step waits for, and the possible answers."""
+
+
+class Limit(TypedDict):
+    """One limit of a lease. Amounts are in millionths."""
+
+    meter: str
+    spent_micros: int
+    reserved_micros: int
+    then: str
+    ask_micros: NotRequired[int]
+    limit_micros: NotRequired[int]
+
+
+class Lease(TypedDict):
+    """A task's permissions, budget and spending."""
+
+    task: str
+    leased: bool
+    limits: list[Limit]
+    spent_micros: dict[str, int]
+    over: NotRequired[bool]
+    ends_at: NotRequired[str]
+    tools: NotRequired[list[str]]
+    effects: NotRequired[list[str]]
+
+
+class TaskChange(TypedDict):
+    """A task's state after a stop, pause, resume or rewind."""
+
+    id: str
+    state: TaskState
+    changed: NotRequired[bool]
+    pause: NotRequired[Json]
+    stop: NotRequired[Json]
+
+
+class Task(TypedDict):
+    """A task. `steps` counts its steps by state."""
+
+    id: str
+    kind: str
+    goal: str
+    state: TaskState
+    owner: str
+    labels: dict[str, str]
+    created_at: str
+    changed_at: str
+    steps: dict[str, int]
+    attempts: int
+    cost_usd_micros: int
+    holds: list[Hold]
+    ended_at: NotRequired[str]
+    stalled: NotRequired[bool]
+    waiting_for: NotRequired[str]
+    operators: NotRequired[list[str]]
+    approvers: NotRequired[list[str]]
+    viewers: NotRequired[list[str]]
+    parent: NotRequired[Json]
+    forked_from: NotRequired[Json]
+    limits: NotRequired[list[Limit]]
+    deadline: NotRequired[str]
+    checkpoint: NotRequired[str]
+    pause: NotRequired[Json]
+    stop: NotRequired[Json]
+    failure: NotRequired[Failure]
+
+
+class Artifact(TypedDict):
+    """A file that a step stored."""
+
+    step: str
+    name: str
+    bytes: int
+    url: str
+
+
+Step = TypedDict(
+    "Step",
+    {
+        "id": str,
+        "uses": str,
+        "queue": str,
+        "state": StepState,
+        "round": int,
+        "attempt": int,
+        "charged": int,
+        "needs": list[str],
+        "since": str,
+        "artifacts": list[Artifact],
+        "cost_usd_micros": int,
+        "input": NotRequired[Any],
+        "output": NotRequired[Any],
+        "attempts_max": NotRequired[int],
+        "started_at": NotRequired[str],
+        "ended_at": NotRequired[str],
+        "attempt_ended_at": NotRequired[str],
+        "retry_at": NotRequired[str],
+        "worker": NotRequired[str],
+        "waiting_for": NotRequired[str],
+        "stalled": NotRequired[bool],
+        "summary": NotRequired[str],
+        "failure": NotRequired[Failure],
+        "hold": NotRequired[Hold],
+        "children": NotRequired[dict[str, int]],
+        "finally": NotRequired[bool],
+    },
+)
+"""A step of a task."""
+
+
+class Event(TypedDict):
+    """An entry in a task's history."""
+
+    sequence: int
+    at: str
+    type: str
+    actor: str
+    data: Any
+    step: NotRequired[str]
+
+
+class Explanation(TypedDict):
+    """A task's status, blockers and side effects. Each section has readable `text`."""
+
+    task: Json
+    stands: Json
+    why: Json
+    next: Json
+    landed: Json
+    open: Json
+    stop_now: Json
+    below: NotRequired[dict[str, int]]
+
+
+class InboxItem(TypedDict):
+    """A hold that the caller may answer. An approval's digest is in `question`."""
+
+    task: str
+    kind: str
+    goal: str
+    owner: str
+    hold: Hold
+    question: NotRequired[Json]
+
+
+class Answered(TypedDict):
+    """The state after an answer."""
+
+    task: str
+    answer: str
+    state: TaskState
+    step: NotRequired[str]
+    step_state: NotRequired[StepState]
+
+
+class Signaled(TypedDict):
+    """The recipient of a signal (`task` and `became`), or of a broadcast (`tasks`)."""
+
+    task: NotRequired[str]
+    became: NotRequired[str]
+    tasks: NotRequired[list[str]]
+
+
+class WorkerInfo(TypedDict):
+    """An online worker."""
+
+    worker: str
+    queues: list[str]
+    handlers: list[str]
+    host: NotRequired[str]
+    pid: NotRequired[int]
+    running: NotRequired[int]
+    concurrency: NotRequired[int]
+    principal: NotRequired[str]
+    unsubscribed: NotRequired[list[str]]
+
+
+class Queue(TypedDict):
+    """A queue's backlog, workers and recent throughput."""
+
+    queue: str
+    ready: int
+    workers: int
+    minutes: list[Json]
+    oldest_ready_ms: NotRequired[int]
+
+
+class KindReport(TypedDict):
+    """Totals for the tasks of one kind."""
+
+    kind: str
+    completed: int
+    failed: int
+    cancelled: int
+    open: int
+    cost_usd_micros: int
+    attempts: int
+    attempts_lost: int
+    waited_for_people_ms: int
+
+
+class CheckpointPage(TypedDict):
+    """One page of a task's checkpoints."""
+
+    checkpoints: list[Json]
+    next_cursor: NotRequired[str]
+
+
+class RewindPlan(TypedDict):
+    """The preview of a rewind."""
+
+    digest: str
+    steps: list[str]
+    kept: int
+    effects: list[Json]
+    reopens: bool
+    tasks: NotRequired[list[Json]]
+
+
+class ForkPlan(TypedDict):
+    """The preview of a fork."""
+
+    checkpoint: int
+    kept: list[str]
+    steps: list[str]
+    effects: list[Json]
+    continues: NotRequired[bool]
+
+
+class RewindCount(TypedDict):
+    """The preview of a bulk rewind."""
+
+    tasks: int
+    ended: int
+    steps: int
+    effects: int
+    refused: list[Json]
+    now: str
+
+
+class Rewound(TypedDict):
+    """The outcome of a bulk rewind."""
+
+    rewound: int
+    refused: list[Json]
+
+
+class VerifyReport(TypedDict):
+    """Whether a task's records match its history."""
+
+    ok: bool
+    events: int
+    fault: NotRequired[Json]
+    faults: NotRequired[list[Json]]
+
+
+class RepairReport(TypedDict):
+    """The records that a repair restored."""
+
+    restored: list[str]
+    copies: list[str]
+    verified: VerifyReport
