@@ -197,13 +197,19 @@ class Amqp(unittest.TestCase):
                 raise Permanent("nothing to halve")
             return amount / 2
 
-        run_worker(self, Worker(self.services.url, self.services.token), self.client, halve)
+        def pad(size: int) -> str:
+            return "x" * size
+
+        run_worker(self, Worker(self.services.url, self.services.token), self.client, halve, pad)
         for created in (True, False):
             handle = self.publisher.start(halve, Decimal("2.20"), key="müller-1")
             self.assertEqual(handle.created, created)
             self.assertEqual(handle.result(PATIENCE_SECONDS), Decimal("1.10"))
         with self.assertRaisesRegex(TaskBlocked, "nothing to halve"):
             self.publisher.start(halve, 0).result(PATIENCE_SECONDS)
+        with self.assertRaises(ApiError) as large:
+            self.publisher.start(pad, 300_000).result(PATIENCE_SECONDS)
+        self.assertEqual(large.exception.type, "too_large")
         handle = self.publisher.start_plan(waiting("cancelled"))
         self.assertRaises(ResultTimeout, handle.result, 0)
         handle.cancel()
@@ -213,7 +219,7 @@ class Amqp(unittest.TestCase):
         proxy = Proxy(self, AMQP)
         with self.connect(proxy.url) as publisher:
             handle = publisher.start_plan(waiting("redelivered"))
-            proxy.break_at = b'{"result"'
+            proxy.break_at = b'"result":'
             handle.signal("paid", Decimal("1.10"))
             self.assertEqual(handle.result(PATIENCE_SECONDS), "1.10")
         self.assertIsNone(proxy.break_at)

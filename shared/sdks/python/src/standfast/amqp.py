@@ -198,7 +198,10 @@ class AmqpTaskHandle(Generic[R]):
         message = block_on(self._receive(seconds(timeout)))
         if message is None:
             raise timed_out(self.id, seconds(timeout))
-        return cast(R, output_of(json.loads(message)["result"], self._result_type))
+        line = json.loads(message)
+        if problem := line.get("problem"):
+            raise ApiError(problem["status"], problem)
+        return cast(R, output_of(line["result"], self._result_type))
 
     def cancel(self, reason: str | None = None, *, mode: str = "halt") -> Json:
         """Cancels the task. Idempotent."""
