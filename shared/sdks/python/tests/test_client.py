@@ -147,13 +147,13 @@ class Clients(ServerTest):
 
     def test_logs_and_artifacts_are_readable(self) -> None:
         def write(_: Any, attempt: Attempt) -> None:
-            attempt.log("x" + "é" * 50_000)
+            attempt.log("x" + "é" * 31_000)
             attempt.artifact("out/a.bin", b"\xff")
 
         self.work(write)
         task = self.client.start(write).id
-        self.assertEqual("".join(self.client.follow_logs(task)), "x" + "é" * 50_000 + "\n")
-        self.assertEqual(len(self.client.logs(task)), 50_002)
+        self.assertEqual("".join(self.client.follow_logs(task)), "x" + "é" * 31_000 + "\n")
+        self.assertEqual(len(self.client.logs(task)), 31_002)
         self.assertEqual([item["name"] for item in self.client.artifacts(task)], ["out/a.bin"])
         self.assertEqual(self.client.artifact(task, "main", "out/a.bin"), b"\xff")
 

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from datetime import date
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 from harness import PATIENCE_SECONDS, ServerTest, until
 from standfast import AsyncAttempt, AsyncClient, Attempt, RateLimited, Worker
@@ -79,12 +80,13 @@ class Workers(ServerTest):
             self.assertIn(name, self.blocked(self.client.start(produce, name)).message)
         self.assertEqual(runs, list(outputs))
 
-    def test_a_large_output_arrives(self) -> None:
+    @mock.patch("standfast._running.SOCKET_BYTES_MAX", 1_500_000)
+    def test_large_outputs_arrive_over_http_and_the_socket(self) -> None:
         def large(size: int) -> str:
             return "x" * size
 
         self.work(large, concurrency=1)
-        for size in (5 << 20, 2 << 20):
+        for size in (1_800_000, 1_200_000):
             self.assertEqual(len(self.client.start(large, size).result(PATIENCE_SECONDS)), size)
 
     def test_diagnostics_never_change_an_outcome(self) -> None:

@@ -66,7 +66,7 @@ class RunningAttempt(AttemptState):
         #: Set while the handler runs.
         self._invocation: Invocation | None = None
         self._has_slot = True
-        self._is_listening = False
+        self._is_listening = self._has_warned = False
         #: After a failure, requests use HTTP, in case the socket is the problem.
         self._prefers_http = False
         self._completion: Json = {}
@@ -207,8 +207,11 @@ class RunningAttempt(AttemptState):
         answer = report_answer(response)
         if answer == "refused":
             self._rejection = str(response)
-        retrying = ", retrying" if answer == "unreachable" else ""
-        log.warning("could not report %s%s: %s", str(self), retrying, response)
+        if answer != "unreachable":
+            log.warning("could not report %s: %s", str(self), response)
+        elif not self._has_warned:
+            self._has_warned = True
+            log.warning("could not report %s, retrying: %s", str(self), response)
         self._failed(response, {"type": "report_answered", "answer": answer})
 
     def _renewed(self, response: Json | StandfastError) -> None:

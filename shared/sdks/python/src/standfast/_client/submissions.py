@@ -25,6 +25,12 @@ BATCH_BYTES_MAX = 900_000
 REQUESTS_MAX = 4
 """Batches in flight. Further submissions accumulate into the next batch."""
 
+OVERTAKE_SECONDS = 0.05
+"""How long submissions wait behind a request in flight before they get their own.
+
+A request costs far more CPU time than an item, so fewer and larger batches are faster.
+"""
+
 T = TypeVar("T")
 Entry = tuple[bytes, "asyncio.Future[Submission]"]
 
@@ -72,14 +78,15 @@ class Submissions:
         self._queue: deque[Entry] = deque()
         self._senders = TaskSet()
         self._sending = 0
-        self._starting = self._closed = False
+        self._timer: asyncio.TimerHandle | None = None
+        self._closed = False
 
     async def submit(self, item: bytes) -> Submission:
         retries = Retries(self._session.patience)
         while not self._closed:
             future: asyncio.Future[Submission] = asyncio.get_running_loop().create_future()
             self._queue.append((item, future))
-            self._add_sender()
+            self._schedule()
             try:
                 return await future
             except StandfastError as error:
@@ -108,22 +115,29 @@ class Submissions:
         await self._senders.close()
         _fail(self._queue, StandfastError("the client was closed"))
 
+    def _schedule(self) -> None:
+        if not self._sending:
+            self._add_sender()
+        elif self._queue and self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(OVERTAKE_SECONDS, self._add_sender)
+
     def _add_sender(self) -> None:
-        if self._queue and not self._starting and self._sending < REQUESTS_MAX:
-            self._starting = True
+        if self._sending < REQUESTS_MAX and not self._closed:
             self._sending += 1
             self._senders.spawn(self._drain())
 
     async def _drain(self) -> None:
-        self._starting = False
         try:
             while batch := self._take():
-                self._add_sender()
+                self._schedule()
                 await self._send(batch)
         finally:
             self._sending -= 1
 
     def _take(self) -> list[Entry]:
+        if self._timer:
+            self._timer.cancel()
+            self._timer = None
         batch: list[Entry] = []
         size = 0
         while self._queue and len(batch) < BATCH_TASKS_MAX:
