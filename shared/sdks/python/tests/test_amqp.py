@@ -95,7 +95,7 @@ class Services:
             channel = connection.channel()
             for queue in ("intake", "rejected", "dead.steps", "steps.default"):
                 channel.queue_delete(f"{self.prefix}.{queue}")
-            for exchange in ("", ".dead", ".control", ".events"):
+            for exchange in ("", ".dead", ".control", ".events", ".referrals", ".results"):
                 channel.exchange_delete(f"{self.prefix}{exchange}")
         self.folder.cleanup()
 

@@ -22,7 +22,7 @@ class _Handle:
         fields: Mapping[str, Any] = task if isinstance(task, Mapping) else {"id": task}
         #: The task's ID. `Client.task` turns it into a handle again, in any process.
         self.id = task_id(fields.get("id"))
-        #: Whether the call that returned this handle created the task.
+        #: False if the task already existed, including when a lost response was retried.
         self.created: bool = fields.get("created", False)
         self._operations, self._result_type = operations, result_type
 
