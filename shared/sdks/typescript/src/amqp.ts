@@ -1,22 +1,32 @@
-// Submits tasks, stops them and sends signals over AMQP, as `docs/PROTOCOL.md` says.
+// Submits and stops tasks, sends signals and receives results over AMQP. See `docs/PROTOCOL.md`.
 
 import { randomUUID } from "node:crypto";
-import { setTimeout as sleep } from "node:timers/promises";
 import { type ConfirmChannel, type ConsumeMessage, connect } from "amqplib";
-import { PATIENCE_MS, type Plan } from "./client.js";
-import { ApiError, Unreachable } from "./errors.js";
-import { pauses } from "./http.js";
+import { outputOf, type ResultOptions, type Waiter, waitFor } from "./client/waiting.js";
+import { decode, encode } from "./codec.js";
+import { ApiError, ConfigurationError, Unreachable } from "./errors.js";
+import type { HandlerReference, ResultOf } from "./handler.js";
+import { type CallArguments, callPlan, type Plan, type StartOptions } from "./plan.js";
+import { cleanToken } from "./transport/address.js";
+import {
+  backoffMs,
+  isTransient,
+  PATIENCE_MS,
+  pause,
+  TIMER_MS_MAX,
+  tlsAdvice,
+} from "./transport/retry.js";
 import type { Schemas } from "./types.js";
 
 /** How long the broker may take to open a connection. */
 const CONNECT_MS = 10_000;
-/** Seconds between heartbeats, unless the address says otherwise: after two a dead peer is known. */
+/** The default heartbeat interval. A dead peer is detected after two intervals. */
 const HEARTBEAT_SECONDS = "10";
-/** The longest time that a timer can wait. */
-const TIMER_MS_MAX = 2 ** 31 - 1;
-/** Where RabbitMQ hands a reply to the channel that has published. */
+/** The broker deletes the result queue of a publisher that has been gone for this long. */
+const RESULT_QUEUE_EXPIRY_MS = 3_600_000;
+/** RabbitMQ's direct reply queue. */
 const REPLIES = "amq.rabbitmq.reply-to";
-/** The code of a broker that has answered, and does not want this user, host or exchange. */
+/** Matches the reply code with which a broker rejects a user or virtual host. */
 const REFUSED = / (4\d\d|530) \(/;
 
 export interface AmqpPublisherOptions {
@@ -24,141 +34,196 @@ export interface AmqpPublisherOptions {
   url: string;
   /** Publishes as this token's principal rather than as the broker's user. */
   token?: string;
-  /** Where the installation takes messages: its `--amqp-prefix`. */
+  /** The installation's `--amqp-prefix`. The default is `standfast`. */
   exchange?: string;
-  /** How long a message is repeated and its reply waited for, while the other side is away. */
+  /** How long to retry and wait for a reply. The default is two minutes. */
   patienceMs?: number;
 }
 
-/** What can be published, by its routing key. */
+/** The message types by routing key. */
 export interface Messages {
   submit: Plan;
   stop: Schemas["StopRequest"] & { task: string };
   signal: { name: string; key?: string; payload?: unknown; task?: string };
 }
 
-/** Who waits for the confirm or the reply of one message. */
-interface Waiting {
+/** A caller that waits for the confirm or the reply of one message. */
+interface Pending {
   resolve(reply: Buffer): void;
   reject(error: Error): void;
 }
 
+interface Delivery {
+  id: string | undefined;
+  wantsReply: boolean;
+  resultTo?: string | undefined;
+  correlationId?: string;
+}
+
+/** Publishes through RabbitMQ, without access to the HTTP API. */
 export class AmqpPublisher {
-  private readonly url: URL;
-  /** The properties of a message that say who publishes. */
-  private readonly sender: object;
+  // Truly private, so that logging a publisher does not reveal its credentials.
+  readonly #url: URL;
+  readonly #token: string;
   private readonly exchange: string;
   private readonly patienceMs: number;
   private channel: Promise<ConfirmChannel> | undefined;
+  private hasConnected = false;
   private isClosed = false;
-  /** By correlation id. */
-  private readonly waiting = new Map<string, Waiting>();
+  /** Both by correlation ID. */
+  private readonly pending = new Map<string, Pending>();
+  private readonly waiters = new Map<string, Waiter>();
+  /** Durable, so that results survive a lost connection. Declared on first use. */
+  private readonly resultQueue = `standfast-results-${randomUUID()}`;
+  private isResuming = false;
+  private consumer: Promise<unknown> | undefined;
 
-  /** Connects with the first message, and again after a lost connection. */
+  /** Connects on first use, and reconnects automatically. */
   constructor({ url, token, exchange, patienceMs }: AmqpPublisherOptions) {
-    // The address may hold a password, so no error repeats it.
+    // The URL may hold a password, so no error repeats it.
     if (!/^amqps?:/.test(url) || !URL.canParse(url)) {
       throw new TypeError("the broker's url is not like amqp://user@host");
     }
-    this.url = new URL(url);
-    const { searchParams, username } = this.url;
+    this.#url = new URL(url);
+    const { searchParams } = this.#url;
     if (!searchParams.has("heartbeat")) searchParams.set("heartbeat", HEARTBEAT_SECONDS);
-    const userId = decodeURIComponent(username) || "guest";
-    this.sender = token ? { headers: { "standfast-token": token } } : { userId };
+    this.#token = cleanToken(token);
     this.exchange = exchange ?? "standfast";
     this.patienceMs = patienceMs ?? PATIENCE_MS;
   }
 
-  /** Submits a plan; gives the task's `id`. The same key and plan again are the same task. */
-  submit(plan: Plan, key?: string): Promise<Schemas["Submitted"]> {
-    return this.request("submit", plan, key);
+  /** Calls a handler and returns its result, like `client.start(…).result()`. */
+  async call<T = unknown>(
+    handler: HandlerReference<T>,
+    ...rest: CallArguments<T, StartOptions & ResultOptions>
+  ): Promise<ResultOf<T>> {
+    const { key, timeoutMs, signal, ...options } = rest[1] ?? {};
+    return this.callPlan(callPlan(handler, rest[0], options), { key, timeoutMs, signal });
   }
 
-  /** Stops a task. Twice is once. */
+  /** Submits a plan and returns the task's result, like `client.startPlan(…).result()`. */
+  async callPlan<T = unknown>(
+    plan: Plan,
+    { key, ...options }: ResultOptions & { key?: string | undefined } = {},
+  ): Promise<T> {
+    const correlationId = randomUUID();
+    const result = await waitFor(options, (waiter) => {
+      this.waiters.set(correlationId, waiter);
+      waiter.cleanUp = () => this.waiters.delete(correlationId);
+      const delivery = { id: key, resultTo: this.resultQueue, correlationId };
+      this.request<Schemas["Submitted"]>("submit", plan, delivery).then(({ id }) => {
+        waiter.task = id;
+      }, waiter.reject);
+    });
+    return outputOf<T>(result);
+  }
+
+  /**
+   * Submits a plan and returns the task's `id`. The same key and plan return the same task. With
+   * `resultTo`, the task's result is published to that queue.
+   */
+  submit(
+    plan: Plan,
+    key?: string,
+    { resultTo }: { resultTo?: string } = {},
+  ): Promise<Schemas["Submitted"]> {
+    return this.request("submit", plan, { id: key, resultTo });
+  }
+
+  /** Stops a task. Idempotent. */
   stop(task: string, request: Schemas["StopRequest"] = {}): Promise<Schemas["Stopped"]> {
-    return this.request("stop", { ...request, task });
+    return this.request("stop", { ...request, task }, { id: undefined });
   }
 
-  /** Sends a signal to a task, or to all that wait for it. A task takes each `id` once. */
+  /** Sends a signal to one task, or to all tasks that wait for it. `id` deduplicates it. */
   signal(
     name: string,
     { id, ...more }: Omit<Messages["signal"], "name"> & { id?: string } = {},
   ): Promise<Schemas["SignalResponse"]> {
-    return this.request("signal", { ...more, name }, id);
+    return this.request("signal", { ...more, name }, { id });
   }
 
-  /**
-   * Publishes the same without waiting for what comes of it: when this returns, the broker keeps the
-   * message. Published again under the same id, it counts once.
-   */
+  /** Publishes a message and waits only until the broker has stored it. `id` deduplicates it. */
   async publish<K extends keyof Messages>(
     kind: K,
     message: Messages[K],
     id?: string,
   ): Promise<void> {
-    await this.send(kind, message, false, id);
+    await this.send(kind, message, { id, wantsReply: false });
   }
 
-  /** Ends the connection, which keeps the process alive. What still waits for a reply fails. */
+  /** Closes the connection, so that the process can exit. Pending calls are rejected. */
   async close(): Promise<void> {
+    if (this.isClosed) return;
     this.isClosed = true;
+    for (const { reject } of this.waiters.values()) reject(new Error("the publisher is closed"));
     const channel = await this.channel?.catch(() => undefined);
-    await channel?.close();
+    // If the connection is already lost, the queue expires instead.
+    if (this.consumer) await channel?.deleteQueue(this.resultQueue).catch(() => {});
+    if (this.channel) await channel?.close();
   }
 
-  private async request<T>(kind: keyof Messages, message: object, id?: string): Promise<T> {
-    const reply = JSON.parse(String(await this.send(kind, message, true, id)));
-    if (reply.problem) throw new ApiError(reply.problem.status, reply.problem);
-    return Object.values(reply)[0] as T; // its name says what has happened
-  }
-
-  /** Publishes until the broker has the message, and a reply has come if one is wanted. */
-  private async send(
+  private async request<T>(
     kind: keyof Messages,
     message: object,
-    wantsReply: boolean,
-    messageId = `ts-${randomUUID()}`,
-  ): Promise<Buffer> {
-    const content = Buffer.from(JSON.stringify(message));
-    const options = { ...this.sender, messageId, ...(wantsReply && { replyTo: REPLIES }) };
-    const end = Date.now() + this.patienceMs;
-    for (const pauseMs of pauses()) {
-      try {
-        return await this.sendOnce(kind, content, options, end);
-      } catch (error) {
-        if (!(error instanceof Unreachable) || Date.now() + pauseMs > end) throw error;
-        await sleep(pauseMs);
-      }
-    }
-    throw new Error("pauses do not end");
+    delivery: Omit<Delivery, "wantsReply">,
+  ): Promise<T> {
+    const content = await this.send(kind, message, { ...delivery, wantsReply: true });
+    const reply = decode(String(content)) as { problem?: Schemas["Problem"] };
+    if (reply.problem) throw new ApiError(reply.problem.status, reply.problem);
+    return Object.values(reply)[0] as T; // a reply has one field, named after its type
   }
 
-  private async sendOnce(
-    kind: string,
-    content: Buffer,
-    options: { messageId: string; replyTo?: string },
-    end: number,
-  ): Promise<Buffer> {
-    const channel = await this.connected();
-    const correlationId = randomUUID(); // tells this try from earlier ones with the same id
-    let late = "the broker has not confirmed the message in time";
-    let timer: NodeJS.Timeout | undefined;
-    try {
-      return await new Promise((resolve, reject) => {
-        this.waiting.set(correlationId, { resolve, reject });
-        const timeLeft = Math.min(end - Date.now(), TIMER_MS_MAX);
-        timer = setTimeout(() => reject(new Unreachable(late)), timeLeft);
-        const properties = { contentType: "application/json", persistent: true, mandatory: true };
-        const all = { ...properties, ...options, correlationId };
-        channel.publish(this.exchange, kind, content, all, (error) => {
-          if (error) reject(new Unreachable(`the broker took no message: ${error.message}`));
-          else if (!options.replyTo) resolve(content);
-          late = `the broker has message ${options.messageId}, but no reply came in time`;
+  /** Publishes until the broker has confirmed the message and any reply has arrived. */
+  private send(kind: keyof Messages, message: object, delivery: Delivery): Promise<Buffer> {
+    const { id, wantsReply, resultTo, correlationId = randomUUID() } = delivery;
+    const content = Buffer.from(encode(message, kind === "submit" ? "plan" : kind));
+    const token = this.#token;
+    const properties = {
+      contentType: "application/json",
+      persistent: true,
+      mandatory: true,
+      messageId: id ?? `ts-${randomUUID()}`,
+      correlationId,
+      headers: {
+        ...(token && { "standfast-token": token }),
+        ...(resultTo && { "standfast-result-to": resultTo }),
+      },
+      ...(!token && { userId: decodeURIComponent(this.#url.username) || "guest" }),
+      ...(wantsReply && { replyTo: REPLIES }),
+    };
+    return this.retrying(async (deadline) => {
+      const channel = await (resultTo === this.resultQueue ? this.consuming() : this.connected());
+      let late = "the broker has not confirmed the message in time";
+      let timer: NodeJS.Timeout | undefined;
+      try {
+        return await new Promise<Buffer>((resolve, reject) => {
+          this.pending.set(correlationId, { resolve, reject });
+          const timeLeft = Math.min(deadline - performance.now(), TIMER_MS_MAX);
+          timer = setTimeout(() => reject(new Unreachable(late)), timeLeft);
+          channel.publish(this.exchange, kind, content, properties, (error) => {
+            if (error) reject(new Unreachable(`the broker rejected the message: ${error.message}`));
+            else if (!wantsReply) resolve(content);
+            late = `the broker has message ${properties.messageId}, but no reply came in time`;
+          });
         });
-      });
-    } finally {
-      clearTimeout(timer);
-      this.waiting.delete(correlationId);
+      } finally {
+        clearTimeout(timer);
+        this.pending.delete(correlationId);
+      }
+    });
+  }
+
+  private async retrying<T>(operation: (deadline: number) => Promise<T>): Promise<T> {
+    const deadline = performance.now() + this.patienceMs;
+    for (let retries = 0; ; retries++) {
+      try {
+        return await operation(deadline);
+      } catch (error) {
+        const delay = backoffMs(retries);
+        if (!isTransient(error) || performance.now() + delay > deadline) throw error;
+        await pause(delay, undefined);
+      }
     }
   }
 
@@ -166,35 +231,88 @@ export class AmqpPublisher {
     if (this.isClosed) throw new Error("the publisher is closed");
     this.channel ??= this.open().catch((error) => {
       this.channel = undefined;
-      if (REFUSED.test(error.message)) throw error;
-      const why = error.message || error.code;
-      throw new Unreachable(`the broker does not answer: ${why}`, { cause: error });
+      throw this.connectionError(error);
     });
     return this.channel;
   }
 
+  private connectionError(cause: NodeJS.ErrnoException): Error {
+    if (REFUSED.test(cause.message)) return cause;
+    const message = `cannot connect to the broker: ${cause.message || cause.code}`;
+    if (this.hasConnected) return new Unreachable(message, { cause });
+    if (cause.message.includes("Expected ConnectionOpenOk")) {
+      const vhost = this.#url.pathname.slice(1) || "/";
+      const reason = `virtual host "${vhost}" does not exist, or this user has no access to it`;
+      return new ConfigurationError(reason, { cause });
+    }
+    const advice = tlsAdvice(cause);
+    if (advice) return new ConfigurationError(`${message}; ${advice}`, { cause });
+    return new Unreachable(message, { cause });
+  }
+
   private async open(): Promise<ConfirmChannel> {
     const clientProperties = { connection_name: "standfast publisher" };
-    const connection = await connect(this.url.href, { timeout: CONNECT_MS, clientProperties });
-    connection.on("error", () => {}); // the channel says that it has ended
+    const options = { timeout: CONNECT_MS, noDelay: true, clientProperties };
+    const connection = await connect(this.#url.href, options);
+    this.hasConnected = true;
+    connection.on("error", () => {}); // handled when the channel closes
     const channel = await connection.createConfirmChannel();
-    channel.on("error", (error) => this.rejectAll(error));
+    channel.on("error", (error) => this.rejectPending(error));
     channel.on("close", () => {
-      this.channel = undefined;
-      this.rejectAll(new Unreachable("the connection to the broker was lost"));
-      connection.close().catch(() => {}); // it may be gone
+      this.channel = this.consumer = undefined;
+      this.rejectPending(new Unreachable("the connection to the broker was lost"));
+      connection.close().catch(() => {}); // it may already be closed
+      setImmediate(() => this.resumeResults());
     });
     channel.on("return", ({ properties }) => {
-      const why = `no queue takes messages from exchange ${this.exchange}; has a scheduler started?`;
-      this.waiting.get(properties.correlationId)?.reject(new Error(why));
+      const reason = `no queue is bound to exchange ${this.exchange}; has a scheduler started?`;
+      this.pending.get(properties.correlationId)?.reject(new Error(reason));
     });
-    const take = (reply: ConsumeMessage | null) =>
-      reply && this.waiting.get(reply.properties.correlationId)?.resolve(reply.content);
-    await channel.consume(REPLIES, take, { noAck: true });
+    const onReply = (reply: ConsumeMessage | null) =>
+      reply && this.pending.get(reply.properties.correlationId)?.resolve(reply.content);
+    await channel.consume(REPLIES, onReply, { noAck: true });
     return channel;
   }
 
-  private rejectAll(error: Error): void {
-    for (const { reject } of this.waiting.values()) reject(error);
+  /** Returns a channel that consumes the result queue. */
+  private async consuming(): Promise<ConfirmChannel> {
+    const channel = await this.connected();
+    this.consumer ??= channel
+      .assertQueue(this.resultQueue, { durable: true, expires: RESULT_QUEUE_EXPIRY_MS })
+      .then(({ queue }) => channel.consume(queue, (message) => this.onResult(channel, message)));
+    await this.consumer.catch((cause) => {
+      // A 404 means that the queue's cluster node is down.
+      if (REFUSED.test(cause.message) && cause.code !== 404) throw cause;
+      throw new Unreachable(`cannot consume results: ${cause.message}`, { cause });
+    });
+    return channel;
+  }
+
+  private onResult(channel: ConfirmChannel, message: ConsumeMessage | null): void {
+    if (this.isClosed) return;
+    if (!message) {
+      this.consumer = undefined; // the broker cancelled it
+      this.resumeResults();
+      return;
+    }
+    const waiter = this.waiters.get(message.properties.correlationId);
+    waiter?.resolve((decode(String(message.content)) as { result: Schemas["TaskResult"] }).result);
+    channel.ack(message);
+  }
+
+  private resumeResults(): void {
+    if (this.isResuming) return;
+    this.isResuming = true;
+    this.retrying(async () => this.waiters.size > 0 && this.consuming())
+      .catch((error) => {
+        for (const { reject } of this.waiters.values()) reject(error);
+      })
+      .finally(() => {
+        this.isResuming = false;
+      });
+  }
+
+  private rejectPending(error: Error): void {
+    for (const { reject } of this.pending.values()) reject(error);
   }
 }

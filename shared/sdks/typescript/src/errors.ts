@@ -1,20 +1,28 @@
-// What can go wrong, and what a handler throws to say what follows.
+// Errors that the SDK throws, and errors that handlers throw to control retries.
 
 import type { Schemas } from "./types.js";
 
-/** The api did not answer. */
+/** Statuses with which a proxy rejects a request for its size. A retry cannot succeed. */
+const TOO_LARGE = [413, 414, 431];
+
+/** The server could not be reached. */
 export class Unreachable extends Error {
   override name = "Unreachable";
 }
 
-/** The api has refused a request. */
+/** The URL, token or TLS setup is wrong. The request is not retried. */
+export class ConfigurationError extends Unreachable {
+  override name = "ConfigurationError";
+}
+
+/** The API rejected a request. */
 export class ApiError extends Error {
   override name = "ApiError";
-  /** The stable word for what is wrong, such as `invalid_plan` or `not_found`. */
+  /** A stable code such as `invalid_plan` or `not_found`. Empty if a proxy sent the response. */
   readonly type: string;
-  /** Every fault of the request, with its place. */
+  /** The validation errors, each with a JSON Pointer. */
   readonly errors: Schemas["Fault"][];
-  /** After how long the same request may work. */
+  /** How long to wait before retrying, in milliseconds. */
   readonly retryAfterMs: number | undefined;
 
   constructor(
@@ -22,35 +30,111 @@ export class ApiError extends Error {
     problem: Partial<Schemas["Problem"]>,
   ) {
     const errors = problem.errors ?? [];
-    const places = errors.map(({ pointer, message }) => `${pointer}: ${message}`);
-    super([problem.detail ?? `status ${status}`, ...places].join("\n  "));
+    const lines = errors.map(({ pointer, message }) => `${pointer}: ${message}`);
+    super([problem.detail ?? `status ${status}`, ...lines].join("\n  "));
     this.type = problem.type?.split("/").pop() ?? "";
     this.errors = errors;
     this.retryAfterMs = problem.retry_after_ms ?? undefined;
   }
 
-  /** True if the same request may work later. */
+  /** Whether the error is transient, so that a retry may succeed. */
   get passes(): boolean {
+    if (this.type === "") return !TOO_LARGE.includes(this.status);
     return this.status === 429 || this.status >= 500;
   }
 }
 
-/** Thrown by a handler when another attempt would not help. */
+/** A task has no result. `stack` ends with the handler's stack trace, if there is one. */
+export class TaskError extends Error {
+  /** The ID of the awaited task. */
+  readonly task: string;
+  readonly state: Schemas["TaskState"];
+  /** The failure class or hold reason, such as `permanent` or `rejected`. */
+  readonly reason: string | undefined;
+  /** The ID of the task in which the error occurred, which may be a child task. */
+  readonly failedTask: string | undefined;
+  /** The step that failed. */
+  readonly step: string | undefined;
+  /** The type of the handler's exception, such as `TypeError`. */
+  readonly remoteType: string | undefined;
+  /** The handler's stack trace. */
+  readonly remoteStack: string | undefined;
+  /** The type and message of the exception's cause. */
+  readonly remoteCause: string | undefined;
+
+  constructor({ task, state, status, error }: Schemas["TaskResult"]) {
+    super(`task ${task} ${status}${error ? `: ${error.message}` : ""}`);
+    this.task = task;
+    this.state = state;
+    this.reason = error?.reason ?? undefined;
+    this.failedTask = error?.task ?? undefined;
+    this.step = error?.step ?? undefined;
+    this.remoteType = error?.type ?? undefined;
+    this.remoteStack = error?.stack ?? undefined;
+    this.remoteCause = error?.cause ?? undefined;
+    if (this.remoteStack) this.stack += `\nRemote stack:\n${this.remoteStack}`;
+    Object.defineProperty(this, "remoteStack", { enumerable: false }); // printed once
+  }
+}
+
+/** The task failed. */
+export class TaskFailed extends TaskError {
+  override name = "TaskFailed";
+}
+
+/** A step failed or was rejected, and the task waits for an operator to retry, skip or stop it. */
+export class TaskBlocked extends TaskFailed {
+  override name = "TaskBlocked";
+}
+
+/** The task was cancelled. */
+export class TaskCancelled extends TaskError {
+  override name = "TaskCancelled";
+}
+
+/** The result was not available within `timeoutMs`. The task keeps running. */
+export class ResultTimeout extends Error {
+  override name = "ResultTimeout";
+
+  constructor(
+    /** The task's ID, or `undefined` if the submission has not been confirmed yet. */
+    readonly task: string | undefined,
+    timeoutMs: number,
+  ) {
+    const awaited = task ? `the result of task ${task}` : "the server to accept the task";
+    super(`timed out after ${timeoutMs} ms waiting for ${awaited}`);
+  }
+}
+
+/** Throw this from a handler to fail the step without a retry. */
 export class Permanent extends Error {
   override name = "Permanent";
 }
 
-/** The task's lease leaves no room for what was to be reserved. */
+/** A value cannot be encoded as JSON. In a handler, this fails the step without a retry. */
+export class EncodingError extends Permanent {
+  override name = "EncodingError";
+
+  constructor(
+    /** The location of the value, such as `output.items[2].price`. */
+    readonly path: string,
+    reason: string,
+  ) {
+    super(`cannot encode ${path}: ${reason}`);
+  }
+}
+
+/** A reservation would exceed the task's budget. */
 export class LimitReached extends Error {
   override name = "LimitReached";
 }
 
-/** Thrown by a handler when somebody has asked for fewer requests. */
+/** Throw this from a handler to retry after a delay when a service limits your request rate. */
 export class RateLimited extends Error {
   override name = "RateLimited";
 
   constructor(
-    message = "asked for fewer requests",
+    message = "rate limited",
     readonly retryAfterMs?: number,
   ) {
     super(message);
@@ -58,8 +142,8 @@ export class RateLimited extends Error {
 }
 
 /**
- * Thrown by the `send` of an effect when it is certain that it has not happened. `refused` means that
- * the other side has said no; otherwise nothing has left this process.
+ * Throw this from an effect's `send` when the effect certainly did not happen. Set `refused` if the
+ * remote service received the request and rejected it.
  */
 export class NotSent extends Error {
   override name = "NotSent";
@@ -72,7 +156,7 @@ export class NotSent extends Error {
   }
 }
 
-/** The attempt is over: its task is ending, or another worker has the step. */
+/** The attempt was cancelled, timed out or lost its claim. */
 export class AttemptEnded extends Error {
   override name = "AttemptEnded";
 }

@@ -1,17 +1,14 @@
-// Submit tasks to Standfast, follow them, and run their steps.
+// The Standfast SDK: start tasks, await their results and run handlers.
 
-export { Attempt, type Effect } from "./attempt.js";
-export { Client, type LeaseTerms, type Plan } from "./client.js";
-export type { Cost } from "./costs.js";
-export {
-  ApiError,
-  AttemptEnded,
-  LimitReached,
-  NotSent,
-  Permanent,
-  RateLimited,
-  Unreachable,
-} from "./errors.js";
-export type { Address } from "./http.js";
+export { Client, type ClientOptions, type LogOptions } from "./client/client.js";
+export type { SignalOptions, StartingTask, TaskHandle } from "./client/handle.js";
+export type { ResultOptions } from "./client/waiting.js";
+export type { Decoded } from "./codec.js";
+export * from "./errors.js";
+export { defineHandler, type Handler, type HandlerDefinition } from "./handler.js";
+export type { LeaseTerms, Plan, StartOptions, Step } from "./plan.js";
+export type { Address } from "./transport/address.js";
 export type { Schemas } from "./types.js";
-export { type Handler, Worker, type WorkerOptions } from "./worker.js";
+export { Attempt, type Effect } from "./worker/attempt.js";
+export type { Cost } from "./worker/costs.js";
+export { Worker, type WorkerOptions } from "./worker/worker.js";

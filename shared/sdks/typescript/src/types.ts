@@ -1,5 +1,6 @@
-// The api's types, by their names in its description.
+// The API's types, generated from its OpenAPI document.
 
 import type { components } from "./schema.js";
 
+/** Request and response types by name, such as `Schemas["TaskView"]`. */
 export type Schemas = components["schemas"];

@@ -4,7 +4,7 @@ import { type AddressInfo, connect, createServer, type Server, type Socket } fro
 import * as amqplib from "amqplib";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
 import { AmqpPublisher, type AmqpPublisherOptions } from "../src/amqp.js";
-import { ApiError, type Plan, Unreachable } from "../src/index.js";
+import { ApiError, type Plan, ResultTimeout, TaskCancelled, Unreachable } from "../src/index.js";
 import { AMQP, Installation } from "./installation.js";
 
 const installation = new Installation();
@@ -141,6 +141,31 @@ test("a lost connection costs no message, and no reply", async () => {
   };
   expect(await broker.submit(waits, "order-3")).toMatchObject({ id });
   expect(cuts).toBeGreaterThan(2);
+});
+
+test("a result arrives across a lost connection, and again for a repeated key", async () => {
+  const cable = new Cable();
+  const [broker, other] = [publisher({ url: await cable.lay() }), publisher()];
+  const key = "müller-5";
+  await expect(broker.callPlan(waits, { key, timeoutMs: 100 })).rejects.toThrow(ResultTimeout);
+  const result = broker.callPlan(waits, { key });
+  const { id } = await broker.submit(waits, key);
+  cable.cut();
+  await other.signal("paid", { task: id, payload: 2n ** 60n });
+  expect([await result, await other.callPlan(waits, { key })]).toEqual([2n ** 60n, 2n ** 60n]);
+});
+
+test("a call is rejected if its task is invalid or cancelled, or its publisher closes", async () => {
+  const broker = publisher();
+  await expect(broker.call("no name")).rejects.toMatchObject({ type: "invalid_plan" });
+  const options = { waitForHandlers: true, deadline: JSON.parse('{"in": "1s", "then": "stop"}') };
+  await expect(broker.call("later", {}, options)).rejects.toThrow(TaskCancelled);
+  await Promise.all([expect(broker.callPlan(waits)).rejects.toThrow(/closed/), broker.close()]);
+});
+
+test("an unknown virtual host fails without retries", async () => {
+  const url = new URL(`/${installation.prefix}`, AMQP).href;
+  await expect(publisher({ url }).submit(waits)).rejects.toThrow(/virtual host "test-/);
 });
 
 test("a message outlives the broker, and is sent again under its own id", async () => {

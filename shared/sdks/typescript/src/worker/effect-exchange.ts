@@ -1,8 +1,7 @@
-// One effect: what the api is told of it, what it answers, and what the handler's functions do.
+// Performs one effect: records its intent, calls `send` or `check`, and records the receipt.
 
-import { reportAnswer } from "./answers.js";
-import type { Effect } from "./attempt.js";
-import { ApiError, AttemptEnded, NotSent, Permanent } from "./errors.js";
+import { Snapshot } from "../codec.js";
+import { ApiError, AttemptEnded, NotSent, Permanent } from "../errors.js";
 import type {
   Action,
   CheckResult,
@@ -12,15 +11,20 @@ import type {
   IntentAnswer,
   ReportAnswer,
   SendResult,
-} from "./machine/types.js";
-import { plain } from "./outcome.js";
+} from "../machine/types.js";
+import type { Schemas } from "../types.js";
+import { reportAnswer } from "./answers.js";
+import type { Effect } from "./attempt.js";
+import { diagnostic } from "./diagnostics.js";
 import type { RunningAttempt } from "./running-attempt.js";
-import type { Schemas } from "./types.js";
 
 /** How long after its intent an effect may be sent. */
 const WINDOW_MS = 10_000;
-/** How long its request may take. Then nobody knows what became of it. */
+/** How long `send` may take. After that, the effect is uncertain. */
 const REQUEST_MS = 60_000;
+
+/** The API's limit on `target` and `says`. */
+const DESCRIPTION_BYTES_MAX = 256;
 
 type EffectAction = Extract<Action, { effect: string }>;
 
@@ -30,7 +34,7 @@ export class EffectExchange {
     window_ms: WINDOW_MS,
     request_timeout_ms: REQUEST_MS,
   };
-  /** What the handler waits for. */
+  /** The receipt that the handler awaits. */
   readonly result: Promise<unknown>;
 
   private readonly intent: object;
@@ -43,16 +47,26 @@ export class EffectExchange {
     private readonly attempt: RunningAttempt,
     private readonly effect: Effect<unknown>,
   ) {
-    const { name: _, send: _send, check: _check, request, ...more } = effect;
+    const { name, send: _send, check: _check, request, target, says, ...more } = effect;
+    if (typeof name !== "string" || !name.isWellFormed() || typeof effect.send !== "function") {
+      throw new Permanent("effect: expected { name, class, request, send }");
+    }
     const { window_ms, request_timeout_ms } = this.terms;
-    this.intent = { ...more, request: plain(request), window_ms, request_timeout_ms };
+    this.intent = {
+      ...more,
+      request: new Snapshot(request, "request"),
+      target: target && diagnostic(target, DESCRIPTION_BYTES_MAX),
+      says: says && diagnostic(says, DESCRIPTION_BYTES_MAX),
+      window_ms,
+      request_timeout_ms,
+    };
     this.result = new Promise((resolve, reject) => {
       this.settle = (error) => (error === undefined ? resolve(this.value) : reject(error));
     });
   }
 
-  /** Does what the machine says. */
-  async take(action: EffectAction): Promise<void> {
+  /** Performs an action of the state machine. */
+  async perform(action: EffectAction): Promise<void> {
     const { effect } = action;
     switch (action.type) {
       case "record_intent":
@@ -64,7 +78,7 @@ export class EffectExchange {
       case "check_effect":
         return this.attempt.handle({ type: "effect_checked", effect, result: await this.check() });
       case "send_effect": {
-        const isInTime = performance.now() < action.before_ms; // the last look at the clock
+        const isInTime = performance.now() < action.before_ms;
         const result = isInTime ? await this.send() : "too_late";
         return this.attempt.handle({ type: "effect_sent", effect, result });
       }
@@ -77,20 +91,22 @@ export class EffectExchange {
     }
   }
 
-  /** Gives the handler what came of it. */
+  /** Settles `result`. */
   end(end: EffectEnd): void {
     const { name } = this.effect;
     const errors: Partial<Record<EffectEnd, Error>> = {
-      cancelled: new AttemptEnded("the attempt is over: its task is ending, or a person is needed"),
-      too_late: new Error(`effect ${name} was not sent: the answers came too late`),
-      unknown: new Error(`effect ${name} was not carried out`),
+      cancelled: new AttemptEnded(
+        "the attempt has ended: its task is stopping or needs an operator",
+      ),
+      too_late: new Error(`effect ${name} was not sent: the API responded too late`),
+      unknown: new Error(`effect ${name} has an unknown outcome`),
     };
     this.settle(this.error ?? errors[end]);
   }
 
   private async intend(): Promise<IntentAnswer> {
     try {
-      const path = `effects/${this.effect.name}`;
+      const path = ["effects", this.effect.name];
       const answer = await this.attempt.post<Schemas["IntentAnswer"]>(path, this.intent);
       if (answer.do === "ended") return "ended";
       if (answer.do !== "kept") {
@@ -103,14 +119,14 @@ export class EffectExchange {
       const answer = reportAnswer(error);
       if (answer === "fenced" || answer === "unreachable") return answer;
       const why = (error as Error).message;
-      this.error = new Permanent(`the intent of effect ${this.effect.name} was refused: ${why}`);
+      this.error = new Permanent(`the intent of effect ${this.effect.name} was rejected: ${why}`);
       return "refused";
     }
   }
 
   private async check(): Promise<CheckResult> {
     try {
-      this.value = await this.effect.check?.(this.key);
+      this.value = await this.attempt.inScope(() => this.effect.check?.(this.key));
       return this.value === undefined ? "not_happened" : "happened";
     } catch (error) {
       this.error = error;
@@ -121,11 +137,14 @@ export class EffectExchange {
   private async send(): Promise<SendResult> {
     let timer: NodeJS.Timeout | undefined;
     const late = new Promise<never>((_, reject) => {
-      const why = `effect ${this.effect.name} had no answer within ${REQUEST_MS / 1000} s`;
+      const why = `effect ${this.effect.name} timed out after ${REQUEST_MS / 1000} s`;
       timer = setTimeout(() => reject(new DOMException(why, "TimeoutError")), REQUEST_MS);
     });
     try {
-      this.value = await Promise.race([this.effect.send(this.key), late]);
+      this.value = await Promise.race([
+        this.attempt.inScope(() => this.effect.send(this.key)),
+        late,
+      ]);
       return "confirmed";
     } catch (error) {
       this.error = error;
@@ -141,34 +160,61 @@ export class EffectExchange {
     const how = { not_sent: "not_sent", refused: "refused", not_happened: "checked" } as const;
     try {
       if (fact === "confirmed") await this.confirm();
-      else await this.attempt.post(`effects/${name}/not-landed`, { how: how[fact] });
+      else await this.attempt.post(["effects", name, "not-landed"], { how: how[fact] });
       return "accepted";
     } catch (error) {
       const answer = reportAnswer(error);
       if (answer !== "unreachable") {
         const what = fact === "confirmed" ? "has happened" : "has not happened";
         const why = (error as Error).message;
-        this.error ??= new Error(`effect ${name} ${what}, which could not be told: ${why}`);
+        this.error ??= new Error(`effect ${name} ${what}, but that could not be recorded: ${why}`);
       }
       return answer;
     }
   }
 
-  /** A receipt that cannot be kept is kept as null: that it has happened must be known all the same. */
+  /** Records that the effect happened, even if its receipt is unusable and fails the attempt. */
   private async confirm(): Promise<void> {
-    const path = `effects/${this.effect.name}/receipt`;
-    let receipt: unknown = null;
+    const { name } = this.effect;
+    const path = ["effects", name, "receipt"];
+    const fail = (error: unknown) => {
+      const reason = (error as Error).message;
+      this.error ??= new Permanent(
+        `effect ${name} happened, but its receipt was not fully stored: ${reason}`,
+      );
+    };
+    let receipt: unknown;
     try {
-      receipt = plain(this.value);
-    } catch {
-      console.warn(`standfast: the receipt of effect ${this.effect.name} is not JSON`);
+      receipt = new Snapshot(this.value, "receipt");
+    } catch (error) {
+      fail(error);
+      receipt = encodableFields(this.value);
     }
     try {
       await this.attempt.post(path, { receipt });
     } catch (error) {
-      const isReceipt = error instanceof ApiError && [400, 413, 422].includes(error.status);
-      if (!isReceipt) throw error;
+      const isContent = error instanceof ApiError && [400, 413, 422].includes(error.status);
+      if (!isContent || error.passes) throw error;
+      fail(error);
       await this.attempt.post(path, { receipt: null });
     }
   }
+}
+
+/**
+ * Keeps the scalar fields of an unusable receipt, such as a payment's ID. Nested objects are dropped:
+ * in an HTTP library's response they hold the request's credentials.
+ */
+function encodableFields(receipt: unknown): Map<string, Snapshot> | null {
+  const fields = new Map<string, Snapshot>();
+  const properties = typeof receipt === "object" && Object.getOwnPropertyDescriptors(receipt);
+  for (const [key, { value, enumerable }] of Object.entries(properties || {})) {
+    if (!enumerable || value === undefined || typeof value === "object") continue;
+    try {
+      fields.set(key.toWellFormed(), new Snapshot(value, key));
+    } catch {
+      // The attempt's failure already names an unusable field.
+    }
+  }
+  return fields.size > 0 ? fields : null;
 }

@@ -1,0 +1,413 @@
+// The HTTP client.
+
+import { randomUUID } from "node:crypto";
+import { Snapshot } from "../codec.js";
+import { ApiError } from "../errors.js";
+import type { HandlerReference, ResultOf } from "../handler.js";
+import {
+  type CallArguments,
+  callPlan,
+  checkOptions,
+  type LeaseTerms,
+  type Plan,
+  type StartOptions,
+  submissionKey,
+} from "../plan.js";
+import type { Address } from "../transport/address.js";
+import { download } from "../transport/artifacts.js";
+import { type Call, Http, LONG_POLL_MS } from "../transport/http.js";
+import { PATIENCE_MS } from "../transport/retry.js";
+import type { Schemas } from "../types.js";
+import { type SignalOptions, StartingTask, TaskHandle } from "./handle.js";
+import { Results } from "./results.js";
+import { Submissions } from "./submissions.js";
+
+const TASK_ID = /^[\w-]{1,64}$/;
+
+export interface ClientOptions extends Address {
+  /** How long to retry while the server is unavailable. The default is two minutes. */
+  patienceMs?: number;
+}
+
+export interface LogOptions {
+  /** The attempt number. The default is the latest attempt. */
+  attempt?: number;
+}
+
+type Filter = Record<string, string | number>;
+
+/** Starts, inspects and controls tasks. Connects on first use and does not need to be closed. */
+export class Client {
+  private readonly http: Http;
+  private readonly patienceMs: number;
+  private readonly submissions: Submissions;
+  private readonly results: Results;
+
+  constructor(options: ClientOptions = {}) {
+    this.http = new Http(options);
+    this.patienceMs = options.patienceMs ?? PATIENCE_MS;
+    this.submissions = new Submissions(this.http, this.patienceMs);
+    this.results = new Results(this.http, this.patienceMs);
+  }
+
+  /** Connects to the `standfast dev` server of a data folder. Throws if it is not running. */
+  static async local(folder?: string): Promise<Client> {
+    const client = new Client();
+    await client.http.locator.useLocal(folder);
+    return client;
+  }
+
+  /**
+   * Starts a task that calls one handler. The input is literal data and is never evaluated.
+   * Concurrent calls share requests.
+   *
+   * `T` is inferred from a handler definition. With a name, pass `typeof definition` or the type of
+   * the result.
+   *
+   * @example await client.start("shout", { text: "hi" }).result({ timeoutMs: 10_000 })
+   */
+  start<T = unknown>(
+    handler: HandlerReference<T>,
+    ...rest: CallArguments<T, StartOptions>
+  ): StartingTask<ResultOf<T>> {
+    const [input, options] = rest;
+    return this.starting(() =>
+      this.submissions.submit(callPlan(handler, input, options), options?.key),
+    );
+  }
+
+  /** Starts a task from a plan. Concurrent calls share requests. */
+  startPlan<T = unknown>(plan: Plan, options: Pick<StartOptions, "key"> = {}): StartingTask<T> {
+    return this.starting(() => {
+      checkOptions(options, ["key"]);
+      return this.submissions.submit(plan, options.key);
+    });
+  }
+
+  /** Returns the handle of an existing task, given its ID or the response of `submit` or `fork`. */
+  task<T = unknown>(task: string | { id: string }): TaskHandle<ResultOf<T>> {
+    const id = typeof task === "string" ? task : task?.id;
+    if (typeof id !== "string" || !TASK_ID.test(id)) {
+      throw new TypeError("task: expected a task ID such as t07-4k9v2mq8r5x1c");
+    }
+    return new TaskHandle(id, this, this.results);
+  }
+
+  /** Submits a plan and returns the task's `id`. The same key and plan return the same task. */
+  async submit(plan: Plan, key?: string): Promise<Schemas["Submitted"]> {
+    const body = { plan: new Snapshot(plan, "plan") };
+    return this.send({ method: "POST", path: ["tasks"], body, key: submissionKey(plan, key) });
+  }
+
+  /**
+   * Submits any number of plans in batches. Each is accepted or rejected independently, and the
+   * results are in order, as for `Promise.allSettled`.
+   */
+  submitMany(
+    items: Iterable<Plan | { plan: Plan; key?: string }>,
+  ): Promise<PromiseSettledResult<Schemas["Submitted"]>[]> {
+    const submissions = Array.from(items, async (item) => {
+      if ("steps" in item || !item.plan) return this.submissions.submit(item as Plan, undefined);
+      checkOptions(item, ["plan", "key"]);
+      return this.submissions.submit(item.plan, item.key);
+    });
+    return Promise.allSettled(submissions);
+  }
+
+  /** Returns a task. */
+  get(task: string): Promise<Schemas["TaskView"]> {
+    return this.read(["tasks", task]);
+  }
+
+  /** Yields a task's events as they occur, until the task ends. */
+  async *events(task: string, after?: string): AsyncGenerator<Schemas["EventView"]> {
+    for (let cursor = after; ; ) {
+      const page = await this.send<Schemas["EventPage"]>({
+        method: "GET",
+        path: ["tasks", task, "events"],
+        query: { after: cursor, wait_ms: LONG_POLL_MS },
+        waitMs: LONG_POLL_MS,
+      });
+      yield* page.events;
+      if (page.ended) return;
+      cursor = page.next;
+    }
+  }
+
+  /** Waits until a task has completed, failed or been cancelled, and returns it. */
+  async wait(task: string): Promise<Schemas["TaskView"]> {
+    // Result streams are shared, but do not wait for a blocked task. Older servers have none.
+    const waiting = TASK_ID.test(task) ? this.results.wait(String(task), {}) : undefined;
+    const result = await waiting?.catch((error) => {
+      if (!(error instanceof ApiError) || error.passes) throw error;
+    });
+    if (!result || !["completed", "failed", "cancelled"].includes(result.state)) {
+      for await (const _ of this.events(task));
+    }
+    return this.get(task);
+  }
+
+  /** Explains a task's status, its next steps and what stopping it would do. */
+  explain(task: string): Promise<Schemas["Explain"]> {
+    return this.read(["tasks", task, "explain"]);
+  }
+
+  /** Returns a step, including its `output`. */
+  step(task: string, step: string): Promise<Schemas["StepView"]> {
+    return this.read(["tasks", task, "steps", step]);
+  }
+
+  /** Returns the log of a step so far. The default step is the one that `start` creates. */
+  async logs(task: string, step = "main", options: LogOptions = {}): Promise<string> {
+    let log = "";
+    for await (const text of this.logPages(task, step, options, 0)) log += text;
+    return log;
+  }
+
+  /** Yields the log of a step as it is written, until the attempt ends. */
+  followLogs(task: string, step = "main", options: LogOptions = {}): AsyncGenerator<string> {
+    return this.logPages(task, step, options, LONG_POLL_MS);
+  }
+
+  /** Lists a task's artifacts. */
+  async artifacts(task: string): Promise<Schemas["ArtifactView"][]> {
+    return (await this.read<Schemas["ArtifactPage"]>(["tasks", task, "artifacts"])).artifacts;
+  }
+
+  /** Downloads an artifact and verifies its digest. */
+  async artifact(task: string, step: string, name: string): Promise<Uint8Array> {
+    const found = (await this.step(task, step)).artifacts?.find((item) => item.name === name);
+    if (found) return download(this.http, found, this.patienceMs);
+    throw new ApiError(404, { type: "not_found", detail: `step ${step} has no artifact ${name}` });
+  }
+
+  /** Lists the online workers with their host, PID, queues and load. */
+  async workers(): Promise<Schemas["WorkerView"][]> {
+    return (await this.read<Schemas["WorkerList"]>(["workers"])).workers;
+  }
+
+  /** Yields tasks, newest first. Filter by `state`, `kind`, `owner`, `waiting`, … */
+  async *list(filter: Filter = {}): AsyncGenerator<Schemas["TaskView"]> {
+    let query: Filter | undefined = filter;
+    while (query) {
+      const page: Schemas["TaskPage"] = await this.read(["tasks"], query);
+      yield* page.tasks;
+      query = page.next_cursor ? { ...filter, cursor: page.next_cursor } : undefined;
+    }
+  }
+
+  /** Yields the tasks whose ID, kind, goal or label values contain a string. */
+  search(text: string, filter: Filter = {}): AsyncGenerator<Schemas["TaskView"]> {
+    return this.list({ ...filter, text });
+  }
+
+  /** Yields the approvals and other holds that wait for the caller, oldest first. */
+  async *inbox(): AsyncGenerator<Schemas["InboxItem"]> {
+    let query: Record<string, string> | undefined = {};
+    while (query) {
+      const page: Schemas["InboxPage"] = await this.read(["inbox"], query);
+      yield* page.items;
+      query = page.next_cursor ? { cursor: page.next_cursor } : undefined;
+    }
+  }
+
+  /** Lists the queues with their backlog, workers and recent outcomes. */
+  async queues(): Promise<Schemas["QueueView"][]> {
+    return (await this.read<Schemas["QueueList"]>(["queues"])).queues;
+  }
+
+  /**
+   * Summarizes outcomes, costs and waiting times by task kind. Accepts the filters of `list`,
+   * except `waiting`.
+   */
+  async report(filter: Filter = {}): Promise<Schemas["KindReport"][]> {
+    const kinds = new Map<string, Schemas["KindReport"]>();
+    let query: Filter | undefined = filter;
+    while (query) {
+      const page: Schemas["ReportPage"] = await this.read(["report"], query);
+      for (const part of page.kinds) kinds.set(part.kind, sum(part, kinds.get(part.kind)));
+      query = page.next_cursor ? { ...filter, cursor: page.next_cursor } : undefined;
+    }
+    return [...kinds.values()].sort((one, other) => (one.kind < other.kind ? -1 : 1));
+  }
+
+  /** Returns a task's budget, permissions and spending. */
+  lease(task: string): Promise<Schemas["LeaseView"]> {
+    return this.read(["tasks", task, "lease"]);
+  }
+
+  /** Renews, narrows or revokes a task's lease. Omitted terms are unchanged. */
+  changeLease(
+    task: string,
+    action: Schemas["LeaseAction"],
+    lease?: LeaseTerms,
+    reason?: string,
+  ): Promise<Schemas["LeaseView"]> {
+    const body = { action, lease, reason };
+    return this.send({ method: "POST", path: ["tasks", task, "lease"], body });
+  }
+
+  /** Resolves a hold on a task or step, for example with `approve`, `retry` or `skip`. */
+  answer(
+    target: { task: string; step?: string },
+    answer: string,
+    more: Omit<Schemas["AnswerRequest"], "answer"> = {},
+  ): Promise<Schemas["Answered"]> {
+    const path = ["tasks", target.task, ...(target.step ? ["steps", target.step] : []), "answers"];
+    return this.send({ method: "POST", path, body: { answer, ...more }, idempotent: false });
+  }
+
+  /** Sends a signal to one task, or to all tasks that wait for it. */
+  signal(
+    name: string,
+    { task, ...more }: SignalOptions & { task?: string; payload?: unknown } = {},
+  ): Promise<Schemas["SignalResponse"] | Schemas["SignalTaskResponse"]> {
+    const path = task ? ["tasks", task, "signals"] : ["signals"];
+    return this.send({
+      method: "POST",
+      path,
+      body: { name, ...more, id: more.id ?? `ts-${randomUUID()}` },
+    });
+  }
+
+  /** Stops a task. Idempotent. */
+  stop(task: string, request: Schemas["StopRequest"] = {}): Promise<Schemas["Stopped"]> {
+    return this.send({ method: "POST", path: ["tasks", task, "stop"], body: request });
+  }
+
+  /** Pauses a task. Running attempts finish, and no new ones start. */
+  pause(task: string, reason?: string): Promise<Schemas["Paused"]> {
+    return this.send({ method: "POST", path: ["tasks", task, "pause"], body: { reason } });
+  }
+
+  /** Resumes a paused task. */
+  resume(task: string, reason?: string): Promise<Schemas["Paused"]> {
+    return this.send({ method: "POST", path: ["tasks", task, "resume"], body: { reason } });
+  }
+
+  /** Lists a task's checkpoints. */
+  checkpoints(task: string, query: Filter = {}): Promise<Schemas["CheckpointPage"]> {
+    return this.read(["tasks", task, "checkpoints"], query);
+  }
+
+  /** Previews a rewind to a step or checkpoint. The default target is the failed steps. */
+  rewindPlan(
+    task: string,
+    to: string | Schemas["RewindRequest"] = {},
+  ): Promise<Schemas["RewindPlan"]> {
+    const body = typeof to === "string" ? { to } : to;
+    return this.send({ method: "POST", path: ["tasks", task, "rewind", "plan"], body });
+  }
+
+  /**
+   * Rewinds a task, so that a step and its dependents run again. Pass the `digest` from
+   * `rewindPlan`. Idempotent.
+   */
+  rewind(task: string, request: Schemas["RewindRequest"]): Promise<Schemas["RewindResponse"]> {
+    return this.send({ method: "POST", path: ["tasks", task, "rewind"], body: request });
+  }
+
+  /** Previews which steps a fork would keep and which it would run. */
+  forkPlan(task: string, request: Schemas["ForkRequest"] = {}): Promise<Schemas["ForkPlan"]> {
+    return this.send({ method: "POST", path: ["tasks", task, "forks", "plan"], body: request });
+  }
+
+  /**
+   * Starts a new task from a step or checkpoint of this one. By default it keeps all settled steps.
+   * The same key and request return the same task.
+   */
+  fork(
+    task: string,
+    request: Schemas["ForkRequest"] = {},
+    key = `ts-${randomUUID()}`,
+  ): Promise<Schemas["Submitted"]> {
+    return this.send({ method: "POST", path: ["tasks", task, "forks"], body: request, key });
+  }
+
+  /** Previews `rewindMany`. */
+  countRewinds(
+    request: Schemas["CountRewindsRequest"],
+  ): Promise<Omit<Schemas["CountRewindsResponse"], "next_cursor">> {
+    return this.pages(["rewinds", "count"], request);
+  }
+
+  /**
+   * Reruns the failed steps of at most `expected` matching tasks. If the call is interrupted,
+   * repeat it to continue.
+   */
+  rewindMany(
+    request: Schemas["RewindManyRequest"],
+  ): Promise<Omit<Schemas["RewindManyResponse"], "next_cursor">> {
+    return this.pages(["rewinds"], request);
+  }
+
+  /** Checks a task's history against its records. */
+  verify(task: string): Promise<Schemas["VerifyReport"]> {
+    return this.read(["tasks", task, "verify"]);
+  }
+
+  /** Restores damaged records from the task's history. Requires the admin role. */
+  repair(task: string): Promise<Schemas["RepairReport"]> {
+    return this.send({ method: "POST", path: ["tasks", task, "repair"], body: {} });
+  }
+
+  /** Reports invalid arguments through the handle, like all other errors. */
+  private starting<T>(submit: () => Promise<Schemas["Submitted"]>): StartingTask<T> {
+    const id = async () => (await submit()).id;
+    return new StartingTask(id(), this, this.results);
+  }
+
+  private async *logPages(task: string, step: string, { attempt }: LogOptions, waitMs: number) {
+    const path = ["tasks", task, "steps", step, "log"];
+    for (let offset = 0; ; ) {
+      const query = { attempt, offset, wait_ms: waitMs };
+      const page: Schemas["LogPage"] = await this.send({ method: "GET", path, query, waitMs });
+      if (page.dropped_bytes) yield `\n[${page.dropped_bytes} bytes omitted]\n`;
+      if (page.text !== "") yield page.text;
+      if (page.ended || (waitMs === 0 && page.next_offset === offset)) return;
+      attempt = page.attempt || attempt;
+      offset = page.next_offset;
+    }
+  }
+
+  /** Sends a request for each page, and adds up their counts and lists. */
+  private async pages<T extends object>(path: string[], request: object): Promise<T> {
+    const all: Record<string, unknown> = {};
+    for (let cursor: string | undefined; ; ) {
+      const body = { ...request, ...(cursor && { cursor }) };
+      const { next_cursor, ...page } = await this.send<{ next_cursor?: string }>({
+        method: "POST",
+        path,
+        body,
+      });
+      for (const [name, value] of Object.entries(page) as [string, unknown][]) {
+        const known = all[name];
+        if (typeof known === "number") all[name] = known + (value as number);
+        else if (Array.isArray(known)) all[name] = known.concat(value);
+        else all[name] ??= value;
+      }
+      if (!next_cursor) return all as T;
+      cursor = next_cursor;
+    }
+  }
+
+  private read<T>(path: string[], query?: Filter): Promise<T> {
+    return this.send({ method: "GET", path, ...(query && { query }) });
+  }
+
+  private async send<T>(call: Call): Promise<T> {
+    // The caller may change its arguments before the request is sent or retried.
+    if (call.body) call.body = new Snapshot(call.body, "request");
+    return this.http.send<T>(call, this.patienceMs);
+  }
+}
+
+/** Adds up two parts of a report on one kind. */
+function sum(one: Schemas["KindReport"], other?: Schemas["KindReport"]): Schemas["KindReport"] {
+  if (!other) return one;
+  const added = { ...one };
+  for (const [name, number] of Object.entries(other)) {
+    if (typeof number === "number") added[name as "open"] += number;
+  }
+  return added;
+}

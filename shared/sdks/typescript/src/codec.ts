@@ -1,0 +1,186 @@
+// Converts values to and from JSON. Everything that the SDK sends or receives passes through here.
+
+import { types } from "node:util";
+import { EncodingError } from "./errors.js";
+
+export { parseExact as decode } from "./exact-json.js";
+
+/** The server's limits on nesting and integers. */
+const DEPTH_MAX = 64;
+const INTEGER_MIN = -(2n ** 63n);
+const INTEGER_MAX = 2n ** 64n - 1n;
+/** Matches strings that need escaping or a check for lone surrogates. */
+const SPECIAL = /[^ !#-[\]-\ud7ff]/;
+
+/** The type that a value of type `T` has after it was encoded and decoded. */
+export type Decoded<T> = unknown extends T
+  ? T
+  : T extends string | number | boolean | null
+    ? T
+    : T extends bigint
+      ? number | bigint
+      : T extends object
+        ? DecodedObject<T>
+        : null;
+
+type DecodedObject<T> = T extends { toJSON(): infer Json }
+  ? Decoded<Json>
+  : T extends Uint8Array | DataView
+    ? string
+    : T extends ArrayBufferView & Iterable<infer Item>
+      ? Decoded<Item>[]
+      : T extends ArrayBuffer
+        ? string
+        : T extends ReadonlyMap<unknown, infer Value>
+          ? Record<string, Decoded<Value>>
+          : T extends ReadonlySet<infer Item>
+            ? Decoded<Item>[]
+            : T extends readonly (infer Item)[]
+              ? Item[] extends T
+                ? Decoded<Item>[]
+                : { [Index in keyof T]: Decoded<T[Index]> }
+              : { [Key in keyof T as DataKey<Key, T[Key]>]: DecodedField<T[Key]> };
+
+type DataKey<Key, Value> = Value extends (...args: never) => unknown ? never : Key;
+type DecodedField<T> = T extends undefined ? undefined : Decoded<T>;
+
+/** A value that is already encoded. Later changes to the original do not affect it. */
+export class Snapshot {
+  readonly json: string;
+
+  constructor(value: unknown, name: string) {
+    this.json = encode(value, name);
+  }
+}
+
+/** Encodes a value as one line of JSON. Throws `EncodingError` with a path that starts at `name`. */
+export function encode(value: unknown, name: string): string {
+  const encoder = new Encoder();
+  try {
+    return encoder.value(value);
+  } catch (error) {
+    // The error may also come from a getter or `toJSON`.
+    const reason = types.isNativeError(error) ? error.message : "reading it failed";
+    throw new EncodingError(name + encoder.path.map(accessor).join(""), reason);
+  }
+}
+
+function accessor(key: string | number): string {
+  const isIdentifier = typeof key === "string" && /^[A-Za-z_$][\w$]*$/.test(key);
+  return isIdentifier ? `.${key}` : `[${JSON.stringify(key)}]`;
+}
+
+class Encoder {
+  /** The path of the current value. After an error it points at the cause. */
+  readonly path: (string | number)[] = [];
+  private readonly ancestors: object[] = [];
+
+  value(value: unknown): string {
+    switch (typeof value) {
+      case "string":
+        return quote(value);
+      case "number":
+        if (!Number.isFinite(value)) throw new Error(`expected a finite number, found ${value}`);
+        // The exponent keeps a large float from being read as an integer.
+        return Math.abs(value) > Number.MAX_SAFE_INTEGER ? value.toExponential() : String(value);
+      case "bigint":
+        if (value >= INTEGER_MIN && value <= INTEGER_MAX) return String(value);
+        throw new Error("the integer exceeds 64 bits; convert it to a string");
+      case "boolean":
+        return String(value);
+      case "undefined":
+        return "null";
+      case "object":
+        if (value === null) return "null";
+        return value instanceof Snapshot ? value.json : this.nested(value);
+      default:
+        throw new Error(`expected data, found a ${typeof value}`);
+    }
+  }
+
+  private nested(value: object): string {
+    const { ancestors } = this;
+    if (ancestors.includes(value)) throw new Error("it is a circular reference");
+    if (ancestors.push(value) > DEPTH_MAX) throw new Error(`it is nested over ${DEPTH_MAX} levels`);
+    const json = this.object(value);
+    ancestors.pop();
+    return json;
+  }
+
+  private object(value: { toJSON?: unknown }): string {
+    if (typeof value.toJSON === "function") {
+      const converted: unknown = value.toJSON();
+      if (converted === null && types.isDate(value)) throw new Error("the date is invalid");
+      if (converted !== value) return this.value(converted);
+    }
+    if (Array.isArray(value)) return this.items(value);
+    const prototype = Object.getPrototypeOf(value);
+    if (prototype === Object.prototype || prototype === null) return this.fields(value, false);
+    return this.instance(value);
+  }
+
+  private instance(value: object): string {
+    if (types.isMap(value)) return this.fields(record(value), false);
+    if (types.isSet(value)) return this.items(value);
+    if (types.isAnyArrayBuffer(value)) return `"${Buffer.from(value).toString("base64")}"`;
+    if (types.isUint8Array(value) || types.isDataView(value)) {
+      return `"${Buffer.from(value.buffer, value.byteOffset, value.byteLength).toString("base64")}"`;
+    }
+    if (types.isTypedArray(value)) return this.items(value);
+    if (types.isBoxedPrimitive(value)) return this.value(value.valueOf());
+    if (value instanceof Error) {
+      return this.fields({ ...value, name: value.name, message: value.message }, true);
+    }
+    if (types.isPromise(value)) throw new Error("expected data, found a Promise; await it first");
+    // A RegExp, generator, Response or the like hides its state and would be written as `{}`.
+    const tag = Object.prototype.toString.call(value).slice(8, -1);
+    const isOpaque = tag !== "Object" && Object.keys(value).length === 0;
+    if (isOpaque) throw new Error(`expected data, found an instance of ${tag}`);
+    if (Symbol.asyncIterator in value && "pipe" in value) {
+      throw new Error("expected data, found a stream");
+    }
+    return this.fields(value, true);
+  }
+
+  private items(items: Iterable<unknown>): string {
+    let json = "";
+    let index = 0;
+    for (const item of items) {
+      this.path.push(index);
+      json += (index++ > 0 ? "," : "") + this.value(item);
+      this.path.pop();
+    }
+    return `[${json}]`;
+  }
+
+  private fields(object: object, skipMethods: boolean): string {
+    let json = "";
+    for (const key of Object.keys(object)) {
+      this.path.push(key);
+      const field = (object as Record<string, unknown>)[key];
+      if (field !== undefined && !(skipMethods && typeof field === "function")) {
+        json += `${json === "" ? "" : ","}${quote(key)}:${this.value(field)}`;
+      }
+      this.path.pop();
+    }
+    return `{${json}}`;
+  }
+}
+
+function quote(text: string): string {
+  if (!SPECIAL.test(text)) return `"${text}"`;
+  if (text.isWellFormed()) return JSON.stringify(text);
+  throw new Error("the string contains a lone surrogate; use toWellFormed() to replace it");
+}
+
+function record(map: ReadonlyMap<unknown, unknown>): object {
+  const fields: Record<string, unknown> = Object.create(null);
+  for (const [key, value] of map) {
+    if (!["string", "number", "bigint"].includes(typeof key)) {
+      throw new Error(`expected strings or numbers as Map keys, found type ${typeof key}`);
+    }
+    if (String(key) in fields) throw new Error(`two Map keys convert to "${key}"`);
+    fields[String(key)] = value;
+  }
+  return fields;
+}

@@ -1,0 +1,115 @@
+// Plans, and the one-step plan that calls a handler.
+
+import { randomUUID } from "node:crypto";
+import { Snapshot } from "./codec.js";
+import type { InputOf } from "./handler.js";
+import type { Schemas } from "./types.js";
+
+/** A plan. See `docs/PLANS.md` for all fields. */
+export interface Plan {
+  kind: string;
+  steps: Step[];
+  /** The task's result. May contain templates. */
+  output?: unknown;
+  [field: string]: unknown;
+}
+
+/** A step of a plan. */
+export interface Step {
+  id: string;
+  /** The handler's name. */
+  uses: string;
+  /** Literal input, which is never evaluated. Use it for data from users, tools and models. */
+  args?: unknown;
+  /** Input in which `${{ … }}` templates are evaluated. */
+  with?: unknown;
+  [field: string]: unknown;
+}
+
+/** A task's budget and permissions. */
+export interface LeaseTerms {
+  /** How long the lease lasts from now, such as `24h`. */
+  for?: string;
+  /** The allowed handlers, and queues as `queue:NAME`. */
+  tools?: string[];
+  effects?: Schemas["EffectClass"][];
+  /** Limits by meter: `usd`, `tokens`, `attempts`, … */
+  limits?: Record<
+    string,
+    number | { ask?: number; limit?: number; then?: "pause" | "fail" | "stop" }
+  >;
+}
+
+/** Options for calling a handler. Values are written as in a plan; durations look like `30s`. */
+export interface StartOptions {
+  /** The idempotency key. Repeating a call with the same key returns the same task. */
+  key?: string;
+  queue?: string;
+  retry?: {
+    max_attempts?: number;
+    backoff?: string;
+    factor?: number;
+    max_backoff?: string;
+    max_elapsed?: string;
+  };
+  timeout?: { attempt?: string; heartbeat?: string; queue?: string; total?: string };
+  /** Requires approval before the handler runs. */
+  approval?: boolean | Record<string, unknown>;
+  effect?: { class: Schemas["EffectClass"]; [field: string]: unknown };
+  undo?: { uses: string; [field: string]: unknown };
+  cost?: { estimate: Record<string, number> };
+  goal?: string;
+  labels?: Record<string, string>;
+  lease?: LeaseTerms;
+  deadline?: { in?: string; at?: string | Date; then?: "pause" | "fail" | "stop" };
+  retention?: string;
+  approvers?: string[];
+  /** Accepts a handler that no worker has announced yet. The task waits for such a worker. */
+  waitForHandlers?: boolean;
+}
+
+/** The arguments that follow the handler. The input is optional unless the handler requires one. */
+export type CallArguments<T, Options> =
+  undefined extends InputOf<T>
+    ? [input?: InputOf<T>, options?: Options]
+    : [input: InputOf<T>, options?: Options];
+
+const STEP_OPTIONS = ["queue", "retry", "timeout", "effect", "undo", "cost"];
+const PLAN_OPTIONS = ["goal", "labels", "lease", "deadline", "retention", "approvers"];
+const OPTIONS = ["key", "approval", "waitForHandlers", ...STEP_OPTIONS, ...PLAN_OPTIONS];
+
+/** Returns the plan that calls one handler with literal input. */
+export function callPlan(
+  handler: string | { name: string },
+  input: unknown,
+  options: StartOptions = {},
+): Plan {
+  const name = typeof handler === "string" ? handler : handler?.name;
+  if (!name) throw new TypeError("handler: expected a name or the result of defineHandler()");
+  checkOptions(options, OPTIONS);
+  const step: Step = { id: "main", uses: name };
+  const plan: Plan = { kind: name, steps: [step] };
+  if (input !== undefined) step.args = new Snapshot(input, "input");
+  if (options.approval) step.approval = options.approval === true ? {} : options.approval;
+  if (options.waitForHandlers) plan.wait_for_handlers = true;
+  for (const [option, value] of Object.entries(options)) {
+    if (STEP_OPTIONS.includes(option)) step[option] = value;
+    if (PLAN_OPTIONS.includes(option)) plan[option] = value;
+  }
+  return plan;
+}
+
+/** Rejects misspelled options, which JavaScript callers would otherwise not notice. */
+export function checkOptions(options: object, known: string[]): void {
+  if (typeof options !== "object" || options === null) {
+    throw new TypeError(`options: expected an object with any of: ${known.join(", ")}`);
+  }
+  const unknown = Object.keys(options).find((name) => !known.includes(name));
+  if (unknown === undefined) return;
+  throw new TypeError(`unknown option "${unknown}"; expected one of: ${known.join(", ")}`);
+}
+
+/** Returns a key that makes retries of a submission safe, unless the plan has its own. */
+export function submissionKey(plan: Plan, key: string | undefined): string | undefined {
+  return plan.idempotency_key ? undefined : String(key ?? "").trim() || `ts-${randomUUID()}`;
+}

@@ -1,0 +1,142 @@
+// Runs a handler in a unit test, without a server.
+
+import { createHash } from "node:crypto";
+import { type Decoded, decode, encode } from "./codec.js";
+import { LimitReached } from "./errors.js";
+import type { Handler, HandlerDefinition } from "./handler.js";
+import type { Step } from "./plan.js";
+import type { Schemas } from "./types.js";
+import { Additions, Attempt, type AttemptBackend, type Effect } from "./worker/attempt.js";
+import type { Cost } from "./worker/costs.js";
+
+/** The situation in which the handler runs. */
+export interface TestOptions {
+  /** The attempt number. The default is 1. */
+  attempt?: number;
+  round?: number;
+  failure?: unknown;
+  lastProgress?: string;
+  /** Becomes `attempt.signal`. */
+  signal?: AbortSignal;
+  /** The artifacts of earlier steps, keyed by `STEP/NAME`. */
+  inputArtifacts?: Record<string, string | Uint8Array>;
+  /** Receipts by effect name. These effects count as already performed and are not sent. */
+  receipts?: Record<string, unknown>;
+  /** The limits beyond which `attempt.reserve` throws `LimitReached`. */
+  limits?: Cost;
+}
+
+/** Everything that a handler produced. Values are encoded and decoded as by a real worker. */
+export interface TestRun<Output> {
+  output: Output;
+  /** The value passed to `setResult`, if any. */
+  result: unknown;
+  logs: string[];
+  progress: string[];
+  artifacts: Record<string, Uint8Array>;
+  /** The effects that were sent, in order of completion. */
+  effects: { name: string; request: unknown; receipt: unknown }[];
+  addedSteps: Step[];
+  checkpoint: string | undefined;
+  cost: Cost;
+}
+
+/** Runs one attempt of a handler. Rejects with the handler's own error, or an `EncodingError`. */
+export async function runHandler<Input, Output>(
+  handler: Handler<Input, Output> | HandlerDefinition<Input, Output>,
+  input?: Input,
+  options: TestOptions = {},
+): Promise<TestRun<Decoded<Awaited<Output>>>> {
+  const run = typeof handler === "function" ? handler : handler.run;
+  const backend = new MemoryBackend(options);
+  const output = await run(copy(input === undefined ? {} : input, "input"), new Attempt(backend));
+  const { result, steps, checkpoint, costs } = backend.additions;
+  return {
+    ...backend.recorded,
+    output: copy(output, "output"),
+    result: result && copy(result, "result"),
+    addedSteps: copy(steps, "steps"),
+    checkpoint: checkpoint && copy<string>(checkpoint, "checkpoint"),
+    cost: costs.total(),
+  };
+}
+
+class MemoryBackend implements AttemptBackend {
+  readonly claim: AttemptBackend["claim"];
+  readonly signal: AbortSignal;
+  readonly holdsClaim = true;
+  readonly additions = new Additions();
+  readonly recorded: Pick<TestRun<unknown>, "logs" | "progress" | "artifacts" | "effects"> = {
+    logs: [],
+    progress: [],
+    artifacts: {},
+    effects: [],
+  };
+  private readonly receipts: Map<string, unknown>;
+
+  constructor(private readonly options: TestOptions) {
+    const { attempt = 1, round = 1, failure, lastProgress = null, inputArtifacts = {} } = options;
+    const inputs = Object.entries(inputArtifacts).map(([path, data]) => viewOf(path, data));
+    this.claim = {
+      task: "test",
+      step: "main",
+      attempt,
+      round,
+      failure,
+      inputs,
+      last_details: lastProgress,
+    };
+    this.signal = options.signal ?? new AbortController().signal;
+    this.receipts = new Map(Object.entries(options.receipts ?? {}));
+  }
+
+  log(line: string): void {
+    this.recorded.logs.push(line);
+  }
+
+  progress(details: string): void {
+    this.recorded.progress.push(details);
+  }
+
+  async upload(name: string, data: string | Uint8Array): Promise<Schemas["ArtifactView"]> {
+    this.recorded.artifacts[name] = bytesOf(data);
+    return viewOf(`main/${name}`, data);
+  }
+
+  async download({ url }: Schemas["InputArtifact"]): Promise<Uint8Array> {
+    return bytesOf(this.options.inputArtifacts?.[url] ?? "");
+  }
+
+  async reserve(cost: Cost): Promise<void> {
+    for (const [meter, amount] of Object.entries(this.additions.costs.total(cost))) {
+      const limit = this.options.limits?.[meter] ?? Infinity;
+      if (amount > limit)
+        throw new LimitReached(`${amount} ${meter} exceeds the limit of ${limit}`);
+    }
+  }
+
+  async effect(effect: Effect<unknown>): Promise<unknown> {
+    const { name } = effect;
+    const request = copy(effect.request, "request");
+    if (this.receipts.has(name)) return copy(this.receipts.get(name), "receipt");
+    const value = await effect.send(`test/main/${name}/1`);
+    const receipt = copy(value, "receipt");
+    this.receipts.set(name, receipt);
+    this.recorded.effects.push({ name, request, receipt });
+    return value;
+  }
+}
+
+function copy<T>(value: unknown, name: string): T {
+  return decode(encode(value, name)) as T;
+}
+
+function bytesOf(data: string | Uint8Array): Uint8Array {
+  return typeof data === "string" ? new TextEncoder().encode(data) : data;
+}
+
+function viewOf(path: string, data: string | Uint8Array): Schemas["ArtifactView"] {
+  const [step = "", ...name] = path.split("/");
+  const sha256 = createHash("sha256").update(data).digest("hex");
+  return { step, name: name.join("/"), url: path, bytes: Buffer.byteLength(data), sha256 };
+}

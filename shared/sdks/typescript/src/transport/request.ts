@@ -1,0 +1,83 @@
+// One HTTP exchange. Uses `node:http`, which needs a fraction of the CPU time of `fetch`.
+
+import * as http from "node:http";
+import * as https from "node:https";
+
+/** Idle connections are closed before servers and proxies typically close them. */
+const POOL = { keepAlive: true, timeout: 4000 };
+/** Bounds the connections per server that a burst of short requests opens. */
+const BOUNDED_POOL = { ...POOL, maxSockets: 64 };
+// Long requests have their own pool, so they never delay others. These agents use no proxy.
+const HTTP = { short: new http.Agent(BOUNDED_POOL), long: new http.Agent(POOL) };
+const HTTPS = { short: new https.Agent(BOUNDED_POOL), long: new https.Agent(POOL) };
+
+export interface Request {
+  method: string;
+  /** The absolute path and query, sent without normalization. */
+  path: string;
+  headers?: Record<string, string>;
+  body?: Uint8Array | undefined;
+  /** The longest time without any traffic. */
+  timeoutMs: number;
+  isLong?: boolean;
+  signal?: AbortSignal | undefined;
+  /** Receives the lines of a 200 response as they arrive. */
+  onLine?: ((line: string) => void) | undefined;
+}
+
+export interface Response {
+  status: number;
+  location: string | undefined;
+  body: Buffer;
+}
+
+export function exchange(origin: URL, request: Request): Promise<Response> {
+  const { method, path, headers, timeoutMs: timeout, signal, onLine } = request;
+  const isTls = origin.protocol === "https:";
+  const agent = (isTls ? HTTPS : HTTP)[request.isLong ? "long" : "short"];
+  const host = origin.hostname.replace(/^\[|\]$/g, "");
+  const options = { host, port: origin.port, method, path, headers, agent, timeout };
+  return new Promise((resolve, reject) => {
+    signal?.throwIfAborted();
+    const outgoing = (isTls ? https : http).request(options, (incoming) => {
+      const status = incoming.statusCode ?? 0;
+      const chunks: Buffer[] = [];
+      if (onLine && status === 200) readLines(incoming, onLine, fail);
+      else incoming.on("data", (chunk) => chunks.push(chunk));
+      incoming.on("error", reject).on("end", () => {
+        resolve({ status, location: incoming.headers.location, body: Buffer.concat(chunks) });
+      });
+    });
+    const fail = (error: unknown) => {
+      reject(error);
+      outgoing.destroy();
+    };
+    if (signal) {
+      const abort = () => fail(signal.reason);
+      signal.addEventListener("abort", abort);
+      outgoing.on("close", () => signal.removeEventListener("abort", abort));
+    }
+    outgoing.on("timeout", () => fail(new Error(`no response within ${timeout / 1000} s`)));
+    outgoing.on("error", reject).end(request.body);
+  });
+}
+
+function readLines(
+  incoming: http.IncomingMessage,
+  onLine: (line: string) => void,
+  fail: (error: unknown) => void,
+): void {
+  let partial = "";
+  const read = (text: string) => {
+    const lines = text.split("\n");
+    lines[0] = partial + lines[0];
+    partial = lines.pop() ?? "";
+    try {
+      for (const line of lines) if (line !== "") onLine(line);
+    } catch (error) {
+      fail(error);
+    }
+  };
+  incoming.setEncoding("utf8").on("data", read);
+  incoming.on("end", () => read("\n"));
+}

@@ -1,0 +1,199 @@
+// The second argument of a handler.
+
+import { Snapshot } from "../codec.js";
+import { Permanent } from "../errors.js";
+import type { Step } from "../plan.js";
+import type { Schemas } from "../types.js";
+import { type Cost, Costs } from "./costs.js";
+import { diagnostic } from "./diagnostics.js";
+
+/** The API's limit on progress details. */
+const PROGRESS_BYTES_MAX = 4096;
+
+/** A side effect, such as a payment. */
+export interface Effect<T> {
+  /** Identifies the effect within its step. */
+  name: string;
+  class: Schemas["EffectClass"];
+  /** The data that `send` sends. It is recorded first. */
+  request: unknown;
+  /**
+   * Sends the request with this idempotency key and returns a receipt. Throw `NotSent` if the effect
+   * certainly did not happen.
+   */
+  send: (key: string) => Promise<T>;
+  /** For `checkable`: returns the receipt if the effect happened, and otherwise `undefined`. */
+  check?: (key: string) => Promise<T | undefined>;
+  /** Who or what is affected. Shown to operators. */
+  target?: string;
+  /** A description. Shown to operators. */
+  says?: string;
+}
+
+/** The data that a handler adds to its outcome. */
+export class Additions {
+  readonly costs = new Costs();
+  readonly steps: Snapshot[] = [];
+  checkpoint: Snapshot | undefined;
+  result: Snapshot | undefined;
+}
+
+/** The operations behind an `Attempt`, provided by a worker or by `standfast/testing`. */
+export interface AttemptBackend {
+  readonly claim: Pick<
+    Schemas["Claim"],
+    "task" | "step" | "attempt" | "round" | "failure" | "last_details" | "inputs" | "traceparent"
+  >;
+  readonly additions: Additions;
+  readonly signal: AbortSignal;
+  readonly holdsClaim: boolean;
+  log(line: string): void;
+  progress(details: string): void;
+  upload(name: string, data: string | Uint8Array): Promise<Schemas["ArtifactView"]>;
+  download(artifact: Schemas["InputArtifact"]): Promise<Uint8Array>;
+  reserve(cost: Cost): Promise<void>;
+  effect(effect: Effect<unknown>): Promise<unknown>;
+}
+
+/** One attempt to run a step. */
+export class Attempt {
+  readonly task: string;
+  readonly step: string;
+  /** The attempt number, starting at 1. */
+  readonly number: number;
+  readonly round: number;
+  /** The failure that started this round, with `on_failure: { redo }`. */
+  readonly failure: unknown;
+  /** The last progress that the previous attempt reported. */
+  readonly lastProgress: string | undefined;
+  /** The artifacts of the steps that this step needs. Read them with `inputArtifact`. */
+  readonly inputs: Schemas["InputArtifact"][];
+  /** The W3C trace context. */
+  readonly traceparent: string | undefined;
+  /**
+   * An idempotency key for outgoing requests, shared by all attempts of this step in this round. The
+   * key of an `effect` also stays the same across rounds.
+   */
+  readonly idempotencyKey: string;
+
+  constructor(private readonly backend: AttemptBackend) {
+    const { claim } = backend;
+    this.task = claim.task;
+    this.step = claim.step;
+    this.number = claim.attempt;
+    this.round = claim.round;
+    this.failure = claim.failure;
+    this.lastProgress = claim.last_details ?? undefined;
+    this.inputs = claim.inputs ?? [];
+    this.traceparent = claim.traceparent ?? undefined;
+    this.idempotencyKey = `${this.task}/${this.step}/${this.round}`;
+  }
+
+  /** Aborted when the attempt is cancelled or times out. Pass it to `fetch` and similar calls. */
+  get signal(): AbortSignal {
+    return this.backend.signal;
+  }
+
+  /**
+   * Whether this is certainly the step's only current attempt. Check it immediately before a side
+   * effect that does not use `effect`.
+   */
+  get holdsClaim(): boolean {
+    return this.backend.holdsClaim;
+  }
+
+  /** Appends a line to the attempt's log. */
+  log(text: string): void {
+    this.backend.log(diagnostic(text));
+  }
+
+  /** Reports progress. It resets `timeout.heartbeat`, and is the next attempt's `lastProgress`. */
+  progress(text: string): void {
+    this.backend.progress(diagnostic(text, PROGRESS_BYTES_MAX));
+  }
+
+  /** Stores a file. Using a name again replaces the file. */
+  artifact(name: string, data: string | Uint8Array): Promise<Schemas["ArtifactView"]> {
+    return optional(async () => this.backend.upload(name, await contentOf(name, data)));
+  }
+
+  /** Downloads an artifact of a step that this step needs, and verifies its digest. */
+  async inputArtifact(step: string, name: string): Promise<Uint8Array> {
+    const input = this.inputs.find((input) => input.step === step && input.name === name);
+    if (input) return this.backend.download(input);
+    throw new Permanent(`${step}/${name} is not an artifact of a step that this step needs`);
+  }
+
+  /**
+   * Records a cost, such as `{ usd: 0.02, tokens: 800 }`. A plain number is in millionths of a dollar.
+   * Costs count even if the attempt fails. An attempt that exceeds the task's budget is cancelled.
+   */
+  addCost(cost: Cost | number): void {
+    this.backend.additions.costs.add(cost);
+  }
+
+  /**
+   * Reserves budget before a call, or throws `LimitReached`. Record the actual cost with `addCost`
+   * afterwards. For concurrent calls, reserve their combined cost.
+   */
+  reserve(cost: Cost): Promise<void> {
+    return optional(() => this.backend.reserve(cost));
+  }
+
+  /** Records a named checkpoint if the attempt succeeds. */
+  checkpoint(name: string): void {
+    this.backend.additions.checkpoint = new Snapshot(name, "checkpoint");
+  }
+
+  /**
+   * Adds a step to the task if the attempt succeeds. Pass data in `args`, which is literal; templates
+   * in `with` are evaluated.
+   */
+  addStep(step: Step): void {
+    this.backend.additions.steps.push(new Snapshot(step, "step"));
+  }
+
+  /** Sets the task's result if the attempt succeeds. A plan's `output` takes precedence. */
+  setResult(value: unknown): void {
+    this.backend.additions.result = new Snapshot(value, "result");
+  }
+
+  /**
+   * Performs a side effect once and returns its receipt. If an earlier attempt performed it, returns
+   * the stored receipt, decoded from JSON.
+   */
+  effect<T>(effect: Effect<T>): Promise<T> {
+    return optional(async () => {
+      if (effect.class === "checkable" && !effect.check) {
+        throw new Permanent(`effect ${effect.name} is checkable and needs a \`check\` function`);
+      }
+      this.signal.throwIfAborted();
+      return (await this.backend.effect(effect)) as T;
+    });
+  }
+
+  /** Explains the mistake in `(x, y) => x + y`, which would otherwise succeed with nonsense. */
+  valueOf(): never {
+    throw new Permanent(
+      "a handler is called with (input, attempt), but the attempt was used as a value; " +
+        "to receive several values, write ({ x, y }) => …",
+    );
+  }
+}
+
+/** Starts an operation that the handler need not await: its failure is no unhandled rejection. */
+function optional<T>(operation: () => Promise<T>): Promise<T> {
+  const promise = operation();
+  promise.catch(() => {});
+  return promise;
+}
+
+async function contentOf(name: string, data: unknown): Promise<string | Uint8Array> {
+  if (typeof data === "string") return data;
+  if (data instanceof Blob) return new Uint8Array(await data.arrayBuffer());
+  // Copied, because the handler may reuse its buffer during the upload.
+  if (data instanceof ArrayBuffer) return new Uint8Array(data).slice();
+  if (!ArrayBuffer.isView(data))
+    throw new Permanent(`artifact ${name}: expected a string or bytes`);
+  return new Uint8Array(data.buffer, data.byteOffset, data.byteLength).slice();
+}

@@ -1,0 +1,48 @@
+// Accumulates an attempt's costs.
+
+/** Amounts by meter: `usd` in dollars, and any other that a lease may limit, such as `tokens`. */
+export type Cost = Record<string, number>;
+
+const MILLION = 1_000_000;
+const NAME = /^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$/;
+/** Meters that the API maintains itself. It rejects reports of them. */
+const COUNTED = ["seconds", "attempts", "failures", "repeats", "idle_steps"];
+/** The largest amount that the API accepts, in millionths. */
+const MAX = 1_000_000_000 * MILLION;
+
+/** The costs of one attempt so far. */
+export class Costs {
+  /** In millionths. Integers add up exactly; fractions are rounded only in the sum. */
+  private micros = new Map<string, number>();
+
+  /** Adds amounts, or millionths of a dollar. If one is invalid, adds none and throws. */
+  add(more: Cost | number): void {
+    this.micros = typeof more === "number" ? this.with({ usd: more }, 1) : this.with(more);
+  }
+
+  /** Returns the total, plus an optional expected cost. */
+  total(more?: Cost): Cost {
+    if (!more && this.micros.size === 0) return {};
+    const rounded = [...this.with(more ?? {})].map(([name, sum]) => [
+      name,
+      Math.round(sum) / MILLION,
+    ]);
+    return Object.fromEntries(rounded.filter(([, sum]) => sum !== 0));
+  }
+
+  private with(more: Cost, unit = MILLION): Map<string, number> {
+    const total = new Map(this.micros);
+    for (const [name, given] of Object.entries(more)) {
+      const amount = given * unit;
+      if (!NAME.test(name) || COUNTED.includes(name)) {
+        throw new RangeError(`"${name}" is not a valid cost meter`);
+      }
+      const sum = (total.get(name) ?? 0) + amount;
+      if (!(amount >= 0 && sum <= MAX)) {
+        throw new RangeError(`${given} cannot be added to the cost in ${name}`);
+      }
+      total.set(name, sum);
+    }
+    return total;
+  }
+}

@@ -1,0 +1,97 @@
+// One call of a handler. It can have an outcome before the handler's code has stopped running.
+
+import { setMaxListeners } from "node:events";
+import { AttemptEnded } from "../errors.js";
+import { describe } from "./diagnostics.js";
+import { type Outcome, returned, thrown } from "./outcome.js";
+import { runInScope, type Scope } from "./process-guard.js";
+
+/**
+ * How long a handler keeps its slot after a stray error. The wait is bounded because the callback
+ * that threw is often the one that would have settled the handler's promise.
+ */
+const STRAY_GRACE_MS = 5000;
+
+/** A promise that was garbage-collected can never settle, so its handler has stopped. */
+const abandoned = new FinalizationRegistry<() => void>((stopped) => stopped());
+
+export interface CallListener {
+  /** Called at most once. */
+  onOutcome(outcome: Outcome, isStray: boolean): void;
+  onStopped(): void;
+}
+
+export class HandlerCall implements Scope {
+  isRunning = false;
+
+  private hasOutcome = false;
+  private stray: unknown;
+  private promise: Promise<unknown> | undefined;
+  private controller: AbortController | undefined;
+  /** Dropped when the handler stops, since sockets that it opened keep this object alive. */
+  private listener: CallListener | undefined;
+
+  constructor(private readonly label: string) {}
+
+  get signal(): AbortSignal {
+    return this.abortController().signal;
+  }
+
+  start(handler: () => unknown, listener: CallListener): void {
+    this.isRunning = true;
+    this.listener = listener;
+    this.promise = runInScope(this, () => new Promise((resolve) => resolve(handler())));
+    this.promise.then(
+      (value) => this.stopped(returned(value)),
+      (error) => this.stopped(thrown(error)),
+    );
+  }
+
+  /** Aborts the handler's signal. Its listeners are the handler's code, and may throw. */
+  cancel(reason: string): void {
+    runInScope(this, () => this.abortController().abort(new AttemptEnded(reason)));
+  }
+
+  /** Stops waiting for a handler that ignores its signal. */
+  abandon(): void {
+    this.hasOutcome = true;
+    if (!this.promise) return;
+    abandoned.register(this.promise, () => this.stopped());
+    this.promise = undefined;
+    console.warn(
+      `${this.label}: the handler is still running after it was cancelled, and keeps its slot ` +
+        "until it returns. Pass attempt.signal to long operations.",
+    );
+  }
+
+  onStrayError(error: unknown): void {
+    if (this.hasOutcome) {
+      if (error === this.stray) return; // `process.exit` both reports and throws its error
+      console.error(`${this.label}: uncaught error after the attempt: ${describe(error).stack}`);
+      return;
+    }
+    this.hasOutcome = true;
+    this.stray = error;
+    setTimeout(() => this.stopped(), STRAY_GRACE_MS).unref();
+    this.listener?.onOutcome(thrown(error), true);
+    this.cancel("the attempt failed with an uncaught error");
+  }
+
+  private stopped(outcome?: Outcome): void {
+    const { listener, hasOutcome } = this;
+    this.isRunning = false;
+    this.hasOutcome = true;
+    this.listener = this.promise = undefined;
+    if (outcome && !hasOutcome) listener?.onOutcome(outcome, false);
+    listener?.onStopped();
+  }
+
+  /** Created on demand: it is expensive, and most attempts never use it. */
+  private abortController(): AbortController {
+    if (!this.controller) {
+      this.controller = new AbortController();
+      setMaxListeners(0, this.controller.signal);
+    }
+    return this.controller;
+  }
+}

@@ -1,0 +1,58 @@
+// Converts a handler's return value or exception to an outcome.
+
+import { Snapshot } from "../codec.js";
+import { AttemptEnded, LimitReached, NotSent, Permanent, RateLimited } from "../errors.js";
+import type { Schemas } from "../types.js";
+import { describe, diagnostic, MESSAGE_BYTES_MAX } from "./diagnostics.js";
+
+/** Types that add nothing to a failure's message. */
+const IMPLIED_TYPES = ["Error", "String", "Object"];
+const CONTROL_ERRORS = [Permanent, RateLimited, AttemptEnded, LimitReached, NotSent];
+/** The longest retry delay that a handler can request: one year. */
+const RETRY_AFTER_MS_MAX = 365 * 24 * 3_600_000;
+
+export interface Failure {
+  status: "failed";
+  class: Schemas["FailureClass"];
+  message: string;
+  retry_after_ms?: number;
+  error?: Schemas["ErrorDetails"];
+}
+
+export type Outcome = { status: "succeeded"; output: Snapshot } | Failure;
+
+export function failed(kind: Schemas["FailureClass"], message: string): Failure {
+  return { status: "failed", class: kind, message: diagnostic(message, MESSAGE_BYTES_MAX) };
+}
+
+/** Returns the outcome of a handler that returned a value. */
+export function returned(value: unknown): Outcome {
+  try {
+    return { status: "succeeded", output: new Snapshot(value, "output") };
+  } catch (error) {
+    return thrown(error);
+  }
+}
+
+/** Returns the outcome of a handler that threw a value. */
+export function thrown(value: unknown): Failure {
+  try {
+    const { message, ...error } = describe(value);
+    const { type } = error;
+    const isImplied =
+      IMPLIED_TYPES.includes(type) || CONTROL_ERRORS.some((control) => value instanceof control);
+    const text = isImplied || message === "" ? message || type : `${type}: ${message}`;
+    const delay = value instanceof RateLimited ? Math.ceil(Number(value.retryAfterMs)) : NaN;
+    const retry = delay >= 0 && { retry_after_ms: Math.min(delay, RETRY_AFTER_MS_MAX) };
+    return { ...failed(classOf(value, type), text), ...retry, error };
+  } catch {
+    return failed("retryable", "the handler threw a value that cannot be inspected");
+  }
+}
+
+function classOf(value: unknown, type: string): Schemas["FailureClass"] {
+  if (value instanceof Permanent) return "permanent";
+  if (value instanceof RateLimited) return "rate_limited";
+  if (value instanceof AttemptEnded) return "cancelled";
+  return type === "TimeoutError" ? "timeout" : "retryable";
+}

@@ -1,0 +1,104 @@
+// A worker's attempts and the slots that they occupy.
+
+import { randomUUID } from "node:crypto";
+import type { Handler } from "../handler.js";
+import type { Http } from "../transport/http.js";
+import type { Schemas } from "../types.js";
+import type { AttemptId, Connection } from "./connection.js";
+import { type AttemptHost, type AttemptRequest, RunningAttempt } from "./running-attempt.js";
+
+export class Pool implements AttemptHost {
+  readonly id = `ts-${randomUUID()}`;
+  readonly handlers = new Map<string, Handler>();
+  /** The attempts that are running or not yet reported. */
+  readonly attempts = new Set<RunningAttempt>();
+  connection: Connection | undefined;
+  isOldServer = false;
+  /** `draining` starts no attempts. `forced` also hands back the running ones. */
+  state: "working" | "draining" | "forced" = "working";
+
+  /**
+   * The attempts that occupy a slot. An attempt can leave before its report is confirmed, and stays
+   * after that if its handler is still running.
+   */
+  private readonly occupants = new Set<RunningAttempt>();
+  private readonly watchers = new Set<() => void>();
+
+  constructor(
+    readonly http: Http,
+    readonly concurrency: number,
+  ) {}
+
+  get freeSlots(): number {
+    return this.concurrency - this.occupants.size;
+  }
+
+  /** Runs a claimed attempt, or hands it back during shutdown. */
+  start(claim: Schemas["Claim"], requestedAt: number): void {
+    const handler = this.handlers.get(claim.handler);
+    const attempt = new RunningAttempt(this, claim, handler, requestedAt);
+    this.attempts.add(attempt);
+    this.occupants.add(attempt);
+    if (!this.connection) attempt.pollForCancellation();
+    if (this.state === "forced") attempt.handle({ type: "force_shutdown" });
+    else if (this.state === "draining" || !handler) attempt.handle({ type: "shutdown" });
+    else attempt.handle({ type: "handler_ready" });
+  }
+
+  cancel({ task, step, attempt }: AttemptId): void {
+    for (const running of this.attempts) {
+      const { claim } = running;
+      if (claim.task === task && claim.step === step && claim.attempt === attempt) {
+        running.handle({ type: "cancel_notice" });
+      }
+    }
+  }
+
+  drain(): void {
+    this.state = "draining";
+    this.connection?.drain();
+    this.changed();
+  }
+
+  force(): void {
+    this.state = "forced";
+    for (const attempt of this.attempts) attempt.handle({ type: "force_shutdown" });
+  }
+
+  request(attempt: RunningAttempt, request: AttemptRequest): Promise<unknown> | undefined {
+    request.release &&= this.state === "working" && this.occupants.has(attempt);
+    const response = this.connection?.request(attempt.claim, request);
+    if (response && request.release) this.occupants.delete(attempt);
+    return response;
+  }
+
+  release(attempt: RunningAttempt): void {
+    if (this.occupants.delete(attempt)) this.changed();
+  }
+
+  onEnded(attempt: RunningAttempt): void {
+    this.attempts.delete(attempt);
+    this.changed();
+  }
+
+  /** Offers free slots to the API, and closes a drained connection after the last report. */
+  changed(): void {
+    const { connection } = this;
+    if (this.state === "working") connection?.offer(this.freeSlots);
+    else if (connection?.isDrained && this.attempts.size === 0) connection.close();
+    for (const watcher of this.watchers) watcher();
+  }
+
+  /** Waits until a condition on the pool's slots, attempts or state holds. */
+  until(condition: () => boolean): Promise<void> {
+    return new Promise((resolve) => {
+      const watcher = () => {
+        if (!condition()) return;
+        this.watchers.delete(watcher);
+        resolve();
+      };
+      this.watchers.add(watcher);
+      watcher();
+    });
+  }
+}

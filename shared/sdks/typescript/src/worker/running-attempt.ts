@@ -1,0 +1,386 @@
+// Drives one attempt: feeds events to its state machine and performs the resulting actions.
+
+import { setMaxListeners } from "node:events";
+import { ApiError, AttemptEnded, LimitReached, Permanent } from "../errors.js";
+import type { Handler } from "../handler.js";
+import { AttemptMachine } from "../machine/machine.js";
+import type {
+  Action,
+  HeartbeatAnswer,
+  Input,
+  ProgressNews,
+  ReportAnswer,
+  ReportedFailure,
+} from "../machine/types.js";
+import { ARTIFACT_MS, download } from "../transport/artifacts.js";
+import { type Http, LONG_POLL_MS, RESPONSE_MS } from "../transport/http.js";
+import { pause, TIMER_MS_MAX } from "../transport/retry.js";
+import type { Schemas } from "../types.js";
+import { isFenced, reportAnswer } from "./answers.js";
+import { Additions, Attempt, type AttemptBackend, type Effect } from "./attempt.js";
+import { AttemptLog } from "./attempt-log.js";
+import type { Cost } from "./costs.js";
+import { EffectExchange } from "./effect-exchange.js";
+import { type CallListener, HandlerCall } from "./handler-call.js";
+import { failed, type Outcome } from "./outcome.js";
+import { runInScope } from "./process-guard.js";
+
+/** The timeout of a heartbeat. The next one is due by then. */
+const HEARTBEAT_MS = 10_000;
+/** Without a socket, an attempt polls for cancellation after this long. Short ones never do. */
+const POLL_AFTER_MS = 250;
+
+/** A request that can travel over the worker's socket. */
+export interface AttemptRequest {
+  type: "heartbeat" | "complete" | "hand_back";
+  body: object;
+  timeoutMs: number;
+  /** Whether the attempt no longer needs its slot. */
+  release: boolean;
+}
+
+/** The worker, as its attempts see it. */
+export interface AttemptHost {
+  readonly http: Http;
+  readonly id: string;
+  /** Whether the server predates error details. */
+  readonly isOldServer: boolean;
+  /** Sends a request over the socket. Returns `undefined` if HTTP must be used instead. */
+  request(attempt: RunningAttempt, request: AttemptRequest): Promise<unknown> | undefined;
+  /** Frees the attempt's slot. Idempotent. */
+  release(attempt: RunningAttempt): void;
+  /** Called once the attempt has nothing left to report. */
+  onEnded(attempt: RunningAttempt): void;
+}
+
+export class RunningAttempt implements AttemptBackend, CallListener {
+  readonly additions = new Additions();
+
+  private readonly label: string;
+  private readonly machine: AttemptMachine;
+  private readonly call: HandlerCall;
+  private readonly holder: { worker: string; attempt: number; epoch: number };
+  /** The effects in progress, by name. */
+  private readonly effects = new Map<string, EffectExchange>();
+  private readonly artifacts = new Set<string>();
+  private attemptLog: AttemptLog | undefined;
+  private details: string | undefined;
+  private outcome: Outcome | undefined;
+  /** Why the API rejected the handler's outcome. */
+  private rejection = "";
+  private reports = 0;
+  private wakeAt = Infinity;
+  private wakeTimer: NodeJS.Timeout | undefined;
+  private pollTimer: NodeJS.Timeout | undefined;
+  private ended: AbortController | undefined;
+
+  constructor(
+    private readonly host: AttemptHost,
+    readonly claim: Schemas["Claim"],
+    private readonly handler: Handler | undefined,
+    requestedAt: number,
+  ) {
+    this.label = `standfast: ${claim.task}/${claim.step}`;
+    this.call = new HandlerCall(this.label);
+    this.holder = { worker: host.id, attempt: claim.attempt, epoch: claim.epoch };
+    const retry_jitter_permille = Math.floor(Math.random() * 250);
+    const terms = {
+      requested_at_ms: requestedAt,
+      expires_ms: claim.expires_ms,
+      heartbeat_ms: claim.heartbeat_ms,
+      attempt_deadline_ms: claim.attempt_deadline_ms,
+      heartbeat_timeout_ms: claim.heartbeat_timeout_ms,
+    };
+    this.machine = new AttemptMachine(terms, { retry_jitter_permille }, performance.now());
+  }
+
+  get signal(): AbortSignal {
+    return this.call.signal;
+  }
+
+  get holdsClaim(): boolean {
+    return this.machine.holdsClaim(performance.now());
+  }
+
+  /** Passes an event to the state machine and starts the resulting actions. */
+  handle(input: Input): void {
+    for (const action of this.machine.handle(performance.now(), input)) this.perform(action);
+    const at = this.machine.nextWake();
+    // Waking early is harmless, and cheaper than replacing the timer after every event.
+    if (at === undefined || at >= this.wakeAt) return;
+    clearTimeout(this.wakeTimer);
+    this.wakeAt = at;
+    const delay = Math.min(Math.max(0, Math.ceil(at - performance.now())), TIMER_MS_MAX);
+    this.wakeTimer = setTimeout(() => {
+      this.wakeAt = Infinity;
+      this.handle({ type: "time_passed" });
+    }, delay);
+  }
+
+  onOutcome(outcome: Outcome, isStray: boolean): void {
+    this.outcome = outcome;
+    if (outcome.status === "failed" && outcome.class !== "cancelled") {
+      const text = outcome.error?.stack ?? outcome.message;
+      console.warn(`${this.label}: attempt ${this.claim.attempt} failed: ${text}`);
+    }
+    const end = () => this.handle({ type: "handler_ended", result: outcome });
+    // An unrelated error must not lose the receipt of an effect that is in flight.
+    if (isStray)
+      void Promise.allSettled([...this.effects.values()].map(({ result }) => result)).then(end);
+    else end();
+  }
+
+  onStopped(): void {
+    if (this.machine.isOver) this.host.release(this);
+  }
+
+  log(line: string): void {
+    if (this.machine.isOver) return;
+    this.attemptLog ??= new AttemptLog((data, offset) => {
+      const query = { ...this.holder, offset };
+      return this.host.http.once(
+        { method: "POST", path: this.path("log"), query, data },
+        this.endSignal(),
+      );
+    });
+    this.attemptLog.append(line);
+  }
+
+  progress(details: string): void {
+    this.details = details;
+    this.handle({ type: "progress", details: true });
+  }
+
+  effect(effect: Effect<unknown>): Promise<unknown> {
+    const { name } = effect;
+    this.endSignal().throwIfAborted();
+    if (this.effects.has(name)) {
+      throw new Permanent(
+        `effect ${name} is already running; concurrent effects need distinct names`,
+      );
+    }
+    const exchange = new EffectExchange(this, effect);
+    this.effects.set(name, exchange);
+    this.handle({ type: "effect_requested", effect: name, ...exchange.terms });
+    return exchange.result.finally(() => this.effects.delete(name));
+  }
+
+  async reserve(more: Cost): Promise<void> {
+    const body = { ...this.holder, cost: this.additions.costs.total(more) };
+    const call = { method: "POST" as const, path: this.path("reserve"), body };
+    const signal = AbortSignal.any([this.signal, this.endSignal()]);
+    let isCancelled: boolean | undefined;
+    try {
+      isCancelled = (await this.host.http.send<{ stop?: boolean }>(call, Infinity, signal)).stop;
+    } catch (error) {
+      if (!(error instanceof ApiError)) throw error;
+      if (error.type === "limit_reached") throw new LimitReached(error.message);
+      throw error.type === "fenced" ? new AttemptEnded(error.message) : error;
+    }
+    if (isCancelled) throw new AttemptEnded("the attempt was cancelled");
+  }
+
+  async upload(name: string, data: string | Uint8Array): Promise<Schemas["ArtifactView"]> {
+    const path = this.path("artifacts", name);
+    const call = { method: "PUT" as const, path, query: this.holder, data, waitMs: ARTIFACT_MS };
+    const view = await this.host.http.send<Schemas["ArtifactView"]>(
+      call,
+      Infinity,
+      this.endSignal(),
+    );
+    this.artifacts.add(name);
+    return view;
+  }
+
+  download(artifact: Schemas["InputArtifact"]): Promise<Uint8Array> {
+    return download(this.host.http, artifact, Infinity, this.endSignal());
+  }
+
+  /** Calls a function of the handler, so that its stray errors fail this attempt. */
+  inScope<T>(run: () => T): T {
+    return runInScope(this.call, run);
+  }
+
+  /** Sends one HTTP request about the attempt, without retries. */
+  async post<T>(route: string[], fields: object, timeoutMs = RESPONSE_MS): Promise<T> {
+    const body = { ...this.holder, ...fields };
+    const signal = this.endSignal();
+    try {
+      return await this.host.http.once<T>(
+        { method: "POST", path: this.path(...route), body, timeoutMs },
+        signal,
+      );
+    } catch (error) {
+      if (error instanceof ApiError && error.retryAfterMs) await pause(error.retryAfterMs, signal);
+      throw error;
+    }
+  }
+
+  /** Starts polling for cancellation, which the socket announces otherwise. */
+  pollForCancellation(): void {
+    this.pollTimer ??= setTimeout(() => void this.poll(), POLL_AFTER_MS);
+  }
+
+  private async poll(): Promise<void> {
+    const signal = this.endSignal();
+    const query = { ...this.holder, wait_ms: LONG_POLL_MS };
+    const call = {
+      method: "GET" as const,
+      path: this.path("control"),
+      query,
+      waitMs: LONG_POLL_MS,
+    };
+    try {
+      while (!(await this.host.http.send<Schemas["ControlAnswer"]>(call, Infinity, signal)).stop) {
+        await pause(1000, signal);
+      }
+    } catch (error) {
+      if (!isFenced(error)) return; // heartbeats also detect a cancellation
+    }
+    this.handle({ type: "cancel_notice" });
+  }
+
+  private path(...route: string[]): string[] {
+    return ["claims", this.claim.task, this.claim.step, ...route];
+  }
+
+  /** Returns a signal that is aborted when the attempt ends. Only HTTP requests need one. */
+  private endSignal(): AbortSignal {
+    if (!this.ended) {
+      this.ended = new AbortController();
+      setMaxListeners(0, this.ended.signal);
+    }
+    if (this.machine.isOver) this.ended.abort(new AttemptEnded("the attempt has ended"));
+    return this.ended.signal;
+  }
+
+  private perform(action: Action): void {
+    switch (action.type) {
+      case "start_handler": {
+        const { handler } = this;
+        this.call.start(() => handler?.(this.claim.input as never, new Attempt(this)), this);
+        break;
+      }
+      case "cancel_handler":
+        this.call.cancel("the attempt was cancelled");
+        break;
+      case "abandon_handler":
+        this.outcome ??= failed("cancelled", "the handler did not stop when it was cancelled");
+        this.call.abandon();
+        break;
+      case "send_heartbeat":
+        void this.heartbeat(action.progress);
+        break;
+      case "complete":
+        void this.report("complete", this.completion(this.outcomeOr(action.failure)));
+        break;
+      case "hand_back":
+        void this.report("hand_back", { ...this.holder, reason: "the worker is shutting down" });
+        break;
+      case "end":
+        this.end();
+        break;
+      default:
+        void this.effects.get(action.effect)?.perform(action);
+    }
+  }
+
+  private end(): void {
+    clearTimeout(this.wakeTimer);
+    clearTimeout(this.pollTimer);
+    this.ended?.abort(new AttemptEnded("the attempt has ended"));
+    for (const exchange of this.effects.values()) exchange.end("cancelled");
+    if (!this.call.isRunning) this.host.release(this);
+    this.host.onEnded(this);
+  }
+
+  private async heartbeat(progress: ProgressNews): Promise<void> {
+    const details = progress === "details" ? this.details : undefined;
+    const body = { ...this.holder, details, cost: unlessEmpty(this.additions.costs.total()) };
+    const timeoutMs = HEARTBEAT_MS;
+    let answer: HeartbeatAnswer;
+    try {
+      const sent = this.host.request(this, { type: "heartbeat", body, timeoutMs, release: false });
+      const response = await (sent ?? this.post(["heartbeat"], body, timeoutMs));
+      const { stop, expires_ms } = response as Schemas["HeartbeatAnswer"];
+      answer = { status: stop ? "end_requested" : "renewed", expires_ms };
+    } catch (error) {
+      answer = { status: isFenced(error) ? "refused" : "unreachable" };
+    }
+    this.handle({ type: "heartbeat_answered", answer });
+  }
+
+  private async report(type: "complete" | "hand_back", body: object): Promise<void> {
+    if (this.attemptLog) await this.attemptLog.finish();
+    let answer: ReportAnswer = "accepted";
+    try {
+      const request = { type, body, timeoutMs: RESPONSE_MS, release: !this.call.isRunning };
+      // Retries use HTTP, in case this message is what broke the socket.
+      const sent = this.reports++ === 0 ? this.host.request(this, request) : undefined;
+      const response = await (sent ?? this.post([type.replace("_", "-")], body));
+      for (const { pointer, message } of (response as Schemas["Settled"])?.errors ?? []) {
+        console.warn(`${this.label}: an added step was rejected: ${pointer}: ${message}`);
+      }
+    } catch (error) {
+      answer = reportAnswer(error);
+      this.warn(answer, error as Error);
+      if (answer === "refused") this.rejection = (error as Error).message;
+    }
+    this.handle({ type: "report_answered", answer });
+  }
+
+  private warn(answer: ReportAnswer, error: Error): void {
+    if (answer === "unreachable" && !this.machine.isOver) {
+      this.host.http.warn(error);
+      return;
+    }
+    const hint =
+      answer === "fenced" && !this.signal.aborted && !this.holdsClaim
+        ? " The claim expired. If a handler blocks the event loop, move that work to a worker thread."
+        : "";
+    console.warn(`${this.label}: the outcome was not stored: ${error.message}.${hint}`);
+  }
+
+  private completion(ending: Outcome): object {
+    const { costs, checkpoint, steps, result } = this.additions;
+    const { usd = 0, ...usage } = costs.total();
+    const cost = unlessEmpty(usage);
+    const cost_usd_micros = Math.round(usd * 1_000_000);
+    const { worker, attempt, epoch } = this.holder;
+    if (ending.status === "failed") {
+      const outcome = { ...ending, error: undefined, cost_usd_micros };
+      const error = this.host.isOldServer ? undefined : ending.error;
+      return { worker, attempt, epoch, outcome, cost, error };
+    }
+    const { status, output } = ending;
+    const artifacts = [...this.artifacts];
+    const outcome = {
+      status,
+      output,
+      cost_usd_micros,
+      checkpoint,
+      artifacts,
+      // biome-ignore lint/suspicious/noThenProperty: the API's field name, and not a function
+      then: steps,
+    };
+    return { worker, attempt, epoch, outcome, cost, result };
+  }
+
+  /** Returns the handler's outcome, or the failure that replaces it. */
+  private outcomeOr(failure: ReportedFailure | undefined): Outcome {
+    const own = this.outcome;
+    if (!failure) return own ?? failed("retryable", "the handler has no outcome");
+    const message = own?.status === "failed" ? own.message : "the handler did not start";
+    const messages = {
+      deadline: `the attempt timed out: ${message}`,
+      silence: "the handler reported no progress within the step's `timeout.heartbeat`",
+      cancelled: message,
+      outcome_refused: `the outcome was rejected: ${this.rejection}`,
+    };
+    return failed(failure.class, messages[failure.cause]);
+  }
+}
+
+function unlessEmpty(cost: Cost): Cost | undefined {
+  return Object.keys(cost).length > 0 ? cost : undefined;
+}

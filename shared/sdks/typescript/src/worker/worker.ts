@@ -1,0 +1,116 @@
+// The worker: handler registration, startup and shutdown.
+
+import type { Handler, HandlerDefinition } from "../handler.js";
+import { SETTINGS } from "../machine/types.js";
+import type { Address } from "../transport/address.js";
+import { Http } from "../transport/http.js";
+import { TIMER_MS_MAX } from "../transport/retry.js";
+import { Intake } from "./intake.js";
+import { Pool } from "./pool.js";
+import { guardProcess } from "./process-guard.js";
+
+/** Below the 30 seconds after which container platforms kill a process. */
+const GRACE_MS = 20_000;
+/** The number of slots that `concurrency: Infinity` stands for. */
+const UNLIMITED_SLOTS = 10_000;
+
+export interface WorkerOptions extends Address {
+  /** The queues to serve. The default is `["default"]`. */
+  queues?: string[];
+  /** The maximum number of handlers that run at once, across all queues. The default is 8. */
+  concurrency?: number;
+  /** How long running attempts may continue during shutdown. The default is 20 seconds. */
+  graceMs?: number;
+  /**
+   * Whether a handler's uncaught errors and `process.exit` calls fail its attempt instead of ending
+   * the process. The default is true.
+   */
+  guardProcess?: boolean;
+}
+
+/** Runs handlers. Does not connect until `run` is called. */
+export class Worker {
+  private readonly pool: Pool;
+  private readonly intake: Intake;
+  private readonly graceMs: number;
+  private readonly isGuarded: boolean;
+  private running: Promise<void> | undefined;
+
+  constructor(options: WorkerOptions = {}) {
+    const queues = [options.queues ?? "default"].flat();
+    const slots = options.concurrency === Infinity ? UNLIMITED_SLOTS : (options.concurrency ?? 8);
+    if (!Number.isInteger(slots) || slots < 1) {
+      throw new RangeError("concurrency must be at least 1, and an integer");
+    }
+    if (queues.length === 0) throw new RangeError("queues: expected at least one queue name");
+    this.pool = new Pool(new Http(options), slots);
+    this.intake = new Intake(this.pool, [...new Set(queues)]);
+    this.graceMs = Math.min(options.graceMs ?? GRACE_MS, TIMER_MS_MAX);
+    this.isGuarded = options.guardProcess ?? true;
+  }
+
+  /** Creates a worker for the `standfast dev` server of a data folder. Throws if it is not running. */
+  static async local(folder?: string, options: WorkerOptions = {}): Promise<Worker> {
+    const worker = new Worker(options);
+    await worker.pool.http.locator.useLocal(folder);
+    return worker;
+  }
+
+  /** Registers a handler created with `defineHandler`. */
+  handler(definition: HandlerDefinition): this;
+  /** Registers the handler for steps with `uses: NAME`. */
+  handler(name: string, handler: Handler): this;
+  handler(first: string | HandlerDefinition, handler?: Handler): this {
+    const { name, run } = typeof first === "string" ? { name: first, run: handler } : first;
+    if (typeof run !== "function") {
+      throw new TypeError(`handler ${name}: expected worker.handler(name, (input, attempt) => …)`);
+    }
+    if (run.length > 2) {
+      console.warn(
+        `standfast: handler ${name} has ${run.length} parameters, but receives (input, attempt)`,
+      );
+    }
+    this.pool.handlers.set(name, run);
+    return this;
+  }
+
+  /** Starts a graceful shutdown. A second call skips the rest of the grace period. */
+  stop(): void {
+    const isFirst = this.pool.state === "working";
+    this.intake.stop();
+    if (isFirst) this.pool.drain();
+    const force = () => {
+      this.pool.force();
+      setTimeout(() => this.intake.abandon(), SETTINGS.report_limit_ms).unref();
+    };
+    setTimeout(force, isFirst ? this.graceMs : 0).unref();
+  }
+
+  /**
+   * Runs until SIGTERM, Ctrl-C or `stop`. If the API rejects the worker, running attempts finish
+   * first, and then the error is thrown.
+   */
+  async run(): Promise<void> {
+    if (this.pool.handlers.size === 0)
+      throw new Error("a worker needs a handler: see Worker.handler");
+    this.running ??= this.work().finally(() => {
+      this.running = undefined;
+    });
+    return this.running;
+  }
+
+  private async work(): Promise<void> {
+    const { pool } = this;
+    const stop = () => this.stop();
+    process.on("SIGTERM", stop).on("SIGINT", stop);
+    const unguard = this.isGuarded ? guardProcess(() => pool.attempts.size > 0) : undefined;
+    try {
+      await this.intake.run();
+    } finally {
+      if (pool.state === "working" && pool.attempts.size > 0) this.stop();
+      await pool.until(() => pool.attempts.size === 0);
+      unguard?.();
+      process.off("SIGTERM", stop).off("SIGINT", stop);
+    }
+  }
+}
