@@ -1,11 +1,27 @@
 // Calls of the api, typed by its own description.
 
 import createClient from "openapi-fetch";
+import { parseExact, stringifyExact } from "../../../shared/sdks/typescript/src/exact-json";
 import type { components, paths } from "../../../shared/sdks/typescript/src/schema";
 
 export type Schemas = components["schemas"];
 
-export const client = createClient<paths>();
+export const client = createClient<paths>({
+  bodySerializer: (body) => stringifyExact(body),
+  fetch: fetchExact,
+});
+
+/** Returns a response whose `json` keeps 64-bit integers exact. */
+async function fetchExact(request: Request): Promise<Response> {
+  const response = await fetch(request);
+  if (!response.ok || response.status === 204) return response;
+  const body = await response.arrayBuffer();
+  const exact = new Response(body, response);
+  // Without this header, which a compressing proxy removes, the client bypasses `json`.
+  exact.headers.set("Content-Length", String(body.byteLength));
+  exact.json = async () => parseExact(await exact.text());
+  return exact;
+}
 
 /** What the api refuses, with the place of each fault. */
 export class Refusal extends Error {

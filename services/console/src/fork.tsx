@@ -7,7 +7,7 @@ import { useLive } from "./live";
 import { Command, Dialog, Failure, useChange } from "./parts";
 import { Checkpoints } from "./rewind";
 import { namesOf } from "./rewind-plan";
-import { option, readValue } from "./text";
+import { json, option, readValue } from "./text";
 
 /** Stands for all that has settled by now, where a step is chosen. */
 const NOW = "";
@@ -45,7 +45,7 @@ function ForkForm({ id, steps, onCancel }: ForkProps & { onCancel: () => void })
   const body = { ...(from !== NOW && { from }), ...(input && { input }) };
   const params = { path: { id } };
   const read = () => answerOf(client.POST("/v1/tasks/{id}/forks/plan", { params, body }));
-  const plan = useLive(JSON.stringify([id, body]), read, 5000);
+  const plan = useLive(json([id, body]), read, 5000);
   const submit = (event: Event) => {
     event.preventDefault();
     void run(async () => {

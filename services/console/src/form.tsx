@@ -1,5 +1,10 @@
 // A form made from the JSON Schema of a flat object; anything else is typed as JSON.
 
+import {
+  isUnsafeInteger,
+  parseExact,
+  stringifyExact,
+} from "../../../shared/sdks/typescript/src/exact-json";
 import { words } from "./text";
 
 interface FieldSchema {
@@ -31,10 +36,10 @@ interface SchemaFormProps {
 
 export function SchemaForm({ schema, text, onText }: SchemaFormProps) {
   const required = (schema as { required?: string[] }).required ?? [];
-  const values = text === "" ? {} : (JSON.parse(text) as Record<string, unknown>);
+  const values = text === "" ? {} : (parseExact(text) as Record<string, unknown>);
   const set = (name: string, value: unknown) => {
     const { [name]: _, ...others } = values;
-    onText(JSON.stringify(value === undefined ? others : { ...others, [name]: value }));
+    onText(stringifyExact(value === undefined ? others : { ...others, [name]: value }));
   };
   return (
     <>
@@ -103,7 +108,12 @@ function Field({ field, value, required, onValue }: FieldProps) {
       max={field.maximum}
       step={field.type === "number" ? "any" : 1}
       value={text}
-      onInput={({ currentTarget: { value } }) => onValue(value === "" ? undefined : Number(value))}
+      onInput={({ currentTarget: { value } }) => onValue(numberOf(value))}
     />
   );
+}
+
+function numberOf(text: string): number | bigint | undefined {
+  if (text === "") return undefined;
+  return isUnsafeInteger(text) ? BigInt(text) : Number(text);
 }

@@ -74,7 +74,8 @@ function Term({ name, value }: { name: string; value: string }) {
 
 /** What was spent and reserved, as a part of what is allowed. */
 function Limit({ limit }: { limit: Schemas["LimitView"] }) {
-  const { meter, spent_micros: spent, reserved_micros: reserved = 0, then } = limit;
+  const { meter, reserved_micros: reserved = 0, then } = limit;
+  const spent = Number(limit.spent_micros); // a huge total is parsed as a bigint
   const { ask_micros: ask, limit_micros: most } = limit;
   const whole = Math.max(most ?? ask ?? 0, spent + reserved, 1);
   const percent = (micros: number) => `${(micros / whole) * 100}%`;

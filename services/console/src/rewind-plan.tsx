@@ -5,7 +5,7 @@ import { useState } from "preact/hooks";
 import { answerOf, client, Refusal, type Schemas } from "./api";
 import { useLive } from "./live";
 import { Command, Failure, useChange } from "./parts";
-import { option } from "./text";
+import { json, option } from "./text";
 
 /** Steps that are named; of the others only their number is told. */
 const NAMED_MAX = 20;
@@ -38,7 +38,7 @@ export function RewindPlanForm(props: RewindPlanFormProps) {
   const request = { ...wanted, undo, ...(tasks !== "stop" && { all_tasks: tasks }) };
   const read = async () =>
     wanted && answerOf(client.POST("/v1/tasks/{id}/rewind/plan", { params, body: request }));
-  const plan = useLive(JSON.stringify([id, request]), read, 5000);
+  const plan = useLive(json([id, request]), read, 5000);
   const digest = plan.value?.digest ?? "";
   const isKnown = plan.value !== undefined && plan.value !== outdated;
   const submit = (event: Event) => {

@@ -8,6 +8,7 @@ import { CorrectButton } from "./correct";
 import { type Span, type StepCosts, sumOf, withPresent } from "./history";
 import { follow, useLive } from "./live";
 import { ActionButton, Ago, Failure, State } from "./parts";
+import { Exception } from "./result";
 import { RewindButton, stepsBack } from "./rewind";
 import { bytes, costs as costsIn, json, span } from "./text";
 
@@ -53,7 +54,7 @@ export function Step({ task, id, past, costs, view, onChange }: StepProps) {
       <p class="quiet">{facts(step, costs).join(" · ")}</p>
       <Failure error={error} />
       {step.failure && step.state !== "succeeded" && (
-        <pre class="failure">{step.failure.message}</pre>
+        <Exception message={step.failure.message} details={step.failure.error} />
       )}
       <div class="buttons">
         {step.state === "running" && (

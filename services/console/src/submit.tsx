@@ -4,6 +4,7 @@ import { useMemo, useState } from "preact/hooks";
 import { useLocation } from "preact-iso";
 import { answerOf, client } from "./api";
 import { Command, Failure, useChange, useTitle } from "./parts";
+import { parseJson } from "./text";
 
 const EXAMPLE = `kind: hello
 steps:
@@ -65,9 +66,9 @@ export function Submit() {
 }
 
 async function planOf(text: string): Promise<never> {
-  if (/^\s*\{/.test(text)) return JSON.parse(text) as never;
-  const { load } = await import("./yaml");
-  return load(text) as never;
+  if (/^\s*\{/.test(text)) return parseJson(text) as never;
+  const { parseYaml } = await import("./yaml");
+  return parseYaml(text) as never;
 }
 
 function randomKey(): string {

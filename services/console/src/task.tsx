@@ -12,6 +12,7 @@ import { Hold } from "./hold";
 import { Lease } from "./lease";
 import { useLive } from "./live";
 import { ActionButton, Failure, State, useTitle } from "./parts";
+import { Result } from "./result";
 import { RewindButton, stepsBack } from "./rewind";
 import { Step } from "./step";
 import { StepList } from "./step-list";
@@ -41,7 +42,7 @@ export function Task() {
   const history = useHistory(value && id, reload, reopened);
   useTitle(value ? value.task.goal || value.task.kind : id);
   if (!value) return error ? <Failure error={error} /> : <p>…</p>;
-  const { task, explain, lease, steps, holds, questions } = value;
+  const { task, explain, lease, steps, holds, questions, result } = value;
   const holdsLeft = (explain.why.holds?.length ?? 0) - holds.length;
   const isOpen = !ENDED.has(task.state);
   const back = stepsBack(task, steps.entries);
@@ -107,6 +108,7 @@ export function Task() {
         />
       ))}
       {holdsLeft > 0 && <p class="quiet">{holdsLeft} more are held.</p>}
+      <Result result={result} />
       <Lease lease={lease} isOpen={isOpen} onChange={reload} />
       <h2>Steps</h2>
       <Graph {...{ steps: steps.entries, selected, linkTo }} />
@@ -172,7 +174,9 @@ async function read(id: string, pages: number) {
   const holds = [...all].sort((one, other) => urgency(other) - urgency(one)).slice(0, HOLDS_MAX);
   const asking = holds.filter(({ reason }) => /^(approval|input)$/.test(reason));
   const questions = await Promise.all(asking.map(({ step }) => questionOf(id, step ?? "")));
-  return { task, explain, lease, steps, holds, questions: new Map(questions) };
+  const hasResult = ENDED.has(task.state) || task.state === "blocked";
+  const result = hasResult ? await answerOf(client.GET("/v1/tasks/{id}/result", path)) : undefined;
+  return { task, explain, lease, steps, holds, result, questions: new Map(questions) };
 }
 
 async function readSteps(id: string, cursor: { cursor?: string }) {

@@ -1,5 +1,7 @@
 // Values as people read them.
 
+import { parseExact, stringifyExact } from "../../../shared/sdks/typescript/src/exact-json";
+
 const SECOND = 1000;
 const MINUTE = 60 * SECOND;
 const HOUR = 60 * MINUTE;
@@ -43,7 +45,8 @@ export function plain(micros: number): string {
 }
 
 /** So much of what a lease may limit: `$0.12`, `4 min`, `81,200`. */
-export function amount(meter: string, micros: number): string {
+export function amount(meter: string, total: number | bigint): string {
+  const micros = Number(total);
   if (meter === "usd") return dollars(micros);
   return meter === "seconds" ? span(micros / 1000) : (micros / MILLION).toLocaleString("en");
 }
@@ -68,14 +71,14 @@ export function option(name: string, value: string): string {
 
 export function parseJson(text: string): unknown {
   try {
-    return JSON.parse(text);
+    return parseExact(text);
   } catch (error) {
     throw new Error(`This is not JSON: ${error instanceof Error ? error.message : error}`);
   }
 }
 
 export function json(value: unknown): string {
-  return JSON.stringify(value, null, 2) ?? "";
+  return stringifyExact(value, 2);
 }
 
 /** A word of the protocol for people: `uncertain_effect` as `uncertain effect`. */
@@ -91,7 +94,7 @@ export function sentence(name: string): string {
 /** Reads JSON; anything else is text, as for the command line. */
 export function readValue(text: string): unknown {
   try {
-    return JSON.parse(text);
+    return parseExact(text);
   } catch {
     return text;
   }

@@ -1,4 +1,4 @@
-// The queues, and the workers that live with what they can do.
+// The queues and the online workers.
 
 import { answerOf, client } from "./api";
 import { useLive } from "./live";
@@ -16,7 +16,7 @@ export function Workers() {
       <Failure error={error} />
       {value?.workers.length === 0 && (
         <p class="empty">
-          No worker lives, so no step runs. Start one: <code>standfast worker --queue default</code>
+          No workers are online. Start one: <code>standfast worker --queue default</code>
         </p>
       )}
       {value && value.workers.length > 0 && (
@@ -25,9 +25,11 @@ export function Workers() {
           <table>
             <thead>
               <tr>
-                {["Worker", "Runs", "Queues", "Handlers", "As"].map((name) => (
-                  <th key={name}>{name}</th>
-                ))}
+                {["Worker", "Host", "PID", "Load", "Queues", "Handlers", "Principal"].map(
+                  (name) => (
+                    <th key={name}>{name}</th>
+                  ),
+                )}
               </tr>
             </thead>
             <tbody>
@@ -36,15 +38,17 @@ export function Workers() {
                   <td>
                     <code>{worker.worker}</code>
                   </td>
+                  <td>{worker.host}</td>
+                  <td>{worker.pid}</td>
                   <td>
                     {worker.concurrency
                       ? `${worker.running ?? 0} of ${worker.concurrency}`
-                      : "not told"}
+                      : "unknown"}
                   </td>
                   <td>
                     {worker.queues.join(", ")}
                     {worker.unsubscribed?.length
-                      ? ` (cut off from: ${worker.unsubscribed.join(", ")})`
+                      ? ` (disconnected from: ${worker.unsubscribed.join(", ")})`
                       : ""}
                   </td>
                   <td>{worker.handlers.join(", ")}</td>

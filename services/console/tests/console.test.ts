@@ -13,6 +13,7 @@ import { afterAll, afterEach, beforeAll, beforeEach, expect, test } from "vitest
 import { Server } from "./server";
 
 const MARKUP = '<img src=x onerror="alert(1)"><script>alert(2)</script> **bold** {{ 1 }}';
+const BIG = "1234567890123456789";
 const FIRST_VIEW_MAX = 150 * 1024;
 
 let server: Server;
@@ -127,9 +128,51 @@ test("an input step is answered in a form made from its schema", async () => {
   await page.goto(`/tasks/${id}?step=ask`);
   await button("Respond").click();
   await page.getByLabel("City").fill("Lima");
+  expect(await page.getByLabel("days").inputValue()).toBe("3");
+  await page.getByLabel("days").fill(BIG);
   await button("Send: respond").click();
   await page.locator("header .state", { hasText: "completed" }).waitFor();
-  await page.locator(".step details", { hasText: "Output" }).getByText('"days": 3').waitFor();
+  await page.locator(".step details", { hasText: "Output" }).getByText(`"days": ${BIG}`).waitFor();
+});
+
+test.each([
+  `{"kind": "pay", "steps": [{"id": "ask", "uses": "approval", "with": {"says": "Pay", "input": {"to": ${BIG}}}}]}`,
+  `kind: pay\nsteps: [{id: ask, uses: approval, with: {says: Pay, input: {to: ${BIG}}}}]`,
+])("a 64-bit integer is submitted, approved and shown exactly (%#)", async (plan) => {
+  await page.goto("/submit");
+  await page.getByLabel("Plan, in YAML").fill(plan);
+  await button("Submit").click();
+  await page.locator(".card pre", { hasText: `"to": ${BIG}` }).waitFor();
+  await button("Approve").click();
+  await button("Send: approve").click();
+  await page.getByRole("region", { name: "Result" }).getByText(`"to": ${BIG}`).waitFor();
+});
+
+test("a worker shows its host and PID, and a failure its type, cause and stack", async () => {
+  const worker = "py-1";
+  const announcement = { worker, queues: ["py"], handlers: [{ name: "find" }] };
+  await server.post("/v1/workers", { ...announcement, host: "build-7", pid: 4711 });
+  await page.goto("/workers");
+  await page.getByRole("row", { name: /py-1 build-7 4711/ }).waitFor();
+  const id = await server.submit({ kind: "find", steps: [{ id: "a", uses: "find", queue: "py" }] });
+  await server.post("/v1/claims", { worker, queue: "py", handlers: ["find"], wait_ms: 10_000 });
+  const outcome = { status: "failed", class: "permanent", message: "'nope'" };
+  const error = { type: "KeyError", cause: "OSError: closed", stack: MARKUP };
+  await server.post(`/v1/claims/${id}/a/complete`, {
+    worker,
+    attempt: 1,
+    epoch: 1,
+    outcome,
+    error,
+  });
+  await page.goto(`/tasks/${id}?step=a`);
+  for (const name of ["Result", "Step a"]) {
+    const region = page.getByRole("region", { name });
+    await region.getByText(/KeyError: .*'nope'\sCaused by: OSError: closed/).waitFor();
+    await region.getByText("Stack trace").click();
+    await region.getByText(MARKUP).waitFor();
+  }
+  await server.post(`/v1/tasks/${id}/stop`, {});
 });
 
 test("what has not started can be changed", async () => {

@@ -296,7 +296,11 @@ export class AmqpPublisher {
       return;
     }
     const waiter = this.waiters.get(message.properties.correlationId);
-    waiter?.resolve((decode(String(message.content)) as { result: Schemas["TaskResult"] }).result);
+    if (waiter) {
+      const { result, problem } = decode(String(message.content)) as Schemas["ResultLine"];
+      if (result) waiter.resolve(result);
+      else if (problem) waiter.reject(new ApiError(problem.status, problem));
+    }
     channel.ack(message);
   }
 
