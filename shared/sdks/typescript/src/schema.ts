@@ -81,10 +81,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /**
-         * Claims an attempt; 204 when there is none within the wait. Repeated under the same key, it
-         *     gives the claim whose answer was lost.
-         */
+        /** Claims an attempt. A retry with the same idempotency key returns the same claim. */
         post: operations["claims_claim"];
         delete?: never;
         options?: never;
@@ -343,6 +340,26 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/results": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Streams the results of several tasks, one line each, as they become available.
+         * @description Tasks that are still pending at the timeout get no line.
+         */
+        post: operations["results_stream"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/rewinds": {
         parameters: {
             query?: never;
@@ -462,6 +479,23 @@ export interface paths {
         put?: never;
         /** Submits a plan, alone or in an envelope. The same principal, key and body give the same task. */
         post: operations["tasks_submit"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/tasks/batch": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Submits several tasks. Each is accepted or rejected independently, under its own idempotency key. */
+        post: operations["tasks_submit_batch"];
         delete?: never;
         options?: never;
         head?: never;
@@ -721,6 +755,23 @@ export interface paths {
          *     it writes the index entries anew.
          */
         post: operations["repairs_repair"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/tasks/{id}/result": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns a task's result, optionally waiting until it is available. */
+        get: operations["results_get"];
+        put?: never;
+        post?: never;
         delete?: never;
         options?: never;
         head?: never;
@@ -1100,6 +1151,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/workers/connect": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Opens a worker's WebSocket connection, on which the API pushes claims. */
+        get: operations["workers_connect"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
 }
 export type webhooks = Record<string, never>;
 export interface components {
@@ -1154,25 +1222,32 @@ export interface components {
             /** @description The task's state. */
             state: components["schemas"]["TaskState"];
         };
-        /** @description Says what a worker can do. Repeated, because it is forgotten after a while. */
+        /** @description Announces a worker. An announcement expires unless it is repeated. */
         Announce: {
             /**
              * Format: int32
-             * @description How many attempts it runs at once at most; without it, it is never taken to be full.
+             * @description The maximum number of concurrent attempts. Without it, the worker never counts as full.
              */
             concurrency?: number | null;
-            /** @description The handlers it has. */
+            /** @description Its handlers. */
             handlers: components["schemas"]["AnnouncedHandler"][];
-            /** @description Whether it is leaving: it claims no more, and a queue without others shows `no_worker`. */
+            /** @description The name of the worker's host. */
+            host?: string | null;
+            /** @description Withdraws the announcement, because the worker is shutting down. */
             leaving?: boolean;
-            /** @description The queues it takes steps from. */
+            /**
+             * Format: int32
+             * @description The worker's process ID.
+             */
+            pid?: number | null;
+            /** @description The queues that it takes steps from. */
             queues: string[];
             /**
              * Format: int32
-             * @description How many attempts it runs now; 0 if not given.
+             * @description The number of running attempts. The default is 0.
              */
             running?: number | null;
-            /** @description The worker's id: new at each start of a process, chosen by it. */
+            /** @description The worker's ID. A worker chooses a new one each time its process starts. */
             worker: string;
         };
         /** @description Answer to an announcement. */
@@ -1184,6 +1259,8 @@ export interface components {
             again_ms: number;
             /** @description The principal of the token. */
             principal: string;
+            /** @description Whether the API accepts WebSocket connections from workers. */
+            websocket?: boolean;
         };
         /** @description A handler that a worker has. */
         AnnouncedHandler: {
@@ -1288,6 +1365,35 @@ export interface components {
             stopped: boolean;
             /** @description The task's id. */
             task: string;
+        };
+        /** @description One task of a batch. */
+        BatchItem: {
+            /** @description Equivalent to the `Idempotency-Key` header of a single submission. */
+            idempotency_key?: string | null;
+            /** @description The task's plan. */
+            plan: unknown;
+            /** @description The absolute path of the plan file's directory. Only a loopback API accepts it. */
+            plan_dir?: string | null;
+            /** @description The W3C trace context. The default is the request's `traceparent` header. */
+            traceparent?: string | null;
+        };
+        /** @description Submits several tasks. Each is accepted or rejected independently. */
+        BatchRequest: {
+            /** @description The tasks to submit. */
+            tasks: components["schemas"]["BatchItem"][];
+        };
+        /** @description The response to a batch submission. */
+        BatchResponse: {
+            /** @description One result per task, in request order. */
+            results: components["schemas"]["BatchResult"][];
+        };
+        /** @description Whether one task of a batch was accepted. */
+        BatchResult: {
+            /** @description The task was created, or already existed under its idempotency key. */
+            submitted: components["schemas"]["Submitted"];
+        } | {
+            /** @description The task was rejected. */
+            problem: components["schemas"]["Problem"];
         };
         /** @description A value that is kept in the blobs. */
         BlobView: {
@@ -1483,32 +1589,33 @@ export interface components {
             /** @description W3C trace context to continue. */
             traceparent?: string | null;
         };
-        /** @description Asks for an attempt. */
+        /** @description Claims an attempt over HTTP. */
         ClaimRequest: {
-            /** @description The handlers it has; steps that use another are left alone. */
+            /** @description The worker's handlers. Only steps that use one of them are claimed. */
             handlers: string[];
-            /** @description The queue to take a step from. */
-            queue: string;
+            /** @description The queue to take a step from. Either `queue` or `queues` is required. */
+            queue?: string | null;
+            /** @description Several queues to take a step from. */
+            queues?: string[];
             step?: components["schemas"]["StepMessage"] | null;
             /**
              * Format: int64
-             * @description How long to wait for a step, in milliseconds; at most
-             *     [`crate::limits::WAIT_MS_MAX`]. Ignored when `step` is given.
+             * @description How long to wait for a step, in milliseconds. Ignored with `step`.
              */
             wait_ms?: number;
-            /** @description The worker's id. */
+            /** @description The worker's ID. */
             worker: string;
         };
-        /** @description Ends an attempt with its outcome, and tells what it has cost: a [`CompleteRequest`] with more. */
+        /** @description Completes an attempt with its outcome and cost. */
         Complete: {
             /**
              * Format: int32
-             * @description The attempt's number.
+             * @description The attempt number.
              */
             attempt: number;
             /**
-             * @description What it has cost, by name: `usd` in dollars, and whatever else the task's lease may limit,
-             *     such as `tokens`.
+             * @description The attempt's cost by meter: `usd` in dollars, and any other that a lease may limit, such
+             *     as `tokens`.
              */
             cost?: {
                 [key: string]: number;
@@ -1518,9 +1625,12 @@ export interface components {
              * @description The task's epoch.
              */
             epoch: number;
-            /** @description What came of it. */
+            error?: components["schemas"]["ErrorDetails"] | null;
+            /** @description Whether the attempt succeeded or failed. */
             outcome: components["schemas"]["Outcome"];
-            /** @description The worker's id. */
+            /** @description With a successful outcome: sets the task's result, which may be `null`. */
+            result?: unknown;
+            /** @description The worker's ID. */
             worker: string;
         };
         /** @description Answer to a wait for word. */
@@ -1715,6 +1825,15 @@ export interface components {
             /** @description The worker that recorded the intent. */
             worker: string;
         };
+        /** @description An exception that a handler raised. The server shortens long values. */
+        ErrorDetails: {
+            /** @description The type and message of the exception that caused this one. */
+            cause?: string | null;
+            /** @description The stack trace, in the format of the handler's language. */
+            stack?: string | null;
+            /** @description The exception's type, such as `KeyError`. */
+            type?: string | null;
+        };
         /** @description Body of an escalation: somebody else is asked too. */
         EscalateRequest: {
             /** @description Why, for the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes. */
@@ -1805,6 +1924,7 @@ export interface components {
              *     `rejected`, or one that a later version adds.
              */
             class: string;
+            error?: components["schemas"]["ErrorDetails"] | null;
             /** @description What the handler or the engine said, without control characters. */
             message: string;
             /** @description The step that failed; in a step's own view absent. */
@@ -2594,6 +2714,28 @@ export interface components {
             /** @description The worker's id. */
             worker: string;
         };
+        /** @description One line of a result stream. It has either `result` or `problem`. */
+        ResultLine: {
+            problem?: components["schemas"]["Problem"] | null;
+            result?: components["schemas"]["TaskResult"] | null;
+            /** @description The task ID from the request. */
+            task: string;
+        };
+        /**
+         * @description Whether a task has a result.
+         * @enum {string}
+         */
+        ResultStatus: "pending" | "completed" | "failed" | "cancelled" | "blocked";
+        /** @description Waits for the results of several tasks. */
+        ResultsRequest: {
+            /** @description The task IDs. */
+            tasks: string[];
+            /**
+             * Format: int64
+             * @description How long to wait for pending tasks, in milliseconds.
+             */
+            wait_ms?: number;
+        };
         /**
          * @description Body of a rewind of many tasks: what has failed in them runs again, and all that depends on it.
          *     One call takes back a page of them; it is repeated with `next_cursor` until there is none.
@@ -3317,12 +3459,35 @@ export interface components {
             /** @description Why, for the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes. */
             reason?: string | null;
         };
+        /** @description Why a task has no result. */
+        TaskError: components["schemas"]["ErrorDetails"] & {
+            /** @description A description of the error. */
+            message: string;
+            /** @description The failure class or hold reason, such as `permanent` or `rejected`. */
+            reason?: string | null;
+            /** @description The step that failed. */
+            step?: string | null;
+            /** @description The task in which the error occurred, which may be a child task. */
+            task?: string | null;
+        };
         /** @description One page of tasks, newest first. */
         TaskPage: {
             /** @description Cursor of the next page; absent on the last one. */
             next_cursor?: string | null;
             /** @description The tasks that the principal may see. */
             tasks: components["schemas"]["TaskView"][];
+        };
+        /** @description The result of a task, or the reason why it has none. */
+        TaskResult: {
+            error?: components["schemas"]["TaskError"] | null;
+            /** @description The result of a completed task. */
+            output?: unknown;
+            /** @description The task's state. */
+            state: components["schemas"]["TaskState"];
+            /** @description Whether a result is available. */
+            status: components["schemas"]["ResultStatus"];
+            /** @description The task's ID. */
+            task: string;
         };
         /**
          * @description Where a task stands.
@@ -3495,7 +3660,7 @@ export interface components {
             /** @description The workers. */
             workers: components["schemas"]["WorkerView"][];
         };
-        /** @description A worker that lives. */
+        /** @description A worker that is online. */
         WorkerView: {
             /**
              * Format: int32
@@ -3504,6 +3669,13 @@ export interface components {
             concurrency?: number | null;
             /** @description Handlers it has. */
             handlers: string[];
+            /** @description The name of the worker's host. */
+            host?: string | null;
+            /**
+             * Format: int32
+             * @description The worker's process ID.
+             */
+            pid?: number | null;
             /** @description As whom it announced itself. */
             principal?: string | null;
             /** @description Queues it takes from. */
@@ -3643,7 +3815,7 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
-                /** @description the worker's key */
+                /** @description Identifies the request */
                 "Idempotency-Key"?: string | null;
             };
             path?: never;
@@ -3655,6 +3827,7 @@ export interface operations {
             };
         };
         responses: {
+            /** @description The claimed attempt */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -3663,7 +3836,7 @@ export interface operations {
                     "application/json": components["schemas"]["Claim"];
                 };
             };
-            /** @description nothing to claim */
+            /** @description No step became available in time */
             204: {
                 headers: {
                     [name: string]: unknown;
@@ -4218,6 +4391,39 @@ export interface operations {
             };
         };
     };
+    results_stream: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ResultsRequest"];
+            };
+        };
+        responses: {
+            /** @description One line per task */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/x-ndjson": components["schemas"]["ResultLine"];
+                };
+            };
+            /** @description a problem (RFC 9457) */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     bulk_rewinds_execute: {
         parameters: {
             query?: never;
@@ -4545,6 +4751,39 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Submitted"];
+                };
+            };
+            /** @description a problem (RFC 9457) */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    tasks_submit_batch: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["BatchRequest"];
+            };
+        };
+        responses: {
+            /** @description One result per task */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["BatchResponse"];
                 };
             };
             /** @description a problem (RFC 9457) */
@@ -5111,6 +5350,41 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["RepairReport"];
+                };
+            };
+            /** @description a problem (RFC 9457) */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    results_get: {
+        parameters: {
+            query?: {
+                /** @description How long to wait while the task is pending, in milliseconds. The default is 0. */
+                wait_ms?: number;
+            };
+            header?: never;
+            path: {
+                /** @description The task ID */
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The result, or status `pending` */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TaskResult"];
                 };
             };
             /** @description a problem (RFC 9457) */
@@ -5932,6 +6206,33 @@ export interface operations {
                 content: {
                     "application/json": components["schemas"]["Announced"];
                 };
+            };
+            /** @description a problem (RFC 9457) */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    workers_connect: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The connection was upgraded to a WebSocket */
+            101: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
             };
             /** @description a problem (RFC 9457) */
             default: {

@@ -40,6 +40,7 @@ test("however a handler fails, only its attempt does", async () => {
     rejection: "RangeError: boom",
     exit: "process.exit(3)",
     exitLater: "process.exit()",
+    throwThenExit: "RangeError: boom",
     positional: "(input, attempt)",
     listener: "RangeError: boom",
   };

@@ -92,6 +92,7 @@ export class Http {
   private async exchange({ origin }: Endpoint, request: Request): Promise<Response> {
     try {
       const response = await exchange(origin, request);
+      if (response.status === 417) return await exchange(origin, { ...request, skipExpect: true });
       if (response.status !== 307 && response.status !== 308) return response;
       const target = new URL(response.location ?? "", origin.origin + request.path);
       if (target.origin !== origin.origin) return response; // the token stays with its server

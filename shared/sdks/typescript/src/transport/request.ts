@@ -11,6 +11,11 @@ const BOUNDED_POOL = { ...POOL, maxSockets: 64 };
 const HTTP = { short: new http.Agent(BOUNDED_POOL), long: new http.Agent(POOL) };
 const HTTPS = { short: new https.Agent(BOUNDED_POOL), long: new https.Agent(POOL) };
 
+/** A larger body is sent only after the server has accepted its size. */
+const UNANNOUNCED_BYTES_MAX = 1 << 20;
+/** How long to wait for that, since some proxies never send `100 Continue`. */
+const CONTINUE_MS = 1000;
+
 export interface Request {
   method: string;
   /** The absolute path and query, sent without normalization. */
@@ -19,6 +24,8 @@ export interface Request {
   body?: Uint8Array | undefined;
   /** The longest time without any traffic. */
   timeoutMs: number;
+  /** Omits `Expect: 100-continue`, for a proxy that rejects it. */
+  skipExpect?: boolean;
   isLong?: boolean;
   signal?: AbortSignal | undefined;
   /** Receives the lines of a 200 response as they arrive. */
@@ -45,6 +52,7 @@ export function exchange(origin: URL, request: Request): Promise<Response> {
       if (onLine && status === 200) readLines(incoming, onLine, fail);
       else incoming.on("data", (chunk) => chunks.push(chunk));
       incoming.on("error", reject).on("end", () => {
+        if (!outgoing.writableFinished) outgoing.destroy(); // rejected before the body was sent
         resolve({ status, location: incoming.headers.location, body: Buffer.concat(chunks) });
       });
     });
@@ -58,8 +66,27 @@ export function exchange(origin: URL, request: Request): Promise<Response> {
       outgoing.on("close", () => signal.removeEventListener("abort", abort));
     }
     outgoing.on("timeout", () => fail(new Error(`no response within ${timeout / 1000} s`)));
-    outgoing.on("error", reject).end(request.body);
+    outgoing.on("error", reject).on("socket", (socket) => {
+      // After an early response, a write can fail while Node.js has no listener on the socket.
+      if (!socket.listeners("error").includes(ignore)) socket.on("error", ignore);
+    });
+    const { body } = request;
+    if (body && body.length > UNANNOUNCED_BYTES_MAX && !request.skipExpect)
+      sendLarge(outgoing, body);
+    else outgoing.end(body);
   });
+}
+
+function ignore(): void {}
+
+/** A server that rejects a body during its upload resets the connection, which loses the 413. */
+function sendLarge(outgoing: http.ClientRequest, body: Uint8Array): void {
+  const send = () => outgoing.writableEnded || outgoing.end(body);
+  const timer = setTimeout(send, CONTINUE_MS);
+  const cancel = () => clearTimeout(timer);
+  outgoing.on("continue", send).on("response", cancel).on("close", cancel);
+  outgoing.setHeader("Content-Length", body.length).setHeader("Expect", "100-continue");
+  outgoing.flushHeaders();
 }
 
 function readLines(

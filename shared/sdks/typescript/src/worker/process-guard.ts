@@ -18,7 +18,8 @@ const scopes = new AsyncLocalStorage<Scope>();
 /** For each guarded worker, whether it is running an attempt. */
 const workers = new Set<() => boolean>();
 let uninstall = () => {};
-let isExitAllowed = false;
+/** The scope whose error the application's own listeners are handling. They may choose to exit. */
+let delegated: Scope | undefined;
 
 /** Runs a function so that the timers, callbacks and promises it creates belong to the scope. */
 export function runInScope<T>(scope: Scope, run: () => T): T {
@@ -39,7 +40,7 @@ function install(): () => void {
   const { exit } = process;
   const guardedExit: typeof exit = (...args) => {
     const scope = scopes.getStore();
-    if (!scope || isExitAllowed) return exit.apply(process, args);
+    if (!scope || scope === delegated) return exit.apply(process, args);
     const error = new ProcessExit(`the handler called process.exit(${args[0] ?? ""})`);
     scope.onStrayError(error);
     throw error;
@@ -57,13 +58,13 @@ function install(): () => void {
 }
 
 function onException(error: unknown): void {
-  if (contain(error) || process.listenerCount("uncaughtException") > 1) return;
+  if (contain(error, process.listenerCount("uncaughtException") > 1)) return;
   console.error(error); // Node's default, which any listener disables
   process.exit(1);
 }
 
 function onRejection(error: unknown): void {
-  if (contain(error) || process.listenerCount("unhandledRejection") > 1) return;
+  if (contain(error, process.listenerCount("unhandledRejection") > 1)) return;
   // Rejects again without this listener, so that Node applies its `--unhandled-rejections` mode.
   process.off("unhandledRejection", onRejection);
   void Promise.reject(error);
@@ -72,18 +73,17 @@ function onRejection(error: unknown): void {
   );
 }
 
-/** Returns false if the error is unrelated to handlers. */
-function contain(error: unknown): boolean {
+/** Returns false if the error is unrelated to handlers and nothing else handles it. */
+function contain(error: unknown, hasOtherListeners: boolean): boolean {
   const scope = scopes.getStore();
-  if (scope) {
-    scope.onStrayError(error);
-    // The application's own listeners run next, in the same scope. They may choose to exit.
-    isExitAllowed = true;
+  scope?.onStrayError(error);
+  if (hasOtherListeners) {
+    delegated = scope;
     process.nextTick(() => {
-      isExitAllowed = false;
+      delegated = undefined;
     });
-    return true;
   }
+  if (scope || hasOtherListeners) return true;
   // A handler's callback has no scope when a shared connection or emitter calls it.
   if (![...workers].some((isBusy) => isBusy())) return false;
   console.error(`standfast: uncaught error while handlers were running: ${describe(error).stack}`);

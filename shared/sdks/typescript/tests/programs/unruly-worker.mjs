@@ -28,6 +28,7 @@ const cases = {
   rejection: () => Promise.reject(new RangeError("boom")) && never(),
   exit: () => process.exit(3),
   exitLater: () => new Promise(() => setTimeout(exit)),
+  throwThenExit: () => new Promise(() => [setTimeout(boom), setTimeout(exit)]),
   positional: (x, y) => x + y,
   afterwards: () => void setTimeout(boom),
   microtask: () => queueMicrotask(boom),
