@@ -14,6 +14,7 @@ mod people;
 mod python_sdk;
 mod queues;
 mod random_kills;
+mod results;
 mod rewinds;
 mod secrecy;
 mod startup;

@@ -28,6 +28,9 @@ use crate::trace::pause;
 /// The name by which plans use the simulated handler.
 pub const SCRIPTED_HANDLER: &str = "play";
 
+/// Every start whose number is a multiple of this sets the task's result to that number.
+pub const RESULT_EVERY: usize = 3;
+
 /// What a handler does in one start.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScriptedAction {
@@ -275,8 +278,15 @@ impl ScriptedHandler {
                     ScriptedOutcome::Adds => vec![added_step(job, number)],
                     _ => Vec::new(),
                 };
-                HandlerSuccess { output, cost, added_steps: then, ..HandlerSuccess::default() }
-                    .into_report()
+                let result = number.is_multiple_of(RESULT_EVERY).then(|| json!(number));
+                HandlerSuccess {
+                    output,
+                    cost,
+                    result,
+                    added_steps: then,
+                    ..HandlerSuccess::default()
+                }
+                .into_report()
             }
             ScriptedOutcome::FailsRetryable => failed(HandlerFailureClass::Retryable).into(),
             ScriptedOutcome::FailsPermanent => failed(HandlerFailureClass::Permanent).into(),
@@ -297,7 +307,7 @@ fn added_step(job: &HandlerJob, number: usize) -> Value {
     let mut step = json!({
         "id": format!("{}.{number}", job.step),
         "uses": SCRIPTED_HANDLER,
-        "with": { "acts": [{ "kind": "succeeds", "ms": 100 }] },
+        "args": { "acts": [{ "kind": "succeeds", "ms": 100 }], "data": "${{ not a template" },
         "on_failure": "continue",
     });
     if number.is_multiple_of(2) {

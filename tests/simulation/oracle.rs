@@ -5,6 +5,7 @@ mod effects;
 mod leases;
 mod notifications;
 mod pauses;
+mod results;
 mod signals;
 mod stops;
 mod takeovers;

@@ -208,6 +208,10 @@ fn plan(random: &mut SimulationRng) -> Value {
     if random.chance(250) {
         plan["lease"] = lease(random);
     }
+    if count.is_multiple_of(3) {
+        // It cannot be evaluated if `s0` fails or is skipped.
+        plan["output"] = json!({ "first": "${{ steps.s0.output }}" });
+    }
     plan
 }
 
@@ -246,7 +250,8 @@ fn step(random: &mut SimulationRng, id: &str, earlier: &[Value]) -> Value {
         return step;
     }
     step["uses"] = json!(SCRIPTED_HANDLER);
-    step["with"] = json!({ "acts": generate_actions(random) });
+    let field = if earlier.len().is_multiple_of(2) { "with" } else { "args" };
+    step[field] = json!({ "acts": generate_actions(random) });
     step["retry"] = json!({
         "max_attempts": random.between(1, 4),
         "backoff": *random.pick(&["0s", "200ms", "2s"]),

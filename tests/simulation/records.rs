@@ -30,6 +30,7 @@ pub fn key_of(field: &str) -> Option<Key> {
         "order" => Key::Order(number(second)?),
         "roots" => Key::Roots(number(second)?),
         "failure" => Key::Failure(number(second)?),
+        "result" => Key::Result(number(second)?),
         "def" => Key::Definition(step()?),
         "needs" => Key::Needs(step()?, number(third)?),
         "deps" => Key::Dependents(step()?, number(third)?),

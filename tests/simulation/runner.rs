@@ -177,6 +177,10 @@ async fn check_result(
                 Err(error) => case.fault(format!("its settlement: {error}")),
             }
         }
+        match engine.task_result(task).await {
+            Ok(result) => case.result(&result),
+            Err(error) => case.fault(format!("its result: {error}")),
+        }
         faults.append(&mut case.faults);
         match verify(&engine, task).await {
             Ok(verified) => {

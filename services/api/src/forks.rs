@@ -168,6 +168,7 @@ async fn same_plan(
         traceparent: None,
         inherited: None,
         outgoing: BTreeMap::new(),
+        result_to: None,
         prewritten: false,
     })
 }

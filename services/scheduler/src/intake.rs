@@ -103,6 +103,7 @@ impl IntakeAnswer {
 }
 
 /// Why a message was not accepted.
+#[derive(Debug)]
 enum IntakeError {
     Problem(Box<Problem>),
     RetryLater(EngineError),

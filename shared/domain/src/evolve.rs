@@ -32,12 +32,13 @@ use crate::view::{FollowUp, View};
 
 /// Carries out one event on the view.
 pub fn evolve(view: &mut View, event: &Event) -> Result<(), DecideError> {
-    apply_change(view, event)?;
+    apply_change(view, event, event.at)?;
     if event.change.is_logged() {
         let at = event.at;
         view.edit_header(|header| {
             header.changed_at = at;
             header.state = header.shown();
+            header.has_blocked_child &= header.children_open > 0;
         })?;
         add_header_follow_up(view)?;
     }
@@ -73,8 +74,7 @@ pub fn header_follow_up(header: &Header) -> Option<FollowUp> {
 
 /// Gives every event the function that carries it out. Neither this match nor those functions
 /// have a `_`: a new event does not compile until somebody has decided what it changes.
-fn apply_change(view: &mut View, event: &Event) -> Result<(), DecideError> {
-    let at = event.at;
+fn apply_change(view: &mut View, event: &Event, at: Time) -> Result<(), DecideError> {
     match &event.change {
         Change::TaskSubmitted { steps, .. } => task_submitted(view, at, *steps),
         Change::TaskStarted { .. } => view.edit_header(|header| header.started = true),
@@ -95,6 +95,8 @@ fn apply_change(view: &mut View, event: &Event) -> Result<(), DecideError> {
         Change::AttemptFailed { .. } => attempts::attempt_failed(view, event),
         Change::LateResultRefused { .. } => attempts::late_result_refused(view, event),
         Change::ResultSet(set) => results::set(view, set),
+        Change::ResultRequested(queue) => results::requested(view, queue),
+        Change::ChildBlocked(child) => children::blocked(view, child),
         Change::EffectIntended { .. } => effects::effect_intended(view, event),
         Change::EffectUncertain { .. } => effects::effect_uncertain(view, event),
         Change::EffectConfirmed { .. } => effects::effect_confirmed(view, event),

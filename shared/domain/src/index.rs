@@ -321,6 +321,7 @@ pub fn entries(task: &TaskId, key: &Key, record: &Record) -> Vec<IndexEntry> {
         | Record::Children(_)
         | Record::Inherited(_)
         | Record::Forks(_)
+        | Record::ResultQueues(_)
         | Record::Signals(_)
         | Record::ArtifactUpload(_)
         | Record::UploadTotals(_) => {}

@@ -3,8 +3,11 @@
 //! Other readers round large integers, keep one of two equal keys, or replace what they cannot
 //! hold. A digest or an approval of such a reading would not be one of what its author wrote.
 
+mod diagnostics;
+
 use serde_json::{Map, Number, Value};
 
+pub use self::diagnostics::repair_diagnostics;
 use crate::plan::Fault;
 use crate::plan::faults::{FaultCollector, push_token, quoted};
 

@@ -4,16 +4,21 @@
 //! the output of the plan's last step. The first two are stored as numbered records. The default
 //! is derived on read, so it costs nothing to store and applies to tasks of every format.
 
+mod children;
+mod delivery;
+
 use serde::Serialize;
 use serde_json::Value;
 
+use self::children::first_failed_child;
+pub use self::children::{BlockedChildren, blocked_children};
+pub(crate) use self::delivery::{queue_deliveries, result_queues};
 use crate::error::{CommandRejection, DecideError};
 use crate::hold::{Hold, HoldReason};
 use crate::ids::{StepId, TaskId};
 use crate::outcome::{ErrorDetails, FailureClass, Payload, printable};
 use crate::record::{
-    CHILDREN_CHUNK, ChildPosition, Header, Key, LIST_CHUNK, Phase, Record, StepState, StepStatus,
-    TaskOutcome, TaskState,
+    Header, Key, LIST_CHUNK, Phase, Record, StepState, StepStatus, TaskOutcome, TaskState,
 };
 use crate::view::View;
 
@@ -69,14 +74,17 @@ impl TaskError {
 pub fn may_have_result(header: &Header) -> bool {
     match header.phase {
         Phase::Ended { .. } => true,
-        Phase::Main => header.state == TaskState::Blocked,
+        Phase::Main => {
+            header.state == TaskState::Blocked
+                || (header.state == TaskState::Waiting && header.has_blocked_child)
+        }
         Phase::Closing { .. } | Phase::Undoing { .. } | Phase::Finally { .. } => false,
     }
 }
 
 /// Returns true if a hold means that something went wrong. Other holds are part of the plan, ask
 /// for permission, or were requested by an operator.
-pub(crate) fn is_failure(hold: &Hold) -> bool {
+fn is_failure(hold: &Hold) -> bool {
     match hold.reason {
         HoldReason::Failures
         | HoldReason::WorkerDied
@@ -97,7 +105,8 @@ pub(crate) fn is_failure(hold: &Hold) -> bool {
     }
 }
 
-/// Returns the status that follows from the task's own records.
+/// Returns the status that follows from the task's own records. A pending task may still be
+/// blocked by its [child tasks](blocked_children).
 pub fn status(view: &View) -> Result<ResultStatus, DecideError> {
     let header = view.header()?;
     if !may_have_result(header) {
@@ -228,23 +237,6 @@ fn step_error(
     error.details = attempt.and_then(|it| it.error.as_deref()).cloned().unwrap_or_default();
     error.failed_child = first_failed_child(view, step, state)?;
     Ok(error)
-}
-
-fn first_failed_child(
-    view: &View,
-    step: &StepId,
-    state: &StepState,
-) -> Result<Option<TaskId>, DecideError> {
-    let children = state.children.as_ref().filter(|it| it.failed > 0 && it.rewound.is_none());
-    for from in (0..children.map_or(0, |it| it.total)).step_by(CHILDREN_CHUNK as usize) {
-        let outcomes = view.child_outcomes(step, from)?;
-        let has_failed = |offset: &u32| outcomes.get(*offset) == Some(TaskOutcome::Failed);
-        if let Some(offset) = (0..CHILDREN_CHUNK).find(has_failed) {
-            let (step, index, start) = (step.clone(), from + offset, outcomes.start(offset));
-            return Ok(Some(ChildPosition { step, index, start }.task(view.task())));
-        }
-    }
-    Ok(None)
 }
 
 /// Returns the stored states of all steps, in plan order.

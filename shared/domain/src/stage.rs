@@ -12,6 +12,7 @@ use crate::index::{
 };
 use crate::notification::notifications;
 use crate::record::{Key, Outgoing, Phase, Record, StepGroup, StepState, StepStatus};
+use crate::results::queue_deliveries;
 use crate::view::View;
 
 /// A step that became ready: its worker's queue is to be woken.
@@ -81,6 +82,9 @@ pub fn stage(
     let (first_event, encoded) = if logged { append(view, events, id)? } else { (0, Vec::new()) };
     if notifies {
         promise_notifications(view, events)?;
+    }
+    if logged {
+        queue_deliveries(view, events)?;
     }
     view.drop_unchanged();
     let changes: Vec<RecordChange<'_>> = view.changes().collect();
@@ -156,6 +160,8 @@ fn add_guarded_keys(view: &View, change: &Change, keys: &mut Vec<Key>) {
         | Change::StepsAdded { .. }
         | Change::LateResultRefused { .. }
         | Change::ResultSet(_)
+        | Change::ResultRequested(_)
+        | Change::ChildBlocked(_)
         | Change::ChildrenPlanned { .. }
         | Change::ChildrenRestarted { .. }
         | Change::ChildrenStarted { .. }

@@ -69,6 +69,8 @@ impl Engine {
         let (core, later) = EngineCore::start(store, broker, clock, ids);
         let lanes = (0..LANES).map(|_| lane::start(core.clone())).collect();
         let engine = Self { core, queues: Arc::default(), lanes: Arc::new(lanes) };
+        let weak = engine.downgrade();
+        engine.core.outbox.attach(move || weak.upgrade());
         tokio::spawn(run_deferred_work(engine.downgrade(), later));
         engine
     }

@@ -11,7 +11,7 @@
 //! the same `message_id`. Clearing an entry guards the entry alone, never the header: it meets
 //! no other commit of the task, and costs no round trip where the process writes anyway.
 
-use std::sync::Mutex;
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,12 +21,12 @@ use sha2::{Digest, Sha256};
 use standfast_domain::commit::{Commit, CommitId};
 use standfast_domain::ids::TaskId;
 use standfast_domain::notification::Notification;
-use standfast_domain::record::Outgoing;
+use standfast_domain::record::{Outgoing, ResultDelivery};
 use standfast_domain::time::Span;
 use tokio::sync::{mpsc, watch};
 
-use crate::notifications;
-use crate::ports::{BATCH_MAX, BrokerMessage, MessageDestination};
+use crate::ports::{BATCH_MAX, BrokerMessage, MessageDestination, StoreError};
+use crate::{Engine, EngineError, notifications};
 
 /// Messages that may wait in the outbox of an installation. Each is about a kilobyte, so this is
 /// some ten megabytes of the store; the sweeps send as many within two minutes.
@@ -59,6 +59,8 @@ pub(crate) enum StoredPromise {
     Notification { notification: Box<Notification> },
     /// A message to one recipient.
     Message(OutgoingMessage),
+    /// The task's result.
+    Result(ResultDelivery),
 }
 
 impl StoredPromise {
@@ -66,23 +68,31 @@ impl StoredPromise {
     pub fn notification(&self) -> Option<&Notification> {
         match self {
             Self::Notification { notification } => Some(notification),
-            Self::Message(_) => None,
+            Self::Message(_) | Self::Result(_) => None,
         }
     }
 
-    /// Gives the message for the broker.
-    pub fn message(&self, task: &TaskId) -> BrokerMessage {
+    /// Returns the message for the broker, or `None` if the entry is done without one.
+    pub async fn message(
+        &self,
+        task: &TaskId,
+        outbox: &Outbox,
+    ) -> Result<Option<BrokerMessage>, EngineError> {
         let notification = match self {
-            Self::Message(message) => return message.clone().message(),
+            Self::Message(message) => return Ok(Some(message.clone().message())),
+            Self::Result(ResultDelivery { result_to }) => {
+                let message = Box::pin(outbox.engine()?.deliver_result(task, result_to)).await?;
+                return Ok(message.map(OutgoingMessage::message));
+            }
             Self::Notification { notification } => notification,
         };
-        BrokerMessage {
+        Ok(Some(BrokerMessage {
             destination: MessageDestination::Events(notifications::routing_key(notification)),
             message_id: notifications::id(task, notification),
             correlation_id: None,
             headers: Vec::new(),
             body: Bytes::from(notifications::cloud_event(task, notification).to_string()),
-        }
+        }))
     }
 }
 
@@ -150,6 +160,8 @@ pub(crate) struct Outbox {
     pub in_flight: watch::Sender<usize>,
     /// How many entries all outboxes have, and when that was counted.
     pub count_cache: Mutex<Option<(Duration, u64)>>,
+    /// Returns the engine that reads results, without keeping it alive.
+    engine: OnceLock<Box<dyn Fn() -> Option<Engine> + Send + Sync>>,
 }
 
 impl Outbox {
@@ -162,9 +174,20 @@ impl Outbox {
                 pending_clears: clearing,
                 in_flight: watch::Sender::new(0),
                 count_cache: counted,
+                engine: OnceLock::new(),
             },
             receiver,
         )
+    }
+
+    /// Connects the outbox to its engine, which is created after it.
+    pub fn attach(&self, engine: impl Fn() -> Option<Engine> + Send + Sync + 'static) {
+        self.engine.get_or_init(|| Box::new(engine));
+    }
+
+    fn engine(&self) -> Result<Engine, StoreError> {
+        let engine = self.engine.get().and_then(|upgrade| upgrade());
+        engine.ok_or_else(|| StoreError::Unavailable("the engine is shutting down".to_owned()))
     }
 
     /// Takes what may ride on a call of the store that carries `commits`.

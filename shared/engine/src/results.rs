@@ -1,11 +1,14 @@
 //! Reads task results. The rules are in [`standfast_domain::results`].
 
+mod delivery;
+
 use standfast_domain::error::{CommandRejection, DecideError};
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::record::{Key, Record, TaskState};
-use standfast_domain::results::{self, ResultStatus, TaskError};
+use standfast_domain::results::{self, BlockedChildren, ResultStatus, TaskError};
 use standfast_domain::view::View;
 
+use crate::ports::BATCH_MAX;
 use crate::{Engine, EngineError};
 
 /// The name that the SDKs give the only step of a handler call.
@@ -45,8 +48,38 @@ impl Engine {
         let mut result = self.query(view, own_result).await?;
         if let ResultStatus::Failed(error) | ResultStatus::Blocked(error) = &mut result.status {
             self.find_origin(error).await?;
+        } else if result.status == ResultStatus::Pending {
+            for children in self.query(view, results::blocked_children).await? {
+                if let Some(error) = self.blocking_error(&children).await? {
+                    result.status = ResultStatus::Blocked(error);
+                    break;
+                }
+            }
         }
         Ok(result)
+    }
+
+    /// Returns the error of a blocked child task if more are blocked than their step tolerates.
+    async fn blocking_error(
+        &self,
+        children: &BlockedChildren,
+    ) -> Result<Option<Box<TaskError>>, EngineError> {
+        let mut blocked = 0;
+        for tasks in children.tasks.chunks(BATCH_MAX) {
+            let keys: Vec<_> = tasks.iter().map(|task| (task.clone(), Key::Header)).collect();
+            for (task, header) in tasks.iter().zip(self.read_each(&keys).await?) {
+                let Some(header) = header else { continue };
+                let mut view = View::new(task.clone());
+                view.load(Key::Header, Some(header), None);
+                let child = Box::pin(self.task_result_from(&mut view)).await?;
+                let ResultStatus::Blocked(error) = child.status else { continue };
+                blocked += 1;
+                if blocked > children.tolerated {
+                    return Ok(Some(error));
+                }
+            }
+        }
+        Ok(None)
     }
 
     /// Replaces an error by that of the child task in which it originated.

@@ -101,6 +101,7 @@ pub fn prepare_submission(
         traceparent: submitted.traceparent.as_deref().and_then(trace_context::read),
         inherited: None,
         outgoing: BTreeMap::new(),
+        result_to: None,
         prewritten: false,
     })
 }

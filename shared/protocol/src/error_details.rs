@@ -1,6 +1,7 @@
 //! Exceptions, as completions, failures and results carry them.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value;
 use utoipa::ToSchema;
 
 /// An exception that a handler raised. The server shortens long values.
@@ -9,11 +10,23 @@ use utoipa::ToSchema;
 pub struct ErrorDetails {
     /// The exception's type, such as `KeyError`.
     #[serde(default, rename = "type", skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "any_as_text")]
     pub type_name: Option<String>,
     /// The stack trace, in the format of the handler's language.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "any_as_text")]
     pub stack: Option<String>,
     /// The type and message of the exception that caused this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "any_as_text")]
     pub cause: Option<String>,
+}
+
+/// Accepts any value, so that a malformed detail cannot invalidate a completion.
+fn any_as_text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
+    Ok(match Value::deserialize(deserializer)? {
+        Value::Null => None,
+        Value::String(text) => Some(text),
+        other => Some(other.to_string()),
+    })
 }

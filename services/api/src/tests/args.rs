@@ -1,7 +1,9 @@
 //! Literal input, and plans whose handlers are not deployed yet.
 
 use serde_json::{Value, json};
+use standfast_domain::canonical::digest_hex;
 
+use super::questions::PeopleFixture;
 use super::task_results::{command, rewind, succeed, with};
 use super::{TestApi, chain};
 
@@ -87,4 +89,30 @@ async fn wait_for_handlers_covers_child_plans_and_added_steps() {
     world.complete(&claim, json!({ "status": "succeeded", "then": then })).await;
     let path = format!("/v1/tasks/{}/steps/b", claim["task"].as_str().unwrap());
     assert_eq!(world.get(&path).await.json()["state"], "ready");
+}
+
+#[tokio::test]
+async fn an_approval_covers_args_and_may_replace_them_with_any_value() {
+    let people = PeopleFixture::start().await;
+    let step =
+        json!({ "id": "pay", "uses": "echo", "args": DATA, "approval": { "by": "user:ana" } });
+    let task = people.submit(step, &json!({})).await;
+    let question = people.question(&task).await;
+    assert_eq!(question["asked"]["input"], DATA);
+    assert_eq!(question["digest"], digest_hex(&question["asked"]));
+    let modify = json!({ "answer": "modify", "digest": question["digest"], "input": [DATA] });
+    let response = people.answer("ana", &task, &modify).await;
+    assert_eq!(response.status, 200, "{}", response.json());
+    assert_eq!(people.claim().await, Some(json!([DATA])));
+}
+
+#[tokio::test]
+async fn an_amendment_replaces_args() {
+    let world = TestApi::open().await;
+    let mut plan = chain(&["a", "b"]);
+    plan["steps"][1]["args"] = json!({ "old": true });
+    let task = world.submit(&plan).await;
+    command(&world, &task, "amend", json!({ "inputs": { "b": DATA } })).await;
+    succeed(&world, json!(null)).await;
+    assert_eq!(world.claim().await["input"], DATA);
 }

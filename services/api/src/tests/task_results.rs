@@ -243,11 +243,12 @@ async fn a_long_stack_keeps_both_ends_and_cannot_control_a_terminal() {
     let world = TestApi::open().await;
     let task = world.submit(&chain(&["a"])).await;
     let stack = format!("first\u{1b}\0\r\n{}\nlast", "😀".repeat(STACK_BYTES_MAX));
-    raise(&world, json!({ "stack": stack, "type": "", "cause": null })).await;
+    raise(&world, json!({ "stack": stack, "type": "", "cause": [1] })).await;
     let error = result(&world, &task).await["error"].clone();
     let stack = error["stack"].as_str().unwrap();
     assert!(stack.starts_with("first\\u{1b}\\u{0}\n") && stack.ends_with("😀\nlast"));
     assert!(stack.len() <= STACK_BYTES_MAX);
+    assert_eq!(error["cause"], "[1]");
     assert_eq!((error.get("type"), &error["reason"]), (None, &json!("retryable")));
 }
 
@@ -271,4 +272,42 @@ async fn an_approval_is_pending_and_a_rejection_blocks() {
     assert_eq!(current(&world, &task).await["status"], "pending");
     command(&world, &task, "steps/a/answers", json!({ "answer": "reject" })).await;
     assert_eq!(result(&world, &task).await["error"]["reason"], "rejected");
+}
+
+fn pausing_plan() -> Value {
+    let mut plan = chain(&["leaf"]);
+    plan["steps"][0]["on_failure"] = json!("pause");
+    plan
+}
+
+#[tokio::test]
+async fn a_held_grandchild_blocks_the_root_until_it_is_retried() {
+    let world = TestApi::open().await;
+    let task = world.submit(&parent_of(&parent_of(&pausing_plan()))).await;
+    for stack in ["first", "second"] {
+        let (blocked, claim) =
+            tokio::join!(result(&world, &task), raise(&world, json!({ "stack": stack })));
+        assert_eq!(blocked["status"], "blocked");
+        assert_eq!(blocked["error"]["stack"], stack);
+        let leaf = claim["task"].as_str().unwrap();
+        assert_eq!(blocked["error"]["task"], leaf);
+        command(&world, leaf, "steps/leaf/answers", json!({ "answer": "retry" })).await;
+        assert_eq!(current(&world, &task).await["status"], "pending");
+    }
+    succeed(&world, json!(null)).await;
+    assert_eq!(output(&world, &task).await["completed"], 1);
+}
+
+#[tokio::test]
+async fn a_race_is_only_blocked_when_no_child_can_win() {
+    let world = TestApi::open().await;
+    let mut plan = parent_of(&pausing_plan());
+    plan["steps"][0]["join"] = json!("any");
+    plan["steps"][0]["with"]["each"] = json!([1, 2]);
+    let task = world.submit(&plan).await;
+    raise(&world, json!({})).await;
+    world.api.engine().close_outbox(PATIENCE).await;
+    assert_eq!(current(&world, &task).await["status"], "pending");
+    raise(&world, json!({})).await;
+    assert_eq!(result(&world, &task).await["status"], "blocked");
 }

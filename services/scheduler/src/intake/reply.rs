@@ -15,9 +15,14 @@ pub(super) fn reply_to(delivery: &Delivery, reply: &impl Serialize) -> Option<Ou
     Some(OutgoingMessage {
         to: Recipient::Reply(delivery.reply_to.clone()?),
         message_id: reply_id(delivery.message_id.as_deref().unwrap_or("none")),
-        correlation_id: delivery.correlation_id.clone().or(delivery.message_id.clone()),
+        correlation_id: correlation_id(delivery),
         body: serde_json::to_value(reply).expect("plain data"),
     })
+}
+
+/// Returns the correlation ID of the reply and the result.
+pub(super) fn correlation_id(delivery: &Delivery) -> Option<String> {
+    delivery.correlation_id.clone().or_else(|| delivery.message_id.clone())
 }
 
 /// Names a reply after its request. A request's id may be as long as AMQP allows, so its end

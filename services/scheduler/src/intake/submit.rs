@@ -1,24 +1,29 @@
 //! Takes a `submit` message: its plan becomes a task, its reply is promised with it.
 
 use serde_json::Value;
-use standfast_domain::decide::Submission;
+use standfast_domain::decide::{Command, Submission};
 use standfast_domain::ids::TaskId;
 use standfast_domain::permissions::Permission;
 use standfast_domain::plan::Fault;
-use standfast_domain::record::{Key, Record};
+use standfast_domain::record::{Key, Record, ResultQueue};
 use standfast_engine::EngineError;
 use standfast_engine::outbox::OutgoingMessage;
 use standfast_engine::ports::Delivery;
 use standfast_engine::submission::{PlanRejection, SubmissionInput, prepare_authorized};
 use standfast_engine::tokens::Identity;
-use standfast_protocol::amqp::{SubmitReply, TRACEPARENT_HEADER};
+use standfast_protocol::amqp::{RESULT_TO_HEADER, SubmitReply, TRACEPARENT_HEADER};
 use standfast_protocol::paths::{self, fill};
 use standfast_protocol::problem::ProblemKind;
 use standfast_protocol::tasks::{SubmitRequest, SubmitResponse, TaskState};
 
 use super::problems::{refusal_problem, refused, refused_with_faults};
-use super::reply::{reply_to, task_state};
+use super::reply::{correlation_id, reply_to, task_state};
 use super::{Intake, IntakeAnswer, IntakeError, body, header};
+
+/// Bytes of a queue name in AMQP 0-9-1.
+const QUEUE_NAME_BYTES_MAX: usize = 255;
+/// RabbitMQ's pseudo-queue for direct replies, which it only resolves in `reply_to`.
+const DIRECT_REPLY: &str = "amq.rabbitmq.reply-to";
 
 impl Intake {
     pub(super) async fn submit(&self, delivery: &Delivery) -> Result<IntakeAnswer, IntakeError> {
@@ -37,11 +42,22 @@ impl Intake {
         let task = TaskId::keyed(&submission.submitted_by, key);
         let promised = accepted_reply(delivery, &task);
         submission.outgoing = promised.iter().map(OutgoingMessage::entry).collect();
+        let result_to = result_queue(delivery)?;
+        submission.result_to.clone_from(&result_to);
         let (task, created) =
             self.engine.submit(submission).await.map_err(|error| match error {
                 EngineError::Refused(refusal) => refusal_problem(&refusal),
                 EngineError::Store(_) => IntakeError::RetryLater(error),
             })?;
+        // A duplicate may come from a restarted publisher with a new queue. If retention removes
+        // the task first, the retry creates it again.
+        if let Some(queue) = result_to.filter(|_| !created) {
+            let (request, by) = (Command::RequestResult(queue), by.principal.clone());
+            self.engine
+                .execute(&task, request, by, Vec::new())
+                .await
+                .map_err(IntakeError::RetryLater)?;
+        }
         self.answer(&task, created, promised).await.map_err(IntakeError::RetryLater)
     }
 
@@ -105,6 +121,19 @@ impl Intake {
             }
         })
     }
+}
+
+/// Returns the queue in which the publisher wants the task's result.
+fn result_queue(delivery: &Delivery) -> Result<Option<ResultQueue>, IntakeError> {
+    let Some(queue) = header(delivery, RESULT_TO_HEADER) else { return Ok(None) };
+    if queue.is_empty() || queue.len() > QUEUE_NAME_BYTES_MAX || queue == DIRECT_REPLY {
+        let detail = format!(
+            "header `{RESULT_TO_HEADER}`: expected the name of a declared queue, 1 to \
+             {QUEUE_NAME_BYTES_MAX} bytes long; `{DIRECT_REPLY}` only works in `reply_to`"
+        );
+        return Err(refused(ProblemKind::InvalidRequest, detail));
+    }
+    Ok(Some(ResultQueue { queue: queue.to_owned(), correlation_id: correlation_id(delivery) }))
 }
 
 /// Makes the reply that is promised with the creation of a task: it is `queued` then.

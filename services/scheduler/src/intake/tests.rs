@@ -2,6 +2,7 @@
 
 mod envelopes;
 mod rejections;
+mod results;
 mod signals;
 mod stops;
 

@@ -59,6 +59,8 @@ pub enum ChildrenCommand {
     Detach,
     /// These have ended.
     End(Vec<EndedChild>),
+    /// This one waits for an operator after a failure.
+    Blocked(ChildPosition),
     /// Enough have completed: the step succeeds with this output.
     Join(Payload),
 }
@@ -81,6 +83,7 @@ pub(super) fn decide(
             };
             Ok(left.map_or_else(Decision::unchanged, Decision::from))
         }
+        ChildrenCommand::Blocked(child) => blocked(view, child),
         ChildrenCommand::Detach => detach(view, step),
         ChildrenCommand::End(ended) => end(view, step, ended, given),
         ChildrenCommand::Join(output) => join(view, step, output),
@@ -320,6 +323,19 @@ fn end(
         decision.payloads.extend(failed.payloads);
     }
     Ok(decision)
+}
+
+/// Records that an open child task is blocked. A repeated report is recorded too: the child may
+/// have been retried in between, and callers that wait for this task's result must check again.
+fn blocked(view: &View, child: &ChildPosition) -> Result<Decision, DecideError> {
+    let Some(all) = children(view, &child.step)? else { return Ok(Decision::unchanged()) };
+    let outcomes = view.child_outcomes(&child.step, child.index)?;
+    let offset = child.index % CHILDREN_CHUNK;
+    let is_open = child.index < all.total && outcomes.get(offset).is_none() && all.open() > 0;
+    Ok(match is_open && outcomes.start(offset) == child.start {
+        true => Change::ChildBlocked(child.clone()).into(),
+        false => Decision::unchanged(),
+    })
 }
 
 /// True while a step waits for its tasks, and its task for it.

@@ -44,7 +44,9 @@ use crate::event::Change;
 use crate::hold::Answer;
 use crate::ids::{HandlerName, Principal, StepId, TaskId, WorkerId};
 use crate::outcome::Outcome;
-use crate::record::{ClaimRequestId, Key, NotAppliedReason, Payload, Record, StopMode};
+use crate::record::{
+    ClaimRequestId, Key, NotAppliedReason, Payload, Record, ResultQueue, StopMode,
+};
 use crate::stop_plan::StopPlanBasis;
 use crate::time::{Span, Time};
 use crate::view::{Attempt, View};
@@ -280,6 +282,8 @@ pub enum Command {
     Amend(Box<AmendRequest>),
     /// Change what the task may do.
     ChangeLease(Box<LeaseRequest>),
+    /// Publish the task's result to a queue whenever it stops being pending.
+    RequestResult(ResultQueue),
     /// Note that another task is forked from this one.
     NoteFork {
         /// The other task.
@@ -373,6 +377,7 @@ pub fn prefetch_keys(command: &Command) -> Vec<Key> {
         Command::HandOver { .. } => keys = vec![Key::Header, Key::Owner],
         Command::Amend(_) => keys = vec![Key::Header, Key::Owner, Key::Meta],
         Command::NoteFork { .. } => keys = vec![Key::Header, Key::Forks],
+        Command::RequestResult(_) => keys = vec![Key::Header, Key::ResultQueues],
         Command::Detach => keys = vec![Key::Header, Key::Meta, Key::Owner],
         Command::ReleaseStep { step, .. }
         | Command::NotifyDependents { step }
@@ -468,12 +473,8 @@ pub fn decide(
             timer::fire(view, step.as_ref(), (*kind, why.as_deref()), given)
         }
         Command::Answer { step, answer, note, effect, receipt } => {
-            let said = answer::HoldAnswer {
-                answer: *answer,
-                note: note.as_deref(),
-                effect: effect.as_deref(),
-                receipt: receipt.as_ref(),
-            };
+            let (note, effect, receipt) = (note.as_deref(), effect.as_deref(), receipt.as_ref());
+            let said = answer::HoldAnswer { answer: *answer, note, effect, receipt };
             answer::decide(view, step.as_ref(), &said, given)
         }
         Command::AnswerAsk(said) => ask::answer(view, said, given),
@@ -493,6 +494,7 @@ pub fn decide(
         Command::Amend(wanted) => amend::decide(view, wanted),
         Command::ChangeLease(wanted) => lease::change(view, wanted, given),
         Command::NoteFork { task, checkpoint } => inherit::note_fork(view, task, *checkpoint),
+        Command::RequestResult(queue) => results::request(view, queue),
         Command::Detach => detach::decide(view),
         Command::IndexEntriesCleared => index_entries_cleared(view),
     }

@@ -4,7 +4,8 @@ use super::{Decision, digest};
 use crate::error::DecideError;
 use crate::event::{Change, SetResult};
 use crate::ids::StepId;
-use crate::record::{Key, Payload, Record};
+use crate::record::{Key, Payload, Record, ResultQueue};
+use crate::results::{may_have_result, result_queues};
 use crate::view::View;
 
 /// Adds a new result to a decision. `step` is `None` for the plan's `output`.
@@ -19,4 +20,12 @@ pub(super) fn set(
     decision.changes.push(Change::ResultSet(set));
     decision.payloads.push((Key::Result(number), Record::Payload(value.clone())));
     Ok(())
+}
+
+/// Registers a queue for the result. A known queue is only registered again if that resends it.
+pub(super) fn request(view: &View, queue: &ResultQueue) -> Result<Decision, DecideError> {
+    if !may_have_result(view.header()?) && result_queues(view)?.contains(queue) {
+        return Ok(Decision::unchanged());
+    }
+    Ok(Change::ResultRequested(queue.clone()).into())
 }

@@ -14,6 +14,7 @@ use crate::ids::{Principal, StepId};
 use crate::plan::{OnFailure, Plan, StepPlan, graph};
 use crate::record::{
     DEPENDENTS_CHUNK, Definition, Dependent, Key, LIST_CHUNK, Meta, Outgoing, ParentLink, Record,
+    ResultQueue,
 };
 use crate::time::{Span, Time};
 use crate::view::View;
@@ -51,6 +52,8 @@ pub struct Submission {
     pub inherited: Option<Box<Inheritance>>,
     /// Messages that are promised with the task's creation, by their ids within the task.
     pub outgoing: BTreeMap<String, Value>,
+    /// The queue to which the task's result is published.
+    pub result_to: Option<ResultQueue>,
     /// True if its records but those of [`is_written_at_creation`] were written before, since they
     /// are too many for one commit.
     pub prewritten: bool,
@@ -107,13 +110,14 @@ pub(super) fn decide(
         payloads.extend(chunks(&roots, ROOTS_CHUNK, Key::Roots));
     }
     payloads.extend(submission.inherited.iter().flat_map(|inherited| inherited.records()));
-    let changes = vec![Change::TaskSubmitted {
+    let mut changes = vec![Change::TaskSubmitted {
         kind: plan.kind.clone(),
         owner: plan.owner.clone().unwrap_or_else(|| submission.submitted_by.clone()),
         steps: u32::try_from(plan.steps.len()).expect("fewer than the limit of steps"),
         plan_sha256: submission.sha256.clone(),
         records_sha256,
     }];
+    changes.extend(submission.result_to.clone().map(Change::ResultRequested));
     Ok(Decision { changes, payloads })
 }
 

@@ -13,7 +13,10 @@ use crate::lease::WaitingStep;
 use crate::outcome::{ErrorDetails, FailureClass};
 use crate::plan::OnStop;
 use crate::record::is_zero_u64 as is_zero;
-use crate::record::{AskState, Claim, NotAppliedReason, SkipReason, StopMode, TaskOutcome};
+use crate::record::{
+    AskState, ChildPosition, Claim, NotAppliedReason, ResultQueue, SkipReason, StopMode,
+    TaskOutcome,
+};
 use crate::time::{Span, Time};
 
 /// One thing that happened to a task.
@@ -208,6 +211,10 @@ pub enum Change {
     LateResultRefused(LateResult),
     /// The task's result was set.
     ResultSet(SetResult),
+    /// A publisher asked for the task's result.
+    ResultRequested(ResultQueue),
+    /// A child task waits for an operator after a failure.
+    ChildBlocked(ChildPosition),
     /// An attempt is about to change something outside.
     EffectIntended {
         /// The step.

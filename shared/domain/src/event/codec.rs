@@ -19,7 +19,10 @@ impl Change {
     /// The lowest format that knows it.
     fn format(&self) -> u32 {
         match self {
-            Self::ResultSet(_) | Self::AttemptFailed { error: Some(_), .. } => RESULTS_FORMAT,
+            Self::ResultSet(_)
+            | Self::ResultRequested(_)
+            | Self::ChildBlocked(_)
+            | Self::AttemptFailed { error: Some(_), .. } => RESULTS_FORMAT,
             Self::StepInherited(_) | Self::TaskForked(_) | Self::StepsRewound(_) => FORK_FORMAT,
             Self::TaskRewound(rewinding) if !rewinding.adopted.is_empty() || rewinding.left > 0 => {
                 FORK_FORMAT

@@ -7,8 +7,8 @@ use crate::event::{Change, EndedChildren, Event};
 use crate::ids::StepId;
 use crate::plan::OnStop;
 use crate::record::{
-    CHILDREN_CHUNK, ChildNotice, ChildrenState, JoinStatus, Key, Record, RewoundChildren,
-    StepStatus, TaskOutcome,
+    CHILDREN_CHUNK, ChildNotice, ChildPosition, ChildrenState, JoinStatus, Key, Record,
+    RewoundChildren, StepStatus, TaskOutcome,
 };
 use crate::view::View;
 
@@ -50,6 +50,14 @@ pub(super) fn planned(view: &mut View, event: &Event) -> Result<(), DecideError>
         None => ChildrenState::new(*count),
     };
     replace(view, step, &before, ChildrenState { share: share.clone(), ..after })
+}
+
+pub(super) fn blocked(view: &mut View, child: &ChildPosition) -> Result<(), DecideError> {
+    let mut outcomes = view.child_outcomes(&child.step, child.index)?;
+    outcomes.mark_blocked(child.index % CHILDREN_CHUNK);
+    let key = Key::Children(child.step.clone(), child.index / CHILDREN_CHUNK);
+    view.put(key, Some(Record::Children(outcomes)))?;
+    view.edit_header(|header| header.has_blocked_child = true)
 }
 
 fn has_not_completed(outcome: Option<TaskOutcome>) -> bool {

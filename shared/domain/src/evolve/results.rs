@@ -1,9 +1,10 @@
-//! Tracks which of a task's results applies.
+//! Tracks which of a task's results applies, and who receives it.
 
 use crate::error::DecideError;
 use crate::event::SetResult;
 use crate::ids::StepId;
-use crate::results::step_states;
+use crate::record::{Key, RESULT_QUEUES_MAX, Record, ResultQueue};
+use crate::results::{result_queues, step_states};
 use crate::view::View;
 
 pub(super) fn set(view: &mut View, set: &SetResult) -> Result<(), DecideError> {
@@ -30,4 +31,13 @@ pub(super) fn choose(view: &mut View) -> Result<(), DecideError> {
     }
     let latest = step_states(view)?.iter().map(|(_, state)| state.result).max().unwrap_or(0);
     view.edit_header(|header| header.result = latest)
+}
+
+pub(super) fn requested(view: &mut View, queue: &ResultQueue) -> Result<(), DecideError> {
+    let mut queues = result_queues(view)?.to_vec();
+    queues.retain(|other| other != queue);
+    queues.push(queue.clone());
+    queues.drain(..queues.len().saturating_sub(RESULT_QUEUES_MAX));
+    view.put(Key::ResultQueues, Some(Record::ResultQueues(queues)))?;
+    view.edit_header(|header| header.has_result_queues = true)
 }

@@ -208,7 +208,7 @@ impl ChildrenState {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChildOutcomes {
     /// A letter for each: `c`ompleted, `f`ailed, `x` cancelled, or `.` while it is open. Those
-    /// behind its end are open too.
+    /// behind its end are open too. `b` is an open task that has reported being blocked.
     pub outcomes: String,
     /// How often those were started that were started more than once, by their place in the chunk.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -216,6 +216,7 @@ pub struct ChildOutcomes {
 }
 
 const OPEN: u8 = b'.';
+const BLOCKED: u8 = b'b';
 
 impl ChildOutcomes {
     /// Gives how the child in a place of the chunk has ended, if it has.
@@ -241,6 +242,20 @@ impl ChildOutcomes {
             Some(TaskOutcome::Cancelled) => b'x',
             None => OPEN,
         };
+        self.fill(places, letter);
+    }
+
+    /// Marks an open child task as blocked. The mark stays until the task ends.
+    pub fn mark_blocked(&mut self, offset: u32) {
+        self.fill(offset..offset + 1, BLOCKED);
+    }
+
+    /// Returns the offsets of the open child tasks that were marked as blocked.
+    pub fn blocked(&self) -> impl Iterator<Item = u32> {
+        (0..).zip(self.outcomes.bytes()).filter(|(_, it)| *it == BLOCKED).map(|(offset, _)| offset)
+    }
+
+    fn fill(&mut self, places: std::ops::Range<u32>, letter: u8) {
         let mut letters = std::mem::take(&mut self.outcomes).into_bytes();
         if letters.len() < places.end as usize {
             letters.resize(places.end as usize, OPEN);

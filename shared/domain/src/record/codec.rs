@@ -8,8 +8,8 @@ use super::{
     AttemptLog, CHILDREN_FORMAT, ChildNotice, ChildOutcomes, ChildrenState, Claim, Confirmation,
     Definition, Dependent, Effect, Effects, FIRST_FORMAT, FORK_FORMAT, FORMAT, Fork, Gate, Header,
     InheritedStep, Key, LEASE_FORMAT, Meta, Outgoing, Ownership, PEOPLE_FORMAT, Payload, Phase,
-    RESULTS_FORMAT, RoundFailure, SUSPENDED_TIMERS_FORMAT, Signals, StepState, StepStatus,
-    UploadTotals,
+    RESULTS_FORMAT, ResultQueue, RoundFailure, SUSPENDED_TIMERS_FORMAT, Signals, StepState,
+    StepStatus, UploadTotals,
 };
 use crate::hold::{Hold, HoldReason};
 use crate::ids::StepId;
@@ -73,6 +73,8 @@ pub enum Record {
     Inherited(Box<InheritedStep>),
     /// See [`Fork`].
     Forks(Vec<Fork>),
+    /// See [`ResultQueue`].
+    ResultQueues(Vec<ResultQueue>),
 }
 
 /// Says why stored bytes could not be read.
@@ -131,7 +133,12 @@ impl Record {
     /// Returns true if it contains a field that [`RESULTS_FORMAT`] introduced.
     fn needs_results_format(&self) -> bool {
         match self {
-            Self::Header(header) => header.results > 0,
+            Self::Header(header) => {
+                header.results > 0 || header.has_result_queues || header.has_blocked_child
+            }
+            Self::ResultQueues(_) => true,
+            Self::Outgoing(outgoing) => outgoing.message.get("result_to").is_some(),
+            Self::Children(outcomes) => outcomes.blocked().next().is_some(),
             Self::Meta(meta) => {
                 meta.output.is_some() || meta.wait_for_handlers || meta.inherited_results > 0
             }
@@ -255,6 +262,7 @@ impl Record {
             Self::UploadTotals(record) => serde_json::to_writer(out, record),
             Self::Lease(record) => serde_json::to_writer(out, record),
             Self::Inherited(record) => serde_json::to_writer(out, record),
+            Self::ResultQueues(record) => serde_json::to_writer(out, record),
             Self::Forks(record) => serde_json::to_writer(out, record),
         };
         done.expect("records hold only what JSON can carry");
@@ -305,6 +313,7 @@ impl Record {
             Key::UploadTotals(..) => serde_json::from_slice(json).map(Self::UploadTotals),
             Key::Lease => serde_json::from_slice(json).map(Self::Lease),
             Key::Inherited(_) => serde_json::from_slice(json).map(Self::Inherited),
+            Key::ResultQueues => serde_json::from_slice(json).map(Self::ResultQueues),
             Key::Forks => serde_json::from_slice(json).map(Self::Forks),
         };
         decoded.map_err(|error| malformed(error.to_string()))

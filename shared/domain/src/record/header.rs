@@ -290,6 +290,13 @@ pub struct Header {
     /// another one is chosen when the task completes.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub result: u32,
+    /// Whether a publisher has asked for the result.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_result_queues: bool,
+    /// Whether a child task has reported that it is blocked. This is a hint: it is only cleared
+    /// when all child tasks have ended.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_blocked_child: bool,
     /// The log's envelope: the number that the next event gets.
     pub next_event: u64,
     /// The log's envelope: the hash of the last event, in hex.
@@ -345,6 +352,8 @@ impl Header {
             remove_at: None,
             results: 0,
             result: 0,
+            has_result_queues: false,
+            has_blocked_child: false,
             next_event: 0,
             hash: FIRST_HASH.to_owned(),
         }

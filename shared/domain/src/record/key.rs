@@ -46,6 +46,8 @@ pub enum Key {
     Output(StepId, u32),
     /// A task result set by a handler or by the plan's `output`, numbered from 1.
     Result(u32),
+    /// The queues to which the result is published.
+    ResultQueues,
     /// The task's input since a round in which somebody has corrected it.
     Input(u32),
     /// The artifacts of the step's last success.
@@ -126,6 +128,7 @@ impl Key {
             | Self::SuspendedTimer(_)
             | Self::Children(..)
             | Self::Forks
+            | Self::ResultQueues
             | Self::AncestorGate(_)
             | Self::Log(..)
             | Self::Outgoing(_)
@@ -194,6 +197,7 @@ impl Key {
             Self::SuspendedTimer(number) => format!("suspended/{number}"),
             Self::Children(step, chunk) => numbered("children/", step, *chunk),
             Self::Inherited(step) => ["inherited/", step.as_str()].concat(),
+            Self::ResultQueues => "result-to".to_owned(),
             Self::Forks => "forks".to_owned(),
             Self::Signals => "signals".to_owned(),
             Self::Signal(number) => format!("signal/{number}"),

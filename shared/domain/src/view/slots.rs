@@ -88,6 +88,7 @@ fn slot_position(key: &Key) -> SlotPosition<'_> {
         | Key::Card(..)
         | Key::Output(..)
         | Key::Result(_)
+        | Key::ResultQueues
         | Key::Input(_)
         | Key::Artifacts(_)
         | Key::Failure(_)

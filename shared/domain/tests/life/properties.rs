@@ -275,6 +275,10 @@ fn children_command(world: &mut DomainHarness, step: StepId, deed: &RandomAction
         1 => ChildrenCommand::Leave,
         2..=4 => ChildrenCommand::Join(Payload::Inline(serde_json::json!({}))),
         5 | 6 => ChildrenCommand::Start(u32::from(deed.which % 4)),
+        7 => {
+            let child = ended(&step, u32::from(deed.which % 3), 1, TaskOutcome::Failed);
+            ChildrenCommand::Blocked(child.position)
+        }
         // Late, twice and out of order; by a start that another one has followed, too.
         how => {
             let outcomes = [TaskOutcome::Completed, TaskOutcome::Failed, TaskOutcome::Cancelled];

@@ -270,6 +270,8 @@ fn is_late(change: &Change) -> bool {
         Change::IndexEntriesCleared
             | Change::LateResultRefused { .. }
             | Change::ResultSet(_)
+            | Change::ResultRequested(_)
+            | Change::ChildBlocked(_)
             | Change::EffectConfirmed { .. }
             | Change::EffectNotApplied { .. }
             | Change::HoldAnswered { .. }

@@ -174,6 +174,7 @@ impl Family<'_> {
             traceparent: meta.traceparent.clone(),
             inherited: None,
             outgoing: BTreeMap::new(),
+            result_to: None,
             prewritten: false,
         }
     }

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures::future::join_all;
 use serde::Deserialize;
 use standfast_domain::commit::{Commit, CommitId, IndexChange, IndexScope, Scope, StoredRecord};
 use standfast_domain::ids::{Partition, TaskId};
@@ -13,7 +14,7 @@ use tokio::sync::mpsc;
 use super::EngineCore;
 use crate::crash;
 use crate::outbox::{OUTBOX_MAX, OutboxEntry, OutboxSummary, OutgoingMessage, StoredPromise};
-use crate::ports::{BrokerError, LoadRequest, StoreError};
+use crate::ports::{BrokerError, BrokerMessage, LoadRequest, StoreError};
 use crate::{Engine, EngineError};
 
 /// How long a message may wait for the broker's confirm.
@@ -47,15 +48,23 @@ impl EngineCore {
         let mut sent = OutboxSummary::default();
         let mut messages = Vec::new();
         let mut of = Vec::new();
-        for promise in promises {
-            match StoredPromise::deserialize(&promise.outgoing.message) {
-                Ok(stored) => {
-                    messages.push(stored.message(&promise.task));
+        let prepared = join_all(promises.iter().map(|entry| self.prepare_entry(entry))).await;
+        for (promise, prepared) in promises.iter().zip(prepared) {
+            match prepared {
+                Ok((stored, Some(message))) => {
+                    messages.push(message);
                     of.push((promise, stored));
                 }
+                // A rejection means that the task has been removed.
+                Ok((_, None)) | Err(EngineError::Refused(_)) => {
+                    let commit = clear_commit(self.commit_id(), promise);
+                    self.outbox.pending_clears.lock().expect("no panic while held").push(commit);
+                }
                 Err(error) => {
-                    tracing::error!(task = %promise.task, id = promise.id, %error,
-                        "outgoing message cannot be read; it stays in the outbox");
+                    if !error.is_outage() {
+                        tracing::error!(task = %promise.task, id = promise.id, %error,
+                            "outgoing message cannot be read; it stays in the outbox");
+                    }
                     sent.unconfirmed += 1;
                 }
             }
@@ -90,6 +99,16 @@ impl EngineCore {
         }
         self.counters.count_outgoing(sent);
         sent
+    }
+
+    async fn prepare_entry(
+        &self,
+        entry: &OutboxEntry,
+    ) -> Result<(StoredPromise, Option<BrokerMessage>), EngineError> {
+        let stored = StoredPromise::deserialize(&entry.outgoing.message)
+            .map_err(|error| StoreError::Corrupt(error.to_string()))?;
+        let message = stored.message(&entry.task, &self.outbox).await?;
+        Ok((stored, message))
     }
 
     /// Clears entries with a call of their own, as far as no other write has taken them along.

@@ -20,6 +20,7 @@ pub(super) fn is_folded(key: &Key) -> bool {
             | Key::SuspendedTimer(_)
             | Key::Children(..)
             | Key::Notice
+            | Key::ResultQueues
             | Key::Lease
     )
 }

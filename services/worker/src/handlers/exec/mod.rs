@@ -43,7 +43,7 @@
 //!
 //! ```json
 //! { "output": {"words": 812}, "artifacts": ["notes.md"], "cost": {"usd": "0.12"},
-//!   "checkpoint": "drafted", "then": [{"id": "check", "uses": "exec"}] }
+//!   "checkpoint": "drafted", "then": [{"id": "check", "uses": "exec"}], "task_result": 812 }
 //! ```
 //!
 //! or, instead of a success, with any exit code:

@@ -344,10 +344,10 @@ async fn much_stderr_is_kept_by_its_end() {
 #[tokio::test]
 async fn an_outcome_file_decides() {
     let text = r#"{"output":{"n":1},"artifacts":["a"],"cost":{"usd":"0.5"},"checkpoint":"c",
-                   "then":[{"id":"s"}]}"#;
+                   "then":[{"id":"s"}],"task_result":null}"#;
     let success = succeeded(outcome(text, "echo ignored").await);
     let expected = HandlerSuccess {
-        result: None,
+        result: Some(Value::Null),
         output: json!({ "n": 1 }),
         artifacts: vec!["a".to_owned()],
         cost: Amounts::of(USD, 500_000),

@@ -264,6 +264,20 @@ async fn a_write_under_way_is_not_given_up_when_told_to_end() {
 }
 
 #[tokio::test]
+async fn literal_fields_are_sent_without_resolving_secrets() {
+    let server = HttpTestServer::new(|_| whole("200", "", b"")).await;
+    let directory = tempfile::tempdir().unwrap();
+    let text = json!({ "k": "${{secrets.TOKEN}}" });
+    let input = json!({ "url": server.base_url, "headers": text, "query": text });
+    let mut job = job(directory.path(), input);
+    job.literal = standfast_domain::plan::LiteralInput::Fields(["headers".to_owned()].into());
+    succeeded(HttpHandler::new(true).unwrap().run(job).await);
+    let request = &server.requests()[0];
+    assert!(request.starts_with("GET /?k=hunter2-hunter2 "), "{request}");
+    assert!(request.contains("k: ${{secrets.TOKEN}}\r\n"), "{request}");
+}
+
+#[tokio::test]
 async fn secrets_are_sent_and_masked() {
     let server = HttpTestServer::new(|path| {
         let echo = format!("x-echo: {path}\r\n");

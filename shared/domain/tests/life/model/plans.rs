@@ -14,7 +14,7 @@ use standfast_domain::plan::{
     OnChildFailure, OnExpiry, OnFailure, OnStop, Plan, Retry, StepPlan, TimeSpec, Timeouts,
     UndoPlan, Uses, graph,
 };
-use standfast_domain::record::EffectClass;
+use standfast_domain::record::{EffectClass, ResultQueue};
 use standfast_domain::time::Span;
 
 /// A step's name.
@@ -133,6 +133,7 @@ pub fn submission(plan: Plan) -> Submission {
         traceparent: None,
         inherited: None,
         outgoing: BTreeMap::new(),
+        result_to: None,
         prewritten: false,
     }
 }
@@ -291,6 +292,7 @@ pub fn submissions() -> impl Strategy<Value = Submission> {
         let when = TimeSpec::In(Span::from_secs(40));
         let mut submission = submission(plan(steps, last));
         submission.plan.output = (main[0].named % 4 == 0).then(|| json!("of the plan"));
+        submission.result_to = Some(ResultQueue { queue: "q".to_owned(), correlation_id: None });
         submission.plan.deadline = then.map(|then| Deadline { when, then });
         submission.plan.lease = match deadline {
             3 => lease(&[(ATTEMPTS, 3), (FAILURES, 1)], None),

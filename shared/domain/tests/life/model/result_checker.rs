@@ -16,12 +16,19 @@ pub struct ResultChecker {
     last_step: StepId,
     /// The results of steps that have not been reopened since, oldest first.
     set: Vec<(StepId, Record)>,
+    /// Whether the task was pending after the previous commit.
+    was_pending: bool,
 }
 
 impl ResultChecker {
     pub fn new(submission: &Submission) -> Self {
         let last_step = submission.plan.steps.last().expect("a plan has a step").id.clone();
-        Self { output: submission.plan.output.clone(), last_step, set: Vec::new() }
+        Self {
+            output: submission.plan.output.clone(),
+            last_step,
+            set: Vec::new(),
+            was_pending: true,
+        }
     }
 
     /// Starts with the results of the task from which this one was forked.
@@ -49,9 +56,15 @@ impl ResultChecker {
         }
     }
 
-    pub fn check(&self, task: &TaskId, now: &Records) {
+    pub fn check(&mut self, task: &TaskId, now: &Records) {
         let Record::Header(header) = &now[&Key::Header] else { panic!("no header") };
-        match (evaluate_on(&mut view_of(task, now), status).expect("a status"), header.state) {
+        let status = evaluate_on(&mut view_of(task, now), status).expect("a status");
+        let was_pending = std::mem::replace(&mut self.was_pending, status == ResultStatus::Pending);
+        if was_pending && !self.was_pending && header.has_result_queues {
+            let delivery = Key::Outgoing(format!("result-{}-0", header.next_event));
+            assert!(now.contains_key(&delivery), "{status:?} is not published");
+        }
+        match (status, header.state) {
             (ResultStatus::Completed(result), TaskState::Completed) => {
                 assert_eq!(Record::Payload(result), self.expected(now))
             }
