@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use standfast_tests::binary;
 use standfast_tests::namespace::amqp_url;
 use standfast_tests::processes::{ServiceInstallation, output_text};
@@ -138,6 +138,34 @@ fn signal_forks_and_families(run: impl Fn(&[&str]) -> String) -> Vec<String> {
     ids
 }
 
+/// Checks the stored exception of a blocked child task and skips its step, then signals the other
+/// tasks. Returns all tasks with the results that they must have.
+fn unblock_results(run: impl Fn(&[&str]) -> String) -> Vec<(String, Value)> {
+    let page: Value = serde_json::from_str(&run(&["list", "--json"])).unwrap();
+    let mut tasks = Vec::new();
+    for task in page["tasks"].as_array().unwrap() {
+        let id = task["id"].as_str().unwrap();
+        assert!(run(&["verify", id]).contains("the chain is whole"));
+        let result = match task["kind"].as_str().unwrap() {
+            "template" => json!({ "text": "naïve ${{ secrets.KEY }}" }),
+            "setter" => json!(42),
+            _ => {
+                let page: Value = serde_json::from_str(&run(&["children", id, "--json"])).unwrap();
+                let child = page["children"][0]["id"].as_str().unwrap();
+                assert!(run(&["verify", child]).contains("the chain is whole"));
+                assert!(run(&["steps", child, "--json"]).contains("lookup.py, line 3"));
+                run(&["answer", &format!("{child}/raise"), "skip"]);
+                let all = json!([{ "task": child, "status": "completed", "output": "done" }]);
+                json!({ "total": 1, "completed": 1, "failed": 0, "cancelled": 0, "results": all })
+            }
+        };
+        tasks.push((id.to_owned(), result));
+    }
+    assert_eq!(tasks.len(), 4, "three plans and a fork");
+    run(&["signal", "go"]);
+    tasks
+}
+
 /// Runs a command on a copy of a stored folder and gives what it printed; it must end with 0.
 fn runner(name: &str) -> impl Fn(&[&str]) -> String {
     let place = tempfile::tempdir().unwrap();
@@ -212,9 +240,21 @@ fn a_folder_of_format_6_opens_whole_and_its_forks_and_families_go_on() {
     }
 }
 
+#[test]
+fn a_folder_of_format_7_opens_intact_and_its_tasks_complete() {
+    let run = runner("format-7/embedded");
+    for (id, _) in unblock_results(&run) {
+        run(&["run", "--resume", &id]);
+        assert!(run(&["verify", &id]).contains("the chain is whole"));
+    }
+}
+
 /// Starts an installation over a Redis that an earlier version has left, and has `go_on` move its
-/// tasks; gives those that must complete to whoever waits for them.
-async fn check_redis(name: &str, go_on: impl Fn(&dyn Fn(&[&str]) -> String) -> Vec<String>) {
+/// tasks; it returns those that must complete. Returns their results.
+async fn check_redis(
+    name: &str,
+    go_on: impl FnOnce(&dyn Fn(&[&str]) -> String) -> Vec<String>,
+) -> Vec<Value> {
     let mut own = ServiceInstallation::start_synced(&amqp_url(), "5s").await;
     own.redis.kill();
     own.redis.restore_files(&sample(name).join("redis/appendonlydir"));
@@ -232,6 +272,15 @@ async fn check_redis(name: &str, go_on: impl Fn(&dyn Fn(&[&str]) -> String) -> V
     let _scheduler = own.start_process(&["scheduler"]);
     let _worker = own.start_process(&["worker"]);
     own.wait_all_completed(&tasks).await;
+    let mut results = Vec::new();
+    for task in tasks {
+        let request = standfast_tests::http_client().get(format!("{url}/v1/tasks/{task}/result"));
+        let body = request.bearer_auth(&own.token).send().await.unwrap().bytes().await.unwrap();
+        let result: Value = serde_json::from_slice(&body).unwrap();
+        assert_eq!(result["status"], "completed", "{result}");
+        results.push(result["output"].clone());
+    }
+    results
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -266,4 +315,16 @@ async fn a_redis_of_format_5_opens_whole_and_its_tasks_go_on() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_redis_of_format_6_opens_whole_and_its_forks_and_families_go_on() {
     check_redis("format-6", |run| signal_forks_and_families(run)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_redis_of_format_7_opens_intact_and_its_tasks_have_their_results() {
+    let mut expected = Vec::new();
+    let results = check_redis("format-7", |run| {
+        let (tasks, results) = unblock_results(run).into_iter().unzip();
+        expected = results;
+        tasks
+    })
+    .await;
+    assert_eq!(results, expected);
 }
