@@ -24,6 +24,9 @@ pub fn family_plan(random: &mut SimulationRng) -> Value {
                            "with": { "acts": acts(random) },
                            "retry": { "max_attempts": random.between(1, 3), "backoff": "200ms" } });
     effects(random, &mut work);
+    if work["retry"]["max_attempts"] == 2 {
+        work["on_failure"] = json!("pause"); // blocks the ancestors without failing them
+    }
     let mut steps = vec![work];
     for _ in 0..random.between(1, 2) {
         steps = vec![tasks(random, &json!(steps))];

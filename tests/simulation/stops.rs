@@ -236,6 +236,8 @@ pub fn compare(
 fn is_final(settled: &SettledItem) -> bool {
     let became = settled.outcome;
     match settled.item.action {
+        // An operator skipped the failed undo of an earlier rewind, so the effect stays.
+        PlannedAction::Stays if became == ItemOutcome::LeftByAnswer => settled.item.undo.is_some(),
         PlannedAction::Undone { .. } => {
             matches!(
                 became,
