@@ -494,7 +494,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Submits several tasks. Each is accepted or rejected independently, under its own idempotency key. */
+        /** Submits several tasks. Each is accepted or rejected independently. */
         post: operations["tasks_submit_batch"];
         delete?: never;
         options?: never;

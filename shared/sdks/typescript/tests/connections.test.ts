@@ -92,7 +92,7 @@ test("a polling worker moves to a socket and keeps its running attempt", async (
 
 test("a large output is stored, and an oversized one fails once", async () => {
   await rig.work({ large: (mib: number) => "x".repeat(mib << 20) }, { concurrency: 1 });
-  await expect(rig.client.start("large", 17).result()).rejects.toMatchObject({
+  await expect(rig.client.start("large", 19).result()).rejects.toMatchObject({
     reason: "permanent",
   });
   expect((await rig.client.start<string>("large", 5).result()).length).toBe(5 << 20);
