@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use lapin::types::ShortString;
 use lapin::uri::AMQPUri;
-use lapin::{Connection, ConnectionProperties};
+use lapin::{Connection, ConnectionProperties, ErrorKind};
 
 use crate::error::Error;
 
@@ -14,12 +14,17 @@ pub(crate) const BROKER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Seconds between heartbeats when the address names none: a dead peer is known after twice
 /// that, where the broker's own value would take two minutes.
 const HEARTBEAT_SECS: u16 = 10;
+/// AMQP reply codes.
+const ACCESS_REFUSED: u16 = 403;
+const NOT_ALLOWED: u16 = 530;
 
 /// Reads the address of a broker.
 pub(crate) fn parse_uri(url: &str) -> Result<AMQPUri, Error> {
     // The address may hold a password, so the error does not repeat it.
-    let mut uri = AMQPUri::from_str(url)
-        .map_err(|error| Error::Setup(format!("use the broker's address: {error}")))?;
+    let mut uri = AMQPUri::from_str(url.trim()).map_err(|_| {
+        let form = "amqp://USER:PASSWORD@HOST:5672/VHOST or amqps://…, percent-encoded";
+        Error::Setup(format!("use the broker's URL: expected {form}"))
+    })?;
     uri.query.heartbeat.get_or_insert(HEARTBEAT_SECS);
     Ok(uri)
 }
@@ -27,7 +32,31 @@ pub(crate) fn parse_uri(url: &str) -> Result<AMQPUri, Error> {
 /// Opens a connection; lapin's own recovery stays off, since it does not bring back channels.
 pub(crate) async fn connect(uri: &AMQPUri, name: &str) -> Result<Connection, Error> {
     let properties = ConnectionProperties::default().with_connection_name(name.into());
-    in_time("connect", Connection::connect_uri(uri.clone(), properties)).await
+    match in_time("connect", Connection::connect_uri(uri.clone(), properties)).await {
+        Err(Error::Broker(error)) => Err(match configuration_error(&error, uri) {
+            Some(cause) => Error::Setup(format!("connect to the broker: {cause}")),
+            None => Error::Broker(error),
+        }),
+        connected => connected,
+    }
+}
+
+/// Returns the cause of a failed connection if retrying will not help.
+fn configuration_error(error: &lapin::Error, uri: &AMQPUri) -> Option<String> {
+    match error.kind() {
+        ErrorKind::IOError(cause) => standfast_tls::configuration_error(&**cause),
+        ErrorKind::ProtocolError(cause) => match cause.get_id() {
+            ACCESS_REFUSED => Some("the user name or password was rejected".to_owned()),
+            // A connection limit has the same code, but is transient.
+            NOT_ALLOWED if !cause.to_string().contains("connection limit") => Some(format!(
+                "virtual host `{}` does not exist or the user may not access it (the default \
+                 one is written /%2f)",
+                uri.vhost
+            )),
+            _ => None,
+        },
+        _ => None,
+    }
 }
 
 /// Waits for the broker, but not for ever.

@@ -19,7 +19,7 @@ impl Backoff {
         Self { next: PAUSE_MIN }
     }
 
-    /// Gives the next pause; at least `at_least`, if the server asked for one.
+    /// Returns the next pause; at least `at_least`, if the server asked for one.
     pub(crate) fn next_pause(&mut self, at_least: Option<Duration>) -> Duration {
         let whole = self.next;
         self.next = (whole * 2).min(PAUSE_MAX);

@@ -7,7 +7,7 @@ use sha2::{Digest, Sha256};
 use crate::error::Error;
 use crate::http::{HttpClient, unreachable_error};
 
-/// Gives the SHA-256 of bytes in lower-case hex.
+/// Returns the SHA-256 of bytes in lower-case hex.
 pub(crate) fn sha256(bytes: &[u8]) -> String {
     hex::encode(Sha256::digest(bytes))
 }

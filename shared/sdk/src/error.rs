@@ -1,4 +1,4 @@
-//! What can go wrong between a program and Standfast.
+//! The SDK's error type.
 
 use standfast_protocol::problem::{Problem, ProblemKind};
 
@@ -6,10 +6,10 @@ use standfast_protocol::problem::{Problem, ProblemKind};
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The server refused; the problem says what and why.
-    #[error("have the request accepted: {0}")]
+    /// The server rejected the request.
+    #[error("complete the request: {0}")]
     Problem(Box<Problem>),
-    /// No answer came within the patience given.
+    /// The server was unreachable until the retry timeout.
     #[error("reach {url}: {}; is the api running there?", root_cause(source))]
     Unreachable {
         /// The address that was asked.
@@ -17,21 +17,21 @@ pub enum Error {
         /// The last attempt's error.
         source: reqwest::Error,
     },
-    /// The connection stands, but the answer did not come in time.
-    #[error("get an answer from {url} in time")]
+    /// The response timed out.
+    #[error("get a response from {url} in time")]
     Silent {
         /// The address that was asked.
         url: String,
     },
-    /// Something answered, but not as a Standfast api does.
-    #[error("understand the answer of {url}: {why}")]
+    /// The response is not from a Standfast API.
+    #[error("read the response of {url}: {why}")]
     Unexpected {
         /// The address that was asked.
         url: String,
         /// What was wrong with the answer.
         why: String,
     },
-    /// An argument cannot be used, or this machine lacks something.
+    /// An argument or the configuration is invalid. Retrying will not help.
     #[error("{0}")]
     Setup(String),
     /// The AMQP broker could not be used.
@@ -68,7 +68,25 @@ impl std::fmt::Debug for Error {
 }
 
 impl Error {
-    /// Gives the kind of problem, if the server refused with one that is known here.
+    /// Creates a transient error.
+    pub(crate) fn unavailable(detail: impl Into<String>) -> Self {
+        Self::Problem(Box::new(Problem::new(ProblemKind::Unavailable, detail)))
+    }
+
+    /// Copies the error of a shared request for one of its callers. Sources cannot be cloned, so
+    /// only their text is kept.
+    pub(crate) fn duplicate(&self) -> Self {
+        match self {
+            Self::Problem(problem) => Self::Problem(problem.clone()),
+            Self::Unexpected { url, why } => {
+                Self::Unexpected { url: url.clone(), why: why.clone() }
+            }
+            other if other.is_passing() => Self::unavailable(format!("failed to {other}")),
+            other => Self::Setup(other.to_string()),
+        }
+    }
+
+    /// Returns the kind of problem, if the server refused with one that is known here.
     pub fn problem(&self) -> Option<ProblemKind> {
         match self {
             Self::Problem(problem) => problem.known(),
@@ -76,13 +94,13 @@ impl Error {
         }
     }
 
-    /// Says whether the first try of a repeated request is still running: a conflict that is no
+    /// Returns whether the first try of a repeated request is still running: a conflict that is no
     /// problem of the api's own (draft-ietf-httpapi-idempotency-key-header).
     pub(crate) fn is_in_progress(&self) -> bool {
         matches!(self, Self::Problem(problem) if problem.status == 409 && problem.known().is_none())
     }
 
-    /// Says whether the same call may succeed later without anything else changing.
+    /// Returns whether the error is transient, so that a retry may succeed.
     pub fn is_passing(&self) -> bool {
         match self {
             Self::Problem(problem) => is_transient_status(problem.status),
@@ -99,13 +117,13 @@ impl Error {
     }
 }
 
-/// Says whether a status means "not now" rather than "no".
+/// Returns whether a status means "not now" rather than "no".
 pub(crate) fn is_transient_status(status: u16) -> bool {
     status == 429 || status >= 500
 }
 
-/// Gives the innermost cause: the outer ones only say that a request was sent.
-fn root_cause(error: &reqwest::Error) -> String {
+/// Returns the innermost cause: the outer ones only say that a request was sent.
+pub(crate) fn root_cause(error: &reqwest::Error) -> String {
     let mut cause: &dyn std::error::Error = error;
     while let Some(inner) = cause.source() {
         cause = inner;

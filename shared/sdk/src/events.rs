@@ -14,7 +14,7 @@ use standfast_protocol::paths::{self, fill};
 
 use crate::backoff::Backoff;
 use crate::error::Error;
-use crate::http::{HttpClient, RetryMode, read_json, retry_after, unexpected, unreachable_error};
+use crate::http::{HttpClient, RetryMode, retry_after, unexpected, unreachable_error};
 use crate::sse::{SseMessage, SseParser};
 
 /// Longest silence before a stream counts as broken: the server speaks at least every
@@ -69,12 +69,12 @@ impl EventStream {
         }
     }
 
-    /// Gives the cursor after the last event given, to go on from in another process.
+    /// Returns the cursor after the last event given, to go on from in another process.
     pub fn cursor(&self) -> Option<&str> {
         self.cursor.as_deref()
     }
 
-    /// Gives the next event, or nothing once the task has ended and all were given.
+    /// Returns the next event, or nothing once the task has ended and all were given.
     ///
     /// May be dropped while it waits: no event is lost by that.
     pub async fn next(&mut self) -> Result<Option<EventView>, Error> {
@@ -133,8 +133,7 @@ impl EventStream {
             self.open = Some(OpenStream { url, chunks, parser: SseParser::default() });
             return Ok(());
         }
-        let url = response.url().clone();
-        let page: EventPage = read_json(&url, response).await?;
+        let page: EventPage = self.http.read_json(response).await?;
         self.ended = page.ended;
         let count = page.events.len();
         if count > 0 {

@@ -1,4 +1,4 @@
-//! Typed handlers, and the errors they end with.
+//! Typed handlers and their errors.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -10,13 +10,19 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use standfast_protocol::claims::{FailureClass, Outcome};
 use standfast_protocol::effects::EffectResult;
+use standfast_protocol::results::ErrorDetails;
 
+use crate::trace::{Trace, catch_panic, shorten};
 use crate::worker::Context;
 
-/// Why a handler did not do what it should, and whether to try again.
+/// Sources of an error that are recorded. A faulty `source` can form a cycle.
+const CAUSES_MAX: usize = 32;
+
+/// A handler's failure, and whether to retry it.
 ///
-/// Every error of the standard library's trait converts into a retryable one, so `?` works in
-/// a handler. For the same reason this type is not itself such an error.
+/// Any [`std::error::Error`] converts into a retryable failure, so `?` works in a handler. Its
+/// type, sources and location are stored with the step. That conversion is also why this type
+/// cannot implement the trait itself.
 #[derive(Clone, Debug, PartialEq)]
 pub struct HandlerError {
     class: FailureClass,
@@ -25,33 +31,71 @@ pub struct HandlerError {
     // Apart, since an error is passed on by value.
     output: Box<Value>,
     effect: Option<Box<EffectResult>>,
+    trace: Arc<Trace>,
 }
 
 impl HandlerError {
-    /// Makes an error after which another attempt may go better.
+    /// Creates an error that is retried.
+    #[track_caller]
     pub fn retryable(message: impl Into<String>) -> Self {
         Self::new(FailureClass::Retryable, message)
     }
 
-    /// Makes an error that another attempt will not mend: the step fails for good.
+    /// Creates an error that is not retried.
+    #[track_caller]
     pub fn permanent(message: impl Into<String>) -> Self {
         Self::new(FailureClass::Permanent, message)
     }
 
-    /// Makes an error for when somebody asked for fewer requests, and says when to come back.
+    /// Creates an error that is retried after a delay.
+    #[track_caller]
     pub fn rate_limited(message: impl Into<String>, retry_after: Duration) -> Self {
         Self { retry_after: Some(retry_after), ..Self::new(FailureClass::RateLimited, message) }
     }
 
-    /// Makes an error for an attempt that ended because it was told to.
+    /// Creates the error of an attempt that was cancelled.
+    #[track_caller]
     pub fn cancelled() -> Self {
         Self::new(FailureClass::Cancelled, "the attempt was told to end")
     }
 
-    /// Makes an error of any class.
+    /// Creates an error of any class.
+    #[track_caller]
     pub fn new(class: FailureClass, message: impl Into<String>) -> Self {
-        let (retry_after, output, effect) = (None, Box::default(), None);
-        Self { class, message: message.into(), retry_after, output, effect }
+        Self::traced(class, message.into(), Trace::capture(Some("HandlerError"), Vec::new()))
+    }
+
+    /// Creates a retryable error from a `Box<dyn Error>` or an `anyhow::Error`, with its sources.
+    #[track_caller]
+    pub fn from_boxed(error: impl Into<Box<dyn std::error::Error>>) -> Self {
+        Self::from_chain(None, &*error.into())
+    }
+
+    /// Changes the class, for example to make a converted error permanent.
+    pub fn with_class(self, class: FailureClass) -> Self {
+        Self { class, ..self }
+    }
+
+    #[track_caller]
+    fn from_chain(type_name: Option<&'static str>, error: &dyn std::error::Error) -> Self {
+        let sources = std::iter::successors(error.source(), |cause| cause.source());
+        let causes: Vec<String> = sources.take(CAUSES_MAX).map(ToString::to_string).collect();
+        let mut message = error.to_string();
+        for cause in &causes {
+            if !message.ends_with(cause) {
+                message = format!("{message}: {cause}");
+            }
+        }
+        Self::traced(FailureClass::Retryable, message, Trace::capture(type_name, causes))
+    }
+
+    fn traced(class: FailureClass, message: String, trace: Trace) -> Self {
+        let (output, trace) = (Box::default(), Arc::new(trace));
+        Self { class, message, retry_after: None, output, effect: None, trace }
+    }
+
+    pub(crate) fn details(&self) -> ErrorDetails {
+        self.trace.details(&self.message)
     }
 
     /// Adds what is known nevertheless, for the round that a `redo` opens.
@@ -72,12 +116,12 @@ impl HandlerError {
         Self { effect: other.effect, ..self }
     }
 
-    /// Gives the class.
+    /// Returns the class.
     pub fn class(&self) -> FailureClass {
         self.class
     }
 
-    /// Gives the message.
+    /// Returns the message.
     pub fn message(&self) -> &str {
         &self.message
     }
@@ -86,7 +130,7 @@ impl HandlerError {
         let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
         Outcome::Failed {
             class: self.class,
-            message: self.message,
+            message: shorten(&self.message),
             retry_after_ms: self.retry_after.map(millis),
             output: *self.output,
             cost_usd_micros,
@@ -102,17 +146,9 @@ impl std::fmt::Display for HandlerError {
 }
 
 impl<E: std::error::Error + 'static> From<E> for HandlerError {
+    #[track_caller]
     fn from(error: E) -> Self {
-        let mut message = error.to_string();
-        let mut source = error.source();
-        while let Some(cause) = source {
-            let text = cause.to_string();
-            if !message.ends_with(&text) {
-                message = format!("{message}: {text}");
-            }
-            source = cause.source();
-        }
-        Self::retryable(message)
+        Self::from_chain(Some(std::any::type_name::<E>()), &error)
     }
 }
 
@@ -120,8 +156,7 @@ impl<E: std::error::Error + 'static> From<E> for HandlerError {
 pub(crate) type ErasedHandler =
     Arc<dyn Fn(Context, Value) -> BoxFuture<'static, Result<Value, HandlerError>> + Send + Sync>;
 
-/// Takes the types off a handler. An input that does not fit is a permanent error: the same
-/// input will not fit next time either.
+/// Wraps a typed handler. Encoding errors are permanent, and panics are retryable.
 pub(crate) fn erase<I, O, F, Fut>(handler: F) -> ErasedHandler
 where
     I: DeserializeOwned + Send + 'static,
@@ -132,16 +167,30 @@ where
     let handler = Arc::new(handler);
     Arc::new(move |context, input| {
         let handler = Arc::clone(&handler);
-        Box::pin(async move {
-            let input = serde_json::from_value(input).map_err(|error| {
-                HandlerError::permanent(format!("the step's `with` does not fit: {error}"))
+        let call = async move {
+            let input = serde_path_to_error::deserialize(input).map_err(|error| {
+                HandlerError::permanent(format!("invalid input for the handler: {error}"))
             })?;
-            let output = handler(context, input).await?;
-            serde_json::to_value(output).map_err(|error| {
-                HandlerError::permanent(format!("the output cannot be written as JSON: {error}"))
+            encode("output", handler(context, input).await?)
+        };
+        Box::pin(async move {
+            catch_panic(call).await.unwrap_or_else(|(text, trace)| {
+                let message = format!("the handler panicked: {text}");
+                Err(HandlerError::traced(FailureClass::Retryable, message, *trace))
             })
         })
     })
+}
+
+/// Converts a value to JSON, or returns a permanent error that names the path.
+#[track_caller]
+pub(crate) fn encode(what: &str, value: impl Serialize) -> Result<Value, HandlerError> {
+    match serde_path_to_error::serialize(&value, serde_json::value::Serializer) {
+        Ok(value) => Ok(value),
+        Err(error) => {
+            Err(HandlerError::permanent(format!("the {what} cannot be written as JSON: {error}")))
+        }
+    }
 }
 
 #[cfg(test)]

@@ -1,8 +1,5 @@
-//! What a program needs to use Standfast: a [`Client`] over HTTP, an [`AmqpPublisher`], and a
-//! [`Worker`] that runs the program's own handlers.
-//!
-//! There is no rule of the task system in here: what may happen is decided by the server, and
-//! this crate asks, repeats and reports. It depends on the wire types alone.
+//! The Rust SDK for Standfast: a [`Worker`] runs your handlers, a [`Client`] starts tasks and waits
+//! for their results, and an [`AmqpPublisher`] does the same over RabbitMQ.
 //!
 //! # A worker
 //!
@@ -33,39 +30,38 @@
 //! }
 //! ```
 //!
-//! # Changes to the outside world
-//!
-//! An attempt may die at any moment, also between sending a request and hearing its answer.
-//! [`Context::effect`] stores what is about to be sent before it is sent and the answer after
-//! it, so that no later attempt sends it again, and so that what nobody knows is said to be
-//! uncertain rather than repeated. The class of the effect says what a later attempt may do; it
-//! has no default.
-//!
 //! # A client
 //!
 //! ```no_run
-//! # async fn example() -> Result<(), standfast_sdk::Error> {
-//! let client = standfast_sdk::Client::new("http://127.0.0.1:8080", "a token")?;
-//! let plan = serde_json::json!({
-//!     "kind": "greeting",
-//!     "goal": "Greet loudly",
-//!     "steps": [{"id": "hello", "uses": "shout", "with": {"text": "hello"}}],
-//! });
-//! let task = client.submit(plan).await?;
-//! let ended = client.wait(&task.id).await?;
-//! # let _ = ended;
+//! # #[derive(serde::Deserialize)]
+//! # struct Shouted { text: String }
+//! # async fn example() -> Result<(), standfast_sdk::ResultError> {
+//! use std::time::Duration;
+//!
+//! let client = standfast_sdk::Client::new("http://127.0.0.1:8080", "TOKEN")?;
+//! let task = client.start("shout", serde_json::json!({"text": "hello"})).await?;
+//! let shouted: Shouted = task.result(Duration::from_secs(10)).await?;
+//! assert_eq!(shouted.text, "HELLO");
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! # Side effects
+//!
+//! A worker can crash between sending a request and receiving its response. [`Context::effect`]
+//! records the request before it is sent and the response afterwards, so that a later attempt does
+//! not repeat it. The effect's class decides what happens when the outcome is unknown.
 
 mod client;
 mod error;
 mod events;
+mod result;
 
 mod amqp;
 mod publisher;
 
 mod handler;
+mod trace;
 mod worker;
 
 pub mod testing;
@@ -78,12 +74,18 @@ mod sse;
 pub use standfast_protocol as protocol;
 pub use standfast_protocol::effects::EffectClass;
 
-pub use crate::client::Client;
+pub use crate::client::{Client, Start, TaskHandle};
 pub use crate::error::Error;
 pub use crate::events::EventStream;
 pub use crate::handler::HandlerError;
 pub use crate::publisher::AmqpPublisher;
+pub use crate::result::ResultError;
 pub use crate::worker::Context;
 pub use crate::worker::Effect;
 pub use crate::worker::SendError;
 pub use crate::worker::Worker;
+
+/// Locks a mutex even if it is poisoned: a handler's panic must not stop the worker.
+fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}

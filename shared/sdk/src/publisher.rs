@@ -1,32 +1,77 @@
-//! Submits plans over AMQP and waits for the replies.
+//! Submits plans over AMQP and waits for replies and results.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::StreamExt;
 use lapin::options::{
     BasicConsumeOptions, BasicPublishOptions, ConfirmSelectOptions, QueueDeclareOptions,
 };
-use lapin::types::{AMQPValue, FieldTable, LongString, ShortString};
+use lapin::types::{AMQPValue, FieldTable, ShortString};
 use lapin::uri::{AMQPUri, SASLMechanism};
 use lapin::{BasicProperties, Channel, Confirmation, Connection, Consumer};
-use standfast_protocol::amqp::{EXCHANGE, SUBMIT, SubmitReply, TOKEN_HEADER};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use standfast_protocol::amqp::{EXCHANGE, RESULT_TO_HEADER, SUBMIT, TOKEN_HEADER};
 use standfast_protocol::headers::JSON;
+use standfast_protocol::problem::Problem;
+use standfast_protocol::results::TaskResult;
 use standfast_protocol::tasks::{SubmitRequest, SubmitResponse};
-use tokio::sync::oneshot;
+use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use crate::amqp::{connect, in_time, parse_uri, short};
-use crate::client::new_key;
+use crate::backoff::Backoff;
+use crate::client::{key_for, new_key};
 use crate::error::Error;
+use crate::http::trim_token;
+use crate::lock;
+use crate::result::{ResultError, decode};
 
 /// How long a reply is waited for when the caller says nothing else.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delivery mode of a message that outlives a restart of the broker.
 const PERSISTENT: u8 = 2;
 
-type PendingReplies = Arc<Mutex<HashMap<String, oneshot::Sender<SubmitReply>>>>;
+type PendingReplies = Arc<Mutex<HashMap<String, mpsc::UnboundedSender<Reply>>>>;
+
+/// A message in the reply queue. Messages can be reordered or duplicated.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Reply {
+    Result {
+        result: Box<TaskResult>,
+    },
+    /// The submission was rejected, or its result is too large for a message.
+    Problem {
+        problem: Box<Problem>,
+    },
+    Submitted {
+        submitted: SubmitResponse,
+    },
+}
+
+/// The replies to one submission. They end when the connection is lost.
+struct Replies {
+    messages: mpsc::UnboundedReceiver<Reply>,
+    correlation: String,
+    pending: PendingReplies,
+}
+
+impl Drop for Replies {
+    fn drop(&mut self) {
+        lock(&self.pending).remove(&self.correlation);
+    }
+}
+
+struct Submission<'a> {
+    key: &'a str,
+    body: Vec<u8>,
+    /// Whether the result is sent to the reply queue.
+    awaits_result: bool,
+}
 
 /// Submits plans over AMQP. Connects at the first call, and again at the next call after the
 /// connection broke. May be shared; one message at a time is published, replies are waited for
@@ -35,6 +80,8 @@ pub struct AmqpPublisher {
     uri: AMQPUri,
     token: Option<String>,
     exchange: String,
+    result_queue: Option<String>,
+    has_connected: AtomicBool,
     reply_timeout: Duration,
     session: tokio::sync::Mutex<Option<PublisherSession>>,
 }
@@ -62,6 +109,8 @@ impl AmqpPublisher {
         Ok(Self {
             uri: parse_uri(url)?,
             token: None,
+            result_queue: None,
+            has_connected: AtomicBool::new(false),
             exchange: EXCHANGE.to_owned(),
             reply_timeout: REPLY_TIMEOUT,
             session: tokio::sync::Mutex::new(None),
@@ -70,7 +119,7 @@ impl AmqpPublisher {
 
     /// Acts as the principal of a token rather than as the broker's user.
     pub fn token(mut self, token: impl Into<String>) -> Self {
-        self.token = Some(token.into());
+        self.token = Some(trim_token(&token.into()).to_owned());
         self
     }
 
@@ -86,9 +135,68 @@ impl AmqpPublisher {
         self
     }
 
-    /// Submits a plan under a key made here.
+    /// Has the result of each submitted task published to an existing queue, at least once, as
+    /// `{"task": …, "result": …}`. Use a durable queue if they must outlive this process.
+    pub fn results_to(mut self, queue: impl Into<String>) -> Self {
+        self.result_queue = Some(queue.into());
+        self
+    }
+
+    /// Submits a plan and waits for its result, like [`TaskHandle::result`](crate::TaskHandle).
+    ///
+    /// If the connection is lost, the plan is submitted again under the same key, which requests
+    /// the same task's result. [`AmqpPublisher::results_to`] does not apply. A result above
+    /// 256 KiB is a `too_large` error; read it with a [`Client`](crate::Client).
+    pub async fn call<O: DeserializeOwned>(
+        &self,
+        plan: serde_json::Value,
+        timeout: impl Into<Option<Duration>>,
+    ) -> Result<O, ResultError> {
+        let (key, mut task) = (key_for(&plan), None);
+        let body = serde_json::to_vec(&SubmitRequest { plan, plan_dir: None });
+        let submission =
+            Submission { key: &key, body: body.map_err(Error::from)?, awaits_result: true };
+        let waiting = self.wait_for_result(&submission, &mut task);
+        let waited = tokio::time::timeout(timeout.into().unwrap_or(Duration::MAX), waiting).await;
+        match (waited, task) {
+            (Ok(result), _) => decode(result?),
+            (Err(_), Some(task)) => Err(ResultError::Timeout { task }),
+            (Err(_), None) => Err(Error::NoReply { key }.into()),
+        }
+    }
+
+    /// Stores the task's ID in `task` as soon as it is known.
+    async fn wait_for_result(
+        &self,
+        submission: &Submission<'_>,
+        task: &mut Option<String>,
+    ) -> Result<TaskResult, Error> {
+        let mut backoff = Backoff::new();
+        loop {
+            let mut replies = match self.publish(submission).await {
+                // A broker that has never been reached may be a mistake in the URL.
+                Err(error) if error.is_passing() && self.has_connected.load(Ordering::Relaxed) => {
+                    tracing::warn!(%error, "the broker is unavailable");
+                    tokio::time::sleep(backoff.next_pause(None)).await;
+                    continue;
+                }
+                published => published?,
+            };
+            while let Some(reply) = replies.messages.recv().await {
+                match reply {
+                    Reply::Result { result } => return Ok(*result),
+                    Reply::Problem { problem } => return Err(Error::Problem(problem)),
+                    Reply::Submitted { submitted } => *task = Some(submitted.id),
+                }
+            }
+            tokio::time::sleep(backoff.next_pause(None)).await;
+        }
+    }
+
+    /// Submits a plan. Each call creates one task, unless the plan has an `idempotency_key`.
     pub async fn submit(&self, plan: serde_json::Value) -> Result<SubmitResponse, Error> {
-        self.submit_keyed(&SubmitRequest { plan, plan_dir: None }, &new_key()).await
+        let key = key_for(&plan);
+        self.submit_keyed(&SubmitRequest { plan, plan_dir: None }, &key).await
     }
 
     /// Submits a plan under the caller's key: the same key and plan lead to the same task.
@@ -101,70 +209,67 @@ impl AmqpPublisher {
         key: &str,
     ) -> Result<SubmitResponse, Error> {
         let body = serde_json::to_vec(request)?;
-        let (correlation, reply) = self.publish(key, &body).await?;
-        let reply = tokio::time::timeout(self.reply_timeout, reply).await;
-        self.remove_pending(&correlation).await;
-        match reply {
-            Ok(Ok(SubmitReply::Submitted(submitted))) => Ok(submitted),
-            Ok(Ok(SubmitReply::Problem(problem))) => Err(Error::Problem(Box::new(problem))),
-            // Nobody stops a task under this key: it is no reply to this.
-            Ok(Ok(SubmitReply::Stopped(_)) | Err(_)) | Err(_) => {
-                Err(Error::NoReply { key: key.to_owned() })
-            }
+        let mut replies = self.publish(&Submission { key, body, awaits_result: false }).await?;
+        match tokio::time::timeout(self.reply_timeout, replies.messages.recv()).await {
+            Ok(Some(Reply::Submitted { submitted })) => Ok(submitted),
+            Ok(Some(Reply::Problem { problem })) => Err(Error::Problem(problem)),
+            Ok(_) | Err(_) => Err(Error::NoReply { key: key.to_owned() }),
         }
     }
 
     /// Publishes once; a second time over a new connection if an old one turned out broken. The
     /// key makes the two one submission.
-    async fn publish(
-        &self,
-        key: &str,
-        body: &[u8],
-    ) -> Result<(String, oneshot::Receiver<SubmitReply>), Error> {
+    async fn publish(&self, submission: &Submission<'_>) -> Result<Replies, Error> {
         let mut slot = self.session.lock().await;
         slot.take_if(|session| session.replies.is_finished());
         let mut may_retry = slot.is_some();
         loop {
-            let session = match slot.take() {
+            // The session stays in place, so that a cancelled call does not close it for others.
+            let session = match &mut *slot {
                 Some(session) => session,
-                None => PublisherSession::open(&self.uri).await?,
+                empty => empty.insert(PublisherSession::open(&self.uri).await?),
             };
-            let sent = session.send(self, key, body).await;
+            self.has_connected.store(true, Ordering::Relaxed);
+            let sent = session.send(self, submission).await;
+            if matches!(sent, Ok(_) | Err(Error::Setup(_))) {
+                return sent;
+            }
+            *slot = None;
             match sent {
-                Ok(sent) => {
-                    *slot = Some(session);
-                    return Ok(sent);
-                }
-                Err(error @ Error::Setup(_)) => {
-                    *slot = Some(session);
-                    return Err(error);
-                }
                 Err(error) if may_retry => {
                     tracing::debug!(%error, "publishing again over a new connection");
                     may_retry = false;
                 }
-                Err(error) => return Err(error),
+                failed => return failed,
             }
         }
     }
 
-    async fn remove_pending(&self, correlation: &str) {
-        if let Some(session) = self.session.lock().await.as_ref() {
-            lock(&session.pending).remove(correlation);
+    fn properties(
+        &self,
+        reply_to: &ShortString,
+        submission: &Submission<'_>,
+    ) -> Result<BasicProperties, Error> {
+        let result_to = match submission.awaits_result {
+            true => Some(reply_to.as_str()),
+            false => self.result_queue.as_deref(),
+        };
+        let mut headers = FieldTable::default();
+        for (name, value) in [(TOKEN_HEADER, self.token.as_deref()), (RESULT_TO_HEADER, result_to)]
+        {
+            if let Some(value) = value {
+                headers.insert(short("header", name)?, AMQPValue::LongString(value.into()));
+            }
         }
-    }
-
-    fn properties(&self, reply_to: &ShortString, key: &str) -> Result<BasicProperties, Error> {
         let properties = BasicProperties::default()
             .with_content_type(short("media type", JSON)?)
             .with_delivery_mode(PERSISTENT)
-            .with_message_id(short("key", key)?)
+            .with_message_id(short("key", submission.key)?)
             .with_reply_to(reply_to.clone());
-        if let Some(token) = &self.token {
-            let mut headers = FieldTable::default();
-            let token = AMQPValue::LongString(LongString::from(token.as_str()));
-            headers.insert(short("header", TOKEN_HEADER)?, token);
-            return Ok(properties.with_headers(headers));
+        let properties =
+            if headers.inner().is_empty() { properties } else { properties.with_headers(headers) };
+        if self.token.is_some() {
+            return Ok(properties);
         }
         // The broker refuses a message whose user is not the connection's. With other ways to
         // log in the user is not known here; the intake then refuses the message by name.
@@ -197,22 +302,19 @@ impl PublisherSession {
     async fn send(
         &self,
         publisher: &AmqpPublisher,
-        key: &str,
-        body: &[u8],
-    ) -> Result<(String, oneshot::Receiver<SubmitReply>), Error> {
+        submission: &Submission<'_>,
+    ) -> Result<Replies, Error> {
         let correlation = new_key();
         let properties = publisher
-            .properties(&self.reply_queue, key)?
+            .properties(&self.reply_queue, submission)?
             .with_correlation_id(short("correlation id", &correlation)?);
         let exchange = short("exchange", &publisher.exchange)?;
         let routing_key = short("routing key", SUBMIT)?;
-        let (sender, reply) = oneshot::channel();
+        let (sender, messages) = mpsc::unbounded_channel();
         lock(&self.pending).insert(correlation.clone(), sender);
-        let sent = self.publish_and_confirm(exchange, routing_key, properties, body).await;
-        if sent.is_err() {
-            lock(&self.pending).remove(&correlation);
-        }
-        sent.map(|()| (correlation, reply))
+        let replies = Replies { messages, correlation, pending: Arc::clone(&self.pending) };
+        self.publish_and_confirm(exchange, routing_key, properties, &submission.body).await?;
+        Ok(replies)
     }
 
     /// Publishes and waits for the confirm. Only one message is under way on the channel, so a
@@ -251,7 +353,7 @@ impl PublisherSession {
 async fn dispatch_replies(mut replies: Consumer, pending: PendingReplies) {
     while let Some(Ok(delivery)) = replies.next().await {
         let correlation = delivery.properties.correlation_id().as_ref().map(ToString::to_string);
-        let waiting = correlation.and_then(|id| lock(&pending).remove(&id));
+        let waiting = correlation.and_then(|id| lock(&pending).get(&id).cloned());
         match (waiting, serde_json::from_slice(&delivery.data)) {
             (Some(waiting), Ok(reply)) => drop(waiting.send(reply)),
             (Some(_), Err(error)) => tracing::warn!(%error, "could not read a reply"),
@@ -259,8 +361,4 @@ async fn dispatch_replies(mut replies: Consumer, pending: PendingReplies) {
         }
     }
     lock(&pending).clear();
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

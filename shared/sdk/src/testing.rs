@@ -30,6 +30,7 @@ use standfast_protocol::claims::{Claim, Outcome};
 use standfast_protocol::effects::{
     EffectClass, EffectResult, IntentRequest, IntentResponse, NotAppliedReason,
 };
+use standfast_protocol::results::ErrorDetails;
 
 use crate::handler::{HandlerError, erase};
 use crate::worker::{Context, ContextBackend, flatten_result, to_outcome};
@@ -39,6 +40,10 @@ use crate::worker::{Context, ContextBackend, flatten_result, to_outcome};
 pub struct TestRun {
     /// What a worker would have reported.
     pub outcome: Outcome,
+    /// The task result that the handler set, if it succeeded.
+    pub result: Option<Value>,
+    /// The type, cause and stack trace of the handler's error.
+    pub error: Option<ErrorDetails>,
     /// All that was logged.
     pub log: String,
     /// The artifacts left, by name.
@@ -68,7 +73,7 @@ pub struct TestedEffect {
 }
 
 impl TestRun {
-    /// Gives the output, if the handler succeeded.
+    /// Returns the output, if the handler succeeded.
     pub fn output(&self) -> Option<&Value> {
         match &self.outcome {
             Outcome::Succeeded { output, .. } => Some(output),
@@ -176,6 +181,8 @@ impl TestAttempt {
         };
         let state = self.api.lock().clone();
         TestRun {
+            result: context.result().filter(|_| ended.is_ok()),
+            error: ended.as_ref().err().map(HandlerError::details),
             outcome: to_outcome(&context, ended),
             log: context.log_buffer().unsent_text(),
             artifacts: state.artifacts,

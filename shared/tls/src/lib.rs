@@ -4,7 +4,7 @@
 pub mod addresses;
 
 use std::sync::{Arc, OnceLock};
-use std::{error, iter};
+use std::{error, io, iter};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, ring};
@@ -28,12 +28,35 @@ pub fn http_client() -> reqwest::ClientBuilder {
     reqwest::Client::builder().tls_backend_preconfigured(config.clone())
 }
 
-/// Gives the sentence for people if a request failed because this machine has no certificate
-/// authorities: sending it again changes nothing.
+/// Returns an explanation if a request failed because this machine has no CA certificates.
 #[must_use]
 pub fn no_authorities(error: &(dyn error::Error + 'static)) -> Option<&'static str> {
     let mut causes = iter::successors(Some(error), |cause| cause.source());
     causes.any(|cause| cause.to_string().ends_with(NO_AUTHORITIES)).then_some(NO_AUTHORITIES)
+}
+
+/// Returns the cause and the remedy if a connection failed because of its TLS configuration.
+#[must_use]
+pub fn configuration_error(error: &(dyn error::Error + 'static)) -> Option<String> {
+    if let Some(explanation) = no_authorities(error) {
+        return Some(explanation.to_owned());
+    }
+    // `io::Error::source` skips the error that it wraps.
+    let mut causes =
+        iter::successors(Some(error), |cause| match cause.downcast_ref::<io::Error>() {
+            Some(wrapper) => wrapper.get_ref().map(|inner| inner as &dyn error::Error),
+            None => cause.source(),
+        });
+    match causes.find_map(|cause| cause.downcast_ref::<Error>())? {
+        cause @ Error::InvalidCertificate(_) => {
+            Some(format!("{cause}; to trust a private CA, set SSL_CERT_FILE to its certificate"))
+        }
+        Error::InvalidMessage(_) => {
+            Some("the server does not use TLS; check the scheme and port".to_owned())
+        }
+        cause @ Error::PeerIncompatible(_) => Some(cause.to_string()),
+        _ => None,
+    }
 }
 
 /// Reads the certificates of the machine. What cannot be read or parsed is left out: a folder of

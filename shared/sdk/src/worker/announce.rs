@@ -1,16 +1,18 @@
-//! Tells the api what this worker can do, again and again, and that it leaves.
+//! Announces the worker's queues, handlers and load over HTTP.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use reqwest::Method;
-use standfast_protocol::claims::{AnnounceRequest, AnnounceResponse, AnnouncedHandler};
+use standfast_protocol::claims::{AnnounceResponse, AnnouncedHandler};
 use standfast_protocol::paths;
+use standfast_protocol::workers::Announcement;
 
 use super::RunningWorker;
 use crate::backoff::Backoff;
 use crate::error::Error;
-use crate::http::{HttpClient, retry_after};
+use crate::http::{Retries, retry_after};
 
 /// Shortest interval that is taken from the api.
 const ANNOUNCE_INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -20,44 +22,55 @@ const LOAD_ANNOUNCE_DELAY: Duration = Duration::from_secs(1);
 /// Longest wait for the answer to a farewell.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Announces until the api answers. Gives when to do it again, or nothing when the worker is
-/// told to end before that.
+/// Announces the worker, with retries. Returns the interval until the next announcement, or `None`
+/// if the worker is shutting down.
 pub(crate) async fn announce_first(worker: &RunningWorker) -> Result<Option<Duration>, Error> {
-    let mut backoff = Backoff::new();
-    loop {
-        let error = tokio::select! {
-            answer = announce_once(&worker.http, worker, false) => match answer {
-                Ok(again) => return Ok(Some(again)),
-                Err(error) => error,
-            },
-            () = worker.shutdown.drain.cancelled() => return Ok(None),
-        };
-        if !error.is_passing() {
-            return Err(error);
+    let http = worker.heartbeats.http();
+    let announcing = async {
+        let (mut backoff, mut wrong_url) = (Backoff::new(), None);
+        loop {
+            match announce_once(worker, false).await {
+                Err(error) if http.may_be_wrong_url(&error) => {
+                    wrong_url.get_or_insert_with(|| Retries::new(http)).pause(error).await?;
+                }
+                Err(error) if error.is_passing() => {
+                    tracing::warn!(%error, "the API is unavailable");
+                    tokio::time::sleep(backoff.next_pause(retry_after(&error))).await;
+                }
+                announced => return announced,
+            }
         }
-        tracing::warn!(%error, "the api does not answer yet");
-        tokio::select! {
-            () = tokio::time::sleep(backoff.next_pause(retry_after(&error))) => {}
-            () = worker.shutdown.drain.cancelled() => return Ok(None),
-        }
+    };
+    worker.shutdown.drain.run_until_cancelled(announcing).await.transpose()
+}
+
+/// Keeps the worker announced while a future runs.
+pub(crate) async fn during<T>(
+    worker: &RunningWorker,
+    again: Duration,
+    work: impl Future<Output = T>,
+) -> T {
+    let mut work = std::pin::pin!(work);
+    tokio::select! {
+        output = &mut work => output,
+        () = announce_repeatedly(worker, again) => work.await,
     }
 }
 
-/// Announces again before the api forgets, and soon after the worker has become full or has room
-/// again, until this is dropped.
-pub(crate) async fn announce_repeatedly(worker: Arc<RunningWorker>, mut again: Duration) {
+/// Renews the announcement before it expires, and when the worker becomes full or has room again.
+async fn announce_repeatedly(worker: &RunningWorker, mut again: Duration) {
     let mut told_full = false;
     loop {
         tokio::select! {
             () = tokio::time::sleep(again) => {}
-            () = wait_for_load_change(&worker, told_full) => {}
+            () = wait_for_load_change(worker, told_full) => {}
             () = worker.shutdown.drain.cancelled() => return,
         }
         told_full = worker.is_full();
-        match announce_once(&worker.http, &worker, false).await {
+        match announce_once(worker, false).await {
             Ok(next) => again = next,
             Err(error) if error.is_passing() => {
-                tracing::warn!(%error, "the api does not answer");
+                tracing::warn!(%error, "the API is unavailable");
                 again = ANNOUNCE_INTERVAL_MIN;
             }
             Err(error) => return worker.fail(error),
@@ -74,29 +87,47 @@ async fn wait_for_load_change(worker: &RunningWorker, told_full: bool) {
 }
 
 /// Says that the worker leaves, so that the api ends its long polls and lets nobody wait for it.
-pub(crate) async fn announce_leaving(worker: &RunningWorker) {
-    let farewell =
-        tokio::time::timeout(LEAVE_TIMEOUT, announce_once(&worker.http, worker, true)).await;
+pub(crate) async fn announce_leaving(worker: Arc<RunningWorker>) {
+    let farewell = tokio::time::timeout(LEAVE_TIMEOUT, announce_once(&worker, true)).await;
     if !matches!(farewell, Ok(Ok(_))) {
-        tracing::debug!("the api did not take leave of the worker");
+        tracing::debug!("failed to withdraw the announcement; it will expire");
     }
 }
 
-async fn announce_once(
-    http: &HttpClient,
-    worker: &RunningWorker,
-    leaving: bool,
-) -> Result<Duration, Error> {
-    let handlers = worker.handlers.keys();
-    let body = AnnounceRequest {
-        worker: worker.id.clone(),
-        queues: worker.queues.clone(),
-        handlers: handlers.map(|name| AnnouncedHandler { name: name.clone() }).collect(),
-        concurrency: Some(u32::try_from(worker.concurrency).unwrap_or(u32::MAX)),
-        running: Some(worker.running()),
-        leaving,
+pub(super) fn announcement(worker: &RunningWorker) -> Announcement {
+    let handlers = worker.handler_names().into_iter();
+    let mut body = Announcement::default();
+    body.worker = worker.id.clone();
+    body.queues = worker.queues.clone();
+    body.handlers = handlers.map(|name| AnnouncedHandler { name }).collect();
+    body.concurrency = Some(u32::try_from(worker.concurrency).unwrap_or(u32::MAX));
+    body.running = Some(worker.running());
+    (body.host, body.pid) = (host_name(), Some(std::process::id()));
+    body
+}
+
+#[cfg(unix)]
+fn host_name() -> Option<String> {
+    rustix::system::uname().nodename().to_str().ok().map(str::to_owned)
+}
+
+#[cfg(not(unix))]
+fn host_name() -> Option<String> {
+    std::env::var("COMPUTERNAME").ok()
+}
+
+async fn announce_once(worker: &RunningWorker, leaving: bool) -> Result<Duration, Error> {
+    let (http, mut body) = (worker.heartbeats.http(), announcement(worker));
+    body.leaving = leaving;
+    let call = http.call(Method::POST, paths::WORKERS);
+    let response: AnnounceResponse = match http.fetch(call.clone().json(&body)?).await {
+        // An older API rejects these fields.
+        Err(Error::Problem(problem)) if problem.status == 422 => {
+            (body.host, body.pid) = (None, None);
+            http.fetch(call.json(&body)?).await?
+        }
+        response => response?,
     };
-    let call = http.call(Method::POST, paths::WORKERS).json(&body)?;
-    let answer: AnnounceResponse = http.fetch(call).await?;
-    Ok(Duration::from_millis(answer.again_ms).max(ANNOUNCE_INTERVAL_MIN))
+    worker.has_older_api.store(!response.websocket, Ordering::Relaxed);
+    Ok(Duration::from_millis(response.again_ms).max(ANNOUNCE_INTERVAL_MIN))
 }

@@ -7,7 +7,7 @@ use standfast_protocol::problem::ProblemKind;
 use crate::error::Error;
 use crate::http::retry_after;
 
-/// Says whether the server has said that the claim is not held. A task that is not there is one
+/// Returns whether the server has said that the claim is not held. A task that is not there is one
 /// whose records are gone, and the claim with them.
 pub(crate) fn is_fenced(error: &Error) -> bool {
     matches!(error.problem(), Some(ProblemKind::Fenced | ProblemKind::NotFound))

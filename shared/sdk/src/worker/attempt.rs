@@ -1,6 +1,5 @@
 //! Runs a handler for a claim and reports what came of it, as the attempt's machine says.
 
-use std::any::Any;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -10,11 +9,14 @@ use standfast_attempt::{
 };
 use standfast_attempt_driver::{AttemptDriver, AttemptStep};
 use standfast_protocol::claims::{Claim, FailureClass, Outcome};
+use standfast_protocol::connection::AttemptId;
+use standfast_protocol::results::ErrorDetails;
 use tokio::sync::Notify;
-use tokio::task::JoinError;
+use tokio::task::{JoinError, JoinHandle};
 
 use super::RunningWorker;
 use super::context::{Context, ContextBackend};
+use super::link::Slot;
 use super::report::AttemptReporter;
 use crate::handler::{ErasedHandler, HandlerError};
 
@@ -27,6 +29,8 @@ pub(crate) struct ReceivedClaim {
 /// The largest part by which pauses between repeats are shorter, in thousandths: many attempts do
 /// not come back at the same moment then.
 const JITTER_PERMILLE_MAX: u16 = 250;
+/// How long an aborted handler may keep running before that is logged.
+const ABORT_WARNING_DELAY: Duration = Duration::from_secs(1);
 
 /// Makes the machine of an attempt whose claim was asked for at a time.
 pub(super) fn start_driver(claim: &Claim, requested_at: Instant) -> AttemptDriver {
@@ -43,47 +47,74 @@ pub(super) fn start_driver(claim: &Claim, requested_at: Instant) -> AttemptDrive
     AttemptDriver::new(&terms, settings, Arc::new(move || requested_at.elapsed()))
 }
 
-/// Runs a claimed attempt from start to report. Gives whether the api knows how it ended, so that
-/// a delivery may be acked. A cancel notice makes it ask the api at once whether it is to go on.
-pub(crate) async fn run(
-    worker: &RunningWorker,
+/// Starts renewing a claim immediately, and returns the future that runs and reports its attempt.
+/// Without a slot, the attempt is handed back.
+///
+/// The future returns whether the API knows the outcome, so that a message may be acknowledged.
+pub(super) fn start(
+    worker: &Arc<RunningWorker>,
     ReceivedClaim { claim, requested_at }: ReceivedClaim,
+    slot: Option<Slot>,
     cancel_notice: Arc<Notify>,
-) -> bool {
-    let _running = worker.track_attempt();
-    let backend = ContextBackend::Api(worker.http.clone());
+) -> impl Future<Output = bool> + Send + use<> {
+    let id = AttemptId::new(&claim.task, &claim.step, claim.attempt);
+    let held = worker.transport.link.hold(id, Arc::clone(&cancel_notice));
+    let backend = ContextBackend::Api(worker.transport.http.clone());
     let context = Context::new(claim, requested_at, worker.id.clone(), backend);
-    let _kept = worker.heartbeats.keep(&context, cancel_notice);
+    let renewed = worker.heartbeats.keep(&context, cancel_notice);
+    let worker = Arc::clone(worker);
+    async move {
+        let _guards = (held, renewed, worker.track_attempt());
+        run(&worker, &context, slot).await
+    }
+}
+
+async fn run(worker: &RunningWorker, context: &Context, mut slot: Option<Slot>) -> bool {
     let attempt = context.driver();
     let handler = worker.handlers.get(&context.claim().handler);
     if handler.is_none() {
         let name = &context.claim().handler;
         tracing::error!(handler = name, "the api gave a claim for a handler not announced");
     }
-    if handler.is_none() || worker.shutdown.drain.is_cancelled() {
+    if handler.is_none() || slot.is_none() || worker.shutdown.drain.is_cancelled() {
         attempt.handle(Input::Shutdown); // what cannot start here is handed back
     }
     attempt.handle(Input::HandlerReady);
-    let mut reporter = AttemptReporter::new(&worker.http, &context);
+    let mut reporter = AttemptReporter::new(&worker.transport, context);
     let mut is_reported = false;
     while let Some(step) = attempt.next_step().await {
         match step {
             AttemptStep::StartHandler => {
                 if let Some(handler) = handler {
-                    reporter.outcome = Some(run_or_abandon(&context, handler).await);
+                    let result = run_or_abandon(context, handler, &mut slot).await;
+                    if let (Err(error), false) = (&result, worker.has_older_api()) {
+                        reporter.error = error_details(error.clone()).await;
+                    }
+                    reporter.outcome = Some(to_outcome(context, result));
                 }
             }
-            AttemptStep::Complete(failure) => reporter.complete(failure).await,
-            AttemptStep::HandBack => reporter.hand_back().await,
+            AttemptStep::Complete(failure) => reporter.complete(failure, slot.as_mut()).await,
+            AttemptStep::HandBack => reporter.hand_back(slot.as_mut()).await,
             AttemptStep::End { acknowledge } => is_reported = acknowledge,
         }
     }
     is_reported
 }
 
-/// Runs the handler to its end, or until it is given up: at its next await. One that blocks its
-/// thread goes on unheard.
-async fn run_or_abandon(context: &Context, handler: &ErasedHandler) -> Outcome {
+async fn error_details(error: HandlerError) -> Option<ErrorDetails> {
+    if error.class() == FailureClass::Cancelled {
+        return None;
+    }
+    // Resolving a backtrace reads the program's debug information.
+    tokio::task::spawn_blocking(move || error.details()).await.ok()
+}
+
+/// Runs the handler until it returns or is abandoned. An abandoned handler takes the slot with it.
+async fn run_or_abandon(
+    context: &Context,
+    handler: &ErasedHandler,
+    slot: &mut Option<Slot>,
+) -> Result<Value, HandlerError> {
     let input = context.claim().input.clone();
     let mut running = tokio::spawn(handler(context.clone(), input));
     let result = tokio::select! {
@@ -91,6 +122,7 @@ async fn run_or_abandon(context: &Context, handler: &ErasedHandler) -> Outcome {
         ended = &mut running => flatten_result(ended),
         () = context.driver().handler_abandoned() => {
             running.abort();
+            tokio::spawn(keep_slot(running, context.clone(), slot.take()));
             let why = "the handler did not end when it was told to";
             Err(HandlerError::new(FailureClass::Cancelled, why))
         }
@@ -108,7 +140,16 @@ async fn run_or_abandon(context: &Context, handler: &ErasedHandler) -> Outcome {
         },
     };
     context.driver().handle(Input::HandlerEnded { result: ended });
-    to_outcome(context, result)
+    result
+}
+
+/// An abort takes effect at the handler's next await. Until then it counts against the concurrency.
+async fn keep_slot<T>(mut handler: JoinHandle<T>, context: Context, _slot: Option<Slot>) {
+    if tokio::time::timeout(ABORT_WARNING_DELAY, &mut handler).await.is_err() {
+        let (task, step) = (context.task(), context.step());
+        tracing::warn!(task, step, "a cancelled handler is blocking its thread and keeps its slot");
+        let _ = handler.await;
+    }
 }
 
 /// Makes an outcome of what a handler returned.
@@ -119,25 +160,9 @@ pub(crate) fn to_outcome(context: &Context, ended: Result<Value, HandlerError>) 
     }
 }
 
-/// Makes a panic an error like any other.
+/// Converts a failure of the handler's Tokio task to a retryable error.
 pub(crate) fn flatten_result(
     ended: Result<Result<Value, HandlerError>, JoinError>,
 ) -> Result<Value, HandlerError> {
-    match ended {
-        Ok(result) => result,
-        Err(error) if error.is_panic() => {
-            let text = panic_text(error.into_panic());
-            Err(HandlerError::retryable(format!("the handler panicked: {text}")))
-        }
-        Err(_) => Err(HandlerError::retryable("the handler was dropped before its end")),
-    }
-}
-
-fn panic_text(payload: Box<dyn Any + Send>) -> String {
-    match payload.downcast::<String>() {
-        Ok(text) => *text,
-        Err(payload) => payload
-            .downcast::<&'static str>()
-            .map_or_else(|_| "no text".to_owned(), |text| (*text).to_owned()),
-    }
+    ended.unwrap_or_else(|error| Err(error.into()))
 }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use reqwest::Method;
+use serde::Serialize;
 use serde_json::Value;
 use standfast_attempt::Input;
 use standfast_attempt_driver::AttemptDriver;
@@ -23,6 +24,7 @@ use super::log_buffer::LogBuffer;
 use crate::checked_bytes::{checked, sha256};
 use crate::client::query_pairs;
 use crate::error::Error;
+use crate::handler::{HandlerError, encode};
 use crate::http::{HttpClient, RetryMode};
 use crate::testing::MockApi;
 
@@ -57,6 +59,7 @@ pub(crate) enum ContextBackend {
 struct HandlerProgress {
     details: Option<String>,
     checkpoint: Option<String>,
+    result: Option<Value>,
     artifacts: Vec<String>,
     added_steps: Vec<Value>,
     usage: BTreeMap<String, u64>,
@@ -92,55 +95,55 @@ impl Context {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Gives the task's id.
+    /// Returns the task's id.
     pub fn task(&self) -> &str {
         &self.inner.claim.task
     }
 
-    /// Gives the step's name.
+    /// Returns the step's name.
     pub fn step(&self) -> &str {
         &self.inner.claim.step
     }
 
-    /// Gives the attempt's number.
+    /// Returns the attempt's number.
     pub fn attempt(&self) -> u32 {
         self.inner.claim.attempt
     }
 
-    /// Gives the step's round, from 1.
+    /// Returns the step's round, from 1.
     pub fn round(&self) -> u32 {
         self.inner.claim.round
     }
 
-    /// Gives the failure that led to this round; nothing in round one.
+    /// Returns the failure that led to this round; nothing in round one.
     pub fn failure(&self) -> Option<&Value> {
         self.inner.claim.failure.as_ref()
     }
 
-    /// Gives the trace context to continue.
+    /// Returns the trace context to continue.
     pub fn traceparent(&self) -> Option<&str> {
         self.inner.claim.traceparent.as_deref()
     }
 
-    /// Gives a key that is the same for all attempts of this step in this round, to send along
+    /// Returns a key that is the same for all attempts of this step in this round, to send along
     /// with a request that the other side should carry out once. Where it must not happen twice
     /// whatever fails, use [`Context::effect`], whose key stays the same in every round.
     pub fn idempotency_key(&self) -> String {
         format!("{}/{}/{}", self.task(), self.step(), self.round())
     }
 
-    /// Gives the token that is cancelled when the attempt should end: the task is stopped, the
+    /// Returns the token that is cancelled when the attempt should end: the task is stopped, the
     /// attempt's time is over, its claim is lost, or the worker shuts down.
     pub fn cancellation(&self) -> &CancellationToken {
         self.inner.attempt.cancellation()
     }
 
-    /// Says whether the attempt should end.
+    /// Returns whether the attempt should end.
     pub fn is_cancelled(&self) -> bool {
         self.cancellation().is_cancelled()
     }
 
-    /// Says whether the claim surely holds at this moment, so that no other attempt of the step can
+    /// Returns whether the claim is certainly still held, so that no other attempt of the step can
     /// run. To be asked right before a request that changes something outside without
     /// [`Context::effect`], such as the one that a step declares as `idempotent`.
     pub fn holds_claim(&self) -> bool {
@@ -163,7 +166,7 @@ impl Context {
         self.inner.attempt.handle(Input::Progress { details: true });
     }
 
-    /// Gives what the attempt before this one last said of its progress, in the same round;
+    /// Returns what the attempt before this one last said of its progress, in the same round;
     /// nothing in a first attempt.
     pub fn last_details(&self) -> Option<&str> {
         self.inner.claim.last_details.as_deref()
@@ -223,8 +226,19 @@ impl Context {
         self.progress().checkpoint = Some(name.into());
     }
 
-    /// Adds a step, in the form of a plan's steps, when the attempt succeeds. The server refuses
-    /// what the task's lease does not allow.
+    /// Sets the task's result when the attempt succeeds. A plan's `output` takes precedence.
+    #[track_caller]
+    pub fn set_result(&self, result: impl Serialize) -> Result<(), HandlerError> {
+        self.progress().result = Some(encode("result", result)?);
+        Ok(())
+    }
+
+    pub(crate) fn result(&self) -> Option<Value> {
+        self.progress().result.clone()
+    }
+
+    /// Adds a step when the attempt succeeds, if the task's lease allows it. Pass data in the
+    /// step's `args`, because templates in `with` are evaluated.
     pub fn add_step(&self, step: Value) {
         self.progress().added_steps.push(step);
     }
@@ -291,7 +305,7 @@ impl Context {
         }
     }
 
-    /// Gives the machine that says what the attempt does next.
+    /// Returns the machine that says what the attempt does next.
     pub(crate) fn driver(&self) -> &AttemptDriver {
         &self.inner.attempt
     }
@@ -312,18 +326,18 @@ impl Context {
         &self.inner.log
     }
 
-    /// Gives the last details, told or not.
+    /// Returns the last details, told or not.
     pub(crate) fn details(&self) -> Option<String> {
         self.progress().details.clone()
     }
 
-    /// Gives what the attempt has used besides money.
+    /// Returns what the attempt has used besides money.
     pub(crate) fn usage(&self) -> BTreeMap<String, Value> {
         let progress = self.progress();
         progress.usage.iter().map(|(meter, amount)| (meter.clone(), (*amount).into())).collect()
     }
 
-    /// Gives all that the attempt has cost so far; nothing if it has cost nothing.
+    /// Returns all that the attempt has cost so far; nothing if it has cost nothing.
     pub(crate) fn cost_so_far(&self) -> Option<BTreeMap<String, Value>> {
         let (mut cost, usd_micros) = (self.usage(), self.cost_usd_micros());
         if usd_micros > 0 {

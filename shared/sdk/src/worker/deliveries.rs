@@ -26,7 +26,7 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::attempt::ReceivedClaim;
-use super::{RunningWorker, attempt, cancel_notices, poll};
+use super::{RunningWorker, announce, attempt, cancel_notices, poll};
 use crate::amqp::{connect, in_time, short};
 use crate::backoff::Backoff;
 use crate::client::new_key;
@@ -39,27 +39,34 @@ const FINAL_ACK_TIMEOUT: Duration = Duration::from_secs(1);
 /// at once: something is wrong with it.
 const CANCEL_INTERVAL_MIN: Duration = Duration::from_secs(5);
 
-/// Consumes all queues until the worker is told to end, over one connection after another.
-pub(crate) async fn receive(worker: Arc<RunningWorker>, uri: AMQPUri) {
-    let mut backoff = Backoff::new();
+/// Consumes all queues until the worker shuts down.
+pub(crate) async fn receive(worker: &Arc<RunningWorker>, uri: &AMQPUri) -> Result<(), Error> {
+    let Some(again) = announce::announce_first(worker).await? else { return Ok(()) };
+    announce::during(worker, again, consume_with_reconnects(worker, uri)).await
+}
+
+async fn consume_with_reconnects(worker: &Arc<RunningWorker>, uri: &AMQPUri) -> Result<(), Error> {
+    let (mut backoff, mut has_connected) = (Backoff::new(), false);
     loop {
         let open = tokio::select! {
-            open = AmqpReceiver::open(&worker, &uri) => open,
-            () = worker.shutdown.drain.cancelled() => return,
+            open = AmqpReceiver::open(worker, uri) => open,
+            () = worker.shutdown.drain.cancelled() => return Ok(()),
         };
+        has_connected |= open.is_ok();
         let ended = match open {
-            Ok(open) => open.deliver(&worker, &mut backoff).await,
+            Ok(open) => open.deliver(worker, &mut backoff).await,
             Err(error) => Err(error),
         };
         let error = match ended {
-            Ok(()) => return,
-            Err(error @ Error::Setup(_)) => return worker.fail(error),
+            Ok(()) => return Ok(()),
+            // A restarted broker may reject logins until its definitions are loaded.
+            Err(error @ Error::Setup(_)) if !has_connected => return Err(error),
             Err(error) => error,
         };
         tracing::warn!(%error, "the broker does not deliver");
         tokio::select! {
             () = tokio::time::sleep(backoff.next_pause(None)) => {}
-            () = worker.shutdown.drain.cancelled() => return,
+            () = worker.shutdown.drain.cancelled() => return Ok(()),
         }
     }
 }
@@ -193,7 +200,7 @@ fn spawn_delivery(worker: &Arc<RunningWorker>, source: Arc<QueueConsumer>, deliv
         .spawn(async move { handle_delivery(&worker_of_attempt, &source.queue, delivery).await });
 }
 
-async fn handle_delivery(worker: &RunningWorker, queue: &str, delivery: Delivery) {
+async fn handle_delivery(worker: &Arc<RunningWorker>, queue: &str, delivery: Delivery) {
     let message: StepMessage = match serde_json::from_slice(&delivery.data) {
         Ok(message) => message,
         Err(error) => {
@@ -206,18 +213,18 @@ async fn handle_delivery(worker: &RunningWorker, queue: &str, delivery: Delivery
         }
     };
     let slot = tokio::select! {
-        slot = worker.slots.acquire() => slot,
+        slot = worker.transport.link.slot() => slot,
         () = worker.shutdown.drain.cancelled() => return,
     };
     let listener = worker.cancel_notices.listen(&message.task, &message.step, message.attempt);
     let is_answered = match claim_with_retry(worker, queue, &message).await {
         DeliveryClaim::Claimed(claim) => {
-            attempt::run(worker, *claim, Arc::clone(&listener.heartbeat_now)).await
+            let notice = Arc::clone(&listener.heartbeat_now);
+            worker.spawn(attempt::start(worker, *claim, Some(slot), notice)).await.unwrap_or(false)
         }
         DeliveryClaim::NothingToClaim => true,
         DeliveryClaim::GaveUp => false,
     };
-    drop(slot);
     if is_answered {
         ack(&delivery).await;
     }
@@ -236,8 +243,9 @@ async fn claim_with_retry(
     message: &StepMessage,
 ) -> DeliveryClaim {
     let (mut backoff, key) = (Backoff::new(), new_key());
+    let queues = [queue.to_owned()];
     loop {
-        let error = match poll::claim(worker, queue, &key, 0, Some(message.clone())).await {
+        let error = match poll::claim(worker, &queues, &key, 0, Some(message.clone())).await {
             Ok(Some(claim)) => return DeliveryClaim::Claimed(Box::new(claim)),
             Ok(None) => return DeliveryClaim::NothingToClaim,
             Err(error) => error,

@@ -193,7 +193,7 @@ impl Context {
         Effect { check: Some(check), ..effect }
     }
 
-    /// Gives the effect that the step declares in its plan. If it is idempotent the claim was
+    /// Returns the effect that the step declares in its plan. If it is idempotent the claim was
     /// its intent, and an output is its receipt.
     pub fn declared_effect(&self) -> Option<&DeclaredEffect> {
         self.claim().effect.as_ref()
@@ -372,7 +372,7 @@ async fn sent<R: Serialize>(
     }
 }
 
-/// Gives the handler what came of its effect.
+/// Returns the handler what came of its effect.
 fn result<R: DeserializeOwned>(
     exchange: &EffectExchange,
     name: &str,

@@ -14,6 +14,7 @@ use standfast_protocol::claims::{
     Claim, HeartbeatBody, HeartbeatResponse, LogAppendQuery, LogAppendResponse,
 };
 use standfast_protocol::headers::PLAIN_TEXT;
+use standfast_protocol::limits::DETAILS_BYTES_MAX;
 use standfast_protocol::paths::{self, fill};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{Notify, oneshot};
@@ -22,27 +23,28 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::answers::is_fenced;
 use super::cancel_poll;
 use super::context::Context;
+use super::requests::{HEARTBEAT, Transport};
 use crate::client::query_pairs;
 use crate::error::Error;
 use crate::http::HttpClient;
 
-/// Longest wait for the answer to one heartbeat; the next one is then due anyway.
-const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The response timeout for one part of a log.
+const LOG_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long lines are gathered before they are sent.
 const LOG_GATHER: Duration = Duration::from_millis(300);
 
 /// The thread. Ends when this is dropped.
 pub(crate) struct HeartbeatThread {
     runtime: Handle,
-    http: HttpClient,
+    transport: Transport,
     /// Cancelled when the worker must go.
     force_shutdown: CancellationToken,
     _alive: oneshot::Sender<()>,
 }
 
 impl HeartbeatThread {
-    pub(crate) fn start(
-        http: &HttpClient,
+    pub(super) fn start(
+        transport: &Transport,
         force_shutdown: CancellationToken,
     ) -> Result<Self, Error> {
         let setup = |error: std::io::Error| Error::Setup(format!("start a thread: {error}"));
@@ -53,8 +55,18 @@ impl HeartbeatThread {
             .name("standfast-heartbeat".to_owned())
             .spawn(move || drop(runtime.block_on(gone)))
             .map_err(setup)?;
-        let http = http.with_own_connections()?;
-        Ok(Self { runtime: handle, http, force_shutdown, _alive: alive })
+        let http = transport.http.with_own_connections()?;
+        let transport = Transport { http, link: Arc::clone(&transport.link) };
+        Ok(Self { runtime: handle, transport, force_shutdown, _alive: alive })
+    }
+
+    pub(crate) fn runtime(&self) -> &Handle {
+        &self.runtime
+    }
+
+    /// Returns the connection pool for requests that are made on this thread.
+    pub(crate) fn http(&self) -> &HttpClient {
+        &self.transport.http
     }
 
     /// Keeps an attempt going and sends its log until what is given is dropped. A cancel notice
@@ -62,14 +74,14 @@ impl HeartbeatThread {
     pub(crate) fn keep(&self, context: &Context, cancel_notice: Arc<Notify>) -> DropGuard {
         let end = CancellationToken::new();
         let renewer = ClaimRenewer {
-            http: self.http.clone(),
+            transport: self.transport.clone(),
             context: context.clone(),
             cancel_notice,
             force_shutdown: self.force_shutdown.clone(),
         };
         let kept = end.clone().run_until_cancelled_owned(async move { renewer.run().await });
         self.runtime.spawn(kept);
-        let log = send_log_continuously(self.http.clone(), context.clone());
+        let log = send_log_continuously(self.http().clone(), context.clone());
         self.runtime.spawn(end.clone().run_until_cancelled_owned(log));
         end.drop_guard()
     }
@@ -83,7 +95,7 @@ impl HeartbeatThread {
     ) -> DropGuard {
         let end = CancellationToken::new();
         let notice = Arc::clone(cancel_notice);
-        let listening = cancel_poll::wait_for_cancel(self.http.clone(), worker, claim, notice);
+        let listening = cancel_poll::wait_for_cancel(self.http().clone(), worker, claim, notice);
         self.runtime.spawn(end.clone().run_until_cancelled_owned(listening));
         end.drop_guard()
     }
@@ -92,7 +104,7 @@ impl HeartbeatThread {
 /// Sends the heartbeats of one attempt and tells its machine what comes from outside. An api that
 /// does not answer fences nobody: the attempt goes on.
 struct ClaimRenewer {
-    http: HttpClient,
+    transport: Transport,
     context: Context,
     cancel_notice: Arc<Notify>,
     force_shutdown: CancellationToken,
@@ -122,7 +134,7 @@ impl ClaimRenewer {
 
     async fn renew(&self, progress: ProgressNews, is_silent: &mut bool) -> HeartbeatAnswer {
         let (task, step) = (self.context.task(), self.context.step());
-        match send_heartbeat(&self.http, &self.context, progress).await {
+        match send_heartbeat(&self.transport, &self.context, progress).await {
             Ok(HeartbeatResponse { stop, expires_ms }) => {
                 *is_silent = false;
                 let expires = Duration::from_millis(expires_ms);
@@ -146,21 +158,24 @@ impl ClaimRenewer {
 }
 
 async fn send_heartbeat(
-    http: &HttpClient,
+    transport: &Transport,
     context: &Context,
     progress: ProgressNews,
 ) -> Result<HeartbeatResponse, Error> {
     let holder = context.holder();
+    let mut details = (progress == ProgressNews::Details).then(|| context.details()).flatten();
+    // The API keeps no more than this, and would reject a heartbeat that is much larger.
+    if let Some(text) = &mut details {
+        text.truncate(text.floor_char_boundary(DETAILS_BYTES_MAX));
+    }
     let body = HeartbeatBody {
         worker: holder.worker.clone(),
         attempt: holder.attempt,
         epoch: holder.epoch,
-        details: (progress == ProgressNews::Details).then(|| context.details()).flatten(),
+        details,
         cost: context.cost_so_far(),
     };
-    let path = fill(paths::HEARTBEAT, &[context.task(), context.step()]);
-    let call = http.call(Method::POST, &path).timeout(Some(HEARTBEAT_TIMEOUT)).json(&body)?;
-    http.fetch(call).await
+    transport.request(&HEARTBEAT, context, &body, None).await
 }
 
 async fn send_log_continuously(http: HttpClient, context: Context) {
@@ -187,7 +202,7 @@ pub(crate) async fn send_log(http: &HttpClient, context: &Context) -> Result<(),
         };
         let bytes = text.len();
         let call = http.call(Method::POST, &path).query(query_pairs(&query)?);
-        let call = call.timeout(Some(HEARTBEAT_TIMEOUT)).body(PLAIN_TEXT, text);
+        let call = call.timeout(Some(LOG_TIMEOUT)).body(PLAIN_TEXT, text);
         http.fetch::<LogAppendResponse>(call).await?;
         context.log_buffer().mark_sent(bytes);
     }

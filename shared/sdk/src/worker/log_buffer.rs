@@ -40,7 +40,7 @@ impl LogBuffer {
         self.written.notify_one();
     }
 
-    /// Gives the next text to send and the offset it belongs at; nothing when all is sent.
+    /// Returns the next text to send and the offset it belongs at; nothing when all is sent.
     pub(crate) fn next(&self) -> Option<(u64, Bytes)> {
         let mut state = self.lock();
         if state.text.is_empty() {
@@ -68,7 +68,7 @@ impl LogBuffer {
         self.written.notified().await;
     }
 
-    /// Gives all that was not sent.
+    /// Returns all that was not sent.
     pub(crate) fn unsent_text(&self) -> String {
         self.lock().text.clone()
     }

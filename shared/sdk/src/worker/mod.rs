@@ -1,40 +1,40 @@
-//! Runs handlers for the steps of tasks, as a process outside the installation.
+//! Runs a program's handlers for the steps of tasks.
 //!
-//! ```text
-//!   announce ──▶ receive ──▶ claim ──▶ run ──▶ report ──▶ ack
-//!                (long poll            │ heartbeats, log
-//!                 or AMQP)             ▼ on a thread of their own
-//! ```
-//!
-//! A message only says where to look; the claim decides. Nothing is acked before the report of
-//! its attempt is answered.
+//! Claims arrive on a WebSocket connection, from long polls if that is unavailable, or in response
+//! to AMQP messages. Handlers run on the caller's runtime. Receiving claims, heartbeats and logs
+//! run on a separate thread.
 
 mod announce;
 mod answers;
 mod attempt;
 mod cancel_notices;
 mod cancel_poll;
+mod connection;
 mod context;
 mod deliveries;
 mod effect;
 mod effect_exchange;
 mod heartbeat;
+mod link;
 mod log_buffer;
 mod poll;
 mod report;
+mod requests;
 mod shutdown;
+mod socket;
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use lapin::uri::AMQPUri;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore};
-use tokio::task::JoinSet;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::task::TaskTracker;
 
 use crate::amqp::parse_uri;
@@ -44,6 +44,8 @@ use crate::http::HttpClient;
 
 use cancel_notices::CancelNoticeReceiver;
 use heartbeat::HeartbeatThread;
+use link::Link;
+use requests::Transport;
 use shutdown::Shutdown;
 
 pub(crate) use attempt::{flatten_result, to_outcome};
@@ -58,11 +60,10 @@ const DEFAULT_QUEUE: &str = "default";
 /// 30 seconds after which common supervisors kill.
 const GRACE: Duration = Duration::from_secs(20);
 
-/// A worker: handlers, and where their steps come from.
+/// Runs handlers for the steps in its queues.
 ///
-/// Told to end by SIGTERM or Ctrl-C, it takes nothing new, lets running attempts end within the
-/// grace period and hands the rest back, which are then not charged. Told twice, it does not
-/// wait.
+/// On SIGTERM or Ctrl-C, the worker stops taking steps and waits for running attempts. After the
+/// grace period or a second signal, it hands the rest back, and they do not count as attempts.
 pub struct Worker {
     http: HttpClient,
     id: String,
@@ -85,14 +86,16 @@ impl std::fmt::Debug for Worker {
 
 /// A worker at work: what its receivers and attempts share.
 pub(crate) struct RunningWorker {
-    http: HttpClient,
+    /// The runtime of handlers, and its connections.
+    runtime: Handle,
+    transport: Transport,
+    has_older_api: AtomicBool,
     id: String,
     queues: Vec<String>,
     concurrency: usize,
     handlers: BTreeMap<String, ErasedHandler>,
     heartbeats: HeartbeatThread,
     cancel_notices: Arc<CancelNoticeReceiver>,
-    slots: Arc<Semaphore>,
     /// Attempts that run; the announcer is told of each change.
     running: AtomicU32,
     load_changed: Notify,
@@ -135,8 +138,8 @@ impl Worker {
         self
     }
 
-    /// Is woken by AMQP messages from this broker rather than by long polls. Claims, heartbeats
-    /// and results go over HTTP all the same.
+    /// Consumes step messages from this broker instead of opening a WebSocket. Claims, heartbeats
+    /// and results then use HTTP.
     pub fn amqp(mut self, url: &str) -> Self {
         self.broker = parse_uri(url).map(Some);
         self
@@ -190,15 +193,17 @@ impl Worker {
             self.queues.push(DEFAULT_QUEUE.to_owned());
         }
         let (broker, grace) = (self.broker?, self.grace);
+        let transport = Transport { http: self.http, link: Link::new(self.concurrency) };
         let worker = Arc::new(RunningWorker {
-            heartbeats: HeartbeatThread::start(&self.http, shutdown.force.clone())?,
+            heartbeats: HeartbeatThread::start(&transport, shutdown.force.clone())?,
             cancel_notices: Arc::default(),
-            http: self.http,
+            runtime: Handle::current(),
+            transport,
+            has_older_api: AtomicBool::new(false),
             id: self.id,
             queues: self.queues,
             concurrency: self.concurrency,
             handlers: self.handlers,
-            slots: Arc::new(Semaphore::new(self.concurrency)),
             running: AtomicU32::new(0),
             load_changed: Notify::new(),
             attempts: TaskTracker::new(),
@@ -206,24 +211,13 @@ impl Worker {
             shutdown,
             fatal: Mutex::new(None),
         });
-        let Some(again) = announce::announce_first(&worker).await? else { return Ok(()) };
-        let announcer = tokio::spawn(announce::announce_repeatedly(Arc::clone(&worker), again));
         let mut receivers = JoinSet::new();
-        match broker {
-            Some(uri) => {
-                receivers.spawn(deliveries::receive(Arc::clone(&worker), uri));
-            }
-            None => {
-                for queue in worker.queues.clone() {
-                    receivers.spawn(poll::receive(Arc::clone(&worker), queue));
-                }
-            }
-        }
+        receivers.spawn_on(Arc::clone(&worker).receive(broker), worker.heartbeats.runtime());
         // Receivers end when the worker is told to; what they hold is dropped after the attempts.
         worker.shutdown.drain.cancelled().await;
-        let leaving = announce::announce_leaving(&worker);
-        tokio::join!(leaving, shutdown::drain(&worker, &mut receivers, grace));
-        announcer.abort();
+        receivers
+            .spawn_on(announce::announce_leaving(Arc::clone(&worker)), worker.heartbeats.runtime());
+        shutdown::drain(&worker, &mut receivers, grace).await;
         worker.connections.close();
         worker.connections.wait().await;
         worker.fatal.lock().unwrap_or_else(PoisonError::into_inner).take().map_or(Ok(()), Err)
@@ -231,6 +225,27 @@ impl Worker {
 }
 
 impl RunningWorker {
+    async fn receive(self: Arc<Self>, broker: Option<AMQPUri>) {
+        let ended = match broker {
+            Some(uri) => deliveries::receive(&self, &uri).await,
+            None => connection::receive(&self).await,
+        };
+        ended.unwrap_or_else(|error| self.fail(error));
+    }
+
+    /// Runs an attempt on the runtime of handlers. Shutdown waits for it.
+    fn spawn<T: Send + 'static>(
+        &self,
+        attempt: impl Future<Output = T> + Send + 'static,
+    ) -> JoinHandle<T> {
+        self.attempts.spawn_on(attempt, &self.runtime)
+    }
+
+    /// Returns whether the API predates worker connections. It rejects the fields added with them.
+    fn has_older_api(&self) -> bool {
+        self.has_older_api.load(Ordering::Relaxed)
+    }
+
     /// Ends the worker because of an error that will not pass.
     fn fail(&self, error: Error) {
         self.fatal.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(error);

@@ -5,16 +5,16 @@ use std::time::{Duration, Instant};
 
 use reqwest::{Method, StatusCode};
 use standfast_protocol::amqp::StepMessage;
-use standfast_protocol::claims::ClaimRequest;
 use standfast_protocol::headers::IDEMPOTENCY_KEY;
 use standfast_protocol::paths;
+use standfast_protocol::workers::ClaimPoll;
 
 use super::attempt::ReceivedClaim;
 use super::{RunningWorker, attempt};
 use crate::backoff::Backoff;
 use crate::client::{new_key, waiting};
 use crate::error::Error;
-use crate::http::{read_json, retry_after};
+use crate::http::retry_after;
 
 /// How long a poll waits: short of the grace period, since a worker that ends waits for it.
 const WAIT_MS: u64 = 10_000;
@@ -24,50 +24,53 @@ const WAIT_SHARED_MS: u64 = 1_000;
 /// a proxy before it makes of the wait.
 const POLL_MIN: Duration = Duration::from_millis(100);
 
-/// Claims and runs steps of one queue until the worker is told to end.
-pub(crate) async fn receive(worker: Arc<RunningWorker>, queue: String) {
-    let shared = worker.queues.len() > worker.concurrency;
-    let wait_ms = if shared { WAIT_SHARED_MS } else { WAIT_MS };
+/// Polls for at least `period`, or until shutdown.
+pub(crate) async fn receive(worker: &Arc<RunningWorker>, period: Duration) {
+    // An older API takes one queue per poll.
+    let groups = worker.queues.chunks(if worker.has_older_api() { 1 } else { usize::MAX });
+    let wait_ms = if groups.len() > worker.concurrency { WAIT_SHARED_MS } else { WAIT_MS };
+    let until = Instant::now() + period;
+    futures::future::join_all(groups.map(|queues| poll(worker, queues, wait_ms, until))).await;
+}
+
+async fn poll(worker: &Arc<RunningWorker>, queues: &[String], wait_ms: u64, until: Instant) {
     let mut backoff = Backoff::new();
-    // The same until it is answered: a claim whose answer was lost is given again.
-    let mut key = new_key();
-    while !worker.shutdown.drain.is_cancelled() {
-        let slots = Arc::clone(&worker.slots);
-        let slot = tokio::select! {
-            slot = slots.acquire_owned() => slot,
-            () = worker.shutdown.drain.cancelled() => return,
-        };
+    // A failed poll may have claimed a step. Retrying it with the same key returns that claim.
+    let (mut key, mut must_retry) = (new_key(), false);
+    while must_retry || Instant::now() < until {
+        let slot = worker.shutdown.drain.run_until_cancelled(worker.transport.link.slot()).await;
+        let Some(slot) = slot else { return };
         let began = Instant::now();
         // The call is not dropped when the worker is told to end: it may have claimed already.
         let answer = tokio::select! {
-            answer = claim(&worker, &queue, &key, wait_ms, None) => answer,
+            answer = claim(worker, queues, &key, wait_ms, None) => answer,
             () = worker.shutdown.force.cancelled() => return,
         };
-        if answer.is_ok() {
+        must_retry = answer.is_err();
+        if !must_retry {
             key = new_key();
         }
         match answer {
             Ok(Some(received)) => {
                 backoff.reset();
-                let worker = Arc::clone(&worker);
-                worker.attempts.clone().spawn(async move {
-                    let notice = Arc::default();
-                    let claim = &received.claim;
-                    let _listening =
-                        worker.heartbeats.listen_for_cancel(&worker.id, claim, &notice);
-                    attempt::run(&worker, received, notice).await;
-                    drop(slot);
+                let notice = Arc::default();
+                let listening =
+                    worker.heartbeats.listen_for_cancel(&worker.id, &received.claim, &notice);
+                let attempt = attempt::start(worker, received, Some(slot), notice);
+                worker.spawn(async move {
+                    attempt.await;
+                    drop(listening);
                 });
             }
             Ok(None) => {
                 backoff.reset();
                 drop(slot);
-                pause(&worker, POLL_MIN.saturating_sub(began.elapsed())).await;
+                pause(worker, POLL_MIN.saturating_sub(began.elapsed())).await;
             }
             Err(error) if error.is_passing() => {
                 drop(slot);
-                tracing::warn!(%error, queue, "the api gives no claims");
-                pause(&worker, backoff.next_pause(retry_after(&error))).await;
+                tracing::warn!(%error, ?queues, "failed to claim a step");
+                pause(worker, backoff.next_pause(retry_after(&error))).await;
             }
             Err(error) => return worker.fail(error),
         }
@@ -86,25 +89,24 @@ pub(crate) async fn pause(worker: &RunningWorker, span: Duration) {
 /// gives the same claim again.
 pub(crate) async fn claim(
     worker: &RunningWorker,
-    queue: &str,
+    queues: &[String],
     key: &str,
     wait_ms: u64,
     step: Option<StepMessage>,
 ) -> Result<Option<ReceivedClaim>, Error> {
-    let body = ClaimRequest {
-        worker: worker.id.clone(),
-        queue: queue.to_owned(),
-        handlers: worker.handler_names(),
-        wait_ms,
-        step,
-    };
-    let call = worker.http.call(Method::POST, paths::CLAIMS).json(&body)?;
+    let (http, mut body) = (worker.heartbeats.http(), ClaimPoll::default());
+    (body.worker, body.handlers) = (worker.id.clone(), worker.handler_names());
+    (body.wait_ms, body.step) = (wait_ms, step);
+    match queues {
+        [queue] => body.queue = Some(queue.clone()),
+        _ => body.queues = queues.to_vec(),
+    }
+    let call = http.call(Method::POST, paths::CLAIMS).json(&body)?;
     let call = call.header(IDEMPOTENCY_KEY, key)?.timeout(Some(waiting(Some(wait_ms))));
     let requested_at = Instant::now();
-    let response = worker.http.send(call).await?;
+    let response = http.send(call).await?;
     if response.status() == StatusCode::NO_CONTENT {
         return Ok(None);
     }
-    let url = response.url().clone();
-    read_json(&url, response).await.map(|claim| Some(ReceivedClaim { claim, requested_at }))
+    http.read_json(response).await.map(|claim| Some(ReceivedClaim { claim, requested_at }))
 }

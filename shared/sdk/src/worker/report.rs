@@ -2,61 +2,73 @@
 
 use std::time::Duration;
 
-use reqwest::Method;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use standfast_attempt::{
     FailureCause, FailureClass as ReportedClass, Input, ReportAnswer, ReportedFailure,
 };
-use standfast_protocol::claims::{
-    CompleteBody, EndAttemptResponse, FailureClass, HandBackRequest, Outcome,
-};
-use standfast_protocol::paths::{self, fill};
+use standfast_protocol::claims::{FailureClass, HandBackRequest, Outcome};
+use standfast_protocol::completions::Completion;
 use standfast_protocol::problem::Fault;
+use standfast_protocol::results::ErrorDetails;
 
 use super::answers::{report_answer, wait_as_asked};
 use super::context::Context;
 use super::heartbeat::send_log;
+use super::link::Slot;
+use super::requests::{COMPLETE, HAND_BACK, Route, Transport};
 use crate::error::Error;
-use crate::http::{ApiRequest, HttpClient};
 
 /// How long the rest of a log may hold up a result.
 const FINAL_LOG_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The response to a report. It is empty on the WebSocket connection.
+#[derive(Deserialize)]
+struct Reported {
+    #[serde(default)]
+    errors: Vec<Fault>,
+}
+
 /// Reports the end of one attempt.
 pub(super) struct AttemptReporter<'a> {
-    http: &'a HttpClient,
+    transport: &'a Transport,
     context: &'a Context,
     /// What the handler came to; none if it was not started.
     pub(super) outcome: Option<Outcome>,
+    pub(super) error: Option<ErrorDetails>,
     /// Why the api refused an outcome for what it holds.
     refusal: Option<String>,
     is_log_sent: bool,
 }
 
 impl<'a> AttemptReporter<'a> {
-    pub(super) fn new(http: &'a HttpClient, context: &'a Context) -> Self {
-        Self { http, context, outcome: None, refusal: None, is_log_sent: false }
+    pub(super) fn new(transport: &'a Transport, context: &'a Context) -> Self {
+        Self { transport, context, error: None, outcome: None, refusal: None, is_log_sent: false }
     }
 
     /// Reports the outcome, or the failure that takes its place.
-    pub(super) async fn complete(&mut self, failure: Option<ReportedFailure>) {
+    pub(super) async fn complete(
+        &mut self,
+        failure: Option<ReportedFailure>,
+        slot: Option<&mut Slot>,
+    ) {
         let outcome = match failure {
             Some(failure) => self.failed(failure),
             None => self.outcome.clone().expect("a handler that has ended has an outcome"),
         };
         let holder = self.context.holder();
-        let body = CompleteBody {
-            worker: holder.worker.clone(),
-            attempt: holder.attempt,
-            epoch: holder.epoch,
-            outcome,
-            cost: self.context.usage(),
-        };
-        self.send(self.call(paths::COMPLETE).json(&body)).await;
+        let mut body = Completion::new(&holder.worker, holder.attempt, holder.epoch, outcome);
+        body.cost = self.context.usage();
+        match body.outcome {
+            Outcome::Succeeded { .. } => body.result = self.context.result(),
+            Outcome::Failed { .. } if failure.is_none() => body.error = self.error.clone(),
+            Outcome::Failed { .. } => {}
+        }
+        self.send(&COMPLETE, &body, slot).await;
     }
 
     /// Hands the attempt back.
-    pub(super) async fn hand_back(&mut self) {
+    pub(super) async fn hand_back(&mut self, slot: Option<&mut Slot>) {
         let holder = self.context.holder();
         let body = HandBackRequest {
             worker: holder.worker.clone(),
@@ -64,24 +76,16 @@ impl<'a> AttemptReporter<'a> {
             epoch: holder.epoch,
             reason: Some("the worker is shutting down".to_owned()),
         };
-        self.send(self.call(paths::HAND_BACK).json(&body)).await;
+        self.send(&HAND_BACK, &body, slot).await;
     }
 
-    fn call(&self, path: &str) -> ApiRequest {
-        let place = [self.context.task(), self.context.step()];
-        self.http.call(Method::POST, &fill(path, &place))
-    }
-
-    async fn send(&mut self, call: Result<ApiRequest, Error>) {
+    async fn send(&mut self, route: &Route, body: &impl Serialize, slot: Option<&mut Slot>) {
         if !std::mem::replace(&mut self.is_log_sent, true) {
             self.send_rest_of_log().await;
         }
         let attempt = self.context.driver();
         let sending = async {
-            let answer = match call {
-                Ok(call) => self.http.fetch::<EndAttemptResponse>(call).await,
-                Err(error) => Err(error),
-            };
+            let answer = self.transport.request(route, self.context, body, slot).await;
             wait_as_asked(&answer).await;
             answer
         };
@@ -91,7 +95,7 @@ impl<'a> AttemptReporter<'a> {
         };
         let meaning = report_answer(&answer);
         match answer {
-            Ok(EndAttemptResponse { errors, .. }) => {
+            Ok(Reported { errors }) => {
                 for Fault { pointer, message } in errors {
                     let (task, step) = (self.context.task(), self.context.step());
                     tracing::error!(task, step, pointer, message, "a step to add was refused");
@@ -103,7 +107,9 @@ impl<'a> AttemptReporter<'a> {
     }
 
     async fn send_rest_of_log(&self) {
-        let log = tokio::time::timeout(FINAL_LOG_TIMEOUT, send_log(self.http, self.context)).await;
+        let log =
+            tokio::time::timeout(FINAL_LOG_TIMEOUT, send_log(&self.transport.http, self.context))
+                .await;
         if !matches!(log, Ok(Ok(()))) {
             let (task, step) = (self.context.task(), self.context.step());
             tracing::warn!(task, step, "lost the end of a log");
@@ -142,7 +148,9 @@ impl<'a> AttemptReporter<'a> {
         };
         let (own, output, effect) = match &self.outcome {
             Some(Outcome::Failed { message, output, effect, .. }) => {
-                (message.as_str(), output.clone(), effect.clone())
+                // The output may be the reason why the first report was rejected.
+                let output = if self.refusal.is_some() { Value::Null } else { output.clone() };
+                (message.as_str(), output, effect.clone())
             }
             Some(Outcome::Succeeded { .. }) | None => {
                 ("it was told to end before it began", Value::Null, None)

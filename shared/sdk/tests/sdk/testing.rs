@@ -37,3 +37,16 @@ async fn errors_and_panics_are_outcomes() {
     assert_eq!(class, FailureClass::Retryable);
     assert_eq!(message, "invalid digit found in string");
 }
+
+#[tokio::test]
+async fn a_run_has_the_task_result_or_the_error_details() {
+    let handler = |context: standfast_sdk::Context, text: String| async move {
+        context.set_result(&text)?;
+        text.parse::<u8>().map_err(standfast_sdk::HandlerError::from_boxed)
+    };
+    let run = standfast_sdk::testing::run_handler(handler, "7").await;
+    assert_eq!((run.result, run.error), (Some("7".into()), None));
+    let run = standfast_sdk::testing::run_handler(handler, "x").await;
+    assert_eq!(run.result, None);
+    assert!(run.error.unwrap().stack.unwrap().starts_with("invalid digit"));
+}

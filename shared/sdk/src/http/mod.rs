@@ -1,37 +1,42 @@
-//! One way to call the api: address, token, retries, problems.
+//! Sends requests to the API, with authentication and retries.
 
+mod endpoint;
+mod responses;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use reqwest::header::{
-    AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER,
-};
-use reqwest::{Method, Response, Url};
+use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
+use reqwest::{Method, Response, StatusCode, Url};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use standfast_protocol::headers::{ACT_AS, JSON};
-use standfast_protocol::problem::Problem;
 
+pub(crate) use self::endpoint::trim_token;
+use self::endpoint::{bearer, new_pool, parse_url};
+pub(crate) use self::responses::{unexpected, unreachable_error};
 use crate::backoff::Backoff;
 use crate::error::{Error, is_transient_status};
 
-/// How long a call is tried again when the caller says nothing else.
+/// How long a request is retried by default.
 pub(crate) const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
-/// Longest wait for a connection.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longest wait for an answer, on top of the wait that a request asks for.
+/// How long a request is retried if the URL may be wrong: enough for a proxy to reload.
+const WRONG_URL_RETRY_TIMEOUT: Duration = Duration::from_secs(8);
+/// The response timeout, in addition to the wait of a long poll.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longest pause taken from `Retry-After`: a wrong clock there must not stop us for a day.
+/// The longest `Retry-After` that is honoured, in case the server's value is wrong.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 
-/// When a call may be sent a second time.
+/// When a request may be retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RetryMode {
-    /// Whenever no answer came: twice is once.
+    /// After any transient error: the request is idempotent.
     Always,
-    /// Only if the first was surely not taken: the connection failed, or the api said so.
+    /// Only if the API cannot have processed it.
     IfNotAccepted,
-    /// Not here: the caller repeats it, or nobody does.
+    /// The caller decides.
     Never,
 }
 
@@ -50,7 +55,7 @@ impl ApiRequest {
     /// Adds a header; refuses a value that cannot be one.
     pub(crate) fn header(mut self, name: &'static str, value: &str) -> Result<Self, Error> {
         let value = HeaderValue::from_str(value)
-            .map_err(|_| Error::Setup(format!("send `{name}`: not visible ASCII")))?;
+            .map_err(|_| Error::Setup(format!("send `{name}`: it has a control character")))?;
         self.headers.insert(HeaderName::from_static(name), value);
         Ok(self)
     }
@@ -103,6 +108,8 @@ pub(crate) struct HttpClient {
     retry_timeout: Duration,
     /// For whom the caller acts, if not for itself.
     acting_as: Option<HeaderValue>,
+    /// Whether the API has ever responded to this client or a clone.
+    reached_api: Arc<AtomicBool>,
 }
 
 /// Leaves out the token.
@@ -114,29 +121,25 @@ impl std::fmt::Debug for HttpClient {
 
 impl HttpClient {
     pub(crate) fn new(url: &str, token: &str) -> Result<Self, Error> {
-        let setup = |why: &str| Error::Setup(format!("use the address `{url}`: {why}"));
-        let mut base = Url::parse(url).map_err(|error| setup(&error.to_string()))?;
-        if !matches!(base.scheme(), "http" | "https") || base.host_str().is_none() {
-            return Err(setup("expected http:// or https:// and a host"));
-        }
-        if !base.username().is_empty() || base.password().is_some() {
-            return Err(Error::Setup("use an address with a user in it: give a token".to_owned()));
-        }
-        base.set_query(None);
-        base.set_fragment(None);
-        let token = bearer(token)?;
-        let client = new_client(&base)?;
-        Ok(Self { base_url: base, token, client, retry_timeout: RETRY_TIMEOUT, acting_as: None })
+        let base_url = parse_url(url)?;
+        Ok(Self {
+            token: bearer(token)?,
+            client: new_pool(&base_url)?,
+            base_url,
+            retry_timeout: RETRY_TIMEOUT,
+            acting_as: None,
+            reached_api: Arc::default(),
+        })
     }
 
     /// Makes a twin with connections of its own. A connection is driven by the runtime that
     /// opened it, so a runtime that must not wait for another needs its own pool.
     pub(crate) fn with_own_connections(&self) -> Result<Self, Error> {
-        Ok(Self { client: new_client(&self.base_url)?, ..self.clone() })
+        Ok(Self { client: new_pool(&self.base_url)?, ..self.clone() })
     }
 
-    pub(crate) fn set_retry_timeout(&mut self, patience: Duration) {
-        self.retry_timeout = patience;
+    pub(crate) fn set_retry_timeout(&mut self, timeout: Duration) {
+        self.retry_timeout = timeout;
     }
 
     pub(crate) fn act_as(&mut self, principal: &str) -> Result<(), Error> {
@@ -168,33 +171,34 @@ impl HttpClient {
         }
     }
 
-    /// Sends a call until it is answered, refused or patience ends.
+    /// Sends a request, with retries, and returns the response before its body is read.
     pub(crate) async fn send(&self, call: ApiRequest) -> Result<Response, Error> {
-        let began = Instant::now();
-        let (mut backoff, mut is_repeat) = (Backoff::new(), false);
+        self.retry(call.retry_mode, || self.send_once(&call)).await
+    }
+
+    /// Sends a request, with retries, and returns its JSON body.
+    pub(crate) async fn fetch<T: DeserializeOwned>(&self, call: ApiRequest) -> Result<T, Error> {
+        let once = || async { self.read_json(self.send_once(&call).await?).await };
+        self.retry(call.retry_mode, once).await
+    }
+
+    async fn retry<T, F>(&self, mode: RetryMode, once: impl Fn() -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let (mut retries, mut is_retry) = (Retries::new(self), false);
         loop {
-            let error = match self.send_once(&call).await {
+            let error = match once().await {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
-            let pause = backoff.next_pause(retry_after(&error));
-            // The first try of a repeat may still be running: what came of it is not known yet.
-            let is_running = is_repeat && error.is_in_progress();
-            let repeats = is_running || may_repeat(call.retry_mode, &error);
-            if !repeats || began.elapsed() + pause > self.retry_timeout {
+            // An earlier try may still be running.
+            if !(may_repeat(mode, &error) || is_retry && error.is_in_progress()) {
                 return Err(error);
             }
-            is_repeat = true;
-            tracing::debug!(%error, pause_ms = pause.as_millis(), "calling the api again");
-            tokio::time::sleep(pause).await;
+            retries.pause(error).await?;
+            is_retry = true;
         }
-    }
-
-    /// Sends a call and reads its JSON answer.
-    pub(crate) async fn fetch<T: DeserializeOwned>(&self, call: ApiRequest) -> Result<T, Error> {
-        let url = call.url.clone();
-        let response = self.send(call).await?;
-        read_json(&url, response).await
     }
 
     async fn send_once(&self, call: &ApiRequest) -> Result<Response, Error> {
@@ -212,84 +216,44 @@ impl HttpClient {
         if let Some(timeout) = call.timeout {
             request = request.timeout(timeout);
         }
-        let response =
-            request.send().await.map_err(|source| unreachable_error(&call.url, source))?;
-        if response.status().is_success() {
+        let response = request.send().await;
+        let response = response.map_err(|source| self.connection_error(&call.url, source))?;
+        if response.status().is_success() || response.status() == StatusCode::SWITCHING_PROTOCOLS {
             return Ok(response);
         }
-        Err(read_problem(&call.url, response).await)
+        Err(self.read_problem(response).await)
     }
 }
 
-/// Makes the header's value; none of an empty token.
-fn bearer(token: &str) -> Result<Option<HeaderValue>, Error> {
-    if token.is_empty() {
-        return Ok(None);
+/// The backoff and time limit of one operation's retries.
+pub(crate) struct Retries<'a> {
+    http: &'a HttpClient,
+    began: Instant,
+    backoff: Backoff,
+}
+
+impl<'a> Retries<'a> {
+    pub(crate) fn new(http: &'a HttpClient) -> Self {
+        Self { http, began: Instant::now(), backoff: Backoff::new() }
     }
-    let mut value = HeaderValue::from_str(&format!("Bearer {token}"))
-        .map_err(|_| Error::Setup("use the token: not visible ASCII".to_owned()))?;
-    value.set_sensitive(true);
-    Ok(Some(value))
-}
 
-fn new_client(base: &Url) -> Result<reqwest::Client, Error> {
-    let mut builder = standfast_tls::http_client()
-        .connect_timeout(CONNECT_TIMEOUT)
-        .redirect(reqwest::redirect::Policy::none())
-        .user_agent(concat!("standfast-sdk/", env!("CARGO_PKG_VERSION")));
-    let host = base.host_str().unwrap_or_default();
-    if matches!(host, "localhost" | "127.0.0.1" | "[::1]") {
-        // A proxy cannot reach this machine's own addresses.
-        builder = builder.no_proxy();
-    }
-    builder.build().map_err(|error| Error::Setup(format!("make an HTTP client: {error}")))
-}
-
-/// Reads the JSON body of an answer.
-pub(crate) async fn read_json<T: DeserializeOwned>(
-    url: &Url,
-    response: Response,
-) -> Result<T, Error> {
-    let bytes = response.bytes().await.map_err(|source| unreachable_error(url, source))?;
-    serde_json::from_slice(&bytes).map_err(|error| unexpected(url, error.to_string()))
-}
-
-pub(crate) fn unexpected(url: &Url, why: impl Into<String>) -> Error {
-    Error::Unexpected { url: url.to_string(), why: why.into() }
-}
-
-pub(crate) fn unreachable_error(url: &Url, source: reqwest::Error) -> Error {
-    match standfast_tls::no_authorities(&source) {
-        Some(why) => Error::Setup(format!("reach {url}: {why}")),
-        None => Error::Unreachable { url: url.to_string(), source: source.without_url() },
+    /// Waits until the next retry, or returns the error if there is no time for one.
+    pub(crate) async fn pause(&mut self, error: Error) -> Result<(), Error> {
+        let mut limit = self.http.retry_timeout;
+        if self.http.may_be_wrong_url(&error) {
+            limit = limit.min(WRONG_URL_RETRY_TIMEOUT);
+        }
+        let pause = self.backoff.next_pause(retry_after(&error));
+        if self.began.elapsed() + pause > limit {
+            return Err(error);
+        }
+        tracing::debug!(%error, pause_ms = pause.as_millis(), "retrying a request");
+        tokio::time::sleep(pause).await;
+        Ok(())
     }
 }
 
-/// Makes an error of an answer that is not a success. What is not a problem of ours, from a
-/// proxy in between for example, becomes one with the status as its title.
-async fn read_problem(url: &Url, response: Response) -> Error {
-    let status = response.status();
-    let header = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok());
-    let retry_after_ms = header.and_then(|text| text.parse::<u64>().ok()).map(|s| s * 1_000);
-    let bytes = match response.bytes().await {
-        Ok(bytes) => bytes,
-        Err(source) => return unreachable_error(url, source),
-    };
-    let mut problem = serde_json::from_slice(&bytes).unwrap_or_else(|_| Problem {
-        kind: "about:blank".to_owned(),
-        title: status.to_string(),
-        status: status.as_u16(),
-        detail: format!("{url} answered {status} without saying why"),
-        errors: Vec::new(),
-        retry_after_ms: None,
-        stop_plan: None,
-        rewind_plan: None,
-    });
-    problem.retry_after_ms = problem.retry_after_ms.or(retry_after_ms);
-    Error::Problem(Box::new(problem))
-}
-
-/// Gives the pause that the server asked for.
+/// Returns the pause that the server asked for.
 pub(crate) fn retry_after(error: &Error) -> Option<Duration> {
     match error {
         Error::Problem(problem) => {

@@ -1,4 +1,10 @@
-//! The HTTP client: submit, read, answer, stop.
+//! The HTTP client, with one method per route.
+
+mod background;
+mod batches;
+mod handle;
+mod result_streams;
+mod start;
 
 use std::time::Duration;
 
@@ -26,6 +32,7 @@ use standfast_protocol::paths::{self, fill};
 use standfast_protocol::questions::{AnswerBody, InboxPage, InboxQuery, Question};
 use standfast_protocol::queues::QueueList;
 use standfast_protocol::reports::ReportPage;
+use standfast_protocol::results::TaskResult;
 use standfast_protocol::rewinds::{RewindPlan, RewindQuery, RewindRequest, RewindResponse};
 use standfast_protocol::signals::{SignalRequest, SignalResponse, SignalTaskResponse};
 use standfast_protocol::steps::{StepPage, StepQuery, StepView};
@@ -41,7 +48,11 @@ use standfast_protocol::verify::{RepairReport, VerifyReport};
 use standfast_protocol::webhooks::{
     AddWebhookRequest, AddWebhookResponse, RemoveWebhookResponse, WebhookList, WebhookView,
 };
+use standfast_protocol::workers::WorkerList;
 
+use self::background::Background;
+pub use self::handle::TaskHandle;
+pub use self::start::Start;
 use crate::checked_bytes::checked;
 use crate::error::Error;
 use crate::events::EventStream;
@@ -50,25 +61,32 @@ use crate::http::{ANSWER_TIMEOUT, HttpClient, RetryMode};
 /// How long a repair may take: it reads all of a task, and writes much of it.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 
-/// A client of one api. Cheap to clone; clones share their connections.
+/// A client of the HTTP API. Clones are cheap and share their connections.
 ///
-/// Calls that may be repeated are repeated while the api does not answer or says "not now", for
-/// as long as [`Client::retry_timeout`] allows. A submission carries a key, so it is one of them.
+/// Idempotent calls, including submissions, are retried while the API is unavailable, up to
+/// [`Client::retry_timeout`].
 #[derive(Clone, Debug)]
 pub struct Client {
-    pub(crate) http: HttpClient,
+    http: HttpClient,
+    submissions: Background<batches::Submission>,
+    waits: Background<result_streams::Wait>,
 }
 
 impl Client {
-    /// Makes a client; nothing is sent yet.
+    /// Creates a client without connecting.
     pub fn new(url: &str, token: impl AsRef<str>) -> Result<Self, Error> {
-        Ok(Self { http: HttpClient::new(url, token.as_ref())? })
+        HttpClient::new(url, token.as_ref()).map(Self::with_http)
     }
 
-    /// Sets how long a call is repeated, and a broken stream resumed; two minutes by default.
+    /// Clients with different settings must not share batches.
+    fn with_http(http: HttpClient) -> Self {
+        Self { http, submissions: Background::new(), waits: Background::new() }
+    }
+
+    /// Sets how long a call or a broken stream is retried. The default is two minutes.
     pub fn retry_timeout(mut self, timeout: Duration) -> Self {
         self.http.set_retry_timeout(timeout);
-        self
+        Self::with_http(self.http)
     }
 
     /// The former name of [`Client::retry_timeout`].
@@ -77,17 +95,16 @@ impl Client {
         self.retry_timeout(timeout)
     }
 
-    /// Acts for another principal with every call. For the person of the embedded mode alone:
-    /// other apis refuse it.
+    /// Acts as another principal. Only the local token of an embedded installation may do this.
     pub fn acting_as(mut self, principal: &str) -> Result<Self, Error> {
         self.http.act_as(principal)?;
-        Ok(self)
+        Ok(Self::with_http(self.http))
     }
 
-    /// Submits a plan under a key made here: repeated calls make several tasks, the repetitions
-    /// within one call do not.
+    /// Submits a plan. Each call creates one task, unless the plan has an `idempotency_key`.
     pub async fn submit(&self, plan: serde_json::Value) -> Result<SubmitResponse, Error> {
-        self.submit_keyed(&SubmitRequest { plan, plan_dir: None }, &new_key()).await
+        let key = key_for(&plan);
+        self.submit_keyed(&SubmitRequest { plan, plan_dir: None }, &key).await
     }
 
     /// Submits a plan under the caller's key: the same key and plan lead to the same task.
@@ -115,7 +132,12 @@ impl Client {
         self.read(paths::QUEUES).await
     }
 
-    /// Sums up a part of what tasks have come to; call it again with `next_cursor`.
+    /// Lists the workers that are online.
+    pub async fn workers(&self) -> Result<WorkerList, Error> {
+        self.read(paths::WORKERS).await
+    }
+
+    /// Returns one page of outcomes and costs by task kind.
     pub async fn report(&self, query: &TaskQuery) -> Result<ReportPage, Error> {
         self.http.fetch(self.http.call(Method::GET, paths::REPORT).query(query.to_pairs())).await
     }
@@ -138,6 +160,11 @@ impl Client {
     /// Reads a task.
     pub async fn get(&self, task: &str) -> Result<TaskView, Error> {
         self.read(&fill(paths::TASK, &[task])).await
+    }
+
+    /// Returns a task's result without waiting, so it may be pending. [`TaskHandle::result`] waits.
+    pub async fn result(&self, task: &str) -> Result<TaskResult, Error> {
+        self.read(&fill(paths::RESULT, &[task])).await
     }
 
     /// Waits until a task has ended, however long that is, and reads it.
@@ -167,7 +194,7 @@ impl Client {
         self.read(&fill(paths::STEP, &[task, step])).await
     }
 
-    /// Lists the tasks that a step runs, with what they gave.
+    /// Lists a step's child tasks and their results.
     pub async fn children(
         &self,
         task: &str,
@@ -188,7 +215,7 @@ impl Client {
         self.http.fetch(call.query(query_pairs(query)?)).await
     }
 
-    /// Lists what a task has changed outside, or may have.
+    /// Lists a task's side effects, including uncertain ones.
     pub async fn effects(&self, task: &str, query: &EffectQuery) -> Result<EffectPage, Error> {
         let call = self.http.call(Method::GET, &fill(paths::TASK_EFFECTS, &[task]));
         self.http.fetch(call.query(query_pairs(query)?)).await
@@ -199,6 +226,19 @@ impl Client {
         let call = self.http.call(Method::GET, &fill(paths::STEP_LOG, &[task, step]));
         let call = call.timeout(Some(waiting(query.wait_ms)));
         self.http.fetch(call.query(query_pairs(query)?)).await
+    }
+
+    /// Returns the whole stored log of a step's latest attempt.
+    pub async fn logs(&self, task: &str, step: &str) -> Result<String, Error> {
+        let (mut text, mut query) = (String::new(), LogQuery::default());
+        loop {
+            let page = self.log(task, step, &query).await?;
+            text.push_str(&page.text);
+            if page.ended || page.text.is_empty() {
+                return Ok(text);
+            }
+            (query.attempt, query.offset) = (Some(page.attempt), Some(page.next_offset));
+        }
     }
 
     /// Reads a page of a task's events.
@@ -269,7 +309,7 @@ impl Client {
         self.http.fetch(call.retry_mode(RetryMode::Always)).await
     }
 
-    /// Takes a task back: a step and all that depends on it run again. Twice is once.
+    /// Rewinds a task: a step and all that depends on it run again. Idempotent.
     pub async fn rewind(
         &self,
         task: &str,
@@ -320,7 +360,7 @@ impl Client {
         self.http.fetch(call.header(IDEMPOTENCY_KEY, key)?.retry_mode(RetryMode::Always)).await
     }
 
-    /// Takes a step from the workers, to do it by hand. Twice is once.
+    /// Takes a step from the workers, to do it by hand. Idempotent.
     pub async fn take(
         &self,
         task: &str,
@@ -332,7 +372,7 @@ impl Client {
         self.http.fetch(call.retry_mode(RetryMode::Always)).await
     }
 
-    /// Asks somebody else too what a step asks. Twice is once.
+    /// Adds an approver to a step. Idempotent.
     pub async fn escalate(
         &self,
         task: &str,
@@ -349,14 +389,14 @@ impl Client {
         self.read(&fill(paths::QUESTION, &[task, step])).await
     }
 
-    /// Lists what waits for whoever's token this client has, the longest wait first.
+    /// Lists the holds that the caller can answer, oldest first.
     pub async fn inbox(&self, query: &InboxQuery) -> Result<InboxPage, Error> {
         let call = self.http.call(Method::GET, paths::INBOX).query(query_pairs(query)?);
         self.http.fetch(call).await
     }
 
-    /// Sends a signal to one task, which keeps it until a step waits for it. With an id, twice is
-    /// once.
+    /// Sends a signal to one task, which keeps it until a step waits for it. Idempotent if the
+    /// signal has an ID.
     pub async fn signal(
         &self,
         task: &str,
@@ -374,7 +414,7 @@ impl Client {
         self.http.fetch(call.retry_mode(RetryMode::IfNotAccepted)).await
     }
 
-    /// Stops a task. Twice is once.
+    /// Stops a task. Idempotent.
     pub async fn stop(&self, task: &str, request: &StopRequest) -> Result<StopResponse, Error> {
         let call = self.http.call(Method::POST, &fill(paths::STOP, &[task])).json(request)?;
         self.http.fetch(call.retry_mode(RetryMode::Always)).await
@@ -407,7 +447,7 @@ impl Client {
         self.http.fetch(call.retry_mode(RetryMode::Always)).await
     }
 
-    /// Stops one attempt of a step, so that another one starts, at no charge. Twice is once.
+    /// Stops one attempt of a step, so that another one starts, at no charge. Idempotent.
     pub async fn stop_attempt(
         &self,
         task: &str,
@@ -420,19 +460,19 @@ impl Client {
         self.http.fetch(call.retry_mode(RetryMode::Always)).await
     }
 
-    /// Pauses a task. Twice is once.
+    /// Pauses a task. Idempotent.
     pub async fn pause(&self, task: &str, request: &PauseRequest) -> Result<PauseResponse, Error> {
         let call = self.http.call(Method::POST, &fill(paths::PAUSE, &[task])).json(request)?;
         self.http.fetch(call.retry_mode(RetryMode::Always)).await
     }
 
-    /// Ends every pause of a task. Twice is once.
+    /// Ends every pause of a task. Idempotent.
     pub async fn resume(&self, task: &str, request: &PauseRequest) -> Result<PauseResponse, Error> {
         let call = self.http.call(Method::POST, &fill(paths::RESUME, &[task])).json(request)?;
         self.http.fetch(call.retry_mode(RetryMode::Always)).await
     }
 
-    /// Gives a task to another owner. Twice is once.
+    /// Transfers a task to another owner. Idempotent.
     pub async fn hand_over(
         &self,
         task: &str,
@@ -456,7 +496,7 @@ impl Client {
         self.http.fetch(call.retry_mode(RetryMode::IfNotAccepted)).await
     }
 
-    /// Lets a disabled webhook be told again.
+    /// Enables a disabled webhook.
     pub async fn enable_webhook(&self, name: &str) -> Result<WebhookView, Error> {
         let call = self.http.call(Method::POST, &fill(paths::WEBHOOK_ENABLE, &[name]));
         self.http.fetch(call.retry_mode(RetryMode::Always)).await
@@ -484,7 +524,7 @@ impl Client {
         self.read(&fill(paths::VERIFY, &[task])).await
     }
 
-    /// Restores the records of a task that follow from its history. Twice is once.
+    /// Restores the records of a task that follow from its history. Idempotent.
     pub async fn repair(&self, task: &str) -> Result<RepairReport, Error> {
         let call = self.http.call(Method::POST, &fill(paths::REPAIR, &[task]));
         let call = call.timeout(Some(REPAIR_TIMEOUT)).retry_mode(RetryMode::IfNotAccepted);
@@ -496,12 +536,17 @@ impl Client {
     }
 }
 
-/// Makes a key that nobody else has.
+/// Returns the plan's own idempotency key, which a request must not contradict, or a new one.
+pub(crate) fn key_for(plan: &serde_json::Value) -> String {
+    plan["idempotency_key"].as_str().map_or_else(new_key, str::to_owned)
+}
+
+/// Returns a unique key.
 pub(crate) fn new_key() -> String {
     uuid::Uuid::now_v7().to_string()
 }
 
-/// Gives the time to allow a call that asks the server to wait.
+/// Returns the time to allow a call that asks the server to wait.
 pub(crate) fn waiting(wait_ms: Option<u64>) -> Duration {
     ANSWER_TIMEOUT + Duration::from_millis(wait_ms.unwrap_or(0))
 }
