@@ -24,7 +24,7 @@ const REASON: &str = "this machine has no CA certificates: install the package c
                       set SSL_CERT_FILE to a file of them";
 
 /// Answers every `https` request with an empty object, for as long as the tests run.
-fn serve() -> SocketAddr {
+pub fn serve() -> SocketAddr {
     let certificate = CertificateDer::from_pem_file(CERTIFICATE).unwrap();
     let provider = Arc::new(crypto::ring::default_provider());
     let config = ServerConfig::builder_with_provider(provider)

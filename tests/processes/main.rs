@@ -4,6 +4,7 @@
 mod amqps;
 mod attempts;
 mod authorities;
+mod cli_results;
 mod control;
 mod embedded;
 mod families;
@@ -16,6 +17,7 @@ mod queues;
 mod random_kills;
 mod results;
 mod rewinds;
+mod rust_sdk;
 mod secrecy;
 mod startup;
 mod stops;

@@ -3,10 +3,10 @@
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::commands::{
-    amend, answer, api, artifacts, attempt, bench, checkpoints, children, correct, cost, dead, dev,
-    doctor, effects, escalate, events, explain, fork, hand_over, health, inbox, lease, list, logs,
-    pause, plan, queues, report, rewind, run, scheduler, signal, steps, stop, submit, take, token,
-    verify, webhook, worker,
+    amend, answer, api, approve, artifacts, attempt, bench, checkpoints, children, correct, cost,
+    dead, dev, doctor, effects, escalate, events, explain, fork, hand_over, health, inbox, lease,
+    list, logs, pause, plan, queues, report, result, rewind, run, scheduler, signal, steps, stop,
+    submit, take, token, verify, webhook, worker, workers,
 };
 
 /// Durable tasks for long-running agents: stopped, they stay stopped; resumed, they do nothing
@@ -24,8 +24,10 @@ pub struct CliArgs {
 pub enum CliCommand {
     /// Run a plan here, from start to end, with nothing else installed
     Run(run::RunArgs),
-    /// Submit a plan to whoever holds the state
+    /// Submit a task, or a batch of tasks
     Submit(submit::SubmitArgs),
+    /// Wait for a task's result and print it as JSON
+    Result(result::ResultArgs),
     /// Look at plans without running them
     Plan(plan::PlanCommandArgs),
     /// List tasks, newest first
@@ -34,6 +36,8 @@ pub enum CliCommand {
     Inbox(inbox::InboxArgs),
     /// List the queues: what waits, who takes from them, and how attempts ended
     Queues(queues::QueuesArgs),
+    /// List the workers that are online
+    Workers(workers::WorkersArgs),
     /// Say what a task has cost, step by step
     Cost(cost::CostArgs),
     /// Sum up what tasks have come to, by kind
@@ -54,9 +58,13 @@ pub enum CliCommand {
     Logs(logs::LogsArgs),
     /// List a task's artifacts, or fetch one
     Artifacts(artifacts::ArtifactsArgs),
+    /// Review and approve a step
+    Approve(approve::ApproveArgs),
+    /// Reject a step that is waiting for approval
+    Reject(approve::RejectArgs),
     /// Answer what holds a task or step
     Answer(answer::AnswerArgs),
-    /// Ask somebody else too what a step asks
+    /// Add an approver to a step
     Escalate(escalate::EscalateArgs),
     /// Take a step from the workers, to do it by hand
     Take(take::TakeArgs),
@@ -70,7 +78,7 @@ pub enum CliCommand {
     Correct(correct::CorrectArgs),
     /// Start a new task from where another one stood
     Fork(fork::ForkArgs),
-    /// Tell tasks what they wait for
+    /// Send a signal
     Signal(signal::SignalArgs),
     /// Look at what a task may do, and renew, narrow or revoke that
     Lease(lease::LeaseArgs),
@@ -110,13 +118,14 @@ pub enum CliCommand {
 
 /// How the help groups the subcommands. A test holds it to [`CliCommand`].
 const GROUPS: &[(&str, &[&str])] = &[
-    ("Start", &["run", "submit", "plan"]),
+    ("Start", &["run", "submit", "result", "plan"]),
     (
         "Look",
         &[
             "list",
             "inbox",
             "queues",
+            "workers",
             "cost",
             "report",
             "explain",
@@ -132,6 +141,8 @@ const GROUPS: &[(&str, &[&str])] = &[
     (
         "Steer",
         &[
+            "approve",
+            "reject",
             "answer",
             "escalate",
             "take",
@@ -161,7 +172,7 @@ Examples:
   standfast answer t07-4k9v2mq8r5x1c/draft retry
 
 Exit codes: 0 completed, 1 error, 2 failed, 3 cancelled, 4 only a person or a signal can move it,
-64 usage, 130 interrupted.";
+64 usage, 124 timed out, 130 interrupted.";
 
 /// Reads the command line.
 pub fn parse(words: impl IntoIterator<Item = std::ffi::OsString>) -> clap::error::Result<CliArgs> {

@@ -110,6 +110,7 @@ impl ApiConnection {
 /// Finds the server, or becomes one.
 pub async fn connect(place: &ServerArgs, missing: IfMissing) -> Result<ApiConnection, CliError> {
     if let Some(url) = &place.url {
+        let url = &with_scheme(url);
         let token = std::env::var("STANDFAST_TOKEN").unwrap_or_default();
         let client = acting(Client::new(url, token)?, place.acting_as.as_ref())?;
         let client = client.retry_timeout(RETRY_TIMEOUT);
@@ -153,6 +154,12 @@ fn acting(client: Client, acting_as: Option<&Principal>) -> Result<Client, CliEr
         Some(principal) => Ok(client.acting_as(principal.as_str())?),
         None => Ok(client),
     }
+}
+
+/// Completes `localhost:8080`. Other hosts need a scheme: a guess could expose the token.
+fn with_scheme(url: &str) -> String {
+    let http = format!("http://{}", url.trim());
+    if is_loopback(&http) { http } else { url.to_owned() }
 }
 
 /// Says whether an address is this machine's own.

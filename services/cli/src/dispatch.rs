@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use crate::args::CliCommand;
 use crate::commands::{
-    amend, answer, api, artifacts, attempt, bench, checkpoints, children, correct, cost, dead, dev,
-    doctor, effects, escalate, events, explain, fork, hand_over, health, inbox, lease, list, logs,
-    pause, plan, queues, report, rewind, run, scheduler, signal, steps, stop, submit, take, token,
-    verify, webhook, worker,
+    amend, answer, api, approve, artifacts, attempt, bench, checkpoints, children, correct, cost,
+    dead, dev, doctor, effects, escalate, events, explain, fork, hand_over, health, inbox, lease,
+    list, logs, pause, plan, queues, report, result, rewind, run, scheduler, signal, steps, stop,
+    submit, take, token, verify, webhook, worker, workers,
 };
 use crate::exit::Exit;
 use crate::failure::CliError;
@@ -44,10 +44,12 @@ async fn dispatch(command: CliCommand) -> Result<Exit, CliError> {
     match command {
         CliCommand::Run(args) => run::execute(args).await,
         CliCommand::Submit(args) => interruptible(submit::execute(args)).await,
+        CliCommand::Result(args) => interruptible(result::execute(args)).await,
         CliCommand::Plan(args) => plan::execute(args),
         CliCommand::List(args) => interruptible(list::execute(args)).await,
         CliCommand::Inbox(args) => interruptible(inbox::execute(args)).await,
         CliCommand::Queues(args) => interruptible(queues::execute(args)).await,
+        CliCommand::Workers(args) => interruptible(workers::execute(args)).await,
         CliCommand::Cost(args) => interruptible(cost::execute(args)).await,
         CliCommand::Report(args) => interruptible(report::execute(args)).await,
         CliCommand::Explain(args) => interruptible(explain::execute(args)).await,
@@ -57,6 +59,8 @@ async fn dispatch(command: CliCommand) -> Result<Exit, CliError> {
         CliCommand::Effects(args) => interruptible(effects::execute(args)).await,
         CliCommand::Logs(args) => interruptible(logs::execute(args)).await,
         CliCommand::Artifacts(args) => interruptible(artifacts::execute(args)).await,
+        CliCommand::Approve(args) => interruptible(approve::approve(args)).await,
+        CliCommand::Reject(args) => interruptible(approve::reject(args)).await,
         CliCommand::Answer(args) => interruptible(answer::execute(args)).await,
         CliCommand::Escalate(args) => interruptible(escalate::execute(args)).await,
         CliCommand::Take(args) => interruptible(take::take(args)).await,

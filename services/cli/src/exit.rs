@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use standfast_protocol::results::ResultStatus;
 use standfast_protocol::tasks::TaskState;
 
 /// An exit code with its meaning.
@@ -19,6 +20,8 @@ pub enum Exit {
     NeedsPerson = 4,
     /// The command line cannot be understood (`EX_USAGE` of sysexits).
     Usage = 64,
+    /// The task had no result within the timeout (as with `timeout` from coreutils).
+    TimedOut = 124,
     /// Ended by Ctrl-C (128 + SIGINT, as shells have it).
     Interrupted = 130,
 }
@@ -35,6 +38,17 @@ impl Exit {
             | TaskState::Waiting
             | TaskState::Blocked
             | TaskState::Cancelling => None,
+        }
+    }
+
+    /// Returns the exit code after a wait for a result.
+    pub fn of_result(status: ResultStatus) -> Self {
+        match status {
+            ResultStatus::Completed => Self::Completed,
+            ResultStatus::Failed => Self::Failed,
+            ResultStatus::Cancelled => Self::Cancelled,
+            ResultStatus::Blocked => Self::NeedsPerson,
+            _ => Self::TimedOut,
         }
     }
 
@@ -64,6 +78,7 @@ mod tests {
             (Exit::Cancelled, 3),
             (Exit::NeedsPerson, 4),
             (Exit::Usage, 64),
+            (Exit::TimedOut, 124),
             (Exit::Interrupted, 130),
         ];
         for (exit, code) in all {

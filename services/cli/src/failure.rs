@@ -38,6 +38,11 @@ impl CliError {
         Self { exit, ..Self::new("") }
     }
 
+    /// Prefixes the message with its subject.
+    pub fn about(self, subject: &str) -> Self {
+        Self { message: format!("{subject}: {}", self.message), ..self }
+    }
+
     /// Adds a line: a fault, or what to do next.
     pub fn and(mut self, line: impl Into<String>) -> Self {
         self.lines.push(line.into());

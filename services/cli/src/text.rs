@@ -12,6 +12,21 @@ pub fn plain(text: &str) -> String {
     text.chars().map(|letter| picture(letter).unwrap_or(letter)).collect()
 }
 
+/// Writes JSON on one line. Characters that [`plain`] would replace are escaped, so that the value
+/// stays exact.
+pub fn json(value: &serde_json::Value) -> String {
+    let mut text = String::new();
+    for letter in value.to_string().chars() {
+        match picture(letter) {
+            Some(_) => text.extend(
+                letter.encode_utf16(&mut [0; 2]).iter().map(|unit| format!("\\u{unit:04x}")),
+            ),
+            None => text.push(letter),
+        }
+    }
+    text
+}
+
 /// Like [`plain`], but keeps line feeds and tabs: for logs, which are lines.
 pub fn plain_lines(text: &str) -> String {
     let lines = text.replace("\r\n", "\n");

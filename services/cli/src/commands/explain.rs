@@ -6,7 +6,8 @@ use crate::connect::{IfMissing, ServerArgs, connect};
 use crate::exit::Exit;
 use crate::failure::CliError;
 use crate::output::{self, OutputStyle};
-use crate::show::explain;
+use crate::progress::task_result;
+use crate::show::{explain, results};
 
 /// What may be typed.
 #[derive(Args, Debug)]
@@ -27,10 +28,15 @@ pub struct ExplainArgs {
 pub async fn execute(args: ExplainArgs) -> Result<Exit, CliError> {
     let connection = connect(&args.server, IfMissing::Refuse).await?;
     let answers = connection.client.explain(&args.task).await?;
+    let result = match args.json {
+        true => None,
+        false => task_result(&connection.client, &args.task).await?,
+    };
     connection.close().await;
     match args.json {
         true => output::json(&answers)?,
         false => output::lines(explain::lines(&answers, &OutputStyle::for_stdout()))?,
     }
+    output::lines(result.iter().flat_map(results::trace))?;
     Ok(Exit::Completed)
 }

@@ -18,7 +18,7 @@ Examples:
   standfast inbox
   standfast inbox --json
 
-Answer with `standfast answer TASK/STEP ANSWER`.")]
+Respond with `standfast approve`, `standfast reject` or `standfast answer`.")]
 pub struct InboxArgs {
     /// Print JSON
     #[arg(long)]

@@ -239,7 +239,7 @@ impl RunCommand<'_> {
         let task = &ended.task.id;
         let files = save_artifacts(client, task, &self.args.data).await?;
         if self.args.json {
-            return output::json(&ended.task);
+            return output::json(&ended.to_json());
         }
         let landed = client.explain(task).await?.landed;
         output::line(&ended.summary(&self.style))?;

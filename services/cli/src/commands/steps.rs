@@ -9,7 +9,7 @@ use crate::exit::Exit;
 use crate::failure::CliError;
 use crate::output::{self, OutputStyle};
 use crate::progress::all_steps;
-use crate::show::steps;
+use crate::show::{results, steps};
 
 /// What may be typed.
 #[derive(Args, Debug)]
@@ -22,6 +22,9 @@ Marks: ✓ succeeded, ✗ failed, - skipped, ■ cancelled, ▸ running, ↻ ret
 pub struct StepsArgs {
     /// The task's id
     task: String,
+    /// Show the stack trace of each step's latest failure
+    #[arg(long)]
+    stack: bool,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -44,7 +47,11 @@ pub async fn execute(args: StepsArgs) -> Result<Exit, CliError> {
     }
     let look = OutputStyle::for_stdout();
     let widths = steps::StepColumnWidths::of(&all);
-    output::lines(all.iter().map(|step| steps::line(step, widths, &look)))?;
+    output::lines(all.iter().flat_map(|step| {
+        let error = step.failure.as_ref().and_then(|it| it.error.as_ref()).filter(|_| args.stack);
+        let stack = error.map(|error| results::stack(error, 6)).unwrap_or_default();
+        std::iter::once(steps::line(step, widths, &look)).chain(stack)
+    }))?;
     Ok(Exit::Completed)
 }
 

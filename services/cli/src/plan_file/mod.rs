@@ -1,6 +1,8 @@
 //! A plan's file: read as YAML or JSON, its inputs set from the command line.
 
+mod batch;
 mod core_schema;
+mod encoding;
 pub mod inputs;
 mod yaml;
 
@@ -11,6 +13,7 @@ use clap::Args;
 use serde_json::Value;
 use standfast_domain::json::{self, DEPTH_MAX, JsonLimits, PLAN_BYTES_MAX};
 use standfast_domain::plan::Fault;
+use standfast_protocol::batches::BatchItem;
 
 use crate::failure::CliError;
 
@@ -50,22 +53,43 @@ pub struct PlanFile {
     pub dir: String,
 }
 
+/// Several plans from one file.
+pub struct PlanBatch {
+    /// The plans, in order.
+    pub items: Vec<BatchItem>,
+    /// The file's folder, absolute.
+    pub dir: String,
+}
+
+/// The contents of a file that `submit` reads.
+pub enum Plans {
+    /// A single plan.
+    One(PlanFile),
+    /// A batch, of any length.
+    Batch(PlanBatch),
+}
+
 impl PlanFile {
     /// Says whether the plan has a template that names its folder. Only then is the folder part
     /// of what is submitted: an api that serves others refuses it, and the same plan from two
     /// folders is the same plan.
     pub fn names_its_folder(&self) -> bool {
-        let mut open = vec![&self.plan];
-        while let Some(value) = open.pop() {
-            match value {
-                Value::String(text) if names_folder(text) => return true,
-                Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
-                Value::Array(items) => open.extend(items),
-                Value::Object(fields) => open.extend(fields.values()),
-            }
-        }
-        false
+        uses_plan_dir(&self.plan)
     }
+}
+
+/// Returns whether a template in the plan reads `plan.dir`.
+pub fn uses_plan_dir(plan: &Value) -> bool {
+    let mut open = vec![plan];
+    while let Some(value) = open.pop() {
+        match value {
+            Value::String(text) if names_folder(text) => return true,
+            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
+            Value::Array(items) => open.extend(items),
+            Value::Object(fields) => open.extend(fields.values()),
+        }
+    }
+    false
 }
 
 /// Finds `plan.dir` in the forms in which an expression can write it.
@@ -79,30 +103,51 @@ impl PlanArgs {
     pub fn read(&self) -> Result<PlanFile, CliError> {
         read(&self.file, &self.inputs)
     }
+
+    /// Reads one plan or a batch, and sets the inputs of each plan.
+    pub fn read_many(&self) -> Result<Plans, CliError> {
+        let text = contents("the plan", &self.file, batch::BYTES_MAX)?;
+        let Some(mut items) = batch::parse(&self.file, &text)? else {
+            return single(&self.file, &text, &self.inputs).map(Plans::One);
+        };
+        for (number, item) in (1..).zip(&mut items) {
+            let set = inputs::set(&mut item.plan, &self.inputs.inputs);
+            set.map_err(|error| error.about(&format!("plan {number}")))?;
+        }
+        Ok(Plans::Batch(PlanBatch { items, dir: directory(&self.file)? }))
+    }
 }
 
 /// Reads a plan's file and sets its inputs.
 pub fn read(file: &Path, inputs: &InputArgs) -> Result<PlanFile, CliError> {
-    let mut plan = parse("the plan", file, &contents("the plan", file)?)?;
+    single(file, &contents("the plan", file, PLAN_BYTES_MAX)?, inputs)
+}
+
+fn single(file: &Path, text: &str, inputs: &InputArgs) -> Result<PlanFile, CliError> {
+    check_size("the plan", file, text.len(), PLAN_BYTES_MAX)?;
+    let mut plan = parse("the plan", file, text)?;
     inputs::set(&mut plan, &inputs.inputs)?;
+    Ok(PlanFile { plan, dir: directory(file)? })
+}
+
+fn directory(file: &Path) -> Result<String, CliError> {
     let shown = file.display();
     // A plan from standard input would be a file here.
     let absolute = std::path::absolute(file)
         .map_err(|error| CliError::new(format!("failed to find the plan {shown}: {error}")))?;
     let dir = absolute.parent().unwrap_or(Path::new("/")).to_str().map(str::to_owned);
-    let dir = dir.ok_or_else(|| {
+    dir.ok_or_else(|| {
         CliError::new(format!("the folder of {shown} is not UTF-8, which a plan cannot name"))
-    })?;
-    Ok(PlanFile { plan, dir })
+    })
 }
 
 /// Reads any other file as strictly as a plan.
 pub fn read_value(file: &Path) -> Result<Value, CliError> {
-    parse("the file", file, &contents("the file", file)?)
+    parse("the file", file, &contents("the file", file, PLAN_BYTES_MAX)?)
 }
 
-/// Reads a file, or standard input, up to what a plan may have.
-fn contents(what: &str, file: &Path) -> Result<Vec<u8>, CliError> {
+/// Reads a file or standard input.
+fn contents(what: &str, file: &Path, bytes_max: usize) -> Result<String, CliError> {
     let shown = file.display();
     let input: std::io::Result<Box<dyn Read>> = match file == Path::new(STANDARD_INPUT) {
         true => Ok(Box::new(std::io::stdin().lock())),
@@ -110,29 +155,30 @@ fn contents(what: &str, file: &Path) -> Result<Vec<u8>, CliError> {
     };
     let mut bytes = Vec::new();
     input
-        .and_then(|input| input.take(PLAN_BYTES_MAX as u64 + 1).read_to_end(&mut bytes))
+        .and_then(|input| input.take(bytes_max as u64 + 1).read_to_end(&mut bytes))
         .map_err(|error| CliError::new(format!("failed to read {what} {shown}: {error}")))?;
-    if bytes.len() > PLAN_BYTES_MAX {
-        let most = format!("at most {PLAN_BYTES_MAX} bytes are allowed");
-        return Err(CliError::new(format!("{what} {shown} is too large: {most}")));
+    check_size(what, file, bytes.len(), bytes_max)?;
+    encoding::decode(&bytes).map_err(|why| CliError::new(format!("{what} {shown} {why}")))
+}
+
+fn check_size(what: &str, file: &Path, bytes: usize, bytes_max: usize) -> Result<(), CliError> {
+    if bytes > bytes_max {
+        let most = format!("at most {bytes_max} bytes are allowed");
+        return Err(CliError::new(format!("{what} {} is too large: {most}", file.display())));
     }
-    Ok(bytes)
+    Ok(())
 }
 
 /// Reads a file's text; what it is shows in its content.
-fn parse(what: &str, file: &Path, bytes: &[u8]) -> Result<Value, CliError> {
+fn parse(what: &str, file: &Path, text: &str) -> Result<Value, CliError> {
     let faulty = |faults: Vec<Fault>| {
         let count = crate::show::quantities::count(faults.len() as u64, "fault");
         let faults = faults.into_iter().map(|fault| (fault.pointer, fault.message));
         CliError::new(format!("{what} {} has {count}", file.display())).with_faults(faults)
     };
-    if is_json(file, bytes) {
-        return json::read(bytes, JsonLimits::PLAN).map_err(faulty);
+    if is_json(file, text.as_bytes()) {
+        return json::read(text.as_bytes(), JsonLimits::PLAN).map_err(faulty);
     }
-    let text = std::str::from_utf8(bytes).map_err(|error| {
-        let place = error.valid_up_to();
-        CliError::new(format!("{what} {} is not UTF-8 at byte {place}", file.display()))
-    })?;
     let value = yaml::read(text).map_err(|error| match error {
         yaml::YamlError::Syntax(message) => {
             CliError::new(format!("{what} {} is not YAML: {message}", file.display()))

@@ -40,24 +40,46 @@ pub fn read(text: &str) -> Result<Value, YamlError> {
     on_large_stack(|| read_document(text))
 }
 
+/// Reads all documents of a stream, and skips empty ones.
+pub fn read_all(text: &str) -> Result<Vec<Value>, YamlError> {
+    on_large_stack(|| {
+        forbidden(text).map_or(Ok(()), |fault| Err(YamlError::Syntax(fault)))?;
+        let read = serde_saphyr::from_str_multiple_with_options(text, options(text));
+        let nodes: Vec<_> = read.map_err(|error| YamlError::Syntax(sentence(&error)))?;
+        nodes.into_iter().map(|node| convert(text, node)).collect()
+    })
+}
+
 fn read_document(text: &str) -> Result<Value, YamlError> {
-    if let Some(fault) = forbidden(text) {
-        return Err(YamlError::Syntax(fault));
-    }
-    let options = serde_saphyr::options! {
+    forbidden(text).map_or(Ok(()), |fault| Err(YamlError::Syntax(fault)))?;
+    let read = serde_saphyr::from_str_with_options(text, options(text));
+    convert(text, read.map_err(|error| YamlError::Syntax(sentence(&error)))?)
+}
+
+fn options(text: &str) -> serde_saphyr::Options {
+    let default = serde_saphyr::Budget::default();
+    serde_saphyr::options! {
         budget: serde_saphyr::budget! {
             max_depth: DEPTH_READ_MAX,
             // One anchor may serve every step: what aliases repeat has a limit of its own.
             enforce_alias_anchor_ratio: false,
+            // The limits grow with the text, so that a large batch fits.
+            max_documents: default.max_documents + text.len(),
+            max_events: default.max_events + text.len(),
+            max_nodes: default.max_nodes + text.len(),
+            max_anchors: default.max_anchors + text.len(),
+            max_aliases: default.max_aliases + text.len(),
+            max_merge_keys: default.max_merge_keys + text.len(),
         },
         strict_booleans: true,
         allow_numeric_underscores: false,
         lowercase_radix_prefixes_only: true,
         non_finite_float_policy: NonFiniteFloatPolicy::PassThrough,
         with_snippet: false,
-    };
-    let read = serde_saphyr::from_str_with_options::<Spanned<YamlNode>>(text, options);
-    let node = read.map_err(|error| YamlError::Syntax(sentence(&error)))?;
+    }
+}
+
+fn convert(text: &str, node: Spanned<YamlNode>) -> Result<Value, YamlError> {
     let mut values = YamlConverter { text, faults: Vec::new() };
     let value = values.value(node, "");
     if values.faults.is_empty() { Ok(value) } else { Err(YamlError::Values(values.faults)) }

@@ -17,12 +17,12 @@ use standfast_sdk::{Client, Error};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
-use super::all_steps;
 use super::event_changes::{AttemptFailure, EventChanges, FailureTracker};
 use super::follow_result::FollowResult;
 use super::human_wait::needs_person;
 use super::prompt::{Prompts, answer_questions};
 use super::screen::ProgressDisplay;
+use super::{all_steps, task_result};
 use crate::exit::Exit;
 use crate::failure::CliError;
 use crate::output::{OutputStyle, now};
@@ -76,7 +76,7 @@ pub async fn follow(
             following.reread().await?;
             match following.exit() {
                 Some(Exit::NeedsPerson) if following.ask().await? => following.reread().await?,
-                Some(exit) => return following.end(exit),
+                Some(exit) => return following.end(exit).await,
                 None => {}
             }
         }
@@ -315,7 +315,7 @@ impl<'a> TaskFollower<'a> {
     }
 
     /// Ends the redrawing and says how it ended.
-    fn end(&self, exit: Exit) -> Result<FollowResult, CliError> {
+    async fn end(&self, exit: Exit) -> Result<FollowResult, CliError> {
         self.screen.finish();
         if exit == Exit::NeedsPerson && self.screen.is_live() {
             let held = self.steps.values().filter(|(_, step)| step.state == StepState::Held);
@@ -325,7 +325,14 @@ impl<'a> TaskFollower<'a> {
         }
         let steps = self.steps.values().map(|(_, step)| step);
         let work = steps.filter_map(work_of).fold(Span(0), |sum, span| Span(sum.0 + span.0));
-        Ok(FollowResult { task: self.task.clone(), exit, work_time: work, wait_time: self.waited })
+        let result = task_result(self.watch.client, self.watch.task).await?;
+        Ok(FollowResult {
+            task: self.task.clone(),
+            result,
+            exit,
+            work_time: work,
+            wait_time: self.waited,
+        })
     }
 }
 

@@ -2,15 +2,17 @@
 
 use std::path::Path;
 
+use serde_json::{Value, json};
 use standfast_domain::time::Span;
 use standfast_protocol::explain::ConfirmedEffect;
+use standfast_protocol::results::TaskResult;
 use standfast_protocol::task_effects::EffectState;
 use standfast_protocol::tasks::{TaskState, TaskView};
 
 use crate::exit::Exit;
 use crate::output::{OutputStyle, Tone};
 use crate::show::quantities::{between, count, dollars, span};
-use crate::show::{holds, tasks};
+use crate::show::{holds, results, tasks};
 use crate::text;
 
 /// Says which task is followed; `whereabouts` is how to find it from elsewhere.
@@ -24,6 +26,8 @@ pub fn head(task: &TaskView, whereabouts: &str, look: &OutputStyle) -> [String; 
 pub struct FollowResult {
     /// The task as it stands.
     pub task: TaskView,
+    /// Its result or error.
+    pub result: Option<TaskResult>,
     /// How the program ends.
     pub exit: Exit,
     /// How long the steps' last attempts took, together.
@@ -33,6 +37,13 @@ pub struct FollowResult {
 }
 
 impl FollowResult {
+    /// Returns the task with an additional `result` field.
+    pub fn to_json(&self) -> Value {
+        let mut task = json!(self.task);
+        task["result"] = json!(self.result);
+        task
+    }
+
     /// Says how it ended and what that took.
     pub fn summary(&self, look: &OutputStyle) -> String {
         let task = &self.task;
@@ -61,9 +72,8 @@ impl FollowResult {
         )
     }
 
-    /// Says why it failed, or what it waits for and which command answers that. `place` makes
-    /// commands find the same state; `resume` is the command that goes on, where that needs
-    /// one.
+    /// Shows the result, the failure, or the holds and their answers. `place` is appended to
+    /// suggested commands, and `resume` is the command that continues the task, if one is needed.
     pub fn reasons(&self, place: &str, resume: Option<&str>, look: &OutputStyle) -> Vec<String> {
         let mut lines = Vec::new();
         if let Some(failure) = &self.task.failure {
@@ -72,6 +82,7 @@ impl FollowResult {
             let (message, class) = (text::plain(&failure.message), text::plain(&failure.class));
             lines.push(format!("  {}{message} ({class})", step.unwrap_or_default()));
         }
+        lines.extend(self.result.iter().flat_map(|result| results::lines(result, place)));
         if self.exit == Exit::NeedsPerson {
             lines.extend(self.task.holds.iter().flat_map(|hold| holds::lines(hold, place, look)));
             lines.extend(resume.map(|resume| format!("  then go on with: {resume}")));
@@ -105,7 +116,7 @@ mod tests {
         let mut task = samples::task("t07-4k9v2mq8r5x1c", state);
         task.created_at = "2026-11-29T14:00:00.000Z".into();
         task.ended_at = state.is_ended().then(|| "2026-11-29T14:00:40.000Z".into());
-        FollowResult { task, exit, work_time: Span(800), wait_time: Span(0) }
+        FollowResult { task, result: None, exit, work_time: Span(800), wait_time: Span(0) }
     }
 
     #[test]

@@ -10,6 +10,7 @@ pub mod holds;
 pub mod leases;
 pub mod quantities;
 pub mod questions;
+pub mod results;
 pub mod steps;
 pub mod stops;
 pub mod table;

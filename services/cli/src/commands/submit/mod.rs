@@ -1,4 +1,6 @@
-//! `standfast submit`: gives a plan to whoever holds the state.
+//! `standfast submit`: submits one plan or a batch.
+
+mod batch;
 
 use clap::Args;
 use serde_json::Value;
@@ -8,21 +10,27 @@ use crate::connect::{ApiConnection, IfMissing, ServerArgs, connect};
 use crate::exit::Exit;
 use crate::failure::CliError;
 use crate::output::{self, OutputStyle};
-use crate::plan_file::{PlanArgs, PlanFile};
+use crate::plan_file::{PlanArgs, PlanFile, Plans};
 use crate::progress::{FollowOptions, ProgressDisplay, Prompts, follow, head};
 
-/// What may be typed.
+/// The arguments of `standfast submit`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
   standfast submit examples/release-notes.yaml --wait
   standfast submit plan.yaml --key nightly-2026-11-29 --url https://standfast.example
+  generate-plans | standfast submit - --key import-2026-11
 
-The same key and plan lead to the same task, however often they are submitted.")]
+Submitting the same plan with the same key returns the same task.
+
+A batch is JSON Lines, a JSON array or several YAML documents. Each plan is accepted or rejected
+independently, and the task IDs are printed in order. A plan without an `idempotency_key` gets one
+from --key and its content, so you can fix rejected plans and submit the whole batch again.
+With --wait, each line has the task's result, and the wait continues through approvals.")]
 pub struct SubmitArgs {
     #[command(flatten)]
     plan: PlanArgs,
-    /// Wait for the task's end; the exit code then says how it ended
+    /// Wait for the result; the exit code says how the task ended
     #[arg(long)]
     wait: bool,
     /// With --wait: go on waiting where only a person can move the task
@@ -31,7 +39,7 @@ pub struct SubmitArgs {
     /// Idempotency key; one is made when neither this nor the plan names one
     #[arg(long)]
     key: Option<String>,
-    /// Print JSON
+    /// Print JSON; for a batch, one line per plan
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -40,7 +48,7 @@ pub struct SubmitArgs {
 
 /// Submits, and with `--wait` follows the task to its end.
 pub async fn execute(args: SubmitArgs) -> Result<Exit, CliError> {
-    let file = args.plan.read()?;
+    let plans = args.plan.read_many()?;
     let connection = connect(&args.server, IfMissing::Create).await?;
     if args.wait && connection.embedded.is_some() {
         let message = format!("nobody works on the state in {}", args.server.data.display());
@@ -48,10 +56,15 @@ pub async fn execute(args: SubmitArgs) -> Result<Exit, CliError> {
         connection.close().await;
         return Err(CliError::new(message).and(advice));
     }
-    let submitted = submit(&connection, file, args.key.as_deref()).await?;
-    let exit = match args.wait {
-        true => wait(&connection, &args, &submitted).await?,
-        false => print_submitted(&args, &submitted, connection.embedded.is_none())?,
+    let exit = match plans {
+        Plans::Batch(plans) => batch::submit(&connection, &args, plans).await?,
+        Plans::One(file) => {
+            let submitted = submit(&connection, file, args.key.as_deref()).await?;
+            match args.wait {
+                true => wait(&connection, &args, &submitted).await?,
+                false => print_submitted(&args, &submitted, connection.embedded.is_none())?,
+            }
+        }
     };
     connection.close().await;
     Ok(exit)
@@ -122,7 +135,7 @@ async fn wait(
         }
     };
     if args.json {
-        output::json(&ended.task)?;
+        output::json(&ended.to_json())?;
     } else {
         output::line(&ended.summary(&look))?;
         output::lines(ended.reasons(&place, None, &look))?;
