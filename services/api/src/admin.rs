@@ -140,8 +140,9 @@ pub(crate) struct Ready {
     durability_risks: Vec<String>,
 }
 
-/// Says whether the process lives.
-#[utoipa::path(get, path = paths::HEALTH, tag = "admin", responses((status = 200, body = Alive)))]
+/// Checks that the process is alive.
+#[utoipa::path(get, path = paths::HEALTH, tag = "admin",
+    responses((status = 200, body = Alive, description = "The process is alive")))]
 pub(crate) async fn health() -> Json<Alive> {
     Json(Alive { ok: true, version: env!("CARGO_PKG_VERSION") })
 }

@@ -28,8 +28,8 @@ use crate::{Api, present, questions, task_records};
 
 /// Changes the goal, the deadline, or the input of steps that have not started.
 #[utoipa::path(post, path = paths::AMEND, tag = "tasks", request_body = AmendRequest,
-    params(("id" = String, Path, description = "the task")),
-    responses((status = 200, body = AmendResponse)))]
+    params(("id" = String, Path, description = "The task ID")),
+    responses((status = 200, body = AmendResponse, description = "The task was amended")))]
 pub(crate) async fn amend(
     State(api): State<Api>,
     AuthorizedTask { records, caller, .. }: AuthorizedTask<required::Operate>,

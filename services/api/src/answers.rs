@@ -32,10 +32,10 @@ use crate::tasks::check_note;
 use crate::text::{names, plain};
 use crate::{Api, present, questions, task_summary};
 
-/// Answers the hold of the task itself, or the only hold that is open in it.
+/// Answers the task's own hold, or its only open hold.
 #[utoipa::path(post, path = paths::TASK_ANSWERS, tag = "answers", request_body = AnswerBody,
-    params(("id" = String, Path, description = "the task")),
-    responses((status = 200, body = AnswerResponse)))]
+    params(("id" = String, Path, description = "The task ID")),
+    responses((status = 200, body = AnswerResponse, description = "The answer was accepted")))]
 pub(crate) async fn to_task(
     State(api): State<Api>,
     AuthorizedTask { records, caller, .. }: AuthorizedTask<required::View>,
@@ -53,10 +53,10 @@ pub(crate) async fn to_task(
 /// Answers the hold of a step.
 #[utoipa::path(post, path = paths::STEP_ANSWERS, tag = "answers", request_body = AnswerBody,
     params(
-        ("id" = String, Path, description = "the task"),
-        ("step" = String, Path, description = "the step"),
+        ("id" = String, Path, description = "The task ID"),
+        ("step" = String, Path, description = "The step ID"),
     ),
-    responses((status = 200, body = AnswerResponse)))]
+    responses((status = 200, body = AnswerResponse, description = "The answer was accepted")))]
 pub(crate) async fn to_step(
     State(api): State<Api>,
     AuthorizedTask { records, caller, .. }: AuthorizedTask<required::View>,

@@ -24,8 +24,8 @@ use crate::{Api, present};
 
 /// Lists the artifacts of a task's settled steps.
 #[utoipa::path(get, path = paths::ARTIFACTS, tag = "artifacts",
-    params(("id" = String, Path, description = "the task")),
-    responses((status = 200, body = ArtifactPage)))]
+    params(("id" = String, Path, description = "The task ID")),
+    responses((status = 200, body = ArtifactPage, description = "The artifacts")))]
 pub(crate) async fn list(
     State(api): State<Api>,
     AuthorizedTask { records, .. }: AuthorizedTask<required::View>,
@@ -69,15 +69,18 @@ pub(crate) struct DownloadQuery {
     reader: Option<String>,
 }
 
-/// Gives the bytes of an artifact, always as a file to keep.
+/// Downloads an artifact.
 #[utoipa::path(get, path = paths::ARTIFACT, tag = "artifacts",
     params(
-        ("id" = String, Path, description = "the task"),
-        ("step" = String, Path, description = "the step"),
+        ("id" = String, Path, description = "The task ID"),
+        ("step" = String, Path, description = "The step ID"),
         ("name" = String, Path, description = "the artifact, encoded as one segment"),
         DownloadQuery,
     ),
-    responses((status = 200, body = Vec<u8>, content_type = "application/octet-stream")))]
+    responses(
+        (status = 200, body = Vec<u8>, content_type = "application/octet-stream",
+            description = "The artifact's content"),
+    ))]
 pub(crate) async fn download(
     State(api): State<Api>,
     Authenticated(caller): Authenticated,

@@ -19,16 +19,19 @@ use crate::extract::{self, PathParams};
 use crate::problems::ApiError;
 use crate::tasks::check_note;
 
-/// Stops an attempt that runs; the step is ready again at once, at no charge. A second stop of
-/// the same attempt is answered like the first, with `stopped: false`.
+/// Stops a running attempt, which does not count against the step's retries.
+///
+/// The step is ready again immediately. A repeated request returns `stopped: false`.
 #[utoipa::path(post, path = paths::ATTEMPT_STOP, tag = "attempts",
     request_body = StopAttemptRequest,
     params(
-        ("id" = String, Path, description = "the task"),
-        ("step" = String, Path, description = "the step"),
+        ("id" = String, Path, description = "The task ID"),
+        ("step" = String, Path, description = "The step ID"),
         ("attempt" = u32, Path, description = "the attempt's number"),
     ),
-    responses((status = 200, body = StopAttemptResponse)))]
+    responses(
+        (status = 200, body = StopAttemptResponse, description = "Whether the attempt was stopped"),
+    ))]
 pub(crate) async fn stop(
     State(api): State<Api>,
     AuthorizedTask { records, caller, .. }: AuthorizedTask<required::Operate>,

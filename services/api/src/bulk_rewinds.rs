@@ -48,9 +48,13 @@ struct PlannedRewinds {
     refused: Vec<RefusedTask>,
 }
 
-/// Counts what a rewind by a filter would do; changes nothing.
+/// Previews a bulk rewind.
 #[utoipa::path(post, path = paths::REWINDS_COUNT, tag = "bulk_rewinds",
-    request_body = CountRewindsRequest, responses((status = 200, body = CountRewindsResponse)))]
+    request_body = CountRewindsRequest,
+    responses(
+        (status = 200, body = CountRewindsResponse,
+            description = "The counts for one page of tasks"),
+    ))]
 pub(crate) async fn count(
     State(api): State<Api>,
     caller: Authorized<required::List>,
@@ -76,9 +80,10 @@ pub(crate) async fn count(
     }))
 }
 
-/// Takes back a page of the tasks that match a filter; over all pages no more than were expected.
+/// Rewinds a page of the tasks that match a filter, at most `expected` over all pages.
 #[utoipa::path(post, path = paths::REWINDS, tag = "bulk_rewinds",
-    request_body = RewindManyRequest, responses((status = 200, body = RewindManyResponse)))]
+    request_body = RewindManyRequest,
+    responses((status = 200, body = RewindManyResponse, description = "The result for this page")))]
 pub(crate) async fn execute(
     State(api): State<Api>,
     caller: Authorized<required::List>,

@@ -37,9 +37,11 @@ enum BulkStopAction {
     Refused(RefusedTask),
 }
 
-/// Counts the tasks that a stop by a filter would stop; changes nothing.
+/// Previews a bulk stop.
 #[utoipa::path(post, path = paths::STOPS_COUNT, tag = "stops", request_body = CountStopsRequest,
-    responses((status = 200, body = CountStopsResponse)))]
+    responses(
+        (status = 200, body = CountStopsResponse, description = "The counts for one page of tasks"),
+    ))]
 pub(crate) async fn count(
     State(api): State<Api>,
     caller: Authorized<required::List>,
@@ -63,9 +65,9 @@ pub(crate) async fn count(
     Ok(Json(CountStopsResponse { tasks, refused, now, next_cursor }))
 }
 
-/// Stops a page of the tasks that match a filter; over all pages no more than were expected.
+/// Stops a page of the tasks that match a filter, at most `expected` over all pages.
 #[utoipa::path(post, path = paths::STOPS, tag = "stops", request_body = StopManyRequest,
-    responses((status = 200, body = StopManyResponse)))]
+    responses((status = 200, body = StopManyResponse, description = "The result for this page")))]
 pub(crate) async fn stop(
     State(api): State<Api>,
     caller: Authorized<required::List>,

@@ -43,10 +43,10 @@ const EVENTS_PER_PAGE_MAX: u64 = 2_000;
 /// Events that are shown after a checkpoint.
 const NEXT_MAX: usize = 5;
 
-/// Lists the checkpoints of a task, the first one first.
+/// Lists a task's checkpoints, oldest first.
 #[utoipa::path(get, path = paths::CHECKPOINTS, tag = "checkpoints",
-    params(("id" = String, Path, description = "the task"), CheckpointQuery),
-    responses((status = 200, body = CheckpointPage)))]
+    params(("id" = String, Path, description = "The task ID"), CheckpointQuery),
+    responses((status = 200, body = CheckpointPage, description = "A page of checkpoints")))]
 pub(crate) async fn list(
     State(api): State<Api>,
     AuthorizedTask { records, .. }: AuthorizedTask<required::View>,

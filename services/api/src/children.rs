@@ -27,14 +27,14 @@ use crate::{Api, present};
 /// Tasks below a step that are looked at to find out whether one of them needs a person.
 const LOOKED_AT_MAX: usize = 200;
 
-/// Lists the tasks that a step runs, in the order of their items, with what they gave.
+/// Lists a step's child tasks and their results, in the order of their items.
 #[utoipa::path(get, path = paths::CHILDREN, tag = "steps",
     params(
-        ("id" = String, Path, description = "the task"),
-        ("step" = String, Path, description = "the step"),
+        ("id" = String, Path, description = "The task ID"),
+        ("step" = String, Path, description = "The step ID"),
         ChildQuery,
     ),
-    responses((status = 200, body = ChildPage)))]
+    responses((status = 200, body = ChildPage, description = "A page of child tasks")))]
 pub(crate) async fn list_children(
     State(api): State<Api>,
     AuthorizedTask { records, .. }: AuthorizedTask<required::View>,

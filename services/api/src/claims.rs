@@ -68,10 +68,10 @@ pub(crate) fn claim_view(claimed: ClaimedAttempt, now: Time) -> Claim {
 /// Keeps a claim, and says whether the attempt should end.
 #[utoipa::path(post, path = paths::HEARTBEAT, tag = "claims", request_body = HeartbeatBody,
     params(
-        ("task" = String, Path, description = "the task"),
-        ("step" = String, Path, description = "the step"),
+        ("task" = String, Path, description = "The task ID"),
+        ("step" = String, Path, description = "The step ID"),
     ),
-    responses((status = 200, body = HeartbeatResponse)))]
+    responses((status = 200, body = HeartbeatResponse, description = "The claim was renewed")))]
 pub(crate) async fn heartbeat(
     State(api): State<Api>,
     caller: Authorized<required::Work>,
@@ -105,10 +105,10 @@ pub(crate) async fn renew(
 /// of the task has no room for it.
 #[utoipa::path(post, path = paths::RESERVE, tag = "claims", request_body = ReserveRequest,
     params(
-        ("task" = String, Path, description = "the task"),
-        ("step" = String, Path, description = "the step"),
+        ("task" = String, Path, description = "The task ID"),
+        ("step" = String, Path, description = "The step ID"),
     ),
-    responses((status = 200, body = HeartbeatResponse)))]
+    responses((status = 200, body = HeartbeatResponse, description = "The cost was reserved")))]
 pub(crate) async fn reserve(
     State(api): State<Api>,
     caller: Authorized<required::Work>,
@@ -135,10 +135,10 @@ async fn renewal(api: &Api, renewed: &ClaimRenewal) -> Result<HeartbeatResponse,
 /// Ends an attempt with its outcome. The same outcome told twice is answered twice.
 #[utoipa::path(post, path = paths::COMPLETE, tag = "claims", request_body = Completion,
     params(
-        ("task" = String, Path, description = "the task"),
-        ("step" = String, Path, description = "the step"),
+        ("task" = String, Path, description = "The task ID"),
+        ("step" = String, Path, description = "The step ID"),
     ),
-    responses((status = 200, body = EndAttemptResponse)))]
+    responses((status = 200, body = EndAttemptResponse, description = "The outcome was stored")))]
 pub(crate) async fn complete(
     State(api): State<Api>,
     caller: Authorized<required::Work>,
@@ -174,10 +174,12 @@ pub(crate) async fn store_outcome(
 /// Ends an attempt without an outcome; it is not charged.
 #[utoipa::path(post, path = paths::HAND_BACK, tag = "claims", request_body = HandBackRequest,
     params(
-        ("task" = String, Path, description = "the task"),
-        ("step" = String, Path, description = "the step"),
+        ("task" = String, Path, description = "The task ID"),
+        ("step" = String, Path, description = "The step ID"),
     ),
-    responses((status = 200, body = EndAttemptResponse)))]
+    responses(
+        (status = 200, body = EndAttemptResponse, description = "The attempt was handed back"),
+    ))]
 pub(crate) async fn hand_back(
     State(api): State<Api>,
     caller: Authorized<required::Work>,

@@ -34,14 +34,16 @@ pub(crate) const WAITING_MAX: usize = 2_000;
 /// The time between two looks while nothing is heard: for messages that were lost.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Waits until an attempt is to end: told by its answer, or by a refusal if the claim is lost.
+/// Waits until an attempt is cancelled. Returns 409 `fenced` if the claim is lost.
 #[utoipa::path(get, path = paths::CONTROL, tag = "claims",
     params(
-        ("task" = String, Path, description = "the task"),
-        ("step" = String, Path, description = "the step"),
+        ("task" = String, Path, description = "The task ID"),
+        ("step" = String, Path, description = "The step ID"),
         ControlQuery,
     ),
-    responses((status = 200, body = ControlResponse)))]
+    responses(
+        (status = 200, body = ControlResponse, description = "Whether the attempt should end"),
+    ))]
 pub(crate) async fn control(
     State(api): State<Api>,
     mut caller: Authorized<required::Work>,

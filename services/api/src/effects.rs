@@ -37,15 +37,16 @@ use crate::fence::{fence, found_or_fenced, step_status};
 use crate::problems::ApiError;
 use crate::{Api, task_records};
 
-/// Records that an attempt is about to change something outside, and says what to do about it.
-/// Asking again after a lost answer is answered alike.
+/// Records the intent to perform a side effect. Idempotent.
 #[utoipa::path(post, path = paths::EFFECT, tag = "claims", request_body = IntentRequest,
     params(
-        ("task" = String, Path, description = "the task"),
-        ("step" = String, Path, description = "the step"),
+        ("task" = String, Path, description = "The task ID"),
+        ("step" = String, Path, description = "The step ID"),
         ("name" = String, Path, description = "the effect, a name within its step"),
     ),
-    responses((status = 200, body = IntentResponse)))]
+    responses(
+        (status = 200, body = IntentResponse, description = "Whether to perform the effect"),
+    ))]
 pub(crate) async fn intend(
     State(api): State<Api>,
     caller: Authorized<required::Work>,
@@ -72,15 +73,16 @@ pub(crate) async fn intend(
     }))
 }
 
-/// Tells that an effect has happened. Accepted once, under any epoch and in any state, also
-/// after the claim is over; told again it is answered again.
+/// Records that a side effect happened.
+///
+/// Idempotent, and accepted in any state, even after the claim has expired.
 #[utoipa::path(post, path = paths::EFFECT_RECEIPT, tag = "claims", request_body = ReceiptRequest,
     params(
-        ("task" = String, Path, description = "the task"),
-        ("step" = String, Path, description = "the step"),
+        ("task" = String, Path, description = "The task ID"),
+        ("step" = String, Path, description = "The step ID"),
         ("name" = String, Path, description = "the effect, a name within its step"),
     ),
-    responses((status = 200, body = EndAttemptResponse)))]
+    responses((status = 200, body = EndAttemptResponse, description = "The receipt was stored")))]
 pub(crate) async fn receipt(
     State(api): State<Api>,
     caller: Authorized<required::Work>,
@@ -98,15 +100,15 @@ pub(crate) async fn receipt(
     step_status(&api, &task, &step, request.attempt).await
 }
 
-/// Tells that an effect has not happened, so that it may be sent again.
+/// Records that a side effect did not happen, so that it may be retried.
 #[utoipa::path(post, path = paths::EFFECT_NOT_APPLIED, tag = "claims",
     request_body = NotAppliedRequest,
     params(
-        ("task" = String, Path, description = "the task"),
-        ("step" = String, Path, description = "the step"),
+        ("task" = String, Path, description = "The task ID"),
+        ("step" = String, Path, description = "The step ID"),
         ("name" = String, Path, description = "the effect, a name within its step"),
     ),
-    responses((status = 200, body = EndAttemptResponse)))]
+    responses((status = 200, body = EndAttemptResponse, description = "The report was stored")))]
 pub(crate) async fn not_landed(
     State(api): State<Api>,
     caller: Authorized<required::Work>,

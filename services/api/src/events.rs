@@ -40,15 +40,16 @@ const ACCESS_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a client should wait before it comes back.
 const RETRY: Duration = Duration::from_secs(2);
 
-/// Gives a task's events, as a page or, with `Accept: text/event-stream`, as they happen.
+/// Returns a page of a task's events, or a stream with `Accept: text/event-stream`.
 #[utoipa::path(get, path = paths::EVENTS, tag = "events",
     params(
-        ("id" = String, Path, description = "the task"),
+        ("id" = String, Path, description = "The task ID"),
         EventQuery,
         ("Last-Event-ID" = Option<String>, Header, description = "the cursor to resume after"),
     ),
     responses(
-        (status = 200, content((EventPage = "application/json"), (String = "text/event-stream"))),
+        (status = 200, description = "The events",
+            content((EventPage = "application/json"), (String = "text/event-stream"))),
     ))]
 pub(crate) async fn events(
     State(api): State<Api>,

@@ -29,10 +29,10 @@ const QUESTIONS_MAX: usize = 8;
 /// How far ahead of the current steps is looked.
 const LOOKAHEAD_MAX: usize = 8;
 
-/// Answers the six questions about a task, from stored facts alone.
+/// Explains a task's state, side effects and next steps.
 #[utoipa::path(get, path = paths::EXPLAIN, tag = "tasks",
-    params(("id" = String, Path, description = "the task")),
-    responses((status = 200, body = TaskExplanation)))]
+    params(("id" = String, Path, description = "The task ID")),
+    responses((status = 200, body = TaskExplanation, description = "The explanation")))]
 pub(crate) async fn explain(
     State(api): State<Api>,
     on: AuthorizedTask<required::View>,

@@ -31,10 +31,10 @@ use crate::rewind_request::replace_fields;
 use crate::task_records::TaskRecords;
 use crate::{Api, checkpoints, extract, tasks};
 
-/// Says what a fork would take over, and creates nothing.
+/// Previews a fork.
 #[utoipa::path(post, path = paths::FORK_PLAN, tag = "forks", request_body = ForkRequest,
-    params(("id" = String, Path, description = "the task")),
-    responses((status = 200, body = ForkPlan)))]
+    params(("id" = String, Path, description = "The task ID")),
+    responses((status = 200, body = ForkPlan, description = "The steps that are kept and run")))]
 pub(crate) async fn plan(
     State(api): State<Api>,
     AuthorizedTask { records, caller, .. }: AuthorizedTask<required::View>,
@@ -46,13 +46,16 @@ pub(crate) async fn plan(
     Ok(Json(view(&records, &submission)))
 }
 
-/// Forks a task. The same principal, key and body give the same task.
+/// Forks a task. The same principal, key and body return the same task.
 #[utoipa::path(post, path = paths::FORKS, tag = "forks", request_body = ForkRequest,
     params(
-        ("id" = String, Path, description = "the task"),
-        ("Idempotency-Key" = Option<String>, Header, description = "the caller's key"),
+        ("id" = String, Path, description = "The task ID"),
+        ("Idempotency-Key" = Option<String>, Header, description = "Makes retries safe"),
     ),
-    responses((status = 201, body = SubmitResponse), (status = 200, body = SubmitResponse)))]
+    responses(
+        (status = 201, body = SubmitResponse, description = "The fork was created"),
+        (status = 200, body = SubmitResponse, description = "The fork already existed"),
+    ))]
 pub(crate) async fn create(
     State(api): State<Api>,
     AuthorizedTask { records, caller, .. }: AuthorizedTask<required::View>,

@@ -32,7 +32,7 @@ use crate::problems::{ApiError, RefusalDetails};
 use crate::{Api, cookies};
 
 /// Paths that give away nothing and need no token.
-const OPEN_PATHS: [&str; 3] = [paths::HEALTH, READY, paths::OPENAPI];
+pub(crate) const OPEN_PATHS: [&str; 3] = [paths::HEALTH, READY, paths::OPENAPI];
 /// Where a browser says where a request comes from.
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 

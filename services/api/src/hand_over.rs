@@ -18,10 +18,10 @@ use crate::problems::ApiError;
 use crate::tasks::check_note;
 use crate::{Api, present};
 
-/// Gives a task to another owner. Doing so twice is doing it once.
+/// Transfers a task to another owner. Idempotent.
 #[utoipa::path(post, path = paths::HAND_OVER, tag = "tasks", request_body = HandOverRequest,
-    params(("id" = String, Path, description = "the task")),
-    responses((status = 200, body = HandOverResponse)))]
+    params(("id" = String, Path, description = "The task ID")),
+    responses((status = 200, body = HandOverResponse, description = "The task's new owner")))]
 pub(crate) async fn hand_over(
     State(api): State<Api>,
     AuthorizedTask { records, caller, .. }: AuthorizedTask<required::HandOver>,

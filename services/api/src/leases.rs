@@ -20,10 +20,10 @@ use crate::task_filter::bad_query;
 use crate::tasks::check_note;
 use crate::{Api, present, task_records};
 
-/// Says what a task may do, and what it has spent.
+/// Returns a task's permissions, budget and spending.
 #[utoipa::path(get, path = paths::LEASE, tag = "leases",
-    params(("id" = String, Path, description = "the task")),
-    responses((status = 200, body = LeaseView)))]
+    params(("id" = String, Path, description = "The task ID")),
+    responses((status = 200, body = LeaseView, description = "The lease")))]
 pub(crate) async fn get(
     State(api): State<Api>,
     AuthorizedTask { records, .. }: AuthorizedTask<required::View>,
@@ -44,10 +44,10 @@ async fn read(api: &Api, task: &TaskId) -> Result<Json<LeaseView>, ApiError> {
     Ok(Json(present::lease::view(task, &header, lease.as_ref())))
 }
 
-/// Renews, narrows or revokes the lease of a task. Twice is once.
+/// Renews, narrows or revokes a task's lease. Idempotent.
 #[utoipa::path(post, path = paths::LEASE, tag = "leases", request_body = ChangeLeaseRequest,
-    params(("id" = String, Path, description = "the task")),
-    responses((status = 200, body = LeaseView)))]
+    params(("id" = String, Path, description = "The task ID")),
+    responses((status = 200, body = LeaseView, description = "The updated lease")))]
 pub(crate) async fn change(
     State(api): State<Api>,
     AuthorizedTask { records, caller, .. }: AuthorizedTask<required::Operate>,

@@ -37,6 +37,7 @@ mod held_tasks;
 mod leases;
 mod list;
 mod logs;
+mod openapi;
 mod outcomes;
 mod polls;
 mod present;

@@ -71,7 +71,7 @@ pub(crate) enum MatchedTasks {
         ("limit" = Option<u32>, Query, description = "tasks a page, 1 to 200"),
         ("cursor" = Option<String>, Query, description = "`next_cursor` of the page before"),
     ),
-    responses((status = 200, body = TaskPage)))]
+    responses((status = 200, body = TaskPage, description = "A page of tasks")))]
 pub(crate) async fn list(
     State(api): State<Api>,
     caller: Authorized<required::List>,

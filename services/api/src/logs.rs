@@ -20,15 +20,14 @@ use crate::problems::ApiError;
 use crate::task_records::{self, TaskRecords};
 use crate::{Api, present};
 
-/// Reads the log of an attempt of a step; with `wait_ms` it waits for text that is not there
-/// yet.
+/// Reads an attempt's log, optionally waiting for new text.
 #[utoipa::path(get, path = paths::STEP_LOG, tag = "steps",
     params(
-        ("id" = String, Path, description = "the task"),
-        ("step" = String, Path, description = "the step"),
+        ("id" = String, Path, description = "The task ID"),
+        ("step" = String, Path, description = "The step ID"),
         LogQuery,
     ),
-    responses((status = 200, body = LogPage)))]
+    responses((status = 200, body = LogPage, description = "A part of the log")))]
 pub(crate) async fn log(
     State(api): State<Api>,
     AuthorizedTask { records, caller, .. }: AuthorizedTask<required::View>,

@@ -25,13 +25,13 @@ use crate::task_records::{self, TaskRecords, TaskSummary};
 use crate::text::plain;
 use crate::{Api, held_tasks, present};
 
-/// Says what a step asks people now.
+/// Returns a step's pending request for approval or input.
 #[utoipa::path(get, path = paths::QUESTION, tag = "answers",
     params(
-        ("id" = String, Path, description = "the task"),
-        ("step" = String, Path, description = "the step"),
+        ("id" = String, Path, description = "The task ID"),
+        ("step" = String, Path, description = "The step ID"),
     ),
-    responses((status = 200, body = Question)))]
+    responses((status = 200, body = Question, description = "The request and its digest")))]
 pub(crate) async fn question_of_step(
     State(api): State<Api>,
     AuthorizedTask { records, .. }: AuthorizedTask<required::View>,
@@ -112,11 +112,11 @@ fn view(
     })
 }
 
-/// Lists what waits for the caller, the longest wait first: what it is asked, and what holds tasks
-/// that it may answer for. A page may hold fewer entries than its limit, even none, and still have
-/// a `next_cursor`.
+/// Lists the holds that the caller can answer, oldest first.
+///
+/// A page may be short or empty and still have a `next_cursor`.
 #[utoipa::path(get, path = paths::INBOX, tag = "answers", params(InboxQuery),
-    responses((status = 200, body = InboxPage)))]
+    responses((status = 200, body = InboxPage, description = "A page of holds")))]
 pub(crate) async fn inbox(
     State(api): State<Api>,
     caller: Authorized<required::List>,

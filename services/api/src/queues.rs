@@ -12,7 +12,7 @@ use crate::problems::ApiError;
 
 /// Lists the queues in which steps have ever been ready.
 #[utoipa::path(get, path = paths::QUEUES, tag = "queues",
-    responses((status = 200, body = QueueList)))]
+    responses((status = 200, body = QueueList, description = "The queues")))]
 pub(crate) async fn list(
     State(api): State<Api>,
     _: Authorized<required::List>,

@@ -11,10 +11,10 @@ use crate::Api;
 use crate::auth::{Authorized, VisibleTask, required};
 use crate::problems::ApiError;
 
-/// Checks that a task's history is whole and gives its records.
+/// Checks that a task's history is intact and matches its records.
 #[utoipa::path(get, path = paths::VERIFY, tag = "tasks",
-    params(("id" = String, Path, description = "the task")),
-    responses((status = 200, body = VerifyReport)))]
+    params(("id" = String, Path, description = "The task ID")),
+    responses((status = 200, body = VerifyReport, description = "The findings")))]
 pub(crate) async fn verify(
     State(api): State<Api>,
     VisibleTask(task): VisibleTask,
@@ -22,11 +22,10 @@ pub(crate) async fn verify(
     Ok(Json(report(verify::verify(api.engine(), &task).await?)))
 }
 
-/// Restores the records of a task that follow from its history, and lets it go on. Of a sound task
-/// it writes the index entries anew.
+/// Rebuilds a task's records and index entries from its history.
 #[utoipa::path(post, path = paths::REPAIR, tag = "repairs",
-    params(("id" = String, Path, description = "the task")),
-    responses((status = 200, body = RepairReport)))]
+    params(("id" = String, Path, description = "The task ID")),
+    responses((status = 200, body = RepairReport, description = "The repairs that were made")))]
 pub(crate) async fn repair(
     State(api): State<Api>,
     VisibleTask(task): VisibleTask,

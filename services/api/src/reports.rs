@@ -23,7 +23,7 @@ use crate::task_filter::{TaskFilter, bad_query};
 /// Tasks that one part sums up.
 const TASKS_PER_PART: usize = 1_000;
 
-/// Sums up the tasks that match a filter and that the caller may see, by kind. Add the parts up.
+/// Summarises outcomes and costs by task kind. Add up the pages for the totals.
 #[utoipa::path(get, path = paths::REPORT, tag = "tasks",
     params(
         ("state" = Option<String>, Query, description = "in this state"),
@@ -34,7 +34,7 @@ const TASKS_PER_PART: usize = 1_000;
         ("created_before" = Option<String>, Query, description = "accepted before this time"),
         ("cursor" = Option<String>, Query, description = "`next_cursor` of the part before"),
     ),
-    responses((status = 200, body = ReportPage)))]
+    responses((status = 200, body = ReportPage, description = "The totals for one page of tasks")))]
 pub(crate) async fn report(
     State(api): State<Api>,
     caller: Authorized<required::List>,

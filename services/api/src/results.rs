@@ -54,8 +54,8 @@ pub(crate) async fn get(
 ///
 /// Tasks that are still pending at the timeout get no line.
 #[utoipa::path(post, path = paths::RESULTS, tag = "results", request_body = ResultsRequest,
-    responses((status = 200, body = ResultLine, content_type = "application/x-ndjson",
-        description = "One line per task")))]
+    responses((status = 200, body = String, content_type = "application/x-ndjson",
+        description = "One `ResultLine` per task, as JSON Lines")))]
 pub(crate) async fn stream(
     State(api): State<Api>,
     Authenticated(caller): Authenticated,

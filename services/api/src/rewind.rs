@@ -24,10 +24,10 @@ use crate::problems::ApiError;
 use crate::task_records::TaskRecords;
 use crate::{Api, present, rewind_request};
 
-/// Says what taking a task back to a step would do, and changes nothing.
+/// Previews a rewind to a step.
 #[utoipa::path(get, path = paths::REWIND, tag = "rewinds",
-    params(("id" = String, Path, description = "the task"), RewindQuery),
-    responses((status = 200, body = RewindPlan)))]
+    params(("id" = String, Path, description = "The task ID"), RewindQuery),
+    responses((status = 200, body = RewindPlan, description = "The preview and its digest")))]
 pub(crate) async fn plan_to_step(
     State(api): State<Api>,
     AuthorizedTask { records, caller, .. }: AuthorizedTask<required::View>,
@@ -38,10 +38,10 @@ pub(crate) async fn plan_to_step(
     planned(&api, &caller, &records, request).await
 }
 
-/// Says what a rewind would do, and changes nothing; a digest in the request plays no part.
+/// Previews a rewind or correction. A digest in the request is ignored.
 #[utoipa::path(post, path = paths::REWIND_PLAN, tag = "rewinds", request_body = RewindRequest,
-    params(("id" = String, Path, description = "the task")),
-    responses((status = 200, body = RewindPlan)))]
+    params(("id" = String, Path, description = "The task ID")),
+    responses((status = 200, body = RewindPlan, description = "The preview and its digest")))]
 pub(crate) async fn plan(
     State(api): State<Api>,
     AuthorizedTask { records, caller, .. }: AuthorizedTask<required::View>,
@@ -69,10 +69,10 @@ async fn planned(
     }
 }
 
-/// Takes a task back: steps and all that depends on them run again. Twice is once.
+/// Rewinds a task, so that steps and their dependents run again. Idempotent.
 #[utoipa::path(post, path = paths::REWIND, tag = "rewinds", request_body = RewindRequest,
-    params(("id" = String, Path, description = "the task")),
-    responses((status = 200, body = RewindResponse)))]
+    params(("id" = String, Path, description = "The task ID")),
+    responses((status = 200, body = RewindResponse, description = "The task was rewound")))]
 pub(crate) async fn execute(
     State(api): State<Api>,
     AuthorizedTask { records, caller, .. }: AuthorizedTask<required::Operate>,

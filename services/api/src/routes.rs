@@ -1,4 +1,4 @@
-//! The table of routes, and the OpenAPI document that describes them.
+//! The table of routes.
 
 use axum::extract::State;
 use axum::http::Uri;
@@ -7,12 +7,10 @@ use axum::routing::{delete, get, post, put};
 use axum::{Json, Router, middleware};
 use serde_json::Value;
 use standfast_domain::plan::schema::plan_schema;
-use standfast_protocol::headers::PROBLEM_JSON;
 use standfast_protocol::paths;
 use standfast_protocol::problem::{Problem, ProblemKind};
-use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme};
-use utoipa::openapi::{ContentBuilder, OpenApi as Document, Ref, RefOr, Response, ResponseBuilder};
-use utoipa::{Modify, OpenApi};
+use standfast_protocol::results::ResultLine;
+use utoipa::OpenApi;
 
 use crate::auth::{Authorized, required};
 use crate::guard::guard;
@@ -24,8 +22,8 @@ use crate::{
     session, signals, steps, stops, taking, task_effects, tasks, uploads, webhooks, workers,
 };
 
-/// Makes the router and the OpenAPI description of one list. What a route takes and answers is
-/// said at its handler, and the right that it needs by the handler's extractor.
+/// Derives the router and the OpenAPI description from one list. Each handler declares its request
+/// and response, and its extractor declares the permission.
 macro_rules! routes {
     ($($path:expr => $method:ident $($handler:ident)::+,)*) => {
         fn routes() -> Router<Api> {
@@ -34,14 +32,9 @@ macro_rules! routes {
 
         #[derive(OpenApi)]
         #[openapi(
-            info(
-                title = "Standfast",
-                description = "Durable tasks: submit, follow, explain, answer, stop.",
-                license(name = "MIT OR Apache-2.0")
-            ),
+            info(title = "Standfast", license(name = "MIT OR Apache-2.0")),
             paths($($($handler)::+),*),
-            components(schemas(Problem)),
-            modifiers(&CommonResponses),
+            components(schemas(Problem, ResultLine)),
         )]
         struct ApiDescription;
     };
@@ -124,7 +117,7 @@ routes! {
     admin::METRICS => get metrics,
 }
 
-/// Gives all routes, each but the console's pages behind the guard.
+/// Returns all routes. All but the console's pages are behind the guard.
 pub(crate) fn router(api: &Api) -> Router {
     routes()
         .fallback(not_found)
@@ -134,35 +127,38 @@ pub(crate) fn router(api: &Api) -> Router {
         .merge(console::router())
 }
 
-/// Gives the OpenAPI 3.1 document.
+/// Returns the OpenAPI 3.1 document.
 pub fn document() -> Value {
-    serde_json::to_value(ApiDescription::openapi()).expect("the document is plain data")
+    crate::openapi::complete(&ApiDescription::openapi())
 }
 
-/// Gives the JSON Schema of a plan.
+/// Returns the JSON Schema of a plan.
 #[utoipa::path(get, path = paths::PLAN_SCHEMA, tag = "tasks",
-    responses((status = 200, body = Value)))]
+    responses((status = 200, body = Value, description = "The schema")))]
 async fn schema() -> Json<Value> {
     Json(plan_schema())
 }
 
-/// Gives this document.
+/// Returns this document.
 #[utoipa::path(get, path = paths::OPENAPI, tag = "admin",
-    responses((status = 200, body = Value)))]
+    responses((status = 200, body = Value, description = "The OpenAPI document")))]
 async fn openapi() -> Json<Value> {
     Json(document())
 }
 
-/// Says whether the process can work; 503 names what is missing.
+/// Checks that the process is ready. A 503 response names the unavailable dependency.
 #[utoipa::path(get, path = admin::READY, tag = "admin",
-    responses((status = 200, body = admin::Ready)))]
+    responses((status = 200, body = admin::Ready, description = "The process is ready")))]
 async fn ready(State(api): State<Api>) -> HttpResponse {
     admin::ready(api.admin()).await
 }
 
-/// Gives metrics in the OpenMetrics text format, to admins.
+/// Returns metrics in the OpenMetrics text format. Requires an admin token.
 #[utoipa::path(get, path = admin::METRICS, tag = "admin",
-    responses((status = 200, body = String, content_type = "application/openmetrics-text")))]
+    responses(
+        (status = 200, body = String, content_type = "application/openmetrics-text",
+            description = "The metrics"),
+    ))]
 async fn metrics(State(api): State<Api>, _: Authorized<required::Administer>) -> HttpResponse {
     admin::metrics(api.admin()).await
 }
@@ -174,41 +170,4 @@ async fn not_found(uri: Uri) -> ApiError {
 async fn not_allowed() -> ApiError {
     let detail = "the path exists, the method does not; see the `Allow` header";
     ApiError::new(ProblemKind::MethodNotAllowed, detail)
-}
-
-/// Adds what all operations share: the token, and problems as errors.
-struct CommonResponses;
-
-impl Modify for CommonResponses {
-    fn modify(&self, document: &mut Document) {
-        let bearer = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
-        document.components.get_or_insert_default().add_security_scheme("token", bearer);
-        document.security = Some(vec![SecurityRequirement::new::<_, _, &str>("token", [])]);
-        for item in document.paths.paths.values_mut() {
-            let operations = [&mut item.get, &mut item.post, &mut item.put, &mut item.delete];
-            for operation in operations.into_iter().flatten() {
-                let responses = &mut operation.responses.responses;
-                responses.insert("default".to_owned(), RefOr::T(problem()));
-                // Handlers of several areas are named alike; clients need names of their own.
-                if let (Some(id), Some(tags)) = (&mut operation.operation_id, &operation.tags) {
-                    *id = format!("{}_{id}", tags.join("_"));
-                }
-            }
-        }
-        for path in [paths::HEALTH, admin::READY, paths::OPENAPI] {
-            let item = document.paths.paths.get_mut(path);
-            if let Some(operation) = item.and_then(|item| item.get.as_mut()) {
-                operation.security = Some(vec![SecurityRequirement::default()]);
-            }
-        }
-    }
-}
-
-fn problem() -> Response {
-    let schema = Ref::from_schema_name("Problem");
-    let content = ContentBuilder::new().schema(Some(schema)).build();
-    ResponseBuilder::new()
-        .description("a problem (RFC 9457)")
-        .content(PROBLEM_JSON, content)
-        .build()
 }

@@ -13,16 +13,16 @@ use crate::cookies;
 use crate::guard::{bearer, host};
 use crate::problems::ApiError;
 
-/// Says as whom the caller is known.
+/// Returns the caller's identity.
 #[utoipa::path(get, path = paths::SESSION, tag = "session",
-    responses((status = 200, body = SessionView)))]
+    responses((status = 200, body = SessionView, description = "The session")))]
 pub(crate) async fn show(Authenticated(caller): Authenticated) -> Json<SessionView> {
     Json(view(&caller))
 }
 
-/// Keeps the token of this request in a cookie, for the browser's next ones.
+/// Signs a browser in by storing the request's token in a cookie.
 #[utoipa::path(post, path = paths::SESSION, tag = "session",
-    responses((status = 200, body = SessionView)))]
+    responses((status = 200, body = SessionView, description = "The new session")))]
 pub(crate) async fn sign_in(
     Authenticated(caller): Authenticated,
     head: Head,
@@ -33,9 +33,9 @@ pub(crate) async fn sign_in(
     }
 }
 
-/// Forgets the token.
+/// Signs a browser out.
 #[utoipa::path(delete, path = paths::SESSION, tag = "session",
-    responses((status = 200, body = SessionView)))]
+    responses((status = 200, body = SessionView, description = "The cookie was removed")))]
 pub(crate) async fn sign_out(
     Authenticated(caller): Authenticated,
     head: Head,

@@ -18,11 +18,10 @@ use crate::auth::{Authorized, AuthorizedTask, required};
 use crate::extract::{self, bad_parameter};
 use crate::problems::ApiError;
 
-/// Sends a signal to one task: to the step that waits for it, or else the task keeps it until one
-/// does.
+/// Sends a signal to a task, which stores it until a step waits for it.
 #[utoipa::path(post, path = paths::TASK_SIGNALS, tag = "signals", request_body = SignalRequest,
-    params(("id" = String, Path, description = "the task")),
-    responses((status = 200, body = SignalTaskResponse)))]
+    params(("id" = String, Path, description = "The task ID")),
+    responses((status = 200, body = SignalTaskResponse, description = "The signal was accepted")))]
 pub(crate) async fn to_task(
     State(api): State<Api>,
     AuthorizedTask { records, caller, .. }: AuthorizedTask<required::View>,
@@ -41,7 +40,7 @@ pub(crate) async fn to_task(
 
 /// Sends a signal to all tasks that wait for it and that the caller may see.
 #[utoipa::path(post, path = paths::SIGNALS, tag = "signals", request_body = SignalRequest,
-    responses((status = 200, body = SignalResponse)))]
+    responses((status = 200, body = SignalResponse, description = "The tasks that received it")))]
 pub(crate) async fn to_all(
     State(api): State<Api>,
     caller: Authorized<required::List>,

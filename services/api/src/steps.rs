@@ -50,8 +50,8 @@ impl StepPosition {
 
 /// Lists a task's steps in the order of the plan: added ones after it, `finally` ones last.
 #[utoipa::path(get, path = paths::STEPS, tag = "steps",
-    params(("id" = String, Path, description = "the task"), StepQuery),
-    responses((status = 200, body = StepPage)))]
+    params(("id" = String, Path, description = "The task ID"), StepQuery),
+    responses((status = 200, body = StepPage, description = "A page of steps")))]
 pub(crate) async fn list(
     State(api): State<Api>,
     AuthorizedTask { records, .. }: AuthorizedTask<required::View>,
@@ -197,10 +197,10 @@ async fn view(
 /// Reads a step with its output.
 #[utoipa::path(get, path = paths::STEP, tag = "steps",
     params(
-        ("id" = String, Path, description = "the task"),
-        ("step" = String, Path, description = "the step"),
+        ("id" = String, Path, description = "The task ID"),
+        ("step" = String, Path, description = "The step ID"),
     ),
-    responses((status = 200, body = StepView)))]
+    responses((status = 200, body = StepView, description = "The step")))]
 pub(crate) async fn get(
     State(api): State<Api>,
     AuthorizedTask { records, .. }: AuthorizedTask<required::View>,

@@ -24,10 +24,10 @@ use crate::{Api, present};
 /// Hex digits of a whole digest.
 const DIGEST_CHARS: usize = 64;
 
-/// Says what a stop would do now; while a weaker stop is under way, what a stronger one would.
+/// Previews a stop, or a stronger stop while one is in progress.
 #[utoipa::path(get, path = paths::STOP_PLAN, tag = "tasks",
-    params(("id" = String, Path, description = "the task"), StopPlanQuery),
-    responses((status = 200, body = StopPlan)))]
+    params(("id" = String, Path, description = "The task ID"), StopPlanQuery),
+    responses((status = 200, body = StopPlan, description = "The preview and its digest")))]
 pub(crate) async fn plan(
     State(api): State<Api>,
     AuthorizedTask { records, .. }: AuthorizedTask<required::View>,
@@ -53,10 +53,10 @@ async fn stop_plan_view(
     Ok(plan)
 }
 
-/// Says what a stop came to, or has come to so far.
+/// Returns the outcome or progress of a stop.
 #[utoipa::path(get, path = paths::SETTLEMENT, tag = "tasks",
-    params(("id" = String, Path, description = "the task")),
-    responses((status = 200, body = Settlement)))]
+    params(("id" = String, Path, description = "The task ID")),
+    responses((status = 200, body = Settlement, description = "The state of each affected item")))]
 pub(crate) async fn settlement(
     State(api): State<Api>,
     AuthorizedTask { records, .. }: AuthorizedTask<required::View>,
@@ -77,12 +77,13 @@ async fn tasks_below(api: &Api, base: &TaskRecords) -> Result<Option<String>, Ap
     Ok(Some(present::stop::below(below)))
 }
 
-/// Stops a task. A second stop is answered like the first; a stronger one takes the place of a
-/// weaker one while attempts still run. With the digest of a stop plan, only if the task's plan
-/// is still that one.
+/// Stops a task. Idempotent.
+///
+/// A stronger mode replaces a weaker one while attempts are running. With a digest, the task is
+/// stopped only if that preview is still current.
 #[utoipa::path(post, path = paths::STOP, tag = "tasks", request_body = StopRequest,
-    params(("id" = String, Path, description = "the task")),
-    responses((status = 200, body = StopResponse)))]
+    params(("id" = String, Path, description = "The task ID")),
+    responses((status = 200, body = StopResponse, description = "The stop was accepted")))]
 pub(crate) async fn stop(
     State(api): State<Api>,
     AuthorizedTask { records, caller, .. }: AuthorizedTask<required::Stop>,

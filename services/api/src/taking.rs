@@ -22,13 +22,13 @@ use crate::task_records::TaskRecords;
 use crate::tasks::check_note;
 use crate::{Api, present};
 
-/// Takes a step from the workers: the caller does it, and answers `respond` with what came of it.
+/// Assigns a step to the caller, who performs it manually and answers `respond` with its output.
 #[utoipa::path(post, path = paths::TAKE, tag = "answers", request_body = TakeRequest,
     params(
-        ("id" = String, Path, description = "the task"),
-        ("step" = String, Path, description = "the step"),
+        ("id" = String, Path, description = "The task ID"),
+        ("step" = String, Path, description = "The step ID"),
     ),
-    responses((status = 200, body = StepChangeResponse)))]
+    responses((status = 200, body = StepChangeResponse, description = "The step was assigned")))]
 pub(crate) async fn take(
     State(api): State<Api>,
     AuthorizedTask { records, caller, .. }: AuthorizedTask<required::Operate>,
@@ -43,13 +43,13 @@ pub(crate) async fn take(
     change(&api, &caller, &records, step, command).await
 }
 
-/// Asks somebody else too what a step asks. Only who was asked can, and admins.
+/// Adds an approver to a step. Only its approvers and admins may do this.
 #[utoipa::path(post, path = paths::ESCALATE, tag = "answers", request_body = EscalateRequest,
     params(
-        ("id" = String, Path, description = "the task"),
-        ("step" = String, Path, description = "the step"),
+        ("id" = String, Path, description = "The task ID"),
+        ("step" = String, Path, description = "The step ID"),
     ),
-    responses((status = 200, body = StepChangeResponse)))]
+    responses((status = 200, body = StepChangeResponse, description = "The approver was added")))]
 pub(crate) async fn escalate(
     State(api): State<Api>,
     AuthorizedTask { records, caller, .. }: AuthorizedTask<required::View>,

@@ -66,8 +66,8 @@ impl EffectPosition {
 
 /// Lists the effects of a task, in the order of the plan and by name.
 #[utoipa::path(get, path = paths::TASK_EFFECTS, tag = "tasks",
-    params(("id" = String, Path, description = "the task"), EffectQuery),
-    responses((status = 200, body = EffectPage)))]
+    params(("id" = String, Path, description = "The task ID"), EffectQuery),
+    responses((status = 200, body = EffectPage, description = "A page of side effects")))]
 pub(crate) async fn effects(
     State(api): State<Api>,
     AuthorizedTask { records, .. }: AuthorizedTask<required::View>,

@@ -31,8 +31,11 @@ pub(crate) const SUBMISSION_BYTES_MAX: usize = PLAN_BYTES_MAX + 16 * 1024;
 
 /// Submits a plan, alone or in an envelope. The same principal, key and body give the same task.
 #[utoipa::path(post, path = paths::TASKS, tag = "tasks", request_body = SubmitRequest,
-    params(("Idempotency-Key" = Option<String>, Header, description = "the caller's key")),
-    responses((status = 201, body = SubmitResponse), (status = 200, body = SubmitResponse)))]
+    params(("Idempotency-Key" = Option<String>, Header, description = "Makes retries safe")),
+    responses(
+        (status = 201, body = SubmitResponse, description = "The task was created"),
+        (status = 200, body = SubmitResponse, description = "The task already existed"),
+    ))]
 pub(crate) async fn submit(
     State(api): State<Api>,
     caller: Authorized<required::Submit>,
@@ -136,8 +139,8 @@ fn header_key(headers: &HeaderMap, plan: &Value) -> Result<Option<String>, ApiEr
 
 /// Reads a task.
 #[utoipa::path(get, path = paths::TASK, tag = "tasks",
-    params(("id" = String, Path, description = "the task")),
-    responses((status = 200, body = TaskView)))]
+    params(("id" = String, Path, description = "The task ID")),
+    responses((status = 200, body = TaskView, description = "The task")))]
 pub(crate) async fn get(
     State(api): State<Api>,
     on: AuthorizedTask<required::View>,
@@ -148,10 +151,10 @@ pub(crate) async fn get(
     Ok(Json(present::task::view(&summary)))
 }
 
-/// Pauses a task: nothing new starts, and its clocks stand still. Twice is once.
+/// Pauses a task and its timers. Idempotent.
 #[utoipa::path(post, path = paths::PAUSE, tag = "tasks", request_body = PauseRequest,
-    params(("id" = String, Path, description = "the task")),
-    responses((status = 200, body = PauseResponse)))]
+    params(("id" = String, Path, description = "The task ID")),
+    responses((status = 200, body = PauseResponse, description = "The task is paused")))]
 pub(crate) async fn pause(
     State(api): State<Api>,
     on: AuthorizedTask<required::Operate>,
@@ -161,10 +164,10 @@ pub(crate) async fn pause(
     set_paused(&api, on, (&headers, body), |reason| Command::Pause { reason }).await
 }
 
-/// Ends every pause of a task. Twice is once.
+/// Resumes a task. Idempotent.
 #[utoipa::path(post, path = paths::RESUME, tag = "tasks", request_body = PauseRequest,
-    params(("id" = String, Path, description = "the task")),
-    responses((status = 200, body = PauseResponse)))]
+    params(("id" = String, Path, description = "The task ID")),
+    responses((status = 200, body = PauseResponse, description = "The task is not paused")))]
 pub(crate) async fn resume(
     State(api): State<Api>,
     on: AuthorizedTask<required::Operate>,

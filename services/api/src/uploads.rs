@@ -33,14 +33,14 @@ use crate::present::log::{append, total};
 use crate::problems::ApiError;
 use crate::task_records;
 
-/// Appends text to the log of an attempt; what the log has already is not taken twice.
+/// Appends text to an attempt's log. The offset makes this idempotent.
 #[utoipa::path(post, path = paths::CLAIM_LOG, tag = "claims", request_body = String,
     params(
-        ("task" = String, Path, description = "the task"),
-        ("step" = String, Path, description = "the step"),
+        ("task" = String, Path, description = "The task ID"),
+        ("step" = String, Path, description = "The step ID"),
         LogAppendQuery,
     ),
-    responses((status = 200, body = LogAppendResponse)))]
+    responses((status = 200, body = LogAppendResponse, description = "The log's new length")))]
 pub(crate) async fn log(
     State(api): State<Api>,
     caller: Authorized<required::Work>,
@@ -78,16 +78,16 @@ pub(crate) async fn log(
     Ok(Json(LogAppendResponse { next_offset }))
 }
 
-/// Takes the bytes of an artifact of a running attempt.
+/// Uploads an artifact of a running attempt.
 #[utoipa::path(put, path = paths::CLAIM_ARTIFACT, tag = "claims",
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
     params(
-        ("task" = String, Path, description = "the task"),
-        ("step" = String, Path, description = "the step"),
+        ("task" = String, Path, description = "The task ID"),
+        ("step" = String, Path, description = "The step ID"),
         ("name" = String, Path, description = "the artifact, encoded as one segment"),
         AttemptQuery,
     ),
-    responses((status = 200, body = ArtifactView)))]
+    responses((status = 200, body = ArtifactView, description = "The stored artifact")))]
 pub(crate) async fn artifact(
     State(api): State<Api>,
     caller: Authorized<required::Work>,

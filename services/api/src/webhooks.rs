@@ -29,7 +29,7 @@ const SECRET_PREFIX: &str = "whsec_";
 
 /// Lists the webhooks.
 #[utoipa::path(get, path = paths::WEBHOOKS, tag = "webhooks",
-    responses((status = 200, body = WebhookList)))]
+    responses((status = 200, body = WebhookList, description = "The webhooks")))]
 pub(crate) async fn list(
     State(api): State<Api>,
     _: Authorized<required::Administer>,
@@ -38,9 +38,11 @@ pub(crate) async fn list(
     Ok(Json(WebhookList { webhooks: all.iter().map(view).collect() }))
 }
 
-/// Adds a webhook and gives the key of its signatures, this once.
+/// Adds a webhook. Its signing key is returned only once.
 #[utoipa::path(post, path = paths::WEBHOOKS, tag = "webhooks", request_body = AddWebhookRequest,
-    responses((status = 200, body = AddWebhookResponse)))]
+    responses(
+        (status = 200, body = AddWebhookResponse, description = "The webhook and its signing key"),
+    ))]
 pub(crate) async fn add(
     State(api): State<Api>,
     caller: Authorized<required::Administer>,
@@ -74,10 +76,12 @@ pub(crate) async fn add(
     Ok(Json(AddWebhookResponse { webhook: view(&webhook), secret }))
 }
 
-/// Removes a webhook. What it was still to be told is dropped.
+/// Removes a webhook and drops its undelivered events.
 #[utoipa::path(delete, path = paths::WEBHOOK, tag = "webhooks",
     params(("name" = String, Path, description = "the webhook")),
-    responses((status = 200, body = RemoveWebhookResponse)))]
+    responses(
+        (status = 200, body = RemoveWebhookResponse, description = "The webhook was removed"),
+    ))]
 pub(crate) async fn remove(
     State(api): State<Api>,
     _: Authorized<required::Administer>,
@@ -87,10 +91,10 @@ pub(crate) async fn remove(
     Ok(Json(RemoveWebhookResponse { name: plain(place.name()), removed }))
 }
 
-/// Lets a disabled webhook be told again, from now on.
+/// Enables a disabled webhook for future events.
 #[utoipa::path(post, path = paths::WEBHOOK_ENABLE, tag = "webhooks",
     params(("name" = String, Path, description = "the webhook")),
-    responses((status = 200, body = WebhookView)))]
+    responses((status = 200, body = WebhookView, description = "The webhook")))]
 pub(crate) async fn enable(
     State(api): State<Api>,
     _: Authorized<required::Administer>,

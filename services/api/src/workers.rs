@@ -23,9 +23,9 @@ use crate::text::line;
 /// The longest DNS name.
 const HOST_CHARS_MAX: usize = 253;
 
-/// Lists the workers that live.
+/// Lists the workers that are online.
 #[utoipa::path(get, path = paths::WORKERS, tag = "workers",
-    responses((status = 200, body = WorkerList)))]
+    responses((status = 200, body = WorkerList, description = "The workers")))]
 pub(crate) async fn list(
     State(api): State<Api>,
     _: Authorized<required::List>,
@@ -49,9 +49,11 @@ fn view(info: WorkerInfo) -> WorkerView {
     }
 }
 
-/// Takes a worker's announcement, or its leave. A worker's id is its principal's while it holds.
+/// Announces or withdraws a worker. Its ID belongs to the caller until the announcement expires.
 #[utoipa::path(post, path = paths::WORKERS, tag = "claims", request_body = Announcement,
-    responses((status = 200, body = AnnounceResponse)))]
+    responses(
+        (status = 200, body = AnnounceResponse, description = "The announcement was stored"),
+    ))]
 pub(crate) async fn announce(
     State(api): State<Api>,
     caller: Authorized<required::Work>,

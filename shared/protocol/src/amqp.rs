@@ -110,7 +110,7 @@ pub struct StopMessage {
     /// What happens to running attempts and to what has landed; by default `halt`.
     #[serde(default)]
     pub mode: StopMode,
-    /// Why, for the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes.
+    /// The reason, stored in the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }

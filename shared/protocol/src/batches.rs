@@ -13,7 +13,6 @@ use crate::tasks::SubmitResponse;
 #[non_exhaustive]
 pub struct BatchRequest {
     /// The tasks to submit.
-    #[schema(max_items = 1000)]
     pub tasks: Vec<BatchItem>,
 }
 

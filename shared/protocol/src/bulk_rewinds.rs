@@ -18,7 +18,7 @@ pub struct CountRewindsRequest {
     /// `cancelled`, `lost` or `rejected`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub class: Option<String>,
-    /// `next_cursor` of the page before, with all else as it was.
+    /// `next_cursor` of the previous page, with all else as it was.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
 }
@@ -67,7 +67,7 @@ pub struct RewindManyRequest {
     /// How many tasks this call takes back at most, 1 to 200; by default 200.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<u32>,
-    /// `next_cursor` of the page before, with all else but `limit` as it was.
+    /// `next_cursor` of the previous page, with all else but `limit` as it was.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
 }

@@ -16,7 +16,7 @@ pub struct CountStopsRequest {
     /// As it would be stopped: those that were stopped this way already do not count.
     #[serde(default)]
     pub mode: StopMode,
-    /// `next_cursor` of the page before, with the same filter and mode.
+    /// `next_cursor` of the previous page, with the same filter and mode.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
 }
@@ -54,7 +54,7 @@ pub struct StopManyRequest {
     pub reason: Option<String>,
     /// How many tasks the caller has counted and means: over all pages no more are stopped.
     pub expected: u64,
-    /// `next_cursor` of the page before, with all else as it was.
+    /// `next_cursor` of the previous page, with all else as it was.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
 }
@@ -79,12 +79,12 @@ pub struct StopManyResponse {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StopAttemptRequest {
-    /// Why, for the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes.
+    /// The reason, stored in the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
 
-/// Answer to a stop of one attempt.
+/// Response to a stop of one attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = AttemptStopped)]
 pub struct StopAttemptResponse {

@@ -58,7 +58,7 @@ pub struct AnnouncedHandler {
     pub name: String,
 }
 
-/// Answer to an announcement.
+/// Response to an announcement.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = Announced)]
 pub struct AnnounceResponse {
@@ -189,7 +189,7 @@ pub struct HeartbeatRequest {
     pub details: Option<String>,
 }
 
-/// Keeps a claim, and tells what the attempt has cost so far: a [`HeartbeatRequest`] with more.
+/// Renews a claim, and reports the attempt's progress and cost.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = Heartbeat)]
@@ -200,7 +200,8 @@ pub struct HeartbeatBody {
     pub attempt: u32,
     /// The task's epoch.
     pub epoch: u32,
-    /// How far the attempt is; see [`HeartbeatRequest::details`].
+    /// New progress from the handler, which resets `timeout.heartbeat`. It is shown with the step
+    /// and passed to the next attempt, truncated to [`crate::limits::DETAILS_BYTES_MAX`] bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub details: Option<String>,
     /// What the attempt has cost so far, by name: `usd` in dollars, and whatever else the task's
@@ -225,7 +226,7 @@ pub struct ReserveRequest {
     pub cost: BTreeMap<String, Value>,
 }
 
-/// Answer to a heartbeat.
+/// Response to a heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = HeartbeatAnswer)]
 pub struct HeartbeatResponse {
@@ -252,7 +253,7 @@ pub struct ControlQuery {
     pub wait_ms: Option<u64>,
 }
 
-/// Answer to a wait for word.
+/// Response to a wait for word.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = ControlAnswer)]
 pub struct ControlResponse {
@@ -322,7 +323,7 @@ pub enum Outcome {
     Failed {
         /// Whether to try again.
         class: FailureClass,
-        /// What went wrong; longer than [`crate::limits::MESSAGE_BYTES_MAX`] is cut.
+        /// What went wrong; truncated to [`crate::limits::MESSAGE_BYTES_MAX`] bytes.
         message: String,
         /// How long to wait before the next attempt, in milliseconds; otherwise as the plan's
         /// `retry` says.
@@ -375,7 +376,7 @@ pub struct HandBackRequest {
     pub reason: Option<String>,
 }
 
-/// Answer to a completion or hand-back: it is stored, and a delivery may be acked.
+/// Response to a completion or hand-back: it is stored, and a delivery may be acked.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = Settled)]
 pub struct EndAttemptResponse {
@@ -404,7 +405,7 @@ pub struct LogAppendQuery {
     pub offset: u64,
 }
 
-/// Answer to an append.
+/// Response to an append.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = LogAppended)]
 pub struct LogAppendResponse {

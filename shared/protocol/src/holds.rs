@@ -81,7 +81,7 @@ pub struct AnswerRequest {
     /// One of the hold's answers: `retry`, `skip`, `stop` and others. One that does not fit is
     /// refused with `not_applicable` and the answers that do.
     pub answer: String,
-    /// Why, for the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes.
+    /// The reason, stored in the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
     /// With `happened` or `not_happened`: which effect, where several are uncertain.

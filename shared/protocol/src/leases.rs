@@ -82,7 +82,7 @@ pub struct ChangeLeaseRequest {
     #[serde(default, skip_serializing_if = "Value::is_null")]
     #[schema(value_type = BTreeMap<String, Value>)]
     pub lease: Value,
-    /// Why, for the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes.
+    /// The reason, stored in the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }

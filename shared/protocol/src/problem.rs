@@ -14,7 +14,7 @@ pub const TYPE_PREFIX: &str = "https://standfast.dev/problems/";
 /// header, or as part of an AMQP reply.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Problem {
-    /// URI of the kind of error; stable, so programs may test it. See [`ProblemKind`].
+    /// A stable URI that identifies the kind of error.
     #[serde(rename = "type")]
     pub kind: String,
     /// The kind in a few words; the same for every error of the kind.

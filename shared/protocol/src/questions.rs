@@ -68,7 +68,7 @@ pub struct InboxQuery {
     /// Entries a page, 1 to 200; 50 when not given.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<u32>,
-    /// `next_cursor` of the page before.
+    /// `next_cursor` of the previous page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
 }
@@ -102,8 +102,7 @@ pub struct InboxPage {
     pub next_cursor: Option<String>,
 }
 
-/// Body of an answer: [`AnswerRequest`](crate::holds::AnswerRequest), and what answers to a
-/// question need besides. Later versions may add fields: end it with `..AnswerBody::default()`.
+/// An answer to a hold. Later versions may add optional fields.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = AnswerRequest)]
@@ -111,7 +110,7 @@ pub struct AnswerBody {
     /// One of the hold's answers: `approve`, `reject`, `retry`, `skip`, `stop` and others. One that
     /// does not fit is refused with `not_applicable` and the answers that do.
     pub answer: String,
-    /// Why, for the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes.
+    /// The reason, stored in the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
     /// With `approve` and `modify`: the digest of what you were shown, or at least its first 8

@@ -78,7 +78,6 @@ pub struct TaskError {
 pub struct ResultQuery {
     /// How long to wait while the task is pending, in milliseconds. The default is 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[param(maximum = 30000)]
     pub wait_ms: Option<u64>,
 }
 
@@ -88,11 +87,9 @@ pub struct ResultQuery {
 #[non_exhaustive]
 pub struct ResultsRequest {
     /// The task IDs.
-    #[schema(max_items = 1000)]
     pub tasks: Vec<String>,
     /// How long to wait for pending tasks, in milliseconds.
     #[serde(default)]
-    #[schema(maximum = 30000)]
     pub wait_ms: u64,
 }
 

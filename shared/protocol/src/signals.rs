@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
-/// A signal. Later versions may add fields: end it with `..SignalRequest::default()`.
+/// A signal. Later versions may add optional fields.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SignalRequest {
@@ -13,10 +13,10 @@ pub struct SignalRequest {
     /// What it is about, such as an order's number. It must be the one that the step names.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// By what it is known if it comes again.
+    /// The deduplication ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// What it says; the output of the step that waits for it.
+    /// The output of the step that waits for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub payload: Option<Value>,
 }

@@ -35,7 +35,7 @@ pub struct StopPlan {
     pub state: TaskState,
     /// When this was so, by the store's clock.
     pub at: String,
-    /// SHA-256 over all items, in hex, for [`crate::tasks::StopRequest`]; absent if the task
+    /// SHA-256 over all items, in hex, for the `digest` of a stop request; absent if the task
     /// moved so fast that it could not be read as of one moment.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<String>,

@@ -10,7 +10,7 @@ use crate::steps::StepState;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TakeRequest {
-    /// Why, for the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes.
+    /// The reason, stored in the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
@@ -21,7 +21,7 @@ pub struct TakeRequest {
 pub struct EscalateRequest {
     /// Who: `user:ben`, `group:finance`.
     pub to: String,
-    /// Why, for the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes.
+    /// The reason, stored in the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }

@@ -24,7 +24,7 @@ use crate::states::WaitingFor;
 /// the long one. (A plan has no field of that name.)
 #[derive(Clone, Debug, PartialEq, Serialize, ToSchema)]
 pub struct SubmitRequest {
-    /// The plan; its JSON Schema is at [`crate::paths::PLAN_SCHEMA`].
+    /// The plan; its JSON Schema is at `/v1/plan-schema.json`.
     pub plan: Value,
     /// Folder of the plan's file, absolute, for `${{ plan.dir }}`; set by the client, accepted
     /// by an api on a loopback address alone.
@@ -50,7 +50,7 @@ impl<'de> Deserialize<'de> for SubmitRequest {
     }
 }
 
-/// Answer to a submission.
+/// Response to a submission.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = Submitted)]
 pub struct SubmitResponse {
@@ -212,7 +212,7 @@ pub struct StopRequest {
     /// What happens to running attempts and to what has landed; by default `halt`.
     #[serde(default)]
     pub mode: StopMode,
-    /// Why, for the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes.
+    /// The reason, stored in the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// The digest of the stop plan that it is to follow, whole or at least its first 8 digits;
@@ -256,7 +256,7 @@ impl StopMode {
     }
 }
 
-/// Answer to a stop. A second stop is answered like the first.
+/// Response to a stop. A second stop is answered like the first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = Stopped)]
 pub struct StopResponse {
@@ -272,12 +272,12 @@ pub struct StopResponse {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PauseRequest {
-    /// Why, for the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes.
+    /// The reason, stored in the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
 
-/// Answer to a pause, and to what ends it. Twice is once.
+/// Response to a pause, and to what ends it. Idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = Paused)]
 pub struct PauseResponse {
@@ -312,7 +312,7 @@ pub struct AmendRequest {
     /// Whole inputs, without templates, by the names of steps that still wait for others.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub inputs: BTreeMap<String, Value>,
-    /// Why, for the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes.
+    /// The reason, stored in the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
@@ -342,7 +342,7 @@ pub struct HandOverRequest {
     pub reason: Option<String>,
 }
 
-/// Answer to a hand-over. A second one to the same owner is answered like the first.
+/// Response to a hand-over. A second one to the same owner is answered like the first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = HandedOver)]
 pub struct HandOverResponse {
@@ -381,7 +381,7 @@ pub struct TaskQuery {
     pub created_before: Option<String>,
     /// Tasks a page, 1 to [`PAGE_LIMIT_MAX`]; by default [`PAGE_LIMIT_DEFAULT`].
     pub limit: Option<u32>,
-    /// `next_cursor` of the page before, with the same filters.
+    /// `next_cursor` of the previous page, with the same filters.
     pub cursor: Option<String>,
 }
 

@@ -56,7 +56,7 @@ pub struct WebhookList {
     pub webhooks: Vec<WebhookView>,
 }
 
-/// Answer to a removal.
+/// Response to a removal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RemoveWebhookResponse {
     /// Its name.

@@ -54,7 +54,6 @@ pub struct ClaimPoll {
     pub handlers: Vec<String>,
     /// How long to wait for a step, in milliseconds. Ignored with `step`.
     #[serde(default)]
-    #[schema(maximum = 30000)]
     pub wait_ms: u64,
     /// The body of an AMQP step message, to claim only that step. If the response is 204, the
     /// message is obsolete and can be acknowledged.

@@ -15,6 +15,7 @@ mod history;
 mod large;
 mod leases;
 mod listing;
+mod openapi;
 mod outcomes;
 mod questions;
 mod queues;
