@@ -11,7 +11,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Says whether the process lives. */
+        /** Checks that the process is alive. */
         get: operations["admin_health"];
         put?: never;
         post?: never;
@@ -28,7 +28,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Gives metrics in the OpenMetrics text format, to admins. */
+        /** Returns metrics in the OpenMetrics text format. Requires an admin token. */
         get: operations["admin_metrics"];
         put?: never;
         post?: never;
@@ -45,7 +45,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Gives this document. */
+        /** Returns this document. */
         get: operations["admin_openapi"];
         put?: never;
         post?: never;
@@ -62,7 +62,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Says whether the process can work; 503 names what is missing. */
+        /** Checks that the process is ready. A 503 response names the unavailable dependency. */
         get: operations["admin_ready"];
         put?: never;
         post?: never;
@@ -97,7 +97,7 @@ export interface paths {
             cookie?: never;
         };
         get?: never;
-        /** Takes the bytes of an artifact of a running attempt. */
+        /** Uploads an artifact of a running attempt. */
         put: operations["claims_artifact"];
         post?: never;
         delete?: never;
@@ -130,7 +130,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Waits until an attempt is to end: told by its answer, or by a refusal if the claim is lost. */
+        /** Waits until an attempt is cancelled. Returns 409 `fenced` if the claim is lost. */
         get: operations["claims_control"];
         put?: never;
         post?: never;
@@ -149,10 +149,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /**
-         * Records that an attempt is about to change something outside, and says what to do about it.
-         *     Asking again after a lost answer is answered alike.
-         */
+        /** Records the intent to perform a side effect. Idempotent. */
         post: operations["claims_intend"];
         delete?: never;
         options?: never;
@@ -169,7 +166,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Tells that an effect has not happened, so that it may be sent again. */
+        /** Records that a side effect did not happen, so that it may be retried. */
         post: operations["claims_not_landed"];
         delete?: never;
         options?: never;
@@ -187,8 +184,8 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Tells that an effect has happened. Accepted once, under any epoch and in any state, also
-         *     after the claim is over; told again it is answered again.
+         * Records that a side effect happened.
+         * @description Idempotent, and accepted in any state, even after the claim has expired.
          */
         post: operations["claims_receipt"];
         delete?: never;
@@ -240,7 +237,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Appends text to the log of an attempt; what the log has already is not taken twice. */
+        /** Appends text to an attempt's log. The offset makes this idempotent. */
         post: operations["claims_log"];
         delete?: never;
         options?: never;
@@ -276,9 +273,8 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Lists what waits for the caller, the longest wait first: what it is asked, and what holds tasks
-         *     that it may answer for. A page may hold fewer entries than its limit, even none, and still have
-         *     a `next_cursor`.
+         * Lists the holds that the caller can answer, oldest first.
+         * @description A page may be short or empty and still have a `next_cursor`.
          */
         get: operations["answers_inbox"];
         put?: never;
@@ -296,7 +292,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Gives the JSON Schema of a plan. */
+        /** Returns the JSON Schema of a plan. */
         get: operations["tasks_schema"];
         put?: never;
         post?: never;
@@ -330,7 +326,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Sums up the tasks that match a filter and that the caller may see, by kind. Add the parts up. */
+        /** Summarises outcomes and costs by task kind. Add up the pages for the totals. */
         get: operations["tasks_report"];
         put?: never;
         post?: never;
@@ -369,7 +365,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Takes back a page of the tasks that match a filter; over all pages no more than were expected. */
+        /** Rewinds a page of the tasks that match a filter, at most `expected` over all pages. */
         post: operations["bulk_rewinds_execute"];
         delete?: never;
         options?: never;
@@ -386,7 +382,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Counts what a rewind by a filter would do; changes nothing. */
+        /** Previews a bulk rewind. */
         post: operations["bulk_rewinds_count"];
         delete?: never;
         options?: never;
@@ -401,12 +397,12 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Says as whom the caller is known. */
+        /** Returns the caller's identity. */
         get: operations["session_show"];
         put?: never;
-        /** Keeps the token of this request in a cookie, for the browser's next ones. */
+        /** Signs a browser in by storing the request's token in a cookie. */
         post: operations["session_sign_in"];
-        /** Forgets the token. */
+        /** Signs a browser out. */
         delete: operations["session_sign_out"];
         options?: never;
         head?: never;
@@ -439,7 +435,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Stops a page of the tasks that match a filter; over all pages no more than were expected. */
+        /** Stops a page of the tasks that match a filter, at most `expected` over all pages. */
         post: operations["stops_stop"];
         delete?: never;
         options?: never;
@@ -456,7 +452,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Counts the tasks that a stop by a filter would stop; changes nothing. */
+        /** Previews a bulk stop. */
         post: operations["stops_count"];
         delete?: never;
         options?: never;
@@ -545,7 +541,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Answers the hold of the task itself, or the only hold that is open in it. */
+        /** Answers the task's own hold, or its only open hold. */
         post: operations["answers_to_task"];
         delete?: never;
         options?: never;
@@ -577,7 +573,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Gives the bytes of an artifact, always as a file to keep. */
+        /** Downloads an artifact. */
         get: operations["artifacts_download"];
         put?: never;
         post?: never;
@@ -594,7 +590,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Lists the checkpoints of a task, the first one first. */
+        /** Lists a task's checkpoints, oldest first. */
         get: operations["checkpoints_list"];
         put?: never;
         post?: never;
@@ -628,7 +624,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Gives a task's events, as a page or, with `Accept: text/event-stream`, as they happen. */
+        /** Returns a page of a task's events, or a stream with `Accept: text/event-stream`. */
         get: operations["events_events"];
         put?: never;
         post?: never;
@@ -645,7 +641,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Answers the six questions about a task, from stored facts alone. */
+        /** Explains a task's state, side effects and next steps. */
         get: operations["tasks_explain"];
         put?: never;
         post?: never;
@@ -664,7 +660,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Forks a task. The same principal, key and body give the same task. */
+        /** Forks a task. The same principal, key and body return the same task. */
         post: operations["forks_create"];
         delete?: never;
         options?: never;
@@ -681,7 +677,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Says what a fork would take over, and creates nothing. */
+        /** Previews a fork. */
         post: operations["forks_plan"];
         delete?: never;
         options?: never;
@@ -698,7 +694,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Gives a task to another owner. Doing so twice is doing it once. */
+        /** Transfers a task to another owner. Idempotent. */
         post: operations["tasks_hand_over"];
         delete?: never;
         options?: never;
@@ -713,10 +709,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Says what a task may do, and what it has spent. */
+        /** Returns a task's permissions, budget and spending. */
         get: operations["leases_get"];
         put?: never;
-        /** Renews, narrows or revokes the lease of a task. Twice is once. */
+        /** Renews, narrows or revokes a task's lease. Idempotent. */
         post: operations["leases_change"];
         delete?: never;
         options?: never;
@@ -733,7 +729,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Pauses a task: nothing new starts, and its clocks stand still. Twice is once. */
+        /** Pauses a task and its timers. Idempotent. */
         post: operations["tasks_pause"];
         delete?: never;
         options?: never;
@@ -750,10 +746,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /**
-         * Restores the records of a task that follow from its history, and lets it go on. Of a sound task
-         *     it writes the index entries anew.
-         */
+        /** Rebuilds a task's records and index entries from its history. */
         post: operations["repairs_repair"];
         delete?: never;
         options?: never;
@@ -787,7 +780,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Ends every pause of a task. Twice is once. */
+        /** Resumes a task. Idempotent. */
         post: operations["tasks_resume"];
         delete?: never;
         options?: never;
@@ -802,10 +795,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Says what taking a task back to a step would do, and changes nothing. */
+        /** Previews a rewind to a step. */
         get: operations["rewinds_plan_to_step"];
         put?: never;
-        /** Takes a task back: steps and all that depends on them run again. Twice is once. */
+        /** Rewinds a task, so that steps and their dependents run again. Idempotent. */
         post: operations["rewinds_execute"];
         delete?: never;
         options?: never;
@@ -822,7 +815,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Says what a rewind would do, and changes nothing; a digest in the request plays no part. */
+        /** Previews a rewind or correction. A digest in the request is ignored. */
         post: operations["rewinds_plan"];
         delete?: never;
         options?: never;
@@ -837,7 +830,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Says what a stop came to, or has come to so far. */
+        /** Returns the outcome or progress of a stop. */
         get: operations["tasks_settlement"];
         put?: never;
         post?: never;
@@ -856,10 +849,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /**
-         * Sends a signal to one task: to the step that waits for it, or else the task keeps it until one
-         *     does.
-         */
+        /** Sends a signal to a task, which stores it until a step waits for it. */
         post: operations["signals_to_task"];
         delete?: never;
         options?: never;
@@ -928,8 +918,8 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Stops an attempt that runs; the step is ready again at once, at no charge. A second stop of
-         *     the same attempt is answered like the first, with `stopped: false`.
+         * Stops a running attempt, which does not count against the step's retries.
+         * @description The step is ready again immediately. A repeated request returns `stopped: false`.
          */
         post: operations["attempts_stop"];
         delete?: never;
@@ -945,7 +935,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Lists the tasks that a step runs, in the order of their items, with what they gave. */
+        /** Lists a step's child tasks and their results, in the order of their items. */
         get: operations["steps_list_children"];
         put?: never;
         post?: never;
@@ -964,7 +954,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Asks somebody else too what a step asks. Only who was asked can, and admins. */
+        /** Adds an approver to a step. Only its approvers and admins may do this. */
         post: operations["answers_escalate"];
         delete?: never;
         options?: never;
@@ -979,10 +969,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /**
-         * Reads the log of an attempt of a step; with `wait_ms` it waits for text that is not there
-         *     yet.
-         */
+        /** Reads an attempt's log, optionally waiting for new text. */
         get: operations["steps_log"];
         put?: never;
         post?: never;
@@ -999,7 +986,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Says what a step asks people now. */
+        /** Returns a step's pending request for approval or input. */
         get: operations["answers_question_of_step"];
         put?: never;
         post?: never;
@@ -1018,7 +1005,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Takes a step from the workers: the caller does it, and answers `respond` with what came of it. */
+        /** Assigns a step to the caller, who performs it manually and answers `respond` with its output. */
         post: operations["answers_take"];
         delete?: never;
         options?: never;
@@ -1036,9 +1023,9 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Stops a task. A second stop is answered like the first; a stronger one takes the place of a
-         *     weaker one while attempts still run. With the digest of a stop plan, only if the task's plan
-         *     is still that one.
+         * Stops a task. Idempotent.
+         * @description A stronger mode replaces a weaker one while attempts are running. With a digest, the task is
+         *     stopped only if that preview is still current.
          */
         post: operations["tasks_stop"];
         delete?: never;
@@ -1054,7 +1041,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Says what a stop would do now; while a weaker stop is under way, what a stronger one would. */
+        /** Previews a stop, or a stronger stop while one is in progress. */
         get: operations["tasks_plan"];
         put?: never;
         post?: never;
@@ -1071,7 +1058,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Checks that a task's history is whole and gives its records. */
+        /** Checks that a task's history is intact and matches its records. */
         get: operations["tasks_verify"];
         put?: never;
         post?: never;
@@ -1091,7 +1078,7 @@ export interface paths {
         /** Lists the webhooks. */
         get: operations["webhooks_list"];
         put?: never;
-        /** Adds a webhook and gives the key of its signatures, this once. */
+        /** Adds a webhook. Its signing key is returned only once. */
         post: operations["webhooks_add"];
         delete?: never;
         options?: never;
@@ -1109,7 +1096,7 @@ export interface paths {
         get?: never;
         put?: never;
         post?: never;
-        /** Removes a webhook. What it was still to be told is dropped. */
+        /** Removes a webhook and drops its undelivered events. */
         delete: operations["webhooks_remove"];
         options?: never;
         head?: never;
@@ -1125,7 +1112,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Lets a disabled webhook be told again, from now on. */
+        /** Enables a disabled webhook for future events. */
         post: operations["webhooks_enable"];
         delete?: never;
         options?: never;
@@ -1140,10 +1127,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Lists the workers that live. */
+        /** Lists the workers that are online. */
         get: operations["workers_list"];
         put?: never;
-        /** Takes a worker's announcement, or its leave. A worker's id is its principal's while it holds. */
+        /** Announces or withdraws a worker. Its ID belongs to the caller until the announcement expires. */
         post: operations["claims_announce"];
         delete?: never;
         options?: never;
@@ -1181,7 +1168,10 @@ export interface components {
             events?: string[];
             /** @description Its name: letters, digits, `.`, `_` and `-`. */
             name: string;
-            /** @description Where it is told: `https://…` or `http://…`. */
+            /**
+             * Format: uri
+             * @description Where it is told: `https://…` or `http://…`.
+             */
             url: string;
         };
         /** @description A new webhook. */
@@ -1202,13 +1192,13 @@ export interface components {
         AmendRequest: {
             /** @description The new deadline: a span from now such as `48h`, or a time. */
             deadline?: string | null;
-            /** @description The new goal, at most [`crate::limits::NOTE_BYTES_MAX`] bytes. */
+            /** @description The new goal, at most 1024 bytes. */
             goal?: string | null;
             /** @description Whole inputs, without templates, by the names of steps that still wait for others. */
             inputs?: {
                 [key: string]: unknown;
             };
-            /** @description Why, for the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes. */
+            /** @description The reason, stored in the history; at most 1024 bytes. */
             reason?: string | null;
         };
         /** @description What a change came to. */
@@ -1250,7 +1240,7 @@ export interface components {
             /** @description The worker's ID. A worker chooses a new one each time its process starts. */
             worker: string;
         };
-        /** @description Answer to an announcement. */
+        /** @description Response to an announcement. */
         Announced: {
             /**
              * Format: int64
@@ -1267,10 +1257,7 @@ export interface components {
             /** @description Its name, as `uses` gives it. */
             name: string;
         };
-        /**
-         * @description Body of an answer: [`AnswerRequest`](crate::holds::AnswerRequest), and what answers to a
-         *     question need besides. Later versions may add fields: end it with `..AnswerBody::default()`.
-         */
+        /** @description An answer to a hold. Later versions may add optional fields. */
         AnswerRequest: {
             /**
              * @description One of the hold's answers: `approve`, `reject`, `retry`, `skip`, `stop` and others. One that
@@ -1286,7 +1273,7 @@ export interface components {
             effect?: string | null;
             /** @description With `modify`: the whole new input. With `respond`: the output. */
             input?: unknown;
-            /** @description Why, for the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes. */
+            /** @description The reason, stored in the history; at most 1024 bytes. */
             note?: string | null;
             /** @description With `happened`: what the outside world answered; later steps read it as the output. */
             receipt?: unknown;
@@ -1350,7 +1337,7 @@ export interface components {
              */
             input: unknown;
         };
-        /** @description Answer to a stop of one attempt. */
+        /** @description Response to a stop of one attempt. */
         AttemptStopped: {
             /**
              * Format: int32
@@ -1418,7 +1405,7 @@ export interface components {
             lease?: {
                 [key: string]: unknown;
             };
-            /** @description Why, for the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes. */
+            /** @description The reason, stored in the history; at most 1024 bytes. */
             reason?: string | null;
         };
         /** @description An artifact as the history names it. A later round may have put another in its place. */
@@ -1633,7 +1620,7 @@ export interface components {
             /** @description The worker's ID. */
             worker: string;
         };
-        /** @description Answer to a wait for word. */
+        /** @description Response to a wait for word. */
         ControlAnswer: {
             /** @description Whether the attempt is to end. If so send a heartbeat now, whose answer is what counts. */
             stop: boolean;
@@ -1652,7 +1639,7 @@ export interface components {
              *     `cancelled`, `lost` or `rejected`.
              */
             class?: string | null;
-            /** @description `next_cursor` of the page before, with all else as it was. */
+            /** @description `next_cursor` of the previous page, with all else as it was. */
             cursor?: string | null;
             /** @description Which tasks. With `as_of`, something had failed in them at this time already. */
             filter: components["schemas"]["StopFilter"];
@@ -1690,7 +1677,7 @@ export interface components {
         };
         /** @description Body of a question: how many tasks would a stop mean? */
         CountStopsRequest: {
-            /** @description `next_cursor` of the page before, with the same filter and mode. */
+            /** @description `next_cursor` of the previous page, with the same filter and mode. */
             cursor?: string | null;
             /** @description Which tasks. */
             filter: components["schemas"]["StopFilter"];
@@ -1836,7 +1823,7 @@ export interface components {
         };
         /** @description Body of an escalation: somebody else is asked too. */
         EscalateRequest: {
-            /** @description Why, for the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes. */
+            /** @description The reason, stored in the history; at most 1024 bytes. */
             reason?: string | null;
             /** @description Who: `user:ben`, `group:finance`. */
             to: string;
@@ -2017,7 +2004,7 @@ export interface components {
             epoch: number;
             /**
              * @description Why, for the history, such as `the worker is shutting down`; at most
-             *     [`crate::limits::NOTE_BYTES_MAX`] bytes.
+             *     1024 bytes.
              */
             reason?: string | null;
             /** @description The worker's id. */
@@ -2030,7 +2017,7 @@ export interface components {
             /** @description The principal who is to own the task, such as `user:ben` or `group:finance`. */
             to: string;
         };
-        /** @description Answer to a hand-over. A second one to the same owner is answered like the first. */
+        /** @description Response to a hand-over. A second one to the same owner is answered like the first. */
         HandedOver: {
             /** @description The task's id. */
             id: string;
@@ -2039,7 +2026,7 @@ export interface components {
             /** @description Its state. */
             state: components["schemas"]["TaskState"];
         };
-        /** @description Keeps a claim, and tells what the attempt has cost so far: a [`HeartbeatRequest`] with more. */
+        /** @description Renews a claim, and reports the attempt's progress and cost. */
         Heartbeat: {
             /**
              * Format: int32
@@ -2053,7 +2040,10 @@ export interface components {
             cost?: {
                 [key: string]: number;
             } | null;
-            /** @description How far the attempt is; see [`HeartbeatRequest::details`]. */
+            /**
+             * @description New progress from the handler, which resets `timeout.heartbeat`. It is shown with the step
+             *     and passed to the next attempt, truncated to 4096 bytes.
+             */
             details?: string | null;
             /**
              * Format: int32
@@ -2063,7 +2053,7 @@ export interface components {
             /** @description The worker's id. */
             worker: string;
         };
-        /** @description Answer to a heartbeat. */
+        /** @description Response to a heartbeat. */
         HeartbeatAnswer: {
             /**
              * Format: int64
@@ -2205,20 +2195,20 @@ export interface components {
             /**
              * Format: int64
              * @description How long the request may take once it is sent, in milliseconds; at most
-             *     [`crate::limits::SEND_TIMEOUT_MS_MAX`], otherwise
-             *     [`crate::limits::SEND_TIMEOUT_MS_DEFAULT`]. Nothing is checked or repeated before both
+             *     86400000, otherwise
+             *     60000. Nothing is checked or repeated before both
              *     are over.
              */
             request_timeout_ms?: number | null;
-            /** @description What it does, for people; at most [`crate::limits::WORDS_BYTES_MAX`] bytes. */
+            /** @description What it does, for people; at most 256 bytes. */
             says?: string | null;
-            /** @description Whom or what it touches, for people; at most [`crate::limits::WORDS_BYTES_MAX`] bytes. */
+            /** @description Whom or what it touches, for people; at most 256 bytes. */
             target?: string | null;
             /**
              * Format: int64
              * @description How long after now it may be sent, in milliseconds; at most
-             *     [`crate::limits::SEND_WINDOW_MS_MAX`], otherwise
-             *     [`crate::limits::SEND_WINDOW_MS_DEFAULT`]. The worker keeps it on its own monotonic
+             *     600000, otherwise
+             *     10000. The worker keeps it on its own monotonic
              *     clock, from before its first call for this intent.
              */
             window_ms?: number | null;
@@ -2351,7 +2341,7 @@ export interface components {
             /** @description What happens at the limit: `pause`, `fail` or `stop`. */
             then: string;
         };
-        /** @description Answer to an append. */
+        /** @description Response to an append. */
         LogAppended: {
             /**
              * Format: int64
@@ -2465,7 +2455,7 @@ export interface components {
         /** @description What came of an attempt, told by its handler. */
         Outcome: {
             /**
-             * @description Names of the artifacts it put, at most [`crate::limits::ARTIFACTS_MAX`]; those it put
+             * @description Names of the artifacts it put, at most 100; those it put
              *     but does not name are dropped.
              */
             artifacts?: string[];
@@ -2491,7 +2481,7 @@ export interface components {
              */
             cost_usd_micros?: number;
             effect?: components["schemas"]["EffectEnd"] | null;
-            /** @description What went wrong; longer than [`crate::limits::MESSAGE_BYTES_MAX`] is cut. */
+            /** @description What went wrong; truncated to 2048 bytes. */
             message: string;
             /** @description What is known nevertheless, for `failure.output` after a `redo`. */
             output?: unknown;
@@ -2518,7 +2508,7 @@ export interface components {
         };
         /** @description Body of a pause, and of what ends it. */
         PauseRequest: {
-            /** @description Why, for the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes. */
+            /** @description The reason, stored in the history; at most 1024 bytes. */
             reason?: string | null;
         };
         /** @description A pause: nothing new starts, and the task's clocks stand still. */
@@ -2528,7 +2518,7 @@ export interface components {
             /** @description Since when. */
             since: string;
         };
-        /** @description Answer to a pause, and to what ends it. Twice is once. */
+        /** @description Response to a pause, and to what ends it. Idempotent. */
         Paused: {
             /** @description The task's id. */
             id: string;
@@ -2563,7 +2553,7 @@ export interface components {
             stop_plan?: components["schemas"]["StopPlan"] | null;
             /** @description The kind in a few words; the same for every error of the kind. */
             title: string;
-            /** @description URI of the kind of error; stable, so programs may test it. See [`ProblemKind`]. */
+            /** @description A stable URI that identifies the kind of error. */
             type: string;
         };
         /** @description What a step asks people. */
@@ -2672,7 +2662,7 @@ export interface components {
             /** @description The id of the worker that recorded the intent, or has checked it. */
             worker: string;
         };
-        /** @description Answer to a removal. */
+        /** @description Response to a removal. */
         RemoveWebhookResponse: {
             /** @description Its name. */
             name: string;
@@ -2747,7 +2737,7 @@ export interface components {
              *     `cancelled`, `lost` or `rejected`.
              */
             class?: string | null;
-            /** @description `next_cursor` of the page before, with all else but `limit` as it was. */
+            /** @description `next_cursor` of the previous page, with all else but `limit` as it was. */
             cursor?: string | null;
             /**
              * Format: int64
@@ -2761,7 +2751,7 @@ export interface components {
              * @description How many tasks this call takes back at most, 1 to 200; by default 200.
              */
             limit?: number | null;
-            /** @description Why, for the history of each; at most [`crate::limits::NOTE_BYTES_MAX`] bytes. */
+            /** @description Why, for the history of each; at most 1024 bytes. */
             reason?: string | null;
             /** @description In which this step has failed. */
             step?: string | null;
@@ -2883,7 +2873,7 @@ export interface components {
             /** @description What its token allows: `admin`, `publisher`, `participant`, `worker`. */
             roles: string[];
         };
-        /** @description Answer to a completion or hand-back: it is stored, and a delivery may be acked. */
+        /** @description Response to a completion or hand-back: it is stored, and a delivery may be acked. */
         Settled: {
             /**
              * @description Why a success was taken for a failure: the faults of its `then`, with pointers into the
@@ -2924,15 +2914,15 @@ export interface components {
             /** @description What the stop still waits for, a line each; empty once the task has ended. */
             waits_for?: string[];
         };
-        /** @description A signal. Later versions may add fields: end it with `..SignalRequest::default()`. */
+        /** @description A signal. Later versions may add optional fields. */
         SignalRequest: {
-            /** @description By what it is known if it comes again. */
+            /** @description The deduplication ID. */
             id?: string | null;
             /** @description What it is about, such as an order's number. It must be the one that the step names. */
             key?: string | null;
             /** @description Its name, as in the plan. */
             name: string;
-            /** @description What it says; the output of the step that waits for it. */
+            /** @description The output of the step that waits for it. */
             payload?: unknown;
         };
         /** @description What became of a signal to all that wait for it. */
@@ -3152,7 +3142,7 @@ export interface components {
         };
         /** @description Body of a stop of one attempt. */
         StopAttemptRequest: {
-            /** @description Why, for the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes. */
+            /** @description The reason, stored in the history; at most 1024 bytes. */
             reason?: string | null;
         };
         /**
@@ -3161,13 +3151,20 @@ export interface components {
          */
         StopFilter: {
             /**
+             * Format: date-time
              * @description With `waiting` or `older_ms`: held at this time already, from which ages count back
              *     (RFC 3339, any offset); the server's time if absent.
              */
             as_of?: string | null;
-            /** @description Accepted at or after this time (RFC 3339, any offset). */
+            /**
+             * Format: date-time
+             * @description Accepted at or after this time (RFC 3339, any offset).
+             */
             created_after?: string | null;
-            /** @description Accepted before this time. */
+            /**
+             * Format: date-time
+             * @description Accepted before this time.
+             */
             created_before?: string | null;
             /** @description Of this kind. */
             kind?: string | null;
@@ -3275,7 +3272,7 @@ export interface components {
          *     stopped is skipped.
          */
         StopManyRequest: {
-            /** @description `next_cursor` of the page before, with all else as it was. */
+            /** @description `next_cursor` of the previous page, with all else as it was. */
             cursor?: string | null;
             /**
              * Format: int64
@@ -3286,7 +3283,7 @@ export interface components {
             filter: components["schemas"]["StopFilter"];
             /** @description How. */
             mode?: components["schemas"]["StopMode"];
-            /** @description Why, for the history of each; at most [`crate::limits::NOTE_BYTES_MAX`] bytes. */
+            /** @description Why, for the history of each; at most 1024 bytes. */
             reason?: string | null;
         };
         /**
@@ -3337,7 +3334,7 @@ export interface components {
              */
             covers_claims: boolean;
             /**
-             * @description SHA-256 over all items, in hex, for [`crate::tasks::StopRequest`]; absent if the task
+             * @description SHA-256 over all items, in hex, for the `digest` of a stop request; absent if the task
              *     moved so fast that it could not be read as of one moment.
              */
             digest?: string | null;
@@ -3368,7 +3365,7 @@ export interface components {
             digest?: string | null;
             /** @description What happens to running attempts and to what has landed; by default `halt`. */
             mode?: components["schemas"]["StopMode"];
-            /** @description Why, for the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes. */
+            /** @description The reason, stored in the history; at most 1024 bytes. */
             reason?: string | null;
         };
         /** @description A stop that was asked for; written once, never taken back. */
@@ -3385,7 +3382,7 @@ export interface components {
             /** @description Why, in the words of who asked. */
             reason?: string | null;
         };
-        /** @description Answer to a stop. A second stop is answered like the first. */
+        /** @description Response to a stop. A second stop is answered like the first. */
         Stopped: {
             /** @description The task's id. */
             id: string;
@@ -3435,7 +3432,7 @@ export interface components {
          *     the long one. (A plan has no field of that name.)
          */
         SubmitRequest: {
-            /** @description The plan; its JSON Schema is at [`crate::paths::PLAN_SCHEMA`]. */
+            /** @description The plan; its JSON Schema is at `/v1/plan-schema.json`. */
             plan: unknown;
             /**
              * @description Folder of the plan's file, absolute, for `${{ plan.dir }}`; set by the client, accepted
@@ -3443,7 +3440,7 @@ export interface components {
              */
             plan_dir?: string | null;
         };
-        /** @description Answer to a submission. */
+        /** @description Response to a submission. */
         Submitted: {
             /** @description Whether this submission made the task (201) or found it (200). */
             created: boolean;
@@ -3456,7 +3453,7 @@ export interface components {
         };
         /** @description Body of a take: a person does the step instead of a worker. */
         TakeRequest: {
-            /** @description Why, for the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes. */
+            /** @description The reason, stored in the history; at most 1024 bytes. */
             reason?: string | null;
         };
         /** @description Why a task has no result. */
@@ -3708,6 +3705,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
+            /** @description The process is alive */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -3716,7 +3714,7 @@ export interface operations {
                     "application/json": components["schemas"]["Alive"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -3736,6 +3734,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
+            /** @description The metrics */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -3744,7 +3743,7 @@ export interface operations {
                     "application/openmetrics-text": string;
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -3764,6 +3763,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
+            /** @description The OpenAPI document */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -3772,7 +3772,7 @@ export interface operations {
                     "application/json": unknown;
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -3792,6 +3792,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
+            /** @description The process is ready */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -3800,7 +3801,7 @@ export interface operations {
                     "application/json": components["schemas"]["Ready"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -3843,7 +3844,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -3866,9 +3867,9 @@ export interface operations {
             };
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 task: string;
-                /** @description the step */
+                /** @description The step ID */
                 step: string;
                 /** @description the artifact, encoded as one segment */
                 name: string;
@@ -3877,10 +3878,11 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/octet-stream": number[];
+                "application/octet-stream": string;
             };
         };
         responses: {
+            /** @description The stored artifact */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -3889,7 +3891,7 @@ export interface operations {
                     "application/json": components["schemas"]["ArtifactView"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -3905,9 +3907,9 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 task: string;
-                /** @description the step */
+                /** @description The step ID */
                 step: string;
             };
             cookie?: never;
@@ -3918,6 +3920,7 @@ export interface operations {
             };
         };
         responses: {
+            /** @description The outcome was stored */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -3926,7 +3929,7 @@ export interface operations {
                     "application/json": components["schemas"]["Settled"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -3947,22 +3950,23 @@ export interface operations {
                 /** @description The task's epoch. */
                 epoch: number;
                 /**
-                 * @description How long to wait for it, in milliseconds, at most [`crate::limits::WAIT_MS_MAX`]; 0 when
+                 * @description How long to wait for it, in milliseconds, at most 30000; 0 when
                  *     not given.
                  */
                 wait_ms?: number;
             };
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 task: string;
-                /** @description the step */
+                /** @description The step ID */
                 step: string;
             };
             cookie?: never;
         };
         requestBody?: never;
         responses: {
+            /** @description Whether the attempt should end */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -3971,7 +3975,7 @@ export interface operations {
                     "application/json": components["schemas"]["ControlAnswer"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -3987,9 +3991,9 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 task: string;
-                /** @description the step */
+                /** @description The step ID */
                 step: string;
                 /** @description the effect, a name within its step */
                 name: string;
@@ -4002,6 +4006,7 @@ export interface operations {
             };
         };
         responses: {
+            /** @description Whether to perform the effect */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -4010,7 +4015,7 @@ export interface operations {
                     "application/json": components["schemas"]["IntentAnswer"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4026,9 +4031,9 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 task: string;
-                /** @description the step */
+                /** @description The step ID */
                 step: string;
                 /** @description the effect, a name within its step */
                 name: string;
@@ -4041,6 +4046,7 @@ export interface operations {
             };
         };
         responses: {
+            /** @description The report was stored */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -4049,7 +4055,7 @@ export interface operations {
                     "application/json": components["schemas"]["Settled"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4065,9 +4071,9 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 task: string;
-                /** @description the step */
+                /** @description The step ID */
                 step: string;
                 /** @description the effect, a name within its step */
                 name: string;
@@ -4080,6 +4086,7 @@ export interface operations {
             };
         };
         responses: {
+            /** @description The receipt was stored */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -4088,7 +4095,7 @@ export interface operations {
                     "application/json": components["schemas"]["Settled"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4104,9 +4111,9 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 task: string;
-                /** @description the step */
+                /** @description The step ID */
                 step: string;
             };
             cookie?: never;
@@ -4117,6 +4124,7 @@ export interface operations {
             };
         };
         responses: {
+            /** @description The attempt was handed back */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -4125,7 +4133,7 @@ export interface operations {
                     "application/json": components["schemas"]["Settled"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4141,9 +4149,9 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 task: string;
-                /** @description the step */
+                /** @description The step ID */
                 step: string;
             };
             cookie?: never;
@@ -4154,6 +4162,7 @@ export interface operations {
             };
         };
         responses: {
+            /** @description The claim was renewed */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -4162,7 +4171,7 @@ export interface operations {
                     "application/json": components["schemas"]["HeartbeatAnswer"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4190,9 +4199,9 @@ export interface operations {
             };
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 task: string;
-                /** @description the step */
+                /** @description The step ID */
                 step: string;
             };
             cookie?: never;
@@ -4203,6 +4212,7 @@ export interface operations {
             };
         };
         responses: {
+            /** @description The log's new length */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -4211,7 +4221,7 @@ export interface operations {
                     "application/json": components["schemas"]["LogAppended"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4227,9 +4237,9 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 task: string;
-                /** @description the step */
+                /** @description The step ID */
                 step: string;
             };
             cookie?: never;
@@ -4240,6 +4250,7 @@ export interface operations {
             };
         };
         responses: {
+            /** @description The cost was reserved */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -4248,7 +4259,7 @@ export interface operations {
                     "application/json": components["schemas"]["HeartbeatAnswer"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4264,7 +4275,7 @@ export interface operations {
             query?: {
                 /** @description Entries a page, 1 to 200; 50 when not given. */
                 limit?: number;
-                /** @description `next_cursor` of the page before. */
+                /** @description `next_cursor` of the previous page. */
                 cursor?: string;
             };
             header?: never;
@@ -4273,6 +4284,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
+            /** @description A page of holds */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -4281,7 +4293,7 @@ export interface operations {
                     "application/json": components["schemas"]["InboxPage"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4301,6 +4313,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
+            /** @description The schema */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -4309,7 +4322,7 @@ export interface operations {
                     "application/json": unknown;
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4329,6 +4342,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
+            /** @description The queues */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -4337,7 +4351,7 @@ export interface operations {
                     "application/json": components["schemas"]["QueueList"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4372,6 +4386,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
+            /** @description The totals for one page of tasks */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -4380,7 +4395,7 @@ export interface operations {
                     "application/json": components["schemas"]["ReportPage"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4404,16 +4419,16 @@ export interface operations {
             };
         };
         responses: {
-            /** @description One line per task */
+            /** @description One `ResultLine` per task, as JSON Lines */
             200: {
                 headers: {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/x-ndjson": components["schemas"]["ResultLine"];
+                    "application/x-ndjson": string;
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4437,6 +4452,7 @@ export interface operations {
             };
         };
         responses: {
+            /** @description The result for this page */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -4445,7 +4461,7 @@ export interface operations {
                     "application/json": components["schemas"]["RewindManyResponse"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4469,6 +4485,7 @@ export interface operations {
             };
         };
         responses: {
+            /** @description The counts for one page of tasks */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -4477,7 +4494,7 @@ export interface operations {
                     "application/json": components["schemas"]["CountRewindsResponse"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4497,6 +4514,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
+            /** @description The session */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -4505,7 +4523,7 @@ export interface operations {
                     "application/json": components["schemas"]["SessionView"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4525,6 +4543,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
+            /** @description The new session */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -4533,7 +4552,7 @@ export interface operations {
                     "application/json": components["schemas"]["SessionView"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4553,6 +4572,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
+            /** @description The cookie was removed */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -4561,7 +4581,7 @@ export interface operations {
                     "application/json": components["schemas"]["SessionView"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4585,6 +4605,7 @@ export interface operations {
             };
         };
         responses: {
+            /** @description The tasks that received it */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -4593,7 +4614,7 @@ export interface operations {
                     "application/json": components["schemas"]["SignalResponse"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4617,6 +4638,7 @@ export interface operations {
             };
         };
         responses: {
+            /** @description The result for this page */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -4625,7 +4647,7 @@ export interface operations {
                     "application/json": components["schemas"]["StopsDone"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4649,6 +4671,7 @@ export interface operations {
             };
         };
         responses: {
+            /** @description The counts for one page of tasks */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -4657,7 +4680,7 @@ export interface operations {
                     "application/json": components["schemas"]["StopsCounted"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4702,6 +4725,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
+            /** @description A page of tasks */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -4710,7 +4734,7 @@ export interface operations {
                     "application/json": components["schemas"]["TaskPage"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4725,7 +4749,7 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
-                /** @description the caller's key */
+                /** @description Makes retries safe */
                 "Idempotency-Key"?: string | null;
             };
             path?: never;
@@ -4737,6 +4761,7 @@ export interface operations {
             };
         };
         responses: {
+            /** @description The task already existed */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -4745,6 +4770,7 @@ export interface operations {
                     "application/json": components["schemas"]["Submitted"];
                 };
             };
+            /** @description The task was created */
             201: {
                 headers: {
                     [name: string]: unknown;
@@ -4753,7 +4779,7 @@ export interface operations {
                     "application/json": components["schemas"]["Submitted"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4786,7 +4812,7 @@ export interface operations {
                     "application/json": components["schemas"]["BatchResponse"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4802,13 +4828,14 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 id: string;
             };
             cookie?: never;
         };
         requestBody?: never;
         responses: {
+            /** @description The task */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -4817,7 +4844,7 @@ export interface operations {
                     "application/json": components["schemas"]["TaskView"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4833,7 +4860,7 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 id: string;
             };
             cookie?: never;
@@ -4844,6 +4871,7 @@ export interface operations {
             };
         };
         responses: {
+            /** @description The task was amended */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -4852,7 +4880,7 @@ export interface operations {
                     "application/json": components["schemas"]["AmendResponse"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4868,7 +4896,7 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 id: string;
             };
             cookie?: never;
@@ -4879,6 +4907,7 @@ export interface operations {
             };
         };
         responses: {
+            /** @description The answer was accepted */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -4887,7 +4916,7 @@ export interface operations {
                     "application/json": components["schemas"]["Answered"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4903,13 +4932,14 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 id: string;
             };
             cookie?: never;
         };
         requestBody?: never;
         responses: {
+            /** @description The artifacts */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -4918,7 +4948,7 @@ export interface operations {
                     "application/json": components["schemas"]["ArtifactPage"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4937,9 +4967,9 @@ export interface operations {
             };
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 id: string;
-                /** @description the step */
+                /** @description The step ID */
                 step: string;
                 /** @description the artifact, encoded as one segment */
                 name: string;
@@ -4948,15 +4978,16 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
+            /** @description The artifact's content */
             200: {
                 headers: {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/octet-stream": number[];
+                    "application/octet-stream": string;
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4972,18 +5003,19 @@ export interface operations {
             query?: {
                 /** @description Checkpoints a page, 1 to 200; 50 when not given. */
                 limit?: number;
-                /** @description `next_cursor` of the page before. */
+                /** @description `next_cursor` of the previous page. */
                 cursor?: string;
             };
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 id: string;
             };
             cookie?: never;
         };
         requestBody?: never;
         responses: {
+            /** @description A page of checkpoints */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -4992,7 +5024,7 @@ export interface operations {
                     "application/json": components["schemas"]["CheckpointPage"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5008,18 +5040,19 @@ export interface operations {
             query?: {
                 /** @description Effects a page, 1 to 200; 50 when not given. */
                 limit?: number;
-                /** @description `next_cursor` of the page before. */
+                /** @description `next_cursor` of the previous page. */
                 cursor?: string;
             };
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 id: string;
             };
             cookie?: never;
         };
         requestBody?: never;
         responses: {
+            /** @description A page of side effects */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -5028,7 +5061,7 @@ export interface operations {
                     "application/json": components["schemas"]["EffectPage"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5057,13 +5090,14 @@ export interface operations {
                 "Last-Event-ID"?: string | null;
             };
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 id: string;
             };
             cookie?: never;
         };
         requestBody?: never;
         responses: {
+            /** @description The events */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -5073,7 +5107,7 @@ export interface operations {
                     "text/event-stream": string;
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5089,13 +5123,14 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 id: string;
             };
             cookie?: never;
         };
         requestBody?: never;
         responses: {
+            /** @description The explanation */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -5104,7 +5139,7 @@ export interface operations {
                     "application/json": components["schemas"]["Explain"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5119,11 +5154,11 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
-                /** @description the caller's key */
+                /** @description Makes retries safe */
                 "Idempotency-Key"?: string | null;
             };
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 id: string;
             };
             cookie?: never;
@@ -5134,6 +5169,7 @@ export interface operations {
             };
         };
         responses: {
+            /** @description The fork already existed */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -5142,6 +5178,7 @@ export interface operations {
                     "application/json": components["schemas"]["Submitted"];
                 };
             };
+            /** @description The fork was created */
             201: {
                 headers: {
                     [name: string]: unknown;
@@ -5150,7 +5187,7 @@ export interface operations {
                     "application/json": components["schemas"]["Submitted"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5166,7 +5203,7 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 id: string;
             };
             cookie?: never;
@@ -5177,6 +5214,7 @@ export interface operations {
             };
         };
         responses: {
+            /** @description The steps that are kept and run */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -5185,7 +5223,7 @@ export interface operations {
                     "application/json": components["schemas"]["ForkPlan"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5201,7 +5239,7 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 id: string;
             };
             cookie?: never;
@@ -5212,6 +5250,7 @@ export interface operations {
             };
         };
         responses: {
+            /** @description The task's new owner */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -5220,7 +5259,7 @@ export interface operations {
                     "application/json": components["schemas"]["HandedOver"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5236,13 +5275,14 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 id: string;
             };
             cookie?: never;
         };
         requestBody?: never;
         responses: {
+            /** @description The lease */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -5251,7 +5291,7 @@ export interface operations {
                     "application/json": components["schemas"]["LeaseView"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5267,7 +5307,7 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 id: string;
             };
             cookie?: never;
@@ -5278,6 +5318,7 @@ export interface operations {
             };
         };
         responses: {
+            /** @description The updated lease */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -5286,7 +5327,7 @@ export interface operations {
                     "application/json": components["schemas"]["LeaseView"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5302,7 +5343,7 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 id: string;
             };
             cookie?: never;
@@ -5313,6 +5354,7 @@ export interface operations {
             };
         };
         responses: {
+            /** @description The task is paused */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -5321,7 +5363,7 @@ export interface operations {
                     "application/json": components["schemas"]["Paused"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5337,13 +5379,14 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 id: string;
             };
             cookie?: never;
         };
         requestBody?: never;
         responses: {
+            /** @description The repairs that were made */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -5352,7 +5395,7 @@ export interface operations {
                     "application/json": components["schemas"]["RepairReport"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5387,7 +5430,7 @@ export interface operations {
                     "application/json": components["schemas"]["TaskResult"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5403,7 +5446,7 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 id: string;
             };
             cookie?: never;
@@ -5414,6 +5457,7 @@ export interface operations {
             };
         };
         responses: {
+            /** @description The task is not paused */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -5422,7 +5466,7 @@ export interface operations {
                     "application/json": components["schemas"]["Paused"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5444,13 +5488,14 @@ export interface operations {
             };
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 id: string;
             };
             cookie?: never;
         };
         requestBody?: never;
         responses: {
+            /** @description The preview and its digest */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -5459,7 +5504,7 @@ export interface operations {
                     "application/json": components["schemas"]["RewindPlan"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5475,7 +5520,7 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 id: string;
             };
             cookie?: never;
@@ -5486,6 +5531,7 @@ export interface operations {
             };
         };
         responses: {
+            /** @description The task was rewound */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -5494,7 +5540,7 @@ export interface operations {
                     "application/json": components["schemas"]["RewindResponse"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5510,7 +5556,7 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 id: string;
             };
             cookie?: never;
@@ -5521,6 +5567,7 @@ export interface operations {
             };
         };
         responses: {
+            /** @description The preview and its digest */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -5529,7 +5576,7 @@ export interface operations {
                     "application/json": components["schemas"]["RewindPlan"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5545,13 +5592,14 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 id: string;
             };
             cookie?: never;
         };
         requestBody?: never;
         responses: {
+            /** @description The state of each affected item */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -5560,7 +5608,7 @@ export interface operations {
                     "application/json": components["schemas"]["Settlement"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5576,7 +5624,7 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 id: string;
             };
             cookie?: never;
@@ -5587,6 +5635,7 @@ export interface operations {
             };
         };
         responses: {
+            /** @description The signal was accepted */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -5595,7 +5644,7 @@ export interface operations {
                     "application/json": components["schemas"]["SignalTaskResponse"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5611,18 +5660,19 @@ export interface operations {
             query?: {
                 /** @description Steps a page, 1 to 200; 50 when not given. */
                 limit?: number;
-                /** @description `next_cursor` of the page before. */
+                /** @description `next_cursor` of the previous page. */
                 cursor?: string;
             };
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 id: string;
             };
             cookie?: never;
         };
         requestBody?: never;
         responses: {
+            /** @description A page of steps */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -5631,7 +5681,7 @@ export interface operations {
                     "application/json": components["schemas"]["StepPage"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5647,15 +5697,16 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 id: string;
-                /** @description the step */
+                /** @description The step ID */
                 step: string;
             };
             cookie?: never;
         };
         requestBody?: never;
         responses: {
+            /** @description The step */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -5664,7 +5715,7 @@ export interface operations {
                     "application/json": components["schemas"]["StepView"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5680,9 +5731,9 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 id: string;
-                /** @description the step */
+                /** @description The step ID */
                 step: string;
             };
             cookie?: never;
@@ -5693,6 +5744,7 @@ export interface operations {
             };
         };
         responses: {
+            /** @description The answer was accepted */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -5701,7 +5753,7 @@ export interface operations {
                     "application/json": components["schemas"]["Answered"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5717,9 +5769,9 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 id: string;
-                /** @description the step */
+                /** @description The step ID */
                 step: string;
                 /** @description the attempt's number */
                 attempt: number;
@@ -5732,6 +5784,7 @@ export interface operations {
             };
         };
         responses: {
+            /** @description Whether the attempt was stopped */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -5740,7 +5793,7 @@ export interface operations {
                     "application/json": components["schemas"]["AttemptStopped"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5756,20 +5809,21 @@ export interface operations {
             query?: {
                 /** @description Tasks a page, 1 to 200; 50 when not given. */
                 limit?: number;
-                /** @description `next_cursor` of the page before. */
+                /** @description `next_cursor` of the previous page. */
                 cursor?: string;
             };
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 id: string;
-                /** @description the step */
+                /** @description The step ID */
                 step: string;
             };
             cookie?: never;
         };
         requestBody?: never;
         responses: {
+            /** @description A page of child tasks */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -5778,7 +5832,7 @@ export interface operations {
                     "application/json": components["schemas"]["ChildPage"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5794,9 +5848,9 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 id: string;
-                /** @description the step */
+                /** @description The step ID */
                 step: string;
             };
             cookie?: never;
@@ -5807,6 +5861,7 @@ export interface operations {
             };
         };
         responses: {
+            /** @description The approver was added */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -5815,7 +5870,7 @@ export interface operations {
                     "application/json": components["schemas"]["StepChangeResponse"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5838,15 +5893,16 @@ export interface operations {
             };
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 id: string;
-                /** @description the step */
+                /** @description The step ID */
                 step: string;
             };
             cookie?: never;
         };
         requestBody?: never;
         responses: {
+            /** @description A part of the log */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -5855,7 +5911,7 @@ export interface operations {
                     "application/json": components["schemas"]["LogPage"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5871,15 +5927,16 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 id: string;
-                /** @description the step */
+                /** @description The step ID */
                 step: string;
             };
             cookie?: never;
         };
         requestBody?: never;
         responses: {
+            /** @description The request and its digest */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -5888,7 +5945,7 @@ export interface operations {
                     "application/json": components["schemas"]["Question"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5904,9 +5961,9 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 id: string;
-                /** @description the step */
+                /** @description The step ID */
                 step: string;
             };
             cookie?: never;
@@ -5917,6 +5974,7 @@ export interface operations {
             };
         };
         responses: {
+            /** @description The step was assigned */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -5925,7 +5983,7 @@ export interface operations {
                     "application/json": components["schemas"]["StepChangeResponse"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5941,7 +5999,7 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 id: string;
             };
             cookie?: never;
@@ -5952,6 +6010,7 @@ export interface operations {
             };
         };
         responses: {
+            /** @description The stop was accepted */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -5960,7 +6019,7 @@ export interface operations {
                     "application/json": components["schemas"]["Stopped"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5979,13 +6038,14 @@ export interface operations {
             };
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 id: string;
             };
             cookie?: never;
         };
         requestBody?: never;
         responses: {
+            /** @description The preview and its digest */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -5994,7 +6054,7 @@ export interface operations {
                     "application/json": components["schemas"]["StopPlan"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6010,13 +6070,14 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description the task */
+                /** @description The task ID */
                 id: string;
             };
             cookie?: never;
         };
         requestBody?: never;
         responses: {
+            /** @description The findings */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -6025,7 +6086,7 @@ export interface operations {
                     "application/json": components["schemas"]["VerifyReport"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6045,6 +6106,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
+            /** @description The webhooks */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -6053,7 +6115,7 @@ export interface operations {
                     "application/json": components["schemas"]["WebhookList"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6077,6 +6139,7 @@ export interface operations {
             };
         };
         responses: {
+            /** @description The webhook and its signing key */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -6085,7 +6148,7 @@ export interface operations {
                     "application/json": components["schemas"]["AddWebhookResponse"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6108,6 +6171,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
+            /** @description The webhook was removed */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -6116,7 +6180,7 @@ export interface operations {
                     "application/json": components["schemas"]["RemoveWebhookResponse"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6139,6 +6203,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
+            /** @description The webhook */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -6147,7 +6212,7 @@ export interface operations {
                     "application/json": components["schemas"]["WebhookView"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6167,6 +6232,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
+            /** @description The workers */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -6175,7 +6241,7 @@ export interface operations {
                     "application/json": components["schemas"]["WorkerList"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6199,6 +6265,7 @@ export interface operations {
             };
         };
         responses: {
+            /** @description The announcement was stored */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -6207,7 +6274,7 @@ export interface operations {
                     "application/json": components["schemas"]["Announced"];
                 };
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6234,7 +6301,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description a problem (RFC 9457) */
+            /** @description An error */
             default: {
                 headers: {
                     [name: string]: unknown;
