@@ -79,7 +79,7 @@ pub(crate) async fn heartbeat(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<HeartbeatResponse>, ApiError> {
-    let beat: HeartbeatBody = extract::json(&headers, body, REQUEST_BYTES_MAX).await?;
+    let beat: HeartbeatBody = extract::report(&headers, body, REQUEST_BYTES_MAX).await?;
     let holder = (beat.worker.as_str(), beat.attempt, beat.epoch);
     let held = fence(&api, &caller, &place, holder).await?;
     renew(&api, &caller, &place, held, beat).await.map(Json)
@@ -146,7 +146,7 @@ pub(crate) async fn complete(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<EndAttemptResponse>, ApiError> {
-    let request: Completion = extract::json(&headers, body, COMPLETE_BYTES_MAX).await?;
+    let request: Completion = extract::report(&headers, body, COMPLETE_BYTES_MAX).await?;
     let holder = (request.worker.as_str(), request.attempt, request.epoch);
     // Whoever holds a later attempt does not keep an earlier one from telling its cost.
     let of_it = |claim: &StoredClaim| claim.attempt == request.attempt;
@@ -187,7 +187,7 @@ pub(crate) async fn hand_back(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<EndAttemptResponse>, ApiError> {
-    let request: HandBackRequest = extract::json(&headers, body, REQUEST_BYTES_MAX).await?;
+    let request: HandBackRequest = extract::report(&headers, body, REQUEST_BYTES_MAX).await?;
     let holder = (request.worker.as_str(), request.attempt, request.epoch);
     let (task, at) = fence(&api, &caller, &place, holder).await?;
     let step = at.step.clone();

@@ -214,6 +214,27 @@ pub(crate) async fn json<T: DeserializeOwned>(
     read_request(parse_strict(&bytes, bytes_max)?)
 }
 
+/// Reads a worker's report like [`json()`], but tolerates broken characters in diagnostic text.
+pub(crate) async fn report<T: DeserializeOwned>(
+    headers: &HeaderMap,
+    body: Body,
+    bytes_max: usize,
+) -> Result<T, ApiError> {
+    require_media_type(headers, JSON)?;
+    read_request(parse_report(&bytes(headers, body, bytes_max).await?, "")?)
+}
+
+/// Parses JSON with a worker's report at the pointer `base`. Half an emoji in a progress or error
+/// message must not cost the attempt.
+pub(crate) fn parse_report(bytes: &[u8], base: &str) -> Result<Value, ApiError> {
+    parse_strict(bytes, bytes.len()).or_else(|error| {
+        let pointers = ["error", "outcome/message", "details", "reason"]
+            .map(|field| format!("{base}/{field}"));
+        let repaired = json::repair_diagnostics(bytes, &pointers.each_ref().map(String::as_str));
+        parse_strict(&repaired.ok_or(error)?, bytes.len())
+    })
+}
+
 /// Reads JSON text strictly. Values within it are checked against their own depth by
 /// [`check_depth`]; here their envelope may come on top.
 pub(crate) fn parse_strict(bytes: &[u8], bytes_max: usize) -> Result<Value, ApiError> {

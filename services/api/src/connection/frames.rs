@@ -85,7 +85,7 @@ fn parse(line: &[u8]) -> Result<WorkerMessage, ApiError> {
     if line.len() > MESSAGE_BYTES_MAX {
         return Err(extract::too_large(COMPLETE_BYTES_MAX));
     }
-    extract::read_request(extract::parse_strict(line, MESSAGE_BYTES_MAX)?)
+    extract::read_request(extract::parse_report(line, "/body")?)
 }
 
 /// Queues messages for the worker. `None` closes the connection.

@@ -278,6 +278,21 @@ async fn an_invalid_request_fails_alone_and_any_other_invalid_message_closes() {
 }
 
 #[tokio::test]
+async fn half_an_emoji_in_diagnostic_text_is_accepted_on_both_transports() {
+    let world = TestApi::open().await;
+    let mut worker = TestWorker::connect(&world, hello("w", "echo"), 1).await;
+    world.submit(&chain(&["a"])).await;
+    let claim = worker.claim().await;
+    let mut beat = worker.request("heartbeat", &claim);
+    beat["body"]["details"] = json!("HALF");
+    let broken = |message: &Value| message.to_string().replace("HALF", r"a\ud83d");
+    assert_eq!(worker.call(broken(&beat)).await["status"], 200);
+    let path = super::claim_path(&claim, "heartbeat");
+    let over_http = request("POST", &path, &[super::JSON], broken(&beat["body"]));
+    assert_eq!(world.send(over_http).await.status, 200);
+}
+
+#[tokio::test]
 async fn a_connection_is_bound_to_its_origin_and_token() {
     let world = TestApi::open().await;
     let foreign = request("GET", "/v1/workers/connect", &[("origin", "http://other.example")], "");

@@ -26,6 +26,9 @@ async fn the_items_of_a_batch_are_independent_and_idempotent() {
     let single =
         world.send(request("POST", "/v1/tasks", &headers, chain(&["a"]).to_string())).await;
     assert_eq!((single.status.as_u16(), &single.json()["id"]), (200, id));
+    let mut in_plan = chain(&["a"]);
+    in_plan["idempotency_key"] = json!("müller-2");
+    world.submit(&in_plan).await;
     assert_eq!(batch(["{}"; 1_001].join(",")).await["errors"][0]["pointer"], "/tasks");
 }
 

@@ -165,7 +165,7 @@ pub(super) fn idempotency_key() -> Value {
     json!({
         "type": "string",
         "maxLength": IDEMPOTENCY_KEY_BYTES_MAX,
-        "pattern": "^[!-~]([ -~]*[!-~])?$"
+        "pattern": "^[^\\x00-\\x20\\x7f]([^\\x00-\\x1f\\x7f]*[^\\x00-\\x20\\x7f])?$"
     })
 }
 

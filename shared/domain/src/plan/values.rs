@@ -126,11 +126,13 @@ pub(super) fn label(value: &Value) -> Result<String, String> {
 /// Reads an idempotency key: it must also fit an HTTP header, which loses outer spaces.
 pub(super) fn idempotency_key(value: &Value) -> Result<String, String> {
     let text = text(value, "a key", IDEMPOTENCY_KEY_BYTES_MAX)?;
-    let printable = text.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic());
-    if text.is_empty() || !printable || text.trim() != text {
+    if text.is_empty()
+        || text.bytes().any(|byte| byte.is_ascii_control())
+        || text.trim_ascii() != text
+    {
         return Err(format!(
-            "expected 1 to {IDEMPOTENCY_KEY_BYTES_MAX} printable ASCII characters without spaces \
-             at the ends, found {}",
+            "expected 1 to {IDEMPOTENCY_KEY_BYTES_MAX} bytes without control characters or \
+             surrounding spaces, found {}",
             quoted(&text)
         ));
     }

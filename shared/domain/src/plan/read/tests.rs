@@ -237,7 +237,7 @@ fn values_of_the_plan_are_checked() {
         "owner": "robot:ana",
         "viewers": ["user:ben", 7],
         "labels": {"long": "x".repeat(129), "line": "a\nb", "number": 1},
-        "idempotency_key": "é",
+        "idempotency_key": "é ",
         "artifacts": ["a", "b/x", "a/x"],
         "deadline": {"in": "1h", "at": "soon", "then": "explode"},
         "retention": "4000d",
