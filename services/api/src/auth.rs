@@ -234,27 +234,8 @@ impl<R: required::RequiredPermission> AuthorizedTask<R> {
         Self::authorize(caller, &task, task_records::find_task(api, &task).await?)
     }
 
-    /// Loads several tasks for a caller in one round trip.
-    pub async fn find_each(
-        api: &Api,
-        caller: &Caller,
-        tasks: &[TaskId],
-    ) -> Vec<Result<Self, ApiError>> {
-        let keys = |task: &TaskId| (task.clone(), task_records::TASK_RECORD_KEYS.to_vec());
-        let wanted = Vec::from_iter(tasks.iter().map(keys));
-        let Ok(found) = task_records::read_records(api.engine(), &wanted).await else {
-            // Read them separately, so that one corrupt task fails no other.
-            let each = tasks.iter().map(|task| Self::find(api, caller.clone(), task.clone()));
-            return futures::future::join_all(each).await;
-        };
-        let authorize = |(task, mut records): (&TaskId, _)| {
-            let records = task_records::take_task_records(task.clone(), &mut records);
-            Self::authorize(caller.clone(), task, records)
-        };
-        tasks.iter().zip(found).map(authorize).collect()
-    }
-
-    fn authorize(
+    /// Authorises a caller for a task whose records were read already.
+    pub fn authorize(
         caller: Caller,
         task: &TaskId,
         records: Option<TaskRecords>,

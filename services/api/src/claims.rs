@@ -156,17 +156,26 @@ pub(crate) async fn complete(
     step_status(&api, &task, &step, attempt).await
 }
 
-/// Completes an attempt whose holder has been checked. With `chain`, the same commit may claim the
-/// task's next step, which is returned.
+/// What a connection remembers of a claim that it pushed.
+pub(crate) struct PushedClaim {
+    /// If set, the completion may claim the task's next step in the same commit.
+    pub chain: Option<ChainedClaim>,
+    /// If false, the completion need not read the step's definition.
+    pub expects_artifact: bool,
+}
+
+/// Completes an attempt whose holder has been checked, and returns the chained claim, if any.
 pub(crate) async fn store_outcome(
     api: &Api,
     caller: &Caller,
     place: &PathParams,
     (task, at): (TaskId, Attempt),
     completion: Completion,
-    chain: Option<ChainedClaim>,
+    pushed: Option<PushedClaim>,
 ) -> Result<Option<ClaimedAttempt>, ApiError> {
-    let (report, actor) = (report(api, &task, &at, completion).await?, caller.principal().clone());
+    let may_expect_artifact = pushed.as_ref().is_none_or(|pushed| pushed.expects_artifact);
+    let report = report(api, &task, &at, completion, may_expect_artifact).await?;
+    let (actor, chain) = (caller.principal().clone(), pushed.and_then(|pushed| pushed.chain));
     let stored = api.claims().complete_and_claim_next(&task, at, report, actor, chain).await;
     found_or_fenced(place, stored)
 }

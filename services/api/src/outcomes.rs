@@ -38,6 +38,7 @@ pub(crate) async fn report(
     task: &TaskId,
     at: &Attempt,
     completion: Completion,
+    may_expect_artifact: bool,
 ) -> Result<OutcomeReport, ApiError> {
     let Completion { outcome, cost, error, result, .. } = completion;
     let cost = amounts(&cost, "/cost")?;
@@ -46,7 +47,8 @@ pub(crate) async fn report(
     Ok(match outcome {
         Outcome::Succeeded { output, artifacts, cost_usd_micros, checkpoint, then } => {
             extract::check_depth(&output, "/outcome/output")?;
-            let artifacts = uploads::completed_artifacts(api, task, at, artifacts).await?;
+            let artifacts =
+                uploads::completed_artifacts(api, task, at, artifacts, may_expect_artifact).await?;
             let then = Value::Array(then);
             let cost = cost(cost_usd_micros);
             OutcomeReport::Succeeded { output, artifacts, cost, checkpoint, then, result }

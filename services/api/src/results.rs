@@ -13,6 +13,7 @@ use axum::response::{IntoResponse, Response};
 use futures::{StreamExt, stream};
 use standfast_domain::ids::TaskId;
 use standfast_engine::result_notices::ResultWatch;
+use standfast_engine::results::result_keys;
 use standfast_protocol::limits::{BATCH_TASKS_MAX, REQUEST_BYTES_MAX};
 use standfast_protocol::paths;
 use standfast_protocol::results::{
@@ -24,6 +25,9 @@ use tokio::time::{Instant, sleep_until};
 use crate::auth::{Authenticated, AuthorizedTask, Caller, required};
 use crate::extract::{self, PathParams, bad_parameter};
 use crate::problems::ApiError;
+use crate::task_records::{
+    RecordMap, TASK_RECORD_KEYS, read_records, read_task_records, take_task_records,
+};
 use crate::{Api, present};
 
 const NDJSON: &str = "application/x-ndjson";
@@ -152,10 +156,29 @@ impl Wait {
     /// Checks permissions on every read, because they can change during a wait.
     async fn read(&self, tasks: &[TaskId]) -> Result<Vec<Read>, ApiError> {
         let (api, caller) = (&self.api, self.caller.refresh(&self.api).await?);
-        let found = AuthorizedTask::<required::View>::find_each(api, &caller, tasks).await;
-        let reads = found
-            .into_iter()
-            .map(|task| async move { present::result::task_result(api, &task?.records).await });
+        let keys = BTreeSet::from_iter(TASK_RECORD_KEYS.into_iter().chain(result_keys()));
+        let wanted =
+            Vec::from_iter(tasks.iter().map(|task| (task.clone(), Vec::from_iter(keys.clone()))));
+        // If the shared read fails, each task is read alone, so that a corrupt one fails no other.
+        let mut found = read_records(api.engine(), &wanted).await.unwrap_or_default().into_iter();
+        let reads = wanted.into_iter().map(|(task, keys)| {
+            let (found, caller) = (found.next(), caller.clone());
+            async move {
+                let records = match found {
+                    Some(records) => records,
+                    None => read_task_records(api.engine(), &task, keys).await?,
+                };
+                result_of(api, caller, task, records).await
+            }
+        });
         Ok(futures::future::join_all(reads).await)
     }
+}
+
+async fn result_of(api: &Api, caller: Caller, task: TaskId, mut records: RecordMap) -> Read {
+    let base = take_task_records(task.clone(), &mut records);
+    let base = AuthorizedTask::<required::View>::authorize(caller, &task, base)?.records;
+    let mut view = base.into_view();
+    records.into_iter().for_each(|(key, record)| view.load(key, Some(record), None));
+    present::result::task_result(api, view).await
 }

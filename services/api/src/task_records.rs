@@ -9,6 +9,7 @@ use standfast_domain::record::{
     Claim, Definition, Gate, Header, Key, LIST_CHUNK, Meta, Record, StepGroup, StepState,
 };
 use standfast_domain::time::Time;
+use standfast_domain::view::View;
 use standfast_engine::ports::{BATCH_MAX, LoadRequest, StoreError};
 use standfast_engine::{Engine, EngineError};
 use standfast_protocol::steps::WaitingFor;
@@ -27,6 +28,17 @@ pub(crate) struct TaskRecords {
     pub gate: Gate,
     /// What was submitted, with the owner of now.
     pub meta: Meta,
+}
+
+impl TaskRecords {
+    /// Converts the records for a query of the domain.
+    pub fn into_view(self) -> View {
+        let mut view = View::new(self.task);
+        view.load(Key::Header, Some(Record::Header(self.header)), None);
+        view.load(Key::Gate, Some(Record::Gate(self.gate)), None);
+        view.load(Key::Meta, Some(Record::Meta(Box::new(self.meta))), None);
+        view
+    }
 }
 
 /// A step that is neither settled nor still waiting for others.

@@ -10,7 +10,7 @@ use serde_json::Value;
 use standfast_domain::decide::Command;
 use standfast_domain::ids::TaskId;
 use standfast_domain::json::PLAN_BYTES_MAX;
-use standfast_domain::record::{Key, Record};
+use standfast_domain::record::{Header, Key};
 use standfast_engine::submission::{self, prepare_authorized};
 use standfast_protocol::batches::BatchItem;
 use standfast_protocol::headers::{JSON, TRACEPARENT};
@@ -79,8 +79,8 @@ pub(crate) async fn submit_one(
     let check =
         |announced: &_| prepare_authorized(who, submitted.clone(), retention, handlers, announced);
     let submission = api.registry().check(check).await?.map_err(|unfit| rejected_plan(&unfit))?;
-    let (id, created) = api.engine().submit(submission).await?;
-    submitted_task(api, &id, created).await
+    let done = api.engine().submit_and_read(submission, vec![Key::Header]).await?;
+    Ok(submitted_task(done.records.task(), done.changed, done.records.header().ok()))
 }
 
 /// Responds with a task that was created or already existed.
@@ -89,21 +89,13 @@ pub(crate) async fn submit_response(
     id: &TaskId,
     created: bool,
 ) -> Result<Response, ApiError> {
-    Ok(located(submitted_task(api, id, created).await?))
+    let view = api.engine().view(id, &[Key::Header]).await?;
+    Ok(located(submitted_task(id, created, view.header().ok())))
 }
 
-async fn submitted_task(api: &Api, id: &TaskId, created: bool) -> Result<SubmitResponse, ApiError> {
-    let header = task_records::read_task_records(api.engine(), id, vec![Key::Header]).await?;
-    let state = match header.into_values().next() {
-        Some(Record::Header(header)) => present::task::state(header.state),
-        _ => TaskState::Queued,
-    };
-    Ok(SubmitResponse {
-        id: id.to_string(),
-        created,
-        state,
-        url: fill(paths::TASK, &[id.as_str()]),
-    })
+fn submitted_task(id: &TaskId, created: bool, header: Option<&Header>) -> SubmitResponse {
+    let state = header.map_or(TaskState::Queued, |header| present::task::state(header.state));
+    SubmitResponse { id: id.to_string(), created, state, url: fill(paths::TASK, &[id.as_str()]) }
 }
 
 fn located(submitted: SubmitResponse) -> Response {

@@ -230,13 +230,15 @@ pub(crate) async fn completed_artifacts(
     task: &TaskId,
     at: &Attempt,
     names: Vec<String>,
+    may_expect_artifact: bool,
 ) -> Result<Vec<Artifact>, ApiError> {
     let pointer = "/outcome/artifacts";
     if names.len() > ARTIFACTS_MAX.min(BATCH_MAX) {
         return Err(bad_parameter(pointer, format!("expected at most {ARTIFACTS_MAX}")));
     }
-    let definition = task_records::definition(api.engine(), task, &at.step).await?;
-    if let Some(expected) = &definition.plan.artifact
+    if may_expect_artifact
+        && let Some(expected) =
+            &task_records::definition(api.engine(), task, &at.step).await?.plan.artifact
         && !names.contains(expected)
     {
         let message = format!("the plan expects `{expected}`: put it and name it");

@@ -126,11 +126,20 @@ impl Engine {
 
     /// Accepts a task; gives its id and whether it is new.
     pub async fn submit(&self, submission: Submission) -> Result<(TaskId, bool), EngineError> {
+        let submitted = self.submit_and_read(submission, Vec::new()).await?;
+        Ok((submitted.records.task().clone(), submitted.changed))
+    }
+
+    /// Accepts a task and returns some of its records, without another round trip.
+    pub async fn submit_and_read(
+        &self,
+        submission: Submission,
+        wants: Vec<Key>,
+    ) -> Result<ExecutionResult, EngineError> {
         self.prepare(&submission).await?;
         let by = submission.submitted_by.clone();
         let task = self.new_task(&by, submission.idempotency_key.as_deref());
-        let created = self.create(&task, submission, by).await?;
-        Ok((task, created))
+        self.create(&task, submission, by, wants).await
     }
 
     /// Gives the id of a task that somebody submits: always the same one under a key.
@@ -151,13 +160,14 @@ impl Engine {
         self.register_queues_of(&submission.plan.finally).await
     }
 
-    /// Creates a task under an id, unless it exists; says whether it is new.
+    /// Creates a task under an id, unless it exists.
     pub(crate) async fn create(
         &self,
         task: &TaskId,
         mut submission: Submission,
         actor: Principal,
-    ) -> Result<bool, EngineError> {
+        wants: Vec<Key>,
+    ) -> Result<ExecutionResult, EngineError> {
         let steps = submission.plan.steps.len() + submission.plan.finally.len();
         let inherited = submission.inherited.as_ref().map_or(0, |inherited| inherited.len());
         if 3 * steps + inherited > CREATION_RECORDS_MAX {
@@ -165,7 +175,7 @@ impl Engine {
             submission.prewritten = true;
         }
         let command = Command::Submit(Box::new(submission));
-        Ok(self.execute(task, command, actor, Vec::new()).await?.changed)
+        self.execute(task, command, actor, wants).await
     }
 
     /// Gives the store's time, asking it if it has never answered.

@@ -547,11 +547,10 @@ enum CommitStage {
     Woken,
 }
 
-/// True for a submission under an id that was drawn for it: there is nothing yet to be loaded, and
-/// its commit says so if there is, be it by an earlier try of this very submission.
+/// Returns true for a submission that is decided without loading its task, which rarely exists. If
+/// it does, the guard on the header rejects the commit, and the submission is decided again.
 fn creates_new_task(command: &Command) -> bool {
-    matches!(command, Command::Submit(submission)
-        if submission.idempotency_key.is_none() && !submission.prewritten)
+    matches!(command, Command::Submit(submission) if !submission.prewritten)
 }
 
 /// Passes the crash points of the commands that a batch carries.

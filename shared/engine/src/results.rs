@@ -24,7 +24,7 @@ pub struct TaskResult {
 }
 
 /// Returns the keys of all records that the result of a single handler call depends on.
-fn result_keys() -> [Key; 6] {
+pub fn result_keys() -> [Key; 6] {
     let step = StepId::new(SINGLE_STEP).expect("letters make a name");
     [
         Key::Header,

@@ -106,9 +106,9 @@ impl Request {
     async fn complete(&self, body: Value) -> Result<Option<ClaimedAttempt>, ApiError> {
         let completion: Completion = read_request(body)?;
         let held = self.fence((&completion.worker, completion.attempt, completion.epoch)).await?;
-        let chain = self.session.take_chain(&self.attempt).filter(|_| self.release);
+        let pushed = self.session.take_pushed(&self.attempt, self.release);
         let api = &self.session.api;
-        claims::store_outcome(api, &self.caller, &self.path, held, completion, chain).await
+        claims::store_outcome(api, &self.caller, &self.path, held, completion, pushed).await
     }
 
     async fn hand_back(&self, body: Value) -> Result<Value, ApiError> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::record::ClaimRequestId;
 use standfast_domain::view::Attempt;
-use standfast_engine::claims::{ChainedClaim, ClaimedAttempt};
+use standfast_engine::claims::ClaimedAttempt;
 use standfast_engine::dispatch::{
     Assignment, Claimant, ConnectionClaims, FeedSettings, Finished, Worker,
 };
@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use super::frames::Writer;
 use crate::Api;
 use crate::auth::Caller;
-use crate::claims::claim_view;
+use crate::claims::{PushedClaim, claim_view};
 use crate::extract::bad_parameter;
 use crate::problems::ApiError;
 use crate::workers::Registration;
@@ -63,9 +63,8 @@ pub(super) struct Liveness {
 
 /// An attempt that the worker is running. Dropping it acknowledges the step's message.
 struct OpenAttempt {
-    /// True if this session claimed it, so that its principal needs no check.
-    is_own: bool,
-    chain: Option<ChainedClaim>,
+    /// Set from when this session claims the attempt until its first completion request.
+    pushed: Option<PushedClaim>,
     renewed_at: Instant,
     ended: oneshot::Sender<Next>,
 }
@@ -184,13 +183,15 @@ impl Session {
     pub fn touch(&self, id: &AttemptId) -> bool {
         self.attempts().get_mut(id).is_some_and(|open| {
             open.renewed_at = Instant::now();
-            open.is_own
+            open.pushed.is_some()
         })
     }
 
-    /// Returns the terms on which an attempt's completion may claim the next step.
-    pub fn take_chain(&self, id: &AttemptId) -> Option<ChainedClaim> {
-        self.attempts().get_mut(id)?.chain.take().filter(|_| !self.draining.is_cancelled())
+    /// Takes what is known of a pushed claim. It chains only if its slot is released.
+    pub fn take_pushed(&self, id: &AttemptId, release: bool) -> Option<PushedClaim> {
+        let mut pushed = self.attempts().get_mut(id)?.pushed.take()?;
+        pushed.chain.take_if(|_| !release || self.draining.is_cancelled());
+        Some(pushed)
     }
 
     /// Forgets an attempt that has ended. Returns whether its slot continues with `next`.
@@ -224,7 +225,7 @@ impl Session {
     fn adopt(self: &Arc<Self>, id: AttemptId) {
         let (Ok(task), Ok(step)) = (TaskId::parse(&id.task), StepId::new(&id.step)) else { return };
         let ((ended, end), session) = (oneshot::channel(), self.clone());
-        let open = OpenAttempt { is_own: false, chain: None, renewed_at: Instant::now(), ended };
+        let open = OpenAttempt { pushed: None, renewed_at: Instant::now(), ended };
         self.attempts().insert(id.clone(), open);
         tokio::spawn(async move {
             let listener = session.api.dispatcher().cancel_listener(&task, &step, id.attempt);
@@ -282,12 +283,13 @@ impl Worker for Session {
         let Assignment { claimed, requested_at, cancel_notice, chain, .. } = assignment;
         let (task, at) = (claimed.task.clone(), claimed.at(&self.claimant.worker));
         let id = AttemptId::new(task.as_str(), at.step.as_str(), at.attempt);
+        let pushed = Some(PushedClaim { chain, expects_artifact: claimed.artifact.is_some() });
         // Read the worker's clock first, so that the claim's durations are lower bounds.
         let clock_ms = self.liveness.borrow().clock_ms;
         let now = self.api.engine().now().await.unwrap_or(claimed.started_at);
         let claim = ServerMessage::Claim { claim: Box::new(claim_view(*claimed, now)), clock_ms };
         let (ended, end) = oneshot::channel();
-        let open = OpenAttempt { is_own: true, chain, renewed_at: Instant::now(), ended };
+        let open = OpenAttempt { pushed, renewed_at: Instant::now(), ended };
         if !self.push(&id, &claim, open) {
             Box::pin(self.hand_back(&task, at)).await;
         }

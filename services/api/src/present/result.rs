@@ -1,7 +1,7 @@
 //! A task's result in the wire format.
 
 use serde_json::Value;
-use standfast_domain::record::{Key, Payload, Record};
+use standfast_domain::record::Payload;
 use standfast_domain::results::{ResultStatus as Status, TaskError as StoredError};
 use standfast_domain::view::View;
 use standfast_protocol::results::{ResultStatus, TaskError, TaskResult};
@@ -9,19 +9,9 @@ use standfast_protocol::results::{ResultStatus, TaskError, TaskResult};
 use super::{error_details, task};
 use crate::Api;
 use crate::problems::ApiError;
-use crate::task_records::TaskRecords;
-
-/// Returns the result of a task. Reads nothing if the header shows that it is pending.
-pub(crate) async fn task_result(api: &Api, records: &TaskRecords) -> Result<TaskResult, ApiError> {
-    let mut view = View::new(records.task.clone());
-    view.load(Key::Header, Some(Record::Header(records.header.clone())), None);
-    view.load(Key::Gate, Some(Record::Gate(records.gate.clone())), None);
-    view.load(Key::Meta, Some(Record::Meta(Box::new(records.meta.clone()))), None);
-    task_result_from(api, view).await
-}
 
 /// Returns the result of a task, loading the records that `view` lacks. The view may be empty.
-pub(crate) async fn task_result_from(api: &Api, mut view: View) -> Result<TaskResult, ApiError> {
+pub(crate) async fn task_result(api: &Api, mut view: View) -> Result<TaskResult, ApiError> {
     let found = api.engine().task_result_from(&mut view).await?;
     let (status, output, error) = match found.status {
         Status::Pending => (ResultStatus::Pending, Value::Null, None),

@@ -62,7 +62,7 @@ impl Engine {
                 let earlier = family.earlier.as_ref();
                 let inherited = self.inherited_by(task, &position, item, earlier).await?;
                 let submission = Submission { inherited, ..submission };
-                self.create(&child, submission, Principal::system()).await
+                self.create(&child, submission, Principal::system(), Vec::new()).await
             }
         });
         for created in buffered(births, CHILDREN_STARTED_MAX as usize).await {
