@@ -1,5 +1,6 @@
 //! Sends what commits have promised, and clears what has arrived. See [`crate::outbox`].
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -21,6 +22,8 @@ use crate::{Engine, EngineError};
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 /// Messages that one publish call takes.
 const SEND_BATCH_MAX: usize = 256;
+/// Under load, how long messages gather for the next batch: each batch wakes the broker.
+const GATHER_DELAY: Duration = Duration::from_millis(5);
 /// How long the clearing of entries waits for another write to ride on.
 const CLEAR_DELAY: Duration = Duration::from_secs(1);
 /// How long a count of the outbox is believed.
@@ -279,22 +282,30 @@ pub(crate) async fn run_outbox_sender(
     core: Weak<EngineCore>,
     mut receiver: mpsc::UnboundedReceiver<OutboxEntry>,
 ) {
-    let mut promises = Vec::new();
+    let (mut promises, clear_is_due) = (Vec::new(), Arc::new(AtomicBool::new(false)));
     while receiver.recv_many(&mut promises, SEND_BATCH_MAX).await > 0 {
         let Some(core) = core.upgrade() else { return };
         let taken = std::mem::take(&mut promises);
+        let (is_busy, clear_is_due) =
+            ((2..SEND_BATCH_MAX).contains(&taken.len()), clear_is_due.clone());
         tokio::spawn(async move {
             core.send(&taken).await;
             core.outbox.in_flight.send_modify(|count| *count -= taken.len());
-            clear_after_delay(core).await;
+            if !clear_is_due.swap(true, Ordering::AcqRel) {
+                clear_after_delay(core, &clear_is_due).await;
+            }
         });
+        if is_busy {
+            tokio::time::sleep(GATHER_DELAY).await;
+        }
     }
 }
 
 /// Clears what still waits after a while. The wait does not keep the engine alive.
-async fn clear_after_delay(core: Arc<EngineCore>) {
+async fn clear_after_delay(core: Arc<EngineCore>, is_due: &AtomicBool) {
     let (clock, core) = (core.clock.clone(), Arc::downgrade(&core));
     clock.sleep(CLEAR_DELAY).await;
+    is_due.store(false, Ordering::Release);
     let Some(core) = core.upgrade() else { return };
     if let Err(error) = core.clear_sent().await {
         tracing::debug!(%error, "entries of the outbox not cleared; they ride on the next write");
