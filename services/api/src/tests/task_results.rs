@@ -47,7 +47,7 @@ async fn raise(world: &TestApi, error: Value) -> Value {
 
 async fn current(world: &TestApi, task: &str) -> Value {
     let records = find_task(&world.api, &TaskId::parse(task).unwrap()).await.unwrap().unwrap();
-    let result = json!(task_result(&world.api, records.into_view()).await.unwrap());
+    let result = json!(task_result(&world.api, records.clone().into_view()).await.unwrap());
     assert!(may_have_result(&records.header) || result["status"] == "pending");
     result
 }
