@@ -29,19 +29,20 @@ pub(super) struct RedisHealthInput<'a> {
     pub(super) clock: Time,
     /// The latest time given by any process.
     pub(super) latest: Time,
+    /// The marker's key, if a replica has been seen.
+    pub(super) replica_marker: Option<String>,
 }
 
 /// Turns findings into sentences.
 pub(super) fn evaluate_health(findings: &RedisHealthInput<'_>) -> StoreHealth {
-    let info: BTreeMap<&str, &str> =
-        findings.info.lines().filter_map(|line| line.trim_end().split_once(':')).collect();
+    let info = fields(findings.info);
     let mut health = StoreHealth { product: product(&info), ..StoreHealth::default() };
     judge_version(&info, &mut health);
     judge_role(&info, &mut health);
     judge_memory(&info, &mut health);
     judge_file(&info, &mut health);
     judge_syncing(&findings.settings, &mut health);
-    judge_replicas(&info, &mut health);
+    judge_replicas(&info, findings.replica_marker.as_deref(), &mut health);
     let lag = findings.latest.since(findings.clock);
     if lag > CLOCK_LAG_MAX {
         health.warnings.push(format!(
@@ -51,6 +52,10 @@ pub(super) fn evaluate_health(findings: &RedisHealthInput<'_>) -> StoreHealth {
         ));
     }
     health
+}
+
+fn fields(info: &str) -> BTreeMap<&str, &str> {
+    info.lines().filter_map(|line| line.trim_end().split_once(':')).collect()
 }
 
 fn product(info: &BTreeMap<&str, &str>) -> String {
@@ -169,18 +174,35 @@ fn judge_syncing(settings: &BTreeMap<String, String>, health: &mut StoreHealth) 
     }
 }
 
-/// Looks for replicas: they get a write after it was answered. Who only copies the data, such as
-/// `redis-cli --rdb`, listens on no port and never takes over.
-fn judge_replicas(info: &BTreeMap<&str, &str>, health: &mut StoreHealth) {
+/// Returns true if `INFO all` shows that a replica is connected, or was since Redis started.
+/// Replicas connect with `PSYNC`; backups by `redis-cli --rdb` use `SYNC`.
+pub(super) fn shows_replica(info: &str) -> bool {
+    let info = fields(info);
+    has_connected_replica(&info)
+        || info.get("cmdstat_psync").is_some_and(|stats| !stats.starts_with("calls=0,"))
+}
+
+/// A client that only copies the data listens on no port and cannot be promoted.
+fn has_connected_replica(info: &BTreeMap<&str, &str>) -> bool {
     let connected = info.get("connected_slaves").and_then(|number| number.parse().ok());
     let copying =
         |(name, value): &(&&str, &&str)| name.starts_with("slave") && value.contains(",port=0,");
-    if connected.unwrap_or(0) > info.iter().filter(copying).count() {
+    connected.unwrap_or(0) > info.iter().filter(copying).count()
+}
+
+/// Replicas receive a write after it was acknowledged, and a disconnected one not at all.
+fn judge_replicas(info: &BTreeMap<&str, &str>, marker: Option<&str>, health: &mut StoreHealth) {
+    if has_connected_replica(info) {
         health.durability_risks.push(
             "redis has a replica, and a failover to it loses the writes that it had not received: \
              run redis without one"
                 .into(),
         );
+    } else if let Some(marker) = marker {
+        health.durability_risks.push(format!(
+            "redis has a replica that is disconnected, and a failover to it loses all writes since \
+             then: if it was removed permanently, run `CONFIG RESETSTAT` and then `DEL {marker}`"
+        ));
     }
 }
 
@@ -207,7 +229,13 @@ mod tests {
     }
 
     fn of(info: &str, settings: BTreeMap<String, String>) -> StoreHealth {
-        evaluate_health(&RedisHealthInput { info, settings, clock: Time(0), latest: Time(0) })
+        evaluate_health(&RedisHealthInput {
+            info,
+            settings,
+            clock: Time(0),
+            latest: Time(0),
+            replica_marker: None,
+        })
     }
 
     #[test]
@@ -301,6 +329,7 @@ mod tests {
             settings: settings("always"),
             clock: Time(0),
             latest: Time(5_000),
+            replica_marker: None,
         };
         assert!(!evaluate_health(&findings).warnings.iter().any(|text| text.contains("clock")));
         findings.latest = Time(65_000);

@@ -51,6 +51,11 @@ impl RedisKeyPrefix {
         RedisKey { prefix: self, home, kind: "i", name: Some(index) }
     }
 
+    /// Names the marker that is set once a replica has been seen.
+    pub(super) fn replicated(&self) -> RedisKey<'_> {
+        RedisKey { prefix: self, home: IndexScope::Installation, kind: "replicated", name: None }
+    }
+
     /// Names the text that holds the latest time given.
     pub(super) fn clock(&self) -> RedisKey<'_> {
         RedisKey { prefix: self, home: IndexScope::Installation, kind: "clock", name: None }

@@ -245,13 +245,28 @@ impl RedisStore {
         Ok(self.monotonic_time(Time(clock.0.max(latest))))
     }
 
+    /// Returns the marker's key if any process has seen a replica. The marker is stored because
+    /// Redis forgets a disconnected replica when it restarts.
+    async fn replica_marker(&self, info: &str) -> Result<Option<String>, StoreError> {
+        let key = self.prefix.replicated();
+        let stored = self.send(&key_command("GET", &key)).await?;
+        if matches!(stored, Ok(Value::Nil)) {
+            if !health::shows_replica(info) {
+                return Ok(None);
+            }
+            // A Redis that refuses writes still has a health report. The next check tries again.
+            let _ = self.send(key_command("SET", &key).arg(1)).await;
+        }
+        Ok(Some(key.to_string()))
+    }
+
     /// Gives what `INFO` says, Redis's time, the latest time stored, and some settings.
     async fn read_health_input(
         &self,
     ) -> RedisResult<(String, Value, Value, BTreeMap<String, String>)> {
         let mut connection = self.pool.get().await.map_err(from_pool)?;
         let mut pipe = Pipeline::with_capacity(3);
-        pipe.cmd("INFO");
+        pipe.cmd("INFO").arg("all");
         push_time(&mut pipe, &self.prefix);
         let (info, time, stored) = pipe.query_async(&mut connection).await?;
         // Managed services and access lists forbid this one; that is no failure.
@@ -429,6 +444,7 @@ impl Store for RedisStore {
             settings,
             clock,
             latest,
+            replica_marker: self.replica_marker(&info).await?,
         }))
     }
 }
