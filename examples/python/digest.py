@@ -4,6 +4,15 @@
 import hashlib
 import json
 import sys
+from decimal import Decimal
+
+
+def number(value: float) -> str:
+    """Writes a float as JavaScript does. Python chooses the same digits, but another notation."""
+    if value == 0:
+        return "0"
+    digits = Decimal(repr(value)).normalize()
+    return format(digits, "f" if 1e-6 <= abs(value) < 1e21 else "e")
 
 
 def canonical(value: object) -> str:
@@ -13,8 +22,8 @@ def canonical(value: object) -> str:
         return "{" + ",".join(f"{canonical(key)}:{canonical(value[key])}" for key in keys) + "}"
     if isinstance(value, list):
         return "[" + ",".join(map(canonical, value)) + "]"
-    if isinstance(value, float) and value.is_integer():
-        value = int(value)
+    if isinstance(value, float):
+        return number(value)
     return json.dumps(value, ensure_ascii=False)
 
 

@@ -5,6 +5,10 @@
 //! bits, where RFC 8785 would round them; and a float that is whole is written without its
 //! point, so that `1.0` and `1` are one value here, as they are in JavaScript. The form is for
 //! digests and for showing: a float such as `1e20` reads back from it as an integer too large.
+//!
+//! A few floats lie exactly between two shortest decimals. [`canonical`] and [`approval_digest`]
+//! choose the even one, as the RFC requires. The other digests round away from zero, and must keep
+//! doing so: they are compared with stored ones to recognise effects and idempotency keys.
 
 mod serializer;
 
@@ -18,9 +22,25 @@ use sha2::{Digest, Sha256};
 /// Room that most values fit into.
 const USUAL_BYTES: usize = 256;
 
+/// Which decimal is written for a float that lies exactly between two.
+#[derive(Clone, Copy)]
+enum Ties {
+    ToEven,
+    AwayFromZero,
+}
+
 /// Writes the canonical form: keys sorted by UTF-16 code units, no white space, the fewest
 /// escapes, floats in the shortest form of ECMAScript.
 pub fn canonical(value: &Value) -> Vec<u8> {
+    write(value, Ties::ToEven)
+}
+
+/// Returns the SHA-256 of [`canonical`] in hex, which clients can recompute.
+pub fn approval_digest(question: &Value) -> String {
+    hex(&Sha256::digest(canonical(question)))
+}
+
+fn write(value: &Value, ties: Ties) -> Vec<u8> {
     let mut out = String::with_capacity(USUAL_BYTES);
     let mut todo = vec![PendingOutput::Value(value)];
     while let Some(part) = todo.pop() {
@@ -30,7 +50,7 @@ pub fn canonical(value: &Value) -> Vec<u8> {
                 write_string(&mut out, key);
                 out.push(':');
             }
-            PendingOutput::Value(value) => write_value(&mut out, value, &mut todo),
+            PendingOutput::Value(value) => write_value(&mut out, value, ties, &mut todo),
         }
     }
     out.into_bytes()
@@ -38,7 +58,7 @@ pub fn canonical(value: &Value) -> Vec<u8> {
 
 /// Gives the SHA-256 of the canonical form.
 pub fn digest(value: &Value) -> [u8; 32] {
-    Sha256::digest(canonical(value)).into()
+    Sha256::digest(write(value, Ties::AwayFromZero)).into()
 }
 
 /// Gives the SHA-256 of the canonical form in 64 lower-case hex digits.
@@ -89,11 +109,16 @@ enum PendingOutput<'a> {
     Value(&'a Value),
 }
 
-fn write_value<'a>(out: &mut String, value: &'a Value, todo: &mut Vec<PendingOutput<'a>>) {
+fn write_value<'a>(
+    out: &mut String,
+    value: &'a Value,
+    ties: Ties,
+    todo: &mut Vec<PendingOutput<'a>>,
+) {
     match value {
         Value::Null => out.push_str("null"),
         Value::Bool(flag) => out.push_str(if *flag { "true" } else { "false" }),
-        Value::Number(number) => write_number(out, number),
+        Value::Number(number) => write_number(out, number, ties),
         Value::String(text) => write_string(out, text),
         Value::Array(items) => {
             out.push('[');
@@ -154,9 +179,9 @@ fn write_string(out: &mut String, text: &str) {
     out.push('"');
 }
 
-fn write_number(out: &mut String, number: &Number) {
+fn write_number(out: &mut String, number: &Number, ties: Ties) {
     if let Some(float) = number.as_f64().filter(|_| number.is_f64()) {
-        write_float(out, float);
+        write_float(out, float, ties);
     } else {
         let _ = write!(out, "{number}");
     }
@@ -164,14 +189,14 @@ fn write_number(out: &mut String, number: &Number) {
 
 /// Writes a finite double as ECMAScript's `Number::toString` does: the shortest digits that
 /// read back as the same double, with an exponent only beyond 21 digits or 6 leading zeros.
-fn write_float(out: &mut String, float: f64) {
+fn write_float(out: &mut String, float: f64, ties: Ties) {
     if float == 0.0 {
         return out.push('0');
     }
     if float < 0.0 {
         out.push('-');
     }
-    let scientific = format!("{:e}", float.abs());
+    let scientific = shortest_digits(float.abs(), ties);
     let (mantissa, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
     let digits: String = mantissa.chars().filter(char::is_ascii_digit).collect();
     let exponent: i32 = exponent.parse().unwrap_or(0);
@@ -196,6 +221,19 @@ fn write_float(out: &mut String, float: f64) {
     }
 }
 
+/// Returns the shortest scientific notation that reads back as the same positive double.
+fn shortest_digits(float: f64, ties: Ties) -> String {
+    let shortest = format!("{float:e}");
+    if let (Ties::ToEven, Some(end)) = (ties, shortest.find('e')) {
+        // With an explicit precision, Rust rounds ties to even.
+        let even = format!("{float:.*e}", end.saturating_sub("1.".len()));
+        if even.parse() == Ok(float) {
+            return even;
+        }
+    }
+    shortest
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
@@ -210,7 +248,7 @@ mod tests {
     fn text(value: &Value) -> String {
         let mut direct = String::new();
         serializer::write(&mut direct, value).expect("it is JSON");
-        assert_eq!(direct.as_bytes(), canonical(value));
+        assert_eq!(direct.as_bytes(), write(value, Ties::AwayFromZero));
         String::from_utf8(canonical(value)).expect("the canonical form is UTF-8")
     }
 
@@ -247,11 +285,20 @@ mod tests {
             (1.25e-9, "1.25e-9"),
             (333_333_333.333_333_3, "333333333.3333333"),
             (0.1, "0.1"),
+            (0.00001, "0.00001"),
             (1e23, "1e+23"),
             (-123.456, "-123.456"),
         ] {
             assert_eq!(text(&json!(float)), right);
         }
+    }
+
+    #[test]
+    fn a_tie_follows_the_rfc_for_approvals_and_keeps_its_stored_digest() {
+        let tie: Value = serde_json::from_str("1424953923781206.25").unwrap();
+        assert_eq!(approval_digest(&tie), hex(&Sha256::digest("1424953923781206.2")));
+        assert_eq!(digest_hex(&tie), hex(&Sha256::digest("1424953923781206.3")));
+        assert_eq!(digest_of(&tie), digest_hex(&tie));
     }
 
     #[test]
@@ -360,6 +407,14 @@ mod tests {
             let back: Value = serde_json::from_slice(&once).expect("it is JSON");
             prop_assert_eq!(canonical(&back), once);
             prop_assert_eq!(digest_of(&value), digest_hex(&value));
+        }
+
+        /// Widened single-precision floats are often ties.
+        #[test]
+        fn digits_agree_with_serde_json(float in 0.001_f32..10_000.0) {
+            let value = json!(f64::from(float));
+            let expected = value.to_string();
+            prop_assert_eq!(text(&value), expected.trim_end_matches(".0"));
         }
 
         #[test]

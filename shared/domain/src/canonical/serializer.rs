@@ -8,7 +8,7 @@ use serde::de::value::Error;
 use serde::ser::{self, Error as _, Serialize, Serializer};
 use serde_json::Value;
 
-use super::{by_utf16, write_float, write_string};
+use super::{Ties, by_utf16, write_float, write_string};
 
 /// Writes the canonical form. Fails as `serde_json` does: where a key of a map is no text, number
 /// or flag, or where the value itself refuses.
@@ -84,7 +84,7 @@ impl<'o> Serializer for CanonicalSerializer<'o> {
 
     fn serialize_f64(self, number: f64) -> Result<(), Error> {
         match number.is_finite() {
-            true => write_float(self.out, number),
+            true => write_float(self.out, number, Ties::AwayFromZero),
             false => self.out.push_str("null"),
         }
         Ok(())
