@@ -48,7 +48,9 @@ pub(crate) async fn to_all(
     body: Body,
 ) -> Result<Json<SignalResponse>, ApiError> {
     let signal = read(&headers, body).await?;
-    let taken = api.engine().broadcast_signal(&caller.identity, &signal).await?;
+    // Spawned, so that a client that disconnects does not leave some of the tasks waiting.
+    let send = async move { api.engine().broadcast_signal(&caller.identity, &signal).await };
+    let taken = tokio::spawn(send).await.map_err(|error| ApiError::internal(&error))??;
     if taken.is_empty() {
         let detail = "no task waits for it now; to have it kept for one, name that task";
         return Err(ApiError::new(ProblemKind::NotApplicable, detail));

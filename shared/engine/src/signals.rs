@@ -1,5 +1,6 @@
 //! Signals from other programs: to one task, or to all that wait for one.
 
+use futures::StreamExt;
 use serde_json::Value;
 use standfast_domain::commit::IndexScope;
 use standfast_domain::decide::{Command, Signal};
@@ -14,8 +15,8 @@ use standfast_domain::record::{Key, Record};
 use crate::ports::{BATCH_MAX, IndexRange};
 use crate::{Engine, EngineError};
 
-/// Tasks that one signal reaches.
-pub const SIGNALED_MAX: usize = 1_000;
+/// Tasks that are signalled concurrently, so that their commits share round trips.
+const CONCURRENT_SIGNALS_MAX: usize = 256;
 
 /// Bytes of what a signal is about, and of its id.
 const KEY_BYTES_MAX: usize = 255;
@@ -97,7 +98,7 @@ impl Engine {
             .records
             .signals()
             .is_ok_and(|signals| signals.kept.iter().any(|kept| kept.signal == new.signal));
-        Ok(match (done.changed, kept) {
+        Ok(match (done.changed, keep && kept) {
             (false, _) => SignalResult::Known,
             (true, true) => SignalResult::Kept,
             (true, false) => SignalResult::Taken,
@@ -112,8 +113,11 @@ impl Engine {
         new: &NewSignal,
     ) -> Result<Vec<TaskId>, EngineError> {
         let mut taken = Vec::new();
-        for task in self.tasks_waiting_for(&new.signal).await? {
-            match self.send_signal(by, &task, new, false).await {
+        let tasks = self.tasks_waiting_for(&new.signal).await?;
+        let send = |task| async move { (self.send_signal(by, &task, new, false).await, task) };
+        let mut sent = futures::stream::iter(tasks).map(send).buffered(CONCURRENT_SIGNALS_MAX);
+        while let Some((result, task)) = sent.next().await {
+            match result {
                 Ok(SignalResult::Taken) => taken.push(task),
                 // It has moved on, or is not the sender's to signal.
                 Ok(SignalResult::Kept | SignalResult::Known) | Err(EngineError::Refused(_)) => {}
@@ -136,12 +140,10 @@ impl Engine {
             reverse: false,
         };
         let ranges: Vec<IndexRange> = Partition::all().map(range).collect();
-        let found = self.store().read_ranges(&ranges).await?;
-        let members = found.into_iter().flatten();
-        let mut tasks: Vec<TaskId> =
-            members.filter_map(|member| parse_signal_member(&member)).collect();
+        let mut tasks = Vec::new();
+        self.visit_ranges(ranges, |member| tasks.extend(parse_signal_member(member))).await?;
+        tasks.sort();
         tasks.dedup();
-        tasks.truncate(SIGNALED_MAX);
         Ok(tasks)
     }
 }

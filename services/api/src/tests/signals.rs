@@ -79,3 +79,12 @@ async fn a_task_that_is_named_keeps_what_comes_too_early() {
     assert!(refused.json().to_string().contains("/id"), "{}", refused.json());
     assert_eq!(world.send("stranger", &path, &signal).await.status, 404);
 }
+
+#[tokio::test]
+async fn a_signal_reaches_more_than_a_thousand_tasks() {
+    let world = SignalFixture::start().await;
+    let tasks = futures::future::join_all((0..1_001).map(|_| world.submit("a", None))).await;
+    let sent = world.send("bank", "/v1/signals", &json!({ "name": "paid", "key": "a" })).await;
+    let taken: BTreeSet<String> = serde_json::from_value(sent.json()["tasks"].take()).unwrap();
+    assert_eq!(taken, BTreeSet::from_iter(tasks));
+}
