@@ -22,6 +22,8 @@ use crate::wiring::stores::DATA_DEFAULT;
 
 /// How long a call is repeated while an api does not answer: a person waits.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a wait for a result survives an unavailable API: long enough for a restart.
+pub const WAIT_RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Names the state or the server that a command works with.
 #[derive(Args, Clone, Debug)]

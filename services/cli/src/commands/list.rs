@@ -147,9 +147,14 @@ pub async fn execute(args: ListArgs) -> Result<Exit, CliError> {
     let mut search = TaskSearch { query, text: args.text };
     search.query.cursor = args.cursor;
     let mut page = connection.client.search(&search).await?;
-    while args.all
+    // The API examines a limited number of tasks per request, so a page may be short or empty.
+    let limit = search.query.page_limit() as usize;
+    while (args.all || page.tasks.len() < limit)
         && let Some(cursor) = page.next_cursor.take()
     {
+        if !args.all {
+            search.query.limit = u32::try_from(limit - page.tasks.len()).ok();
+        }
         search.query.cursor = Some(cursor);
         let next = connection.client.search(&search).await?;
         page.tasks.extend(next.tasks);

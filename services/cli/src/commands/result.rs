@@ -7,7 +7,7 @@ use standfast_domain::time::Span;
 use standfast_protocol::results::{ResultStatus, TaskResult};
 use standfast_protocol::tasks::TaskState;
 
-use crate::connect::{ApiConnection, IfMissing, ServerArgs, connect};
+use crate::connect::{ApiConnection, IfMissing, ServerArgs, WAIT_RETRY_TIMEOUT, connect};
 use crate::exit::Exit;
 use crate::failure::CliError;
 use crate::output;
@@ -79,6 +79,7 @@ async fn wait(connection: &ApiConnection, args: &ResultArgs) -> Result<TaskResul
     if matches!(current.state, TaskState::Waiting | TaskState::Blocked) {
         output::note(&format!("{state}; {}", explain_command(args)));
     }
+    let client = client.clone().retry_timeout(WAIT_RETRY_TIMEOUT);
     match tokio::time::timeout(timeout, client.task::<()>(&current.task).wait()).await {
         Ok(result) => Ok(result?),
         Err(_) => {

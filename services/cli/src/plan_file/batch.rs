@@ -15,15 +15,17 @@ use crate::failure::CliError;
 pub const BYTES_MAX: usize = 64 << 20;
 
 /// Returns the items of a batch, or `None` if the text is a single plan, valid or not.
-pub fn parse(file: &Path, text: &str) -> Result<Option<Vec<BatchItem>>, CliError> {
+/// With `is_batch`, any number of plans is a batch.
+pub fn parse(file: &Path, text: &str, is_batch: bool) -> Result<Option<Vec<BatchItem>>, CliError> {
     let has_separator = text.split(['\n', '\r']).any(|line| line.starts_with("---"));
     let json = without_comments(text);
     let first = json.trim_start().trim_start_matches('[');
     let documents = match !has_separator && super::is_json(file, first.as_bytes()) {
-        true => json_documents(&json),
-        false => yaml_documents(text, has_separator),
+        true => json_documents(&json, is_batch),
+        false => yaml_documents(text, is_batch || has_separator),
     };
     let items = documents.and_then(|documents| match &documents[..] {
+        _ if is_batch => items(documents).map(Some),
         [] => Ok(None),
         [only] if list(only).is_none() && only.get("plan").is_none() => Ok(None),
         _ => items(documents).map(Some),
@@ -41,7 +43,7 @@ fn without_comments(text: &str) -> String {
 }
 
 /// Splits consecutive JSON values. Returns none if the only plan is invalid.
-fn json_documents(text: &str) -> Result<Vec<Value>, Vec<String>> {
+fn json_documents(text: &str, is_batch: bool) -> Result<Vec<Value>, Vec<String>> {
     let (mut documents, mut errors) = (Vec::new(), Vec::new());
     let mut stream = serde_json::Deserializer::from_str(text).into_iter::<&RawValue>();
     // The API checks the size and depth of each plan.
@@ -52,7 +54,10 @@ fn json_documents(text: &str) -> Result<Vec<Value>, Vec<String>> {
         let raw = match raw {
             Ok(raw) => raw.get(),
             Err(error) => {
-                errors.push(format!("invalid JSON: {error}"));
+                // The parser notices an unclosed item only on a later line.
+                let start = text.len() - text[stream.byte_offset()..].trim_start().len();
+                line += text[counted_to..start].matches('\n').count();
+                errors.push(format!("line {line}: invalid JSON: {error}"));
                 break;
             }
         };
@@ -64,7 +69,8 @@ fn json_documents(text: &str) -> Result<Vec<Value>, Vec<String>> {
         }
     }
     let text = text.trim_start();
-    let is_one_plan = count == 1
+    let is_one_plan = !is_batch
+        && count == 1
         && text.starts_with('{')
         && !text.contains("\n{")
         && text.len() <= PLAN_BYTES_MAX;
@@ -72,9 +78,9 @@ fn json_documents(text: &str) -> Result<Vec<Value>, Vec<String>> {
 }
 
 /// Splits YAML documents. Returns none if the only plan is invalid.
-fn yaml_documents(text: &str, has_separator: bool) -> Result<Vec<Value>, Vec<String>> {
+fn yaml_documents(text: &str, is_batch: bool) -> Result<Vec<Value>, Vec<String>> {
     yaml::read_all(text).or_else(|error| match error {
-        _ if !has_separator && text.len() <= PLAN_BYTES_MAX => Ok(Vec::new()),
+        _ if !is_batch && text.len() <= PLAN_BYTES_MAX => Ok(Vec::new()),
         YamlError::Syntax(message) => Err(vec![format!("invalid YAML: {message}")]),
         YamlError::Values(faults) => Err(describe(faults).collect()),
     })
@@ -124,7 +130,7 @@ mod tests {
     use super::*;
 
     fn plans(text: &str) -> Result<Option<Vec<Value>>, CliError> {
-        let items = parse(Path::new("-"), text)?;
+        let items = parse(Path::new("-"), text, false)?;
         Ok(items.map(|items| items.into_iter().map(|item| item.plan).collect()))
     }
 
@@ -163,6 +169,7 @@ mod tests {
             ("{\"n\":1}\n{\"n\":", "line 2 column 5"),
             ("{\"n\":NaN}\n{\"n\":1}", "invalid JSON: expected value at line 1"),
             ("[{\"n\":1},\n]", "invalid JSON: "),
+            ("{\"n\":1}\n\n{\"n\":2\n{\"n\":3}", "line 3: invalid JSON"),
             ("n: 1\n---\nn: .nan", "line 3"),
             ("[{\"n\":1}, 7]", "plan 2: expected an object"),
             (r#"[{"plan": {}, "idempotency_key": 7}]"#, "plan 1: idempotency_key: "),
@@ -170,5 +177,14 @@ mod tests {
             let lines = plans(text).unwrap_err().lines;
             assert!(lines[0].contains(expected), "{text}: {lines:?}");
         }
+    }
+
+    #[test]
+    fn the_flag_makes_any_number_of_plans_a_batch() {
+        let count = |text| parse(Path::new("-"), text, true).map(|items| items.unwrap().len());
+        for (text, plans) in [("", 0), ("\n# none\n", 0), ("{\"n\":1}\n", 1), ("n: 1", 1)] {
+            assert_eq!(count(text), Ok(plans), "{text}");
+        }
+        assert!(count("{\"n\":").is_err() && count("n: [").is_err());
     }
 }

@@ -9,7 +9,7 @@ use crate::failure::CliError;
 /// and read by nobody.
 pub fn set(plan: &mut Value, inputs: &[String]) -> Result<(), CliError> {
     for input in inputs {
-        let (name, value) = assignment("input", input)?;
+        let (name, value) = input_assignment(input, &plan["input"])?;
         let declared = plan.get_mut("input").and_then(Value::as_object_mut);
         match declared {
             Some(declared) if declared.contains_key(&name) => {
@@ -19,6 +19,17 @@ pub fn set(plan: &mut Value, inputs: &[String]) -> Result<(), CliError> {
         }
     }
     Ok(())
+}
+
+/// Reads `--input`. A field that is a string in `current` stays one, so `1.10` keeps its zero.
+fn input_assignment(text: &str, current: &Value) -> Result<(String, Value), CliError> {
+    match text.split_once('=') {
+        Some((name, value)) if current[name].is_string() => {
+            let unquoted = serde_json::from_str(value).unwrap_or_else(|_| value.to_owned());
+            Ok((name.to_owned(), Value::String(unquoted)))
+        }
+        _ => assignment("input", text),
+    }
 }
 
 /// Reads what a flag gives a new value: its name, and the value.
@@ -81,7 +92,7 @@ mod tests {
             ("name=Ben", json!({"count": 20, "name": "Ben"})),
             ("name=", json!({"count": 20, "name": ""})),
             ("name=\"7\"", json!({"count": 20, "name": "7"})),
-            ("name={\"a\":[1]}", json!({"count": 20, "name": {"a": [1]}})),
+            ("count={\"a\":[1]}", json!({"count": {"a": [1]}, "name": "Ana"})),
             ("name=a=b", json!({"count": 20, "name": "a=b"})),
             ("name=[draft] notes", json!({"count": 20, "name": "[draft] notes"})),
             ("count=null", json!({"count": null, "name": "Ana"})),
@@ -110,5 +121,12 @@ mod tests {
         let failure = set(&mut plan, &["a=1".to_owned()]).unwrap_err();
         assert!(failure.lines[0].starts_with("it declares none"));
         assert_eq!(with(&["count"]).unwrap_err().exit, Exit::Usage);
+    }
+
+    #[test]
+    fn a_string_input_stays_a_string() {
+        for value in ["1.10", "1e999", "99999999999999999999", "true", "null", "[1.10]", " 7"] {
+            assert_eq!(with(&[&format!("name={value}")]).unwrap()["name"], value);
+        }
     }
 }

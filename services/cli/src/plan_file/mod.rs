@@ -33,7 +33,8 @@ pub struct PlanArgs {
 /// Sets a plan's inputs.
 #[derive(Args, Clone, Debug)]
 pub struct InputArgs {
-    /// Sets an input that the plan declares; VALUE is JSON, else text. May be repeated
+    /// Sets an input that the plan declares; a string stays a string, other values are JSON or
+    /// text. May be repeated
     #[arg(long = "input", value_name = "NAME=VALUE")]
     inputs: Vec<String>,
 }
@@ -105,9 +106,9 @@ impl PlanArgs {
     }
 
     /// Reads one plan or a batch, and sets the inputs of each plan.
-    pub fn read_many(&self) -> Result<Plans, CliError> {
+    pub fn read_many(&self, is_batch: bool) -> Result<Plans, CliError> {
         let text = contents("the plan", &self.file, batch::BYTES_MAX)?;
-        let Some(mut items) = batch::parse(&self.file, &text)? else {
+        let Some(mut items) = batch::parse(&self.file, &text, is_batch)? else {
             return single(&self.file, &text, &self.inputs).map(Plans::One);
         };
         for (number, item) in (1..).zip(&mut items) {

@@ -11,6 +11,7 @@ use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
+use serde_saphyr::granit_parser::Parser;
 use serde_saphyr::options::NonFiniteFloatPolicy;
 use serde_saphyr::{Location, Spanned, UserMessageFormatter};
 use standfast_domain::json::DEPTH_MAX;
@@ -43,7 +44,7 @@ pub fn read(text: &str) -> Result<Value, YamlError> {
 /// Reads all documents of a stream, and skips empty ones.
 pub fn read_all(text: &str) -> Result<Vec<Value>, YamlError> {
     on_large_stack(|| {
-        forbidden(text).map_or(Ok(()), |fault| Err(YamlError::Syntax(fault)))?;
+        check_source(text)?;
         let read = serde_saphyr::from_str_multiple_with_options(text, options(text));
         let nodes: Vec<_> = read.map_err(|error| YamlError::Syntax(sentence(&error)))?;
         nodes.into_iter().map(|node| convert(text, node)).collect()
@@ -51,7 +52,7 @@ pub fn read_all(text: &str) -> Result<Vec<Value>, YamlError> {
 }
 
 fn read_document(text: &str) -> Result<Value, YamlError> {
-    forbidden(text).map_or(Ok(()), |fault| Err(YamlError::Syntax(fault)))?;
+    check_source(text)?;
     let read = serde_saphyr::from_str_with_options(text, options(text));
     convert(text, read.map_err(|error| YamlError::Syntax(sentence(&error)))?)
 }
@@ -93,6 +94,39 @@ fn on_large_stack<T: Send>(run: impl FnOnce() -> T + Send) -> T {
         let ended = thread.expect("the system gives a thread").join();
         ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
+}
+
+/// Rejects what the parser would silently drop.
+fn check_source(text: &str) -> Result<(), YamlError> {
+    let error = forbidden(text).or_else(|| unsupported_tag(text));
+    error.map_or(Ok(()), |message| Err(YamlError::Syntax(message)))
+}
+
+/// Finds a tag outside the core schema. In `if: !input.dry_run && …`, YAML reads the negated term
+/// as a tag and `&&` as an anchor, which leaves a different condition.
+fn unsupported_tag(text: &str) -> Option<String> {
+    if !text.contains('!') {
+        return None;
+    }
+    let (at, found) = Parser::new_from_str(text).find_map(|event| match event {
+        Ok((event, span)) => {
+            let tag =
+                event.tag().filter(|it| !it.is_yaml_core_schema() && it.original() != "!!merge")?;
+            Some((span.tag_start().unwrap_or(span.start), Some(tag.original())))
+        }
+        Err(error) => Some((*error.marker(), None)),
+    })?;
+    // Some negations, such as `!a && !b`, are not even valid as tags.
+    let found = found.or_else(|| {
+        let line = text.lines().nth(at.line().checked_sub(1)?)?;
+        ["if: !", "complete_when: !"].iter().any(|it| line.contains(it)).then(|| "!".to_owned())
+    })?;
+    Some(format!(
+        "YAML reads `{found}` as a tag at line {}, column {}; put quotes around a value that \
+         starts with `!`",
+        at.line(),
+        at.col() + 1
+    ))
 }
 
 /// Finds a control character that YAML forbids; the reader underneath would take a NUL for the
@@ -345,5 +379,26 @@ mod tests {
         assert!(abyss.contains("recursion limit"), "{abyss}");
         let deep = format!("{}x", "- ".repeat(DEPTH_READ_MAX + 1));
         assert!(syntax(&deep).contains("nests"), "{}", syntax(&deep));
+    }
+
+    #[test]
+    fn an_unquoted_negation_is_an_error_that_says_to_quote_it() {
+        for condition in [
+            "!input.dry_run && input.n > 0",
+            "! input.dry_run",
+            "!input.dry_run",
+            "!!input.a",
+            "!input.a && !input.b",
+            "!input.a || input.b",
+            "!(input.a || input.b)",
+            "!steps[\"a\"].output",
+        ] {
+            let text = format!("id: a\nif: {condition}\nuses: b\n");
+            let message = syntax(&text);
+            assert!(message.contains("line 2") && message.contains("put quotes"), "{message}");
+            assert!(read_all(&text).is_err());
+        }
+        let text = "a: '!x'\nb: x && !y # !\nc: !!str 1\nd: |\n  if: !x\n";
+        assert_eq!(read(text), Ok(json!({"a": "!x", "b": "x && !y", "c": "1", "d": "if: !x\n"})));
     }
 }

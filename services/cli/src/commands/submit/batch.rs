@@ -10,7 +10,7 @@ use standfast_protocol::tasks::SubmitResponse;
 use standfast_sdk::{Client, Error};
 
 use super::SubmitArgs;
-use crate::connect::ApiConnection;
+use crate::connect::{ApiConnection, WAIT_RETRY_TIMEOUT};
 use crate::exit::Exit;
 use crate::failure::CliError;
 use crate::output;
@@ -41,10 +41,11 @@ pub(super) async fn submit(
     if connection.embedded.is_some() {
         output::note(&args.server.idle_note(None));
     }
+    let client = connection.client.clone().retry_timeout(WAIT_RETRY_TIMEOUT);
     // All waits start now, so that they share requests.
     let waits = responses.iter().map(|response| {
         let task = response.as_ref().ok().filter(|_| args.wait)?.id.clone();
-        Some(tokio::spawn(wait(connection.client.clone(), task, args.wait_for_people)))
+        Some(tokio::spawn(wait(client.clone(), task, args.wait_for_people)))
     });
     let waits: Vec<_> = waits.collect();
     let (mut exit, mut errors) = (Exit::Completed, 0);

@@ -19,7 +19,7 @@ use crate::progress::{FollowOptions, ProgressDisplay, Prompts, follow, head};
 Examples:
   standfast submit examples/release-notes.yaml --wait
   standfast submit plan.yaml --key nightly-2026-11-29 --url https://standfast.example
-  generate-plans | standfast submit - --key import-2026-11
+  generate-plans | standfast submit - --batch --key import-2026-11
 
 Submitting the same plan with the same key returns the same task.
 
@@ -30,6 +30,9 @@ With --wait, each line has the task's result, and the wait continues through app
 pub struct SubmitArgs {
     #[command(flatten)]
     plan: PlanArgs,
+    /// Treat the file as a batch even if it has one plan or none
+    #[arg(long)]
+    batch: bool,
     /// Wait for the result; the exit code says how the task ended
     #[arg(long)]
     wait: bool,
@@ -48,7 +51,7 @@ pub struct SubmitArgs {
 
 /// Submits, and with `--wait` follows the task to its end.
 pub async fn execute(args: SubmitArgs) -> Result<Exit, CliError> {
-    let plans = args.plan.read_many()?;
+    let plans = args.plan.read_many(args.batch)?;
     let connection = connect(&args.server, IfMissing::Create).await?;
     if args.wait && connection.embedded.is_some() {
         let message = format!("nobody works on the state in {}", args.server.data.display());
