@@ -45,6 +45,11 @@ pub trait Evaluator {
 
     /// Evaluates the plan's `output`, if it has one. The inner error describes a faulty template.
     fn task_output(&self, view: &View) -> Result<Option<Result<Payload, String>>, DecideError>;
+
+    /// Returns true once it has produced as much data as one commit should carry.
+    fn is_full(&self) -> bool {
+        false
+    }
 }
 
 /// What a batch is decided with besides its view.
@@ -59,6 +64,13 @@ pub struct BatchContext<'a> {
     pub evaluator: &'a dyn Evaluator,
     /// True if others are told what happens.
     pub notifies: bool,
+}
+
+impl BatchContext<'_> {
+    fn has_room(&self, view: &View) -> bool {
+        let changes = view.changes_len();
+        changes < self.changes_max && (changes == 0 || !self.evaluator.is_full())
+    }
 }
 
 /// One command of a batch.
@@ -221,7 +233,7 @@ fn decide_commands(
     let mut results = Vec::with_capacity(batch.len());
     let mut acted = Vec::with_capacity(batch.len());
     for asked in batch {
-        if view.changes_len() >= context.changes_max || is_rewinding(view) {
+        if !context.has_room(view) || is_rewinding(view) {
             break; // the rest is decided after this commit
         }
         let savepoint = view.savepoint();
@@ -339,7 +351,7 @@ fn follow_up(
         // All waits for a rewind that is under way, which goes on once in a commit.
         let fits = match is_rewinding(view) {
             true => todo == FollowUp::Rewind && view.changes_len() == 0,
-            false => view.changes_len() < context.changes_max,
+            false => context.has_room(view),
         };
         let command = match (&todo, fits) {
             (FollowUp::AdvanceEnding, _)

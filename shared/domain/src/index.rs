@@ -35,6 +35,13 @@ pub const INBOX: &str = "inbox";
 pub const OUTBOX: &str = "outbox";
 /// The index of what webhooks are still to be told, by when it is tried next.
 pub const DELIVERIES: &str = "deliveries";
+/// The index of all holds that need an answer. Holds from before format 8 are missing from it, and
+/// from the indexes by addressee.
+pub const ASKED: &str = "asked";
+/// The index of the holds that name nobody, which a task's owner and operators answer.
+pub const ASKED_OPERATORS: &str = "asked-operators";
+/// The index of the holds that name any group.
+pub const ASKED_GROUPS: &str = "asked-groups";
 /// The index of all tasks by age.
 pub const TASKS: &str = "tasks";
 /// When a submission that wrote records ahead and never created its task is cleaned up.
@@ -256,8 +263,25 @@ pub fn parse_held_member(member: &str) -> Option<(Time, TaskId, Option<StepId>)>
     Some((Time(time.parse().ok()?), task, step))
 }
 
-fn held_entry(task: &TaskId, step: Option<&StepId>, hold: &Hold) -> IndexEntry {
-    (held_index(hold.reason), held_member(hold.since, task, step))
+/// Returns the index of the holds that name a principal.
+pub fn asked_index(principal: &Principal) -> String {
+    format!("asked:{principal}")
+}
+
+fn held_entries(task: &TaskId, step: Option<&StepId>, hold: &Hold, entries: &mut Vec<IndexEntry>) {
+    let member = held_member(hold.since, task, step);
+    let mut indexes = vec![held_index(hold.reason)];
+    if hold.reason.facts().ended_by.is_none() {
+        indexes.push(ASKED.to_owned());
+        indexes.extend(hold.asked.iter().map(asked_index));
+        indexes.extend(hold.asked.is_empty().then(|| ASKED_OPERATORS.to_owned()));
+        indexes.extend(hold.asked.iter().any(Principal::is_group).then(|| ASKED_GROUPS.to_owned()));
+    }
+    for entry in indexes.into_iter().map(|index| (index, member.clone())) {
+        if !entries.contains(&entry) {
+            entries.push(entry);
+        }
+    }
 }
 
 /// Gives all entries that a record stands for. A step with a claim stands in no ready index;
@@ -301,7 +325,7 @@ pub fn entries(task: &TaskId, key: &Key, record: &Record) -> Vec<IndexEntry> {
             entries.push((INBOX.to_owned(), notice_member(&notice.parent, task)));
         }
         Record::Gate(gate) => {
-            entries.extend(gate.holds.iter().map(|hold| held_entry(task, None, hold)))
+            gate.holds.iter().for_each(|hold| held_entries(task, None, hold, &mut entries));
         }
         Record::Lease(lease) => {
             if let Some(due) = lease.strikes_at() {
@@ -313,6 +337,7 @@ pub fn entries(task: &TaskId, key: &Key, record: &Record) -> Vec<IndexEntry> {
         | Record::Dependents(_)
         | Record::Value(_)
         | Record::Payload(_)
+        | Record::Blob(_)
         | Record::Artifacts(_)
         | Record::Failure(_)
         | Record::Log(_)
@@ -444,7 +469,7 @@ fn step_entries(task: &TaskId, step: &StepId, state: &StepState, entries: &mut V
         StepStatus::Ready { .. } => {}
         StepStatus::Retrying { at } => timer(task, own.clone(), TimerKind::Retry, *at, entries),
         StepStatus::Held { hold } => {
-            entries.push(held_entry(task, Some(step), hold));
+            held_entries(task, Some(step), hold, entries);
             entries.extend(
                 hold.signal
                     .as_ref()

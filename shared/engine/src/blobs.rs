@@ -4,6 +4,7 @@
 //! nothing. A marker ties the place to one installation.
 
 mod folder;
+mod records;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,6 +20,8 @@ use sha2::{Digest, Sha256};
 use standfast_domain::ids::TaskId;
 use tokio::io::AsyncReadExt;
 use tokio_util::io::ReaderStream;
+
+pub(crate) use self::records::BlobBackedStore;
 
 /// Bytes that are read and hashed at a time.
 const CHUNK_BYTES: usize = 256 * 1024;

@@ -18,10 +18,9 @@ mod predecessors;
 mod results;
 
 use standfast_domain::commit::IndexScope;
-use standfast_domain::decide::{ChildrenCommand, Command, join_output};
+use standfast_domain::decide::{ChildrenCommand, Command};
 use standfast_domain::ids::{Principal, StepId, TaskId};
 use standfast_domain::index::{CHILDREN, parse_step_member, task_range};
-use standfast_domain::outcome::Payload;
 use standfast_domain::record::{ChildrenState, Gate, Header, JoinStatus, Key, Phase, Record};
 
 pub use self::below::TasksBelow;
@@ -129,8 +128,7 @@ impl Engine {
         step: &StepId,
         own: &ChildrenStep,
     ) -> Result<bool, EngineError> {
-        let results = self.collect_results(task, step, &own.children).await?;
-        let output = Payload::Inline(join_output(&own.children, results));
+        let output = self.joined_output(task, step, &own.children).await?;
         self.command_children(task, step, ChildrenCommand::Join(output)).await
     }
 

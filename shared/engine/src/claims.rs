@@ -149,13 +149,14 @@ pub struct ClaimService {
 }
 
 impl ClaimService {
-    /// Makes the workers' side of an engine.
+    /// Makes the workers' side of an engine, and lets the engine keep large records in `blobs`.
     pub fn new(
         engine: Engine,
         blobs: BlobStore,
         handlers: Arc<dyn HandlerCatalog>,
         registry: Arc<WorkerRegistry>,
     ) -> Self {
+        engine.core.large_records.attach(&blobs);
         Self { engine, blobs, handlers, registry }
     }
 

@@ -16,6 +16,7 @@ use standfast_domain::time::Time;
 use standfast_domain::view::View;
 use tokio::sync::{broadcast, mpsc, watch};
 
+use crate::blobs::BlobBackedStore;
 use crate::cancel_notices;
 use crate::children::ActiveDrivers;
 use crate::claims::effects::DurabilityCache;
@@ -102,6 +103,7 @@ impl EngineCounters {
 
 pub(crate) struct EngineCore {
     pub store: Arc<dyn Store>,
+    pub large_records: Arc<BlobBackedStore>,
     pub store_monitor: Arc<StoreMonitor>,
     pub broker: Arc<dyn Broker>,
     pub clock: Arc<dyn Clock>,
@@ -137,9 +139,12 @@ impl EngineCore {
         let (time, counters) = (StoreClock::default(), EngineCounters::default());
         let (durability, (outbox, promises)) = (DurabilityCache::default(), Outbox::new());
         let standing = Arc::new(StoreMonitor::default());
+        let large_records = Arc::new(BlobBackedStore::new(store));
+        let store = large_records.clone();
         let noted = MonitoredStore { store, clock: clock.clone(), monitor: standing.clone() };
         let core = Self {
             store: Arc::new(noted),
+            large_records,
             store_monitor: standing,
             result_notices: ResultNotices::start(broker.clone(), ids.clone()),
             broker,

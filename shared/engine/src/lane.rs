@@ -15,6 +15,7 @@
 //! shrinks after some commits without one, so that most commits succeed however many processes
 //! change one task.
 
+mod crash_points;
 mod replies;
 mod view_cache;
 
@@ -39,14 +40,14 @@ use standfast_domain::time::Time;
 use standfast_domain::view::{FollowUp, View};
 use tokio::sync::{mpsc, oneshot};
 
+use self::crash_points::{CommitStage, crash_points};
 use self::replies::{fail, reload_batch, reply, shrink_batch};
-use self::view_cache::{ViewCache, large_record_bytes};
+use self::view_cache::{LARGE_BYTES_MAX, ViewCache, large_record_bytes};
 use crate::EngineError;
 use crate::core::{DeferredWork, EngineCore};
-use crate::crash;
 use crate::outbox;
 use crate::ports::{BATCH_MAX, LoadRequest, StoreError};
-use crate::resolve::ExpressionEvaluator;
+use crate::resolve::BatchEvaluator;
 
 /// Commands that one round takes: enough to fill a script call, few enough to answer soon.
 const ROUND_MAX: usize = 128;
@@ -297,7 +298,7 @@ impl Lane {
                 chained_claim: request.chained_claim.as_ref(),
             })
             .collect();
-        let evaluator = &ExpressionEvaluator;
+        let evaluator = &BatchEvaluator::default();
         let notifies = self.core.notifies.load(Ordering::Relaxed);
         let context = BatchContext { now, changes_max: batch.changes_max, evaluator, notifies };
         let decided = decide_batch(&mut batch.view, &asked, &batch.remaining, &context)?;
@@ -466,10 +467,22 @@ impl Lane {
                 self.answer(&mut batch, decided);
             } else {
                 reply(&mut batch, decided);
-                more.push(batch);
+                more.extend(self.yield_if_large(batch));
             }
         }
         more
+    }
+
+    /// Returns a batch that has more to do, unless it has moved much data. Then it frees that data
+    /// and waits, so that other tasks and its own heartbeats get a turn.
+    fn yield_if_large(&mut self, mut batch: TaskBatch) -> Option<TaskBatch> {
+        if batch.large_bytes <= LARGE_BYTES_MAX {
+            return Some(batch);
+        }
+        *batch.view = View::new(batch.task.clone());
+        (batch.large_bytes, batch.loads) = (0, 0);
+        self.park(batch);
+        None
     }
 
     /// Decides what a refused batch does. One that rested on records from an earlier round is
@@ -539,43 +552,10 @@ impl Lane {
     }
 }
 
-/// When a batch passes crash points.
-#[derive(Clone, Copy)]
-enum CommitStage {
-    Before,
-    Stored,
-    Woken,
-}
-
 /// Returns true for a submission that is decided without loading its task, which rarely exists. If
 /// it does, the guard on the header rejects the commit, and the submission is decided again.
 fn creates_new_task(command: &Command) -> bool {
     matches!(command, Command::Submit(submission) if !submission.prewritten)
-}
-
-/// Passes the crash points of the commands that a batch carries.
-fn crash_points(batch: &TaskBatch, moment: CommitStage) {
-    if !crash::COMPILED {
-        return;
-    }
-    for request in &batch.requests {
-        let [before, stored, woken] = match &request.command {
-            Command::Submit(_) => ["submit.before", "submit.stored", "submit.woken"].map(Some),
-            Command::ClaimStep { .. } => [Some("claim.before"), Some("claim.stored"), None],
-            Command::RecordIntent { .. } => [Some("intent.before"), Some("intent.stored"), None],
-            Command::ConfirmEffect { .. } => [Some("receipt.before"), Some("receipt.stored"), None],
-            Command::CompleteAttempt { .. } => {
-                [Some("complete.before"), Some("complete.stored"), None]
-            }
-            _ => continue,
-        };
-        let name = match moment {
-            CommitStage::Before => before,
-            CommitStage::Stored => stored,
-            CommitStage::Woken => woken,
-        };
-        name.into_iter().for_each(crash::point);
-    }
 }
 
 /// Takes in the records that a commit has given back. One that cannot be read is left to the load

@@ -15,10 +15,12 @@ use standfast_domain::plan::{
 use standfast_domain::record::EffectClass;
 use standfast_domain::time::Time;
 use standfast_expressions::{
-    Analyzer, ConditionAnalysis, Expression, ExpressionError, KnownValues, has_templates,
+    Analyzer, ConditionAnalysis, Expression, ExpressionError, KnownValues, Template, has_templates,
 };
 
-use crate::resolve::{EACH_FIELDS, EFFECT_FIELDS, FAILURE_FIELDS, STATUS_WORDS};
+use crate::resolve::{
+    EACH_FIELDS, EFFECT_FIELDS, FAILURE_FIELDS, SECRET_HANDLERS, STATUS_WORDS, secret_names,
+};
 use crate::submission::{HandlerCatalog, fault_at};
 
 /// What the analysis of a plan has found, sorted by place.
@@ -94,6 +96,22 @@ fn analyze(
     analysis.found
 }
 
+/// Finds a template that evaluates, but probably not to what its author meant.
+fn template_warning(handler: &str, with: &Value, place: &str) -> Option<Fault> {
+    if !SECRET_HANDLERS.contains(&handler) {
+        let name = secret_names(with).pop_first()?;
+        let message = format!(
+            "`secrets.{name}` is passed on as text: only `exec` and `http` steps substitute \
+             secrets, and only those in their own `with`"
+        );
+        return Some(fault_at(place, message));
+    }
+    let url = Template::parse(with.get("url")?.as_str()?).ok()??;
+    let message = "a value in the query is not encoded, so `&` or `#` in it would change the \
+                   request; move it to `query`, or wrap it in `urlEncode(…)`";
+    url.has_unencoded_query_value().then(|| fault_at(format!("{place}/url"), message))
+}
+
 struct StepAnalyzer<'a> {
     handlers: &'a dyn HandlerCatalog,
     analyzer: Analyzer<'a>,
@@ -160,7 +178,9 @@ impl StepAnalyzer<'_> {
         place: &str,
         is_decisive: bool,
     ) {
-        let examples = self.templates(&literal.templates(with), place, is_decisive).into_iter();
+        let templates = literal.templates(with);
+        self.add(false, template_warning(handler, &templates, place));
+        let examples = self.templates(&templates, place, is_decisive).into_iter();
         // An error that every example has does not depend on the values of the templates.
         let mut examples = examples.map(|it| self.check(handler, &literal.merge(with, it)));
         let Some(mut wrong) = examples.next() else { return };
@@ -192,5 +212,32 @@ impl StepAnalyzer<'_> {
     fn add(&mut self, is_fault: bool, found: impl IntoIterator<Item = Fault>) {
         let list = if is_fault { &mut self.found.faults } else { &mut self.found.warnings };
         list.extend(found);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_unencoded_query_values_get_a_warning() {
+        for (url, warns) in [
+            ("https://a.example/?q=${{ input.q }}", true),
+            ("${{ input.base }}?a=${{ urlEncode(input.a) }}&b=${{ input.b }}", true),
+            ("https://a.example/?q=${{ urlEncode(input.q) }}&n=${{ int(input.n) }}", false),
+            ("${{ input.a ? input.b : input.c }}/${{ input.path }}?q=1", false),
+        ] {
+            let warning = template_warning("http", &json!({ "url": url }), "/with");
+            assert_eq!(warning.map(|it| it.pointer).as_deref(), warns.then_some("/with/url"));
+        }
+    }
+
+    #[test]
+    fn a_secret_that_nothing_substitutes_gets_a_warning() {
+        let with = json!({ "input": { "key": "${{ secrets.KEY }}" } });
+        assert!(template_warning("task", &with, "").is_some());
+        assert_eq!(template_warning("exec", &with, ""), None);
     }
 }

@@ -20,8 +20,11 @@ use standfast_expressions::{
     find_faults_and_references, resolve, resolve_data,
 };
 
+pub(crate) use batch_evaluator::BatchEvaluator;
 use context::context;
+pub use standfast_expressions::secrets::{secret_names, secret_references};
 
+mod batch_evaluator;
 mod context;
 
 /// Where the input of an effect's check stands within its step.
@@ -30,6 +33,9 @@ const CHECK_WITH: &str = "effect/check/with";
 const CARD: &str = "approval";
 /// Bytes of what people are told, templates resolved: more than a few pages nobody reads.
 const CARD_BYTES_MAX: usize = 32 * 1024;
+
+/// The handlers that substitute secrets. All others receive their input as it was evaluated.
+pub(crate) const SECRET_HANDLERS: [&str; 2] = ["exec", "http"];
 
 /// All values of `steps.ID.status`; [`status_word`] gives them.
 pub(crate) const STATUS_WORDS: [&str; 7] =
@@ -129,14 +135,9 @@ fn evaluate(view: &View, definition: &Definition, now: Time) -> Result<Resolutio
     if let Some(expression) = &condition {
         references.merge(expression.references());
     }
-    let round = view.step(&plan.id)?.round;
-    let mut context = context(view, &references, round, definition.undo_of.as_ref())?;
-    context.effect = match &definition.undo_of {
-        Some(of) => match undone_effect(view, of)? {
-            Ok(effect) => Some(effect),
-            Err(message) => return Ok(Resolution::Fault { message }),
-        },
-        None => None,
+    let context = match step_context(view, definition, &references)? {
+        Ok(context) => context,
+        Err(message) => return Ok(Resolution::Fault { message }),
     };
     if let Some(expression) = &condition {
         match expression.evaluate_bool(&context) {
@@ -145,18 +146,18 @@ fn evaluate(view: &View, definition: &Definition, now: Time) -> Result<Resolutio
             Err(fault) => return Ok(condition_error(&fault)),
         }
     }
-    let check =
-        match check.map(|check| resolve_input(&check.with, CHECK_WITH, &context)).transpose() {
-            Ok(check) => check.flatten(),
-            Err(message) => return Ok(Resolution::Fault { message }),
-        };
+    let check = check.map(|it| resolve_input(it.uses.as_str(), &it.with, CHECK_WITH, &context));
+    let check = match check.transpose() {
+        Ok(check) => check.flatten(),
+        Err(message) => return Ok(Resolution::Fault { message }),
+    };
     let card = match card.map(|card| resolve_card(card, &context)).transpose() {
         Ok(card) => card.flatten(),
         Err(message) => return Ok(Resolution::Fault { message }),
     };
     let with = match given {
         Some(given) => Ok(Some(given)),
-        None => resolve_input(&templates, "with", &context)
+        None => resolve_input(plan.uses.as_str(), &templates, "with", &context)
             .map(|with| with.map(|with| plan.literal.merge(&plan.with, with))),
     };
     Ok(match (with, &plan.uses) {
@@ -191,6 +192,18 @@ pub fn reads_input(plan: &StepPlan, fields: &BTreeSet<String>) -> bool {
             .any(|references| references.reads_input(fields))
 }
 
+/// Reads what a step's expressions refer to, including the effect that it undoes.
+fn step_context(
+    view: &View,
+    definition: &Definition,
+    references: &References,
+) -> Result<Result<EvaluationContext, String>, DecideError> {
+    let (round, undo_of) = (view.step(&definition.plan.id)?.round, definition.undo_of.as_ref());
+    let context = context(view, references, round, undo_of)?;
+    let effect = undo_of.map(|of| undone_effect(view, of)).transpose()?.transpose();
+    Ok(context.and_then(|context| Ok(EvaluationContext { effect: effect?, ..context })))
+}
+
 /// Gives the input that a person has given before the step started: it holds no templates.
 fn given_input(view: &View, step: &StepId) -> Result<Option<Value>, DecideError> {
     let Some(number) = view.step(step)?.amended.as_ref().map(|given| given.number) else {
@@ -211,11 +224,11 @@ fn undone_effect(view: &View, of: &UndoOf) -> Result<Result<Value, String>, Deci
     };
     let receipt = match view.get(&key)? {
         Some(Record::Payload(Payload::Inline(receipt))) => receipt.clone(),
-        Some(Record::Payload(Payload::Blob { bytes, .. })) => {
-            return Ok(Err(format!(
-                "the receipt of effect `{name}` of step `{step}` is kept by reference ({bytes} \
-                 bytes) and cannot be templated"
-            )));
+        Some(Record::Payload(Payload::Blob { name: blob, .. })) => {
+            match Key::blob(blob).map(|key| view.get(&key)).transpose()?.flatten() {
+                Some(Record::Blob(receipt)) => Value::clone(receipt),
+                _ => return Ok(Err(format!("the receipt in blob `{blob}` is missing or damaged"))),
+            }
         }
         _ => Value::Null,
     };
@@ -229,7 +242,7 @@ fn undone_effect(view: &View, of: &UndoOf) -> Result<Result<Value, String>, Deci
 
 /// Resolves what people are told; `None` if it holds no template.
 fn resolve_card(card: &Value, context: &EvaluationContext) -> Result<Option<Value>, String> {
-    let card = resolve_input(card, CARD, context)?;
+    let card = resolve_input("approval", card, CARD, context)?;
     let bytes = card.as_ref().map_or(0, |card| card.to_string().len());
     match bytes > CARD_BYTES_MAX {
         true => Err(format!("{CARD}: expected at most {CARD_BYTES_MAX} bytes, found {bytes}")),
@@ -245,6 +258,7 @@ fn input_fault(with: &Value) -> Option<String> {
 
 /// Resolves an input; `None` if it holds no template.
 fn resolve_input(
+    handler: &str,
     input: &Value,
     place: &str,
     context: &EvaluationContext,
@@ -252,6 +266,7 @@ fn resolve_input(
     if !standfast_expressions::has_templates(input) {
         return Ok(None);
     }
+    let resolve = if SECRET_HANDLERS.contains(&handler) { resolve } else { resolve_data };
     let resolved = resolve(input, context, place).map(Some);
     resolved.map_err(|(pointer, fault)| format!("{pointer}: {}", fault.message))
 }
@@ -273,7 +288,10 @@ fn completion_fault(view: &View) -> Result<Option<String>, DecideError> {
         Err(fault) => return Ok(Some(format!("`complete_when`: {}", fault.message))),
     };
     let round = view.header()?.round;
-    let context = context(view, expression.references(), round, None)?;
+    let context = match context(view, expression.references(), round, None)? {
+        Ok(context) => context,
+        Err(message) => return Ok(Some(format!("`complete_when`: {message}"))),
+    };
     Ok(match expression.evaluate_bool(&context) {
         Ok(true) => None,
         Ok(false) => Some(format!("`complete_when` is false: {text}")),
@@ -291,7 +309,10 @@ fn task_output(view: &View, template: &Value) -> Result<Result<Payload, String>,
         return Ok(Ok(output.clone()));
     }
     let (references, _) = find_faults_and_references(template, "output");
-    let context = context(view, &references, view.header()?.round, None)?;
+    let context = match context(view, &references, view.header()?.round, None)? {
+        Ok(context) => context,
+        Err(message) => return Ok(Err(format!("`output`: {message}"))),
+    };
     Ok(resolve_data(template, &context, "output")
         .map(Payload::Inline)
         .map_err(|(pointer, error)| format!("`{pointer}`: {}", error.message)))

@@ -455,9 +455,10 @@ impl<'a> Inference<'a, '_> {
             BuiltinFunction::Contains | BuiltinFunction::StartsWith | BuiltinFunction::EndsWith => {
                 ExprValue::Bool(true)
             }
-            BuiltinFunction::String | BuiltinFunction::Trim | BuiltinFunction::Join => {
-                ExprValue::text("1")
-            }
+            BuiltinFunction::String
+            | BuiltinFunction::Trim
+            | BuiltinFunction::Join
+            | BuiltinFunction::UrlEncode => ExprValue::text("1"),
             BuiltinFunction::Split => ExprValue::list(Vec::new()),
         }))
     }

@@ -111,6 +111,7 @@ pub(crate) enum BuiltinFunction {
     Trim,
     Split,
     Join,
+    UrlEncode,
 }
 
 #[derive(Debug)]

@@ -23,7 +23,10 @@ impl CostMeter {
             }
             _ => {
                 self.exhausted = true;
-                Err(ExpressionError::new(format!("expression costs more than {COST_MAX} steps")))
+                Err(ExpressionError::new(format!(
+                    "expression costs more than {COST_MAX} steps; pass the data to a handler and \
+                     process it there"
+                )))
             }
         }
     }

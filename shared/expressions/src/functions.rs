@@ -1,6 +1,8 @@
 //! The functions that expressions may call. The number of arguments has been checked when the
 //! expression was parsed.
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+
 use crate::ExpressionError;
 use crate::ast::BuiltinFunction;
 use crate::cost::CostMeter;
@@ -29,6 +31,7 @@ pub(crate) fn call<'a>(
             search(first, second, meter, |text, part| text.ends_with(part))
         }
         BuiltinFunction::Trim => trim(first, meter),
+        BuiltinFunction::UrlEncode => url_encode(first, meter),
         BuiltinFunction::Split => split(first, second, meter),
         BuiltinFunction::Join => join(&first, second, meter),
     }
@@ -125,6 +128,25 @@ fn trim<'a>(text: ExprValue<'a>, meter: &mut CostMeter) -> Result<ExprValue<'a>,
     match text {
         ExprText::Borrowed(text) => Ok(ExprValue::Text(ExprText::Borrowed(text.trim()))),
         ExprText::Shared(text) => Ok(ExprValue::text(text.trim())),
+    }
+}
+
+/// Percent-encodes everything except the unreserved characters of RFC 3986.
+fn url_encode<'a>(
+    item: ExprValue<'a>,
+    meter: &mut CostMeter,
+) -> Result<ExprValue<'a>, ExpressionError> {
+    const ENCODED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    match item {
+        ExprValue::Text(text) => {
+            meter.charge_bytes(3 * text.len())?;
+            Ok(ExprValue::text(utf8_percent_encode(&text, ENCODED).to_string()))
+        }
+        ExprValue::Null | ExprValue::List(_) | ExprValue::Map(_) => {
+            Err(unexpected("urlEncode()", "a string, number or bool", &item))
+        }
+        scalar => to_text(scalar, meter),
     }
 }
 

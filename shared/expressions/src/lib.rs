@@ -38,7 +38,7 @@
 //! template   = { text | "${{" expression "}}" | "${{ secrets.NAME }}" }
 //! ```
 //!
-//! Functions: `has(a.b)`, `size(x)`, `string(x)`, `int(x)`, `uint(x)`, `double(x)`;
+//! Functions: `has(a.b)`, `size(x)`, `string(x)`, `int(x)`, `uint(x)`, `double(x)`, `urlEncode(x)`;
 //! `x.size()`, `s.contains(t)`, `s.startsWith(t)`, `s.endsWith(t)`, `s.matches("literal")`,
 //! `s.trim()`, `s.split(t)`, `list.join()`, `list.join(t)`; the macros `all`, `exists`,
 //! `exists_one`, `map` (with and without a filter) and `filter`, nested at most
@@ -60,12 +60,12 @@
 //!   answer, as CEL prescribes. A spent budget is never absorbed.
 //! - **Missing fields** are faults; `has()` asks first, also of `steps.X.output`,
 //!   `artifacts["STEP/NAME"].bytes` and `plan.dir`.
-//! - **Secrets** stay the text `${{ secrets.NAME }}`. A value that would bring such a text into a
-//!   result (a web page in a step's output, say) is refused, or it could name any secret it
-//!   likes and have the worker send it. What [`resolve`] returns is final: never resolve it again.
+//! - **Secrets** stay the text `${{ secrets.NAME }}`. Data never becomes a reference: see
+//!   [`secrets`]. What [`resolve`] returns is final: never resolve it again.
 //! - **A literal `${{`** is written `${{ "${{" }}`. Comments (`//`) are refused.
 
 pub mod limits;
+pub mod secrets;
 
 mod analysis;
 mod ast;
@@ -81,11 +81,13 @@ mod panics;
 mod parser;
 mod patterns;
 mod scanner;
+mod size;
 mod template;
 mod value;
 mod values;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use serde_json::Value;
 
@@ -93,6 +95,7 @@ pub use crate::analysis::Analyzer;
 pub use crate::analysis::ConditionAnalysis;
 pub use crate::analysis::KnownValues;
 pub use crate::expression::Expression;
+pub use crate::size::json_bytes;
 pub use crate::template::Template;
 pub use crate::values::InputAnalysis;
 pub use crate::values::find_faults_and_references;
@@ -157,6 +160,8 @@ pub struct EvaluationContext {
     pub input: Value,
     /// Steps by id.
     pub steps: BTreeMap<String, StepValues>,
+    /// The outputs that are stored by reference, by step ID. They are shared to avoid a copy.
+    pub large_outputs: BTreeMap<String, Arc<Value>>,
     /// Artifacts by `STEP/NAME`.
     pub artifacts: BTreeMap<String, ArtifactValues>,
     /// The plan file's folder, where there is one.
@@ -176,7 +181,7 @@ pub struct StepValues {
     pub status: String,
     /// The output kept inline; `None` if the step has none (yet).
     pub output: Option<Value>,
-    /// Whether the output is kept as a blob, in which case reading it is a fault.
+    /// Whether the output is in [`EvaluationContext::large_outputs`] instead.
     pub output_is_reference: bool,
 }
 

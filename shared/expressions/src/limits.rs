@@ -34,13 +34,16 @@ pub const COST_MAX: u64 = 1_000_000;
 /// Bytes of text that cost one unit: a cache line, about what a node's visit costs.
 pub const BYTES_PER_COST: usize = 64;
 
-/// Largest result of one expression, and largest text of one template, in bytes: as much as an
-/// output that is kept inline.
-pub const RESULT_BYTES_MAX: usize = 256 * 1024;
+/// Largest result of one template, in bytes of JSON. It has room for any output of an SDK worker
+/// and fits into one WebSocket frame to the next.
+pub const RESULT_BYTES_MAX: usize = 24 * 1024 * 1024;
 
-/// Most bytes that all templates of one value may produce together: as much as a plan may have,
-/// since the resolved value is stored.
-pub const RESOLVED_BYTES_MAX: usize = 1024 * 1024;
+/// Most bytes of JSON that all templates of one value may produce together.
+pub const RESOLVED_BYTES_MAX: usize = RESULT_BYTES_MAX;
+
+/// Bytes at which measuring a result stops. A value that repeats shared parts can be far larger
+/// than the memory it occupies.
+pub const MEASURED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Deepest JSON that is walked or built: twice what the API lets in, so only a caller's mistake
 /// meets it, and then as a fault instead of a stack overflow.

@@ -12,6 +12,9 @@ const KEYS_SHOWN_MAX: usize = 12;
 /// Characters of a key or field shown in a fault: as many as a user-chosen id may have.
 const TEXT_CHARS_SHOWN_MAX: usize = 64;
 
+/// Characters shown of the reason why a field was omitted: a sentence with its remedy.
+const REASON_CHARS_SHOWN_MAX: usize = 400;
+
 pub(crate) fn read<'a>(
     context: &'a EvaluationContext,
     place: &ContextPath,
@@ -37,7 +40,7 @@ pub(crate) fn read<'a>(
             )
         }),
         ContextPath::StepStatus(id) => Ok(borrowed(&step(context, id)?.status)),
-        ContextPath::StepOutput(id) => output(id, step(context, id)?),
+        ContextPath::StepOutput(id) => output(context, id),
         ContextPath::ArtifactBytes(key) => {
             let bytes = artifact(context, key)?.bytes;
             Ok(i64::try_from(bytes).map_or(ExprValue::UInt(bytes), ExprValue::Int))
@@ -74,11 +77,15 @@ fn step<'a>(context: &'a EvaluationContext, id: &str) -> Result<&'a StepValues, 
         .ok_or_else(|| ExpressionError::new(format!("step {id} is not known here")))
 }
 
-fn output<'a>(id: &str, step: &'a StepValues) -> Result<ExprValue<'a>, ExpressionError> {
+fn output<'a>(context: &'a EvaluationContext, id: &str) -> Result<ExprValue<'a>, ExpressionError> {
+    let step = step(context, id)?;
     if step.output_is_reference {
-        return Err(ExpressionError::new(format!(
-            "output of step {id} is kept by reference and cannot be templated"
-        )));
+        return context.large_outputs.get(id).map(|it| ExprValue::from_json(it)).ok_or_else(|| {
+            ExpressionError::new(format!(
+                "the blob with the output of step {id} is missing or damaged; check that all \
+                 processes share one `--blobs` folder"
+            ))
+        });
     }
     step.output.as_ref().map(ExprValue::from_json).ok_or_else(|| {
         ExpressionError::new(format!("step {id} has no output, its status is {}", step.status))
@@ -183,6 +190,11 @@ pub(crate) fn missing_field(
 ) -> ExpressionError {
     let path = operand.path();
     let field = shorten(field);
+    // A fan-in that is too large has `results_omitted` instead of `results`.
+    if let ("results", Some(ExprValue::Text(why))) = (&*field, object.get("results_omitted")) {
+        let why: String = why.chars().take(REASON_CHARS_SHOWN_MAX).collect();
+        return ExpressionError::new(format!("{path} has no field `results`: {why}"));
+    }
     let others = match object.len() {
         0 => "it is empty".to_owned(),
         count if count > KEYS_SHOWN_MAX => format!("none of its {count} fields has that name"),

@@ -6,7 +6,7 @@ use crate::ExpressionError;
 use crate::ast::{BinaryOperator, BuiltinFunction, LoopKind};
 
 const KNOWN_FUNCTIONS: &str = "has, size, string, int, uint, double, contains, startsWith, \
-     endsWith, matches, trim, split, join, all, exists, exists_one, map, filter";
+     endsWith, matches, trim, split, join, urlEncode, all, exists, exists_one, map, filter";
 
 pub(crate) fn binary(name: &str) -> Option<BinaryOperator> {
     Some(match name {
@@ -46,6 +46,7 @@ pub(crate) fn global_function(
         "string" => BuiltinFunction::String,
         "int" => BuiltinFunction::Int,
         "uint" => BuiltinFunction::UInt,
+        "urlEncode" => BuiltinFunction::UrlEncode,
         "double" => BuiltinFunction::Double,
         _ => return Err(unknown_function(name)),
     };
@@ -63,6 +64,7 @@ pub(crate) fn member_function(
         "startsWith" => (BuiltinFunction::StartsWith, &[1]),
         "endsWith" => (BuiltinFunction::EndsWith, &[1]),
         "trim" => (BuiltinFunction::Trim, &[0]),
+        "urlEncode" => (BuiltinFunction::UrlEncode, &[0]),
         "split" => (BuiltinFunction::Split, &[1]),
         "join" => (BuiltinFunction::Join, &[0, 1]),
         _ => return Err(unknown_function(name)),

@@ -1,28 +1,20 @@
 //! One string with `${{ }}` in it.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
 use crate::analysis::{Inferred, KnownValues, infer};
-use crate::ast::{ContextPath, ExprNode};
+use crate::ast::{BuiltinFunction, ContextPath, ExprNode};
 use crate::cost::CostMeter;
 use crate::expression::Expression;
 use crate::functions::to_text;
 use crate::limits::{RESULT_BYTES_MAX, SECRET_NAME_CHARS_MAX};
 use crate::scanner::literal_end;
-use crate::value::{ExprValue, too_large};
+use crate::secrets::{OPENING, escape_text, escape_value};
+use crate::size::too_large;
+use crate::value::ExprValue;
 use crate::{EvaluationContext, ExpressionError, References};
-
-/// What opens a template.
-pub(crate) const OPENING: &str = "${{";
-
-/// What to do with data that looks like a reference to a secret.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum SecretText {
-    /// Fail, because a worker would resolve it.
-    Refuse,
-    /// Keep it as text.
-    Keep,
-}
 
 /// A parsed string of a plan that holds at least one `${{ }}`.
 #[derive(Clone, Debug)]
@@ -78,10 +70,9 @@ impl Template {
     ///
     /// # Errors
     ///
-    /// As [`Expression::evaluate`]; also over `null` inside a text, and over a value that would
-    /// bring the text of a secret's reference with it.
+    /// As [`Expression::evaluate`]; also over `null` inside a text.
     pub fn evaluate(&self, context: &EvaluationContext) -> Result<Value, ExpressionError> {
-        self.evaluate_within(context, &mut CostMeter::full(), SecretText::Refuse)
+        self.evaluate_within(context, &mut CostMeter::full(), &self.references.secrets)
     }
 
     /// Returns the step's ID if the template is exactly `${{ steps.ID.output }}`.
@@ -93,21 +84,34 @@ impl Template {
         }
     }
 
+    /// Returns true if, read as a URL, it puts a value into the query without encoding it.
+    pub fn has_unencoded_query_value(&self) -> bool {
+        use BuiltinFunction::{Int, Size, UInt, UrlEncode};
+        let starts_query =
+            |part: &TemplatePart| matches!(part, TemplatePart::Text(text) if text.contains('?'));
+        self.parts.iter().skip_while(|part| !starts_query(part)).any(|part| match part {
+            TemplatePart::Expression(expression) => !matches!(
+                expression.root(),
+                ExprNode::Literal(_) | ExprNode::Call(UrlEncode | Int | UInt | Size, _)
+            ),
+            TemplatePart::Text(_) | TemplatePart::Secret(_) => false,
+        })
+    }
+
+    /// Evaluates the template, escaping data that spells a reference to one of `secrets`.
     pub(crate) fn evaluate_within(
         &self,
         context: &EvaluationContext,
         meter: &mut CostMeter,
-        secret_text: SecretText,
+        secrets: &BTreeSet<String>,
     ) -> Result<Value, ExpressionError> {
         if let [TemplatePart::Expression(expression)] = self.parts.as_slice() {
-            let value = expression.item(context, meter)?.into_json()?;
-            if secret_text == SecretText::Refuse {
-                refuse_secrets(&value)?;
-            }
+            let mut value = expression.item(context, meter)?.into_json()?;
+            escape_value(&mut value, secrets);
             return Ok(value);
         }
-        let mut text = String::new();
-        let mut secrets = 0;
+        // Adjacent parts can spell a reference together, so they are escaped together.
+        let (mut text, mut data_from) = (String::new(), 0);
         for part in &self.parts {
             match part {
                 TemplatePart::Text(part) => text.push_str(part),
@@ -115,17 +119,16 @@ impl Template {
                     append(&mut text, expression.item(context, meter)?, meter)?;
                 }
                 TemplatePart::Secret(name) => {
+                    escape_text(&mut text, data_from, secrets);
                     text.push_str(&format!("${{{{ secrets.{name} }}}}"));
-                    secrets += 1;
+                    data_from = text.len();
                 }
             }
             if text.len() > RESULT_BYTES_MAX {
-                return Err(too_large());
+                return Err(too_large("the result has at least", text.len()));
             }
         }
-        if secret_text == SecretText::Refuse && secret_marks(&text) != secrets {
-            return Err(injected_secret());
-        }
+        escape_text(&mut text, data_from, secrets);
         Ok(Value::String(text))
     }
 
@@ -231,29 +234,4 @@ fn append(
             Ok(())
         }
     }
-}
-
-/// How often a text holds what a worker could take for a reference to a secret.
-fn secret_marks(text: &str) -> usize {
-    let after = text.match_indices(OPENING).map(|(at, _)| &text[at + OPENING.len()..]);
-    after.filter(|after| after.trim_start().starts_with("secrets")).count()
-}
-
-fn refuse_secrets(value: &Value) -> Result<(), ExpressionError> {
-    let clean = match value {
-        Value::String(text) => secret_marks(text) == 0,
-        Value::Array(elements) => return elements.iter().try_for_each(refuse_secrets),
-        Value::Object(fields) => {
-            fields.values().try_for_each(refuse_secrets)?;
-            fields.keys().all(|key| secret_marks(key) == 0)
-        }
-        Value::Null | Value::Bool(_) | Value::Number(_) => true,
-    };
-    if clean { Ok(()) } else { Err(injected_secret()) }
-}
-
-fn injected_secret() -> ExpressionError {
-    ExpressionError::new(
-        "a value holds the text of a reference to a secret, which only the plan itself may name",
-    )
 }

@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::rc::Rc;
 
+use serde::ser::{Error as _, Serialize, Serializer};
 use serde_json::{Map, Number, Value};
 
 use crate::ExpressionError;
 use crate::ast::Literal;
-use crate::limits::{JSON_DEPTH_MAX, RESULT_BYTES_MAX};
+use crate::limits::JSON_DEPTH_MAX;
+use crate::size::check_size;
 
 #[derive(Clone, Debug)]
 pub(crate) enum ExprValue<'a> {
@@ -100,8 +102,9 @@ impl<'a> ExprValue<'a> {
     /// The value as JSON, its maps in key order, or a fault if it is too large, too deep or not
     /// finite.
     pub(crate) fn into_json(self) -> Result<Value, ExpressionError> {
-        let mut writer = JsonBuilder { bytes_left: RESULT_BYTES_MAX, depth: 0 };
-        writer.write(self)
+        let json = AsJson { value: self, depth: 0 };
+        check_size(&json)?;
+        serde_json::to_value(&json).map_err(|error| ExpressionError::new(error.to_string()))
     }
 }
 
@@ -165,76 +168,32 @@ impl<'a> ExprMap<'a> {
     }
 }
 
-/// Builds JSON while it counts, so that nothing larger than allowed is ever built.
-struct JsonBuilder {
-    bytes_left: usize,
+/// Serializes a value without copying it, so that it can be measured before it is built.
+struct AsJson<'a> {
+    value: ExprValue<'a>,
     depth: usize,
 }
 
-impl JsonBuilder {
-    fn write(&mut self, item: ExprValue<'_>) -> Result<Value, ExpressionError> {
-        match item {
-            ExprValue::Null => self.scalar(Value::Null),
-            ExprValue::Bool(value) => self.scalar(Value::Bool(value)),
-            ExprValue::Int(value) => self.scalar(value.into()),
-            ExprValue::UInt(value) => self.scalar(value.into()),
-            ExprValue::Double(value) => self.scalar(finite(value)?),
-            ExprValue::Text(text) => {
-                self.take(text.len() + 2)?;
-                Ok(Value::String(text.to_string()))
+impl Serialize for AsJson<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let nested = |value| AsJson { value, depth: self.depth + 1 };
+        match &self.value {
+            ExprValue::Null => serializer.serialize_unit(),
+            ExprValue::Bool(value) => serializer.serialize_bool(*value),
+            ExprValue::Int(value) => serializer.serialize_i64(*value),
+            ExprValue::UInt(value) => serializer.serialize_u64(*value),
+            ExprValue::Double(value) if value.is_finite() => serializer.serialize_f64(*value),
+            ExprValue::Double(_) => Err(S::Error::custom("result is not a finite number")),
+            ExprValue::Text(text) => serializer.serialize_str(text),
+            ExprValue::List(_) | ExprValue::Map(_) if self.depth >= JSON_DEPTH_MAX => {
+                Err(S::Error::custom(format!("result nests deeper than {JSON_DEPTH_MAX} levels")))
             }
-            ExprValue::List(list) => {
-                self.enter()?;
-                let elements: Result<_, _> = list.iter().map(|item| self.write(item)).collect();
-                self.depth -= 1;
-                Ok(Value::Array(elements?))
-            }
+            ExprValue::List(list) => serializer.collect_seq(list.iter().map(nested)),
             ExprValue::Map(object) => {
-                self.enter()?;
-                let mut fields = Map::new();
-                for key in object.keys() {
-                    self.take(key.len() + 3)?;
-                    let value = object.get(&key).unwrap_or(ExprValue::Null);
-                    fields.insert(key.to_string(), self.write(value)?);
-                }
-                self.depth -= 1;
-                Ok(Value::Object(fields))
+                let keys = object.keys();
+                let fields = keys.iter().filter_map(|key| Some((&**key, nested(object.get(key)?))));
+                serializer.collect_map(fields)
             }
         }
-    }
-
-    /// Scalars other than strings are counted as eight bytes, about what they take.
-    fn scalar(&mut self, value: Value) -> Result<Value, ExpressionError> {
-        self.take(8)?;
-        Ok(value)
-    }
-
-    fn enter(&mut self) -> Result<(), ExpressionError> {
-        self.depth += 1;
-        if self.depth > JSON_DEPTH_MAX {
-            return Err(ExpressionError::new(format!(
-                "result nests deeper than {JSON_DEPTH_MAX} levels"
-            )));
-        }
-        self.take(2)
-    }
-
-    fn take(&mut self, bytes: usize) -> Result<(), ExpressionError> {
-        match self.bytes_left.checked_sub(bytes) {
-            Some(left) => self.bytes_left = left,
-            None => return Err(too_large()),
-        }
-        Ok(())
-    }
-}
-
-pub(crate) fn too_large() -> ExpressionError {
-    ExpressionError::new(format!("result is larger than {RESULT_BYTES_MAX} bytes"))
-}
-
-fn finite(value: f64) -> Result<Value, ExpressionError> {
-    match Number::from_f64(value) {
-        Some(number) => Ok(Value::Number(number)),
-        None => Err(ExpressionError::new("result is not a finite number")),
     }
 }

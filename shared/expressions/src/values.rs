@@ -1,11 +1,15 @@
 //! Templates throughout a JSON value, such as a step's `with`.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Map, Value};
 
 use crate::analysis::Analyzer;
 use crate::cost::CostMeter;
 use crate::limits::{JSON_DEPTH_MAX, RESOLVED_BYTES_MAX};
-use crate::template::{OPENING, SecretText, Template};
+use crate::secrets::{OPENING, secret_names};
+use crate::size::{json_bytes, too_large};
+use crate::template::Template;
 use crate::{EvaluationContext, ExpressionError, References};
 
 /// Returns what all templates of a value refer to, and every fault with its JSON Pointer, which
@@ -22,6 +26,7 @@ pub fn find_faults_and_references(
 
 /// Replaces all templates of a value by what they evaluate to. Everything else, and every
 /// `${{ secrets.NAME }}`, stays as it is. The result is final: it must not be resolved again.
+/// Data that spells a reference to one of these secrets is [escaped](crate::secrets).
 ///
 /// # Errors
 ///
@@ -31,11 +36,11 @@ pub fn resolve(
     context: &EvaluationContext,
     pointer_prefix: &str,
 ) -> Result<Value, (String, ExpressionError)> {
-    resolve_with(value, context, pointer_prefix, SecretText::Refuse)
+    resolve_with(value, context, pointer_prefix, &secret_names(value))
 }
 
 /// Like [`resolve`], for a value in which no worker resolves secrets, such as a task's result.
-/// Data that looks like a reference to a secret is kept as text.
+/// Nothing is escaped.
 ///
 /// # Errors
 ///
@@ -45,24 +50,23 @@ pub fn resolve_data(
     context: &EvaluationContext,
     pointer_prefix: &str,
 ) -> Result<Value, (String, ExpressionError)> {
-    resolve_with(value, context, pointer_prefix, SecretText::Keep)
+    resolve_with(value, context, pointer_prefix, &BTreeSet::new())
 }
 
 fn resolve_with(
     value: &Value,
     context: &EvaluationContext,
     pointer_prefix: &str,
-    secret_text: SecretText,
+    secrets: &BTreeSet<String>,
 ) -> Result<Value, (String, ExpressionError)> {
-    let (mut meter, mut bytes_left) = (CostMeter::full(), RESOLVED_BYTES_MAX);
+    let (mut meter, mut bytes) = (CostMeter::full(), 0);
     replace(value, pointer_prefix, |text, _| {
         let Some(template) = Template::parse(text)? else { return Ok(None) };
-        let value = template.evaluate_within(context, &mut meter, secret_text)?;
-        bytes_left = bytes_left.checked_sub(bytes(&value)).ok_or_else(|| {
-            ExpressionError::new(format!(
-                "templates of one value give more than {RESOLVED_BYTES_MAX} bytes together"
-            ))
-        })?;
+        let value = template.evaluate_within(context, &mut meter, secrets)?;
+        bytes += json_bytes(&value);
+        if bytes > RESOLVED_BYTES_MAX {
+            return Err(too_large("the templates up to here produce", bytes));
+        }
         Ok(Some(value))
     })
 }
@@ -95,7 +99,7 @@ impl Analyzer<'_> {
                 warnings.extend(found.into_iter().map(|warning| (pointer.to_owned(), warning)));
                 match example {
                     Ok(example) => {
-                        self.meter.charge_bytes(example.as_ref().map_or(0, bytes))?;
+                        self.meter.charge_bytes(example.as_ref().map_or(0, json_bytes))?;
                         Ok(example)
                     }
                     Err(fault) => {
@@ -219,18 +223,6 @@ impl<F: FnMut(&str, &str) -> Result<Option<Value>, ExpressionError>> TemplateRep
             }
             Value::Null | Value::Bool(_) | Value::Number(_) => Ok(value.clone()),
         }
-    }
-}
-
-/// Roughly the bytes of a value; it is bounded, as are the results of templates.
-fn bytes(value: &Value) -> usize {
-    match value {
-        Value::String(text) => text.len() + 2,
-        Value::Array(elements) => elements.iter().map(bytes).sum::<usize>() + 2,
-        Value::Object(fields) => {
-            fields.iter().map(|(key, value)| key.len() + 3 + bytes(value)).sum::<usize>() + 2
-        }
-        Value::Null | Value::Bool(_) | Value::Number(_) => 8,
     }
 }
 

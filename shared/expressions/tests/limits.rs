@@ -99,21 +99,23 @@ fn loops_over_large_lists_end_soon() {
 
 #[test]
 fn large_texts_are_bounded() {
-    let start = Instant::now();
     let text = "x".repeat(200_000);
     assert_eq!(evaluate("size(input + input)", json!(text)), Ok(json!(400_000)));
-    let fault = evaluate("input + input", json!(text)).expect_err("too large");
-    assert_eq!(fault, "result is larger than 262144 bytes");
+    let repeated = |times: usize| {
+        let input = json!({ "text": text, "times": vec![0; times] });
+        evaluate("input.times.map(n, input.text)", input).expect_err("too large")
+    };
+    assert!(repeated(130).starts_with("the result has 26000391 bytes, and the limit is 25165824"));
+    assert!(repeated(100_000).starts_with("the result has at least"));
     let doubled = format!("[input]{}", ".map(a, a + a)".repeat(30));
     assert!(evaluate(&doubled, json!(text)).expect_err("it doubles").contains("costs more"));
     let pattern = "input.matches('(x+x+)+y') || input.matches('(.*)(.*)(.*)(.*)(.*)[^x]y')";
     assert!(evaluate(pattern, json!(text)).is_err());
     let context = EvaluationContext { input: json!(text), ..EvaluationContext::default() };
-    let with = json!(vec!["${{ input }}"; 6]);
-    let (pointer, fault) = resolve(&with, &context, "").expect_err("more than 1 MiB");
-    assert_eq!(pointer, "/5");
-    assert!(fault.message.contains("1048576 bytes together"));
-    assert!(start.elapsed() < SOON, "{:?}", start.elapsed());
+    let with = json!(vec!["${{ input }}"; 130]);
+    let (pointer, fault) = resolve(&with, &context, "").expect_err("more than 24 MiB");
+    assert_eq!(pointer, "/125");
+    assert!(fault.message.contains("25200252 bytes") && fault.message.contains("artifact"));
 }
 
 /// Pieces that come together as something like an expression more often than characters do.

@@ -27,6 +27,7 @@ fn context() -> EvaluationContext {
         .into(),
         artifacts: [("draft/NOTES.md".into(), ArtifactValues { bytes: 12, sha256: "ab12".into() })]
             .into(),
+        large_outputs: Default::default(),
         plan_dir: Some("/plans/notes".into()),
         failure: None,
         effect: None,
@@ -192,10 +193,7 @@ fn missing_things_are_named() {
     faults("failure.message", "failure is null and has no field `message`");
     faults("steps.nope.status", "step nope is not known here");
     faults("steps.skip.output", "step skip has no output, its status is skipped");
-    faults(
-        "steps.large.output.x",
-        "output of step large is kept by reference and cannot be templated",
-    );
+    faults("steps.large.output.x", "the blob with the output of step large is missing");
     faults("artifacts['draft/x'].bytes", "artifact draft/x does not exist");
     gives("failure == null", json!(true));
     gives("has(input.name) && !has(input.nope) && has(steps.large.output)", json!(true));
@@ -264,4 +262,11 @@ fn of_the_input_only_the_fields_count_that_are_read() {
         let expression = Expression::parse(text).expect(text);
         assert_eq!(expression.references().reads_input(&region), reads, "{text}");
     }
+}
+
+#[test]
+fn url_encode_leaves_only_unreserved_characters() {
+    gives("urlEncode('C# & x/ü+%=?~-_.')", json!("C%23%20%26%20x%2F%C3%BC%2B%25%3D%3F~-_."));
+    gives("input.ratio.urlEncode()", json!("0.5"));
+    faults("urlEncode(input.none)", "urlEncode() expects a string, number or bool, found null");
 }

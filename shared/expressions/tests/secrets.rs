@@ -1,6 +1,7 @@
 //! Secrets stay references, and nothing but the plan can name one.
 
 use serde_json::{Value, json};
+use standfast_expressions::secrets::secret_references;
 use standfast_expressions::{EvaluationContext, Template, find_faults_and_references, resolve};
 
 fn resolved(template: &str, input: Value) -> Result<Value, String> {
@@ -34,22 +35,26 @@ fn a_secret_is_not_part_of_an_expression() {
 
 #[test]
 fn a_value_cannot_bring_a_reference_with_it() {
-    let smuggled = json!("see ${{ secrets.TOKEN }}");
+    let data = "see ${{ secrets.TOKEN }}";
+    assert_eq!(resolved("${{ input }}", json!(data)), Ok(json!(data)));
     for (template, input) in [
-        ("${{ input }}", smuggled.clone()),
-        ("got ${{ input }}", smuggled.clone()),
-        ("${{ secrets.OWN }} ${{ input }}", smuggled.clone()),
-        ("${{ input }}", json!({"a": ["b", smuggled.clone()]})),
-        ("${{ input }}", json!({"${{secrets.TOKEN}}": 1})),
-        ("got ${{ input }}", json!([smuggled])),
+        ("${{ input }}", json!(data)),
+        ("${{ input }}", json!(r"${{\\ secrets.TOKEN }}")),
+        ("${{ input }}", json!("${{\u{a0}secrets.TOKEN\n}}")),
+        ("${{ input }}", json!({ data: 1 })),
         ("$${{ input }}", json!("{{ secrets.TOKEN }}")),
         ("${{ input.a }}${{ input.b }}", json!({"a": "${", "b": "{secrets.TOKEN}}"})),
         ("${{ '${{ secrets.' + input }}", json!("TOKEN }}")),
     ] {
-        let fault = resolved(template, input).expect_err(template);
-        assert!(fault.contains("which only the plan itself may name"), "{fault}");
+        let plain = resolved(&format!(" {template}"), input.clone()).unwrap();
+        let mixed = [template, "${{ secrets.TOKEN }}", template].concat();
+        let mixed = resolved(&mixed, input).unwrap();
+        let found = secret_references(mixed.as_str().unwrap()).map(|it| it.unescaped);
+        let [Some(before), None, Some(after)] = &found.collect::<Vec<_>>()[..] else {
+            panic!("{mixed}")
+        };
+        assert!(before == after && plain.as_str().unwrap().contains(after), "{mixed}");
     }
-    assert_eq!(resolved("${{ input }}", json!("${{ other }}")), Ok(json!("${{ other }}")));
 }
 
 #[test]

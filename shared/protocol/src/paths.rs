@@ -10,6 +10,8 @@ pub const RESULT: &str = "/v1/tasks/{id}/result";
 pub const RESULTS: &str = "/v1/results";
 /// One task.
 pub const TASK: &str = "/v1/tasks/{id}";
+/// A task's input.
+pub const TASK_INPUT: &str = "/v1/tasks/{id}/input";
 /// The six questions of one task.
 pub const EXPLAIN: &str = "/v1/tasks/{id}/explain";
 /// The points that one task has passed.

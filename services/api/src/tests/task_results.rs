@@ -1,5 +1,7 @@
 //! Which value is a task's result, and which error is reported when it has none.
 
+mod large_data;
+
 use std::time::Duration;
 
 use serde_json::{Value, json};

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use standfast_domain::plan::LiteralInput;
+use standfast_engine::resolve::{secret_names, secret_references};
 
 /// Bytes below which a secret is not masked: shorter ones occur in ordinary text by chance,
 /// and masking every `1` or `no` would make logs unreadable without hiding anything.
@@ -21,6 +22,11 @@ const MASK: &str = "***";
 pub trait Secrets: Send + Sync {
     /// Gives the value of one secret.
     fn resolve(&self, name: &str) -> Result<String, SecretError>;
+
+    /// Returns false if the step does not use this secret, so a reference to it is plain text.
+    fn is_named(&self, _name: &str) -> bool {
+        true
+    }
 }
 
 /// Says why a secret has no value here; never holds one.
@@ -51,17 +57,17 @@ pub struct NamedSecrets {
 impl NamedSecrets {
     /// Takes the names from a step's `with` as its plan has it, before any template.
     pub fn named_in(definition: &Value, all: Arc<dyn Secrets>) -> Self {
-        let mut names = BTreeSet::new();
-        each_text(definition, &mut |text| {
-            names.extend(references(text).into_iter().map(|reference| reference.name.to_owned()));
-        });
-        Self { names, all }
+        Self { names: secret_names(definition), all }
     }
 }
 
 impl Secrets for NamedSecrets {
+    fn is_named(&self, name: &str) -> bool {
+        self.names.contains(name)
+    }
+
     fn resolve(&self, name: &str) -> Result<String, SecretError> {
-        if !self.names.contains(name) {
+        if !self.is_named(name) {
             return Err(SecretError::NotNamed(name.to_owned()));
         }
         self.all.resolve(name)
@@ -84,18 +90,24 @@ impl<'a> SecretResolver<'a> {
     /// Resolves the secrets in a string within a top-level field of the input, unless that field
     /// is literal. Also returns whether there were any.
     pub(super) fn text(&mut self, field: &str, text: &str) -> Result<(String, bool), SecretError> {
-        let found = if self.literal.contains(field) { Vec::new() } else { references(text) };
+        if self.literal.contains(field) {
+            return Ok((text.to_owned(), false));
+        }
         let mut resolved = String::with_capacity(text.len());
-        let mut from = 0;
-        for reference in &found {
-            let value = self.secrets.resolve(reference.name)?;
-            resolved.push_str(&text[from..reference.from]);
-            resolved.push_str(&value);
-            self.used.push(value);
-            from = reference.to;
+        let (mut from, used_before) = (0, self.used.len());
+        for reference in secret_references(text).filter(|it| self.secrets.is_named(it.name)) {
+            resolved.push_str(&text[from..reference.range.start]);
+            from = reference.range.end;
+            if let Some(data) = reference.unescaped {
+                resolved.push_str(&data);
+            } else {
+                let value = self.secrets.resolve(reference.name)?;
+                resolved.push_str(&value);
+                self.used.push(value);
+            }
         }
         resolved.push_str(&text[from..]);
-        Ok((resolved, !found.is_empty()))
+        Ok((resolved, self.used.len() > used_before))
     }
 
     /// Resolves all texts within a value; keys stay as they are.
@@ -116,42 +128,6 @@ impl<'a> SecretResolver<'a> {
     /// Gives what hides all that was resolved.
     pub(super) fn masker(self) -> SecretMasker {
         SecretMasker::new(self.used)
-    }
-}
-
-/// One `${{ secrets.NAME }}` within a text.
-struct SecretReference<'a> {
-    from: usize,
-    to: usize,
-    name: &'a str,
-}
-
-/// Finds all references; other templates are plain text here.
-fn references(text: &str) -> Vec<SecretReference<'_>> {
-    let mut found = Vec::new();
-    let mut at = 0;
-    while let Some(from) = text[at..].find("${{").map(|offset| at + offset) {
-        let inner = from + "${{".len();
-        let Some(end) = text[inner..].find("}}").map(|offset| inner + offset) else { break };
-        let name = text[inner..end].trim().strip_prefix("secrets.").filter(|name| is_name(name));
-        // After something else the search goes on right behind its opening, so that an
-        // unclosed `${{` in front does not hide a reference.
-        at = name.map_or(inner, |_| end + "}}".len());
-        found.extend(name.map(|name| SecretReference { from, to: at, name }));
-    }
-    found
-}
-
-fn is_name(name: &str) -> bool {
-    !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"_-".contains(&b))
-}
-
-fn each_text(value: &Value, see: &mut dyn FnMut(&str)) {
-    match value {
-        Value::String(text) => see(text),
-        Value::Array(items) => items.iter().for_each(|item| each_text(item, see)),
-        Value::Object(object) => object.values().for_each(|item| each_text(item, see)),
-        Value::Null | Value::Bool(_) | Value::Number(_) => (),
     }
 }
 
@@ -359,5 +335,16 @@ mod tests {
         assert_eq!(masker.start("3cret0123"), 5);
         assert_eq!(masker.start("ret s3cret 123"), 10);
         assert_eq!(SecretMasker::default().start("abc"), 0);
+    }
+
+    #[test]
+    fn escaped_and_unnamed_references_stay_text() {
+        let all = FixedSecrets::new(&[("A", "aaaa"), ("B", "bbbb")]);
+        let named = NamedSecrets::named_in(&json!("${{ secrets.A }}"), all);
+        let input =
+            r"${{secrets.A}} ${{\secrets.A}} ${{\\secrets.A}} ${{secrets.B}} ${{\secrets.B}}";
+        let sent = r"aaaa ${{secrets.A}} ${{\secrets.A}} ${{secrets.B}} ${{\secrets.B}}";
+        let resolved = SecretResolver::new(&named, &LiteralInput::None).text("env", input);
+        assert_eq!(resolved, Ok((sent.to_owned(), true)));
     }
 }

@@ -1,6 +1,7 @@
 //! Records as bytes: the format's number, a space, and JSON.
 
 use std::io::Write;
+use std::sync::Arc;
 
 use serde_json::Value;
 
@@ -45,6 +46,8 @@ pub enum Record {
     Value(Value),
     /// See [`Payload`].
     Payload(Payload),
+    /// The value that a [`Payload::Blob`] refers to.
+    Blob(Arc<Value>),
     /// See [`Artifact`].
     Artifacts(Vec<Artifact>),
     /// See [`RoundFailure`].
@@ -232,6 +235,9 @@ impl Record {
         }
     }
 
+    /// Precedes a blob's name in the stored form of a record that was moved to that blob.
+    pub const IN_BLOB: &[u8] = b"8 blob:";
+
     /// Encodes as the format's number, a space, and JSON.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(ENCODED_BYTES);
@@ -249,6 +255,7 @@ impl Record {
             Self::Claim(record) => serde_json::to_writer(out, record),
             Self::Value(record) => serde_json::to_writer(out, record),
             Self::Payload(record) => serde_json::to_writer(out, record),
+            Self::Blob(record) => serde_json::to_writer(out, &**record),
             Self::Artifacts(record) => serde_json::to_writer(out, record),
             Self::Failure(record) => serde_json::to_writer(out, record),
             Self::Log(record) => serde_json::to_writer(out, record),
@@ -272,6 +279,13 @@ impl Record {
     /// Decodes what [`Record::encode`] wrote under `key`.
     pub fn decode(key: &Key, bytes: &[u8]) -> Result<Self, DecodeError> {
         let malformed = |reason: String| DecodeError::Malformed { field: key.field(), reason };
+        if let Some(blob) = bytes.strip_prefix(Self::IN_BLOB) {
+            return Err(malformed(format!(
+                "blob `{}` is missing or damaged; check that all processes share one `--blobs` \
+                 folder",
+                String::from_utf8_lossy(blob)
+            )));
+        }
         let (found, json) = split_format(key, bytes)
             .ok_or_else(|| malformed("it does not start with its format's number".to_owned()))?;
         if found > FORMAT {
@@ -300,6 +314,7 @@ impl Record {
             | Key::Request(..)
             | Key::Receipt(..)
             | Key::Signal(_) => serde_json::from_slice(json).map(Self::Payload),
+            Key::Blob(..) => serde_json::from_slice(json).map(|it| Self::Blob(Arc::new(it))),
             Key::Signals => serde_json::from_slice(json).map(Self::Signals),
             Key::Effects(_) => serde_json::from_slice(json).map(Self::Effects),
             Key::Artifacts(_) => serde_json::from_slice(json).map(Self::Artifacts),

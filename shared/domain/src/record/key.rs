@@ -44,6 +44,8 @@ pub enum Key {
     Signal(u32),
     /// What the step gave, in one round.
     Output(StepId, u32),
+    /// The JSON in a task's blob, by its SHA-256. It is read like a record, but never written.
+    Blob(TaskId, String),
     /// A task result set by a handler or by the plan's `output`, numbered from 1.
     Result(u32),
     /// The queues to which the result is published.
@@ -92,6 +94,15 @@ pub enum Key {
 }
 
 impl Key {
+    /// Precedes a blob's name in the field name of [`Key::Blob`].
+    pub const BLOB_PREFIX: &str = "blob/";
+
+    /// Returns the key of the blob with this name.
+    pub fn blob(name: &str) -> Option<Self> {
+        let (task, sha256) = name.split_once('/')?;
+        Some(Self::Blob(TaskId::parse(task).ok()?, sha256.to_owned()))
+    }
+
     /// True for records that are never changed once written.
     pub fn is_immutable(&self) -> bool {
         match self {
@@ -105,6 +116,7 @@ impl Key {
             | Self::ModifiedInput(..)
             | Self::Card(..)
             | Self::Output(..)
+            | Self::Blob(..)
             | Self::Result(_)
             | Self::Failure(_)
             | Self::Input(_)
@@ -139,10 +151,10 @@ impl Key {
         }
     }
 
-    /// Gives whose record it is, if it is another task's.
+    /// Returns the task of a record that this task's header says nothing about.
     pub fn other_task(&self) -> Option<&TaskId> {
         match self {
-            Self::AncestorGate(task) => Some(task),
+            Self::AncestorGate(task) | Self::Blob(task, _) => Some(task),
             _ => None,
         }
     }
@@ -182,6 +194,7 @@ impl Key {
             Self::ModifiedInput(step, number) => numbered("modified/", step, *number),
             Self::Card(step, round) => numbered("card/", step, *round),
             Self::Output(step, round) => numbered("out/", step, *round),
+            Self::Blob(task, sha256) => format!("{}{task}/{sha256}", Self::BLOB_PREFIX),
             Self::Artifacts(step) => ["files/", step.as_str()].concat(),
             Self::Result(number) => format!("result/{number}"),
             Self::Failure(round) => format!("failure/{round}"),

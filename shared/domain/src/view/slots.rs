@@ -87,6 +87,7 @@ fn slot_position(key: &Key) -> SlotPosition<'_> {
         | Key::ModifiedInput(..)
         | Key::Card(..)
         | Key::Output(..)
+        | Key::Blob(..)
         | Key::Result(_)
         | Key::ResultQueues
         | Key::Input(_)

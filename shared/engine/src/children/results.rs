@@ -1,6 +1,9 @@
 //! What the children of a step have given, in the order of their places.
 
+use std::sync::Arc;
+
 use serde_json::{Value, json};
+use standfast_domain::decide::join_output;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::json::OUTPUT_INLINE_BYTES_MAX;
 use standfast_domain::outcome::Payload;
@@ -8,11 +11,17 @@ use standfast_domain::record::{
     CHILDREN_CHUNK, ChildNotice, ChildOutcomes, ChildPosition, ChildrenState, Key, Record,
     TaskOutcome,
 };
+use standfast_expressions::json_bytes;
 
+use crate::ports::StoreError;
 use crate::{Engine, EngineError};
 
 /// Children whose results are read at a time.
 const PAGE: u32 = 100;
+/// Bytes of results that a page should have. Pages grow towards [`PAGE`] while they are smaller.
+const PAGE_BYTES: usize = 4 * 1024 * 1024;
+/// Bytes of all results in a step's output: as much as any other output may have.
+const RESULTS_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// One child as its parent knows it.
 #[derive(Clone, Debug, PartialEq)]
@@ -152,28 +161,78 @@ impl Engine {
         Ok(results)
     }
 
-    /// Gives what the children of a step have given, for its output; `None` if that is too large.
-    pub(super) async fn collect_results(
+    /// Builds the output of a step whose children have joined, and stores it if it is large.
+    pub(super) async fn joined_output(
         &self,
         task: &TaskId,
         step: &StepId,
         children: &ChildrenState,
-    ) -> Result<Option<Vec<Value>>, EngineError> {
+    ) -> Result<Payload, EngineError> {
+        let output = match self.collect_results(task, step, children).await? {
+            Ok(results) => join_output(children, Some(results)),
+            // The step still succeeds: only an expression that reads the results fails.
+            Err(why) => {
+                let mut output = join_output(children, None);
+                output["results_omitted"] = why.into();
+                output
+            }
+        };
+        let json = output.to_string();
+        if json.len() <= OUTPUT_INLINE_BYTES_MAX {
+            return Ok(Payload::Inline(output));
+        }
+        let blobs = self.core.large_records.blobs()?;
+        let blob = blobs.put(task, json.into()).await.map_err(StoreError::from)?;
+        Ok(Payload::Blob { name: blob.name, bytes: blob.bytes, sha256: blob.sha256 })
+    }
+
+    /// Returns the results of a step's children. The inner error says why they are unavailable.
+    async fn collect_results(
+        &self,
+        task: &TaskId,
+        step: &StepId,
+        children: &ChildrenState,
+    ) -> Result<Result<Vec<Value>, String>, EngineError> {
         let (mut results, mut bytes) = (Vec::new(), 0);
-        let mut from = 0;
+        let (mut from, mut page) = (0, PAGE / 10);
         while from < children.total {
-            let to = children.total.min(from + PAGE);
-            for child in self.children_page(task, step, from..to).await? {
-                let value = result(child, children.detached > 0);
-                bytes += value.to_string().len();
-                if bytes > OUTPUT_INLINE_BYTES_MAX / 2 {
-                    return Ok(None);
-                }
+            let (to, bytes_before) = (children.total.min(from + page), bytes);
+            for mut child in self.children_page(task, step, from..to).await? {
+                let output = match child.output.take() {
+                    Some(Payload::Blob { name, .. }) => match self.blob_value(task, &name).await? {
+                        None => return Ok(Err(format!("blob `{name}` is missing or damaged"))),
+                        output => output,
+                    },
+                    Some(Payload::Inline(output)) => Some(output),
+                    None => None,
+                };
+                let value = result(child, output, children.detached > 0);
+                bytes += json_bytes(&value);
                 results.push(value);
+                if bytes > RESULTS_BYTES_MAX {
+                    return Ok(Err(format!(
+                        "the first {} of {} results have {bytes} bytes, and the limit is \
+                         {RESULTS_BYTES_MAX}; return less from each child task, or list them with \
+                         `standfast children {task} {step}`",
+                        results.len(),
+                        children.total
+                    )));
+                }
+            }
+            if bytes - bytes_before < PAGE_BYTES {
+                page = PAGE.min(2 * page);
             }
             from = to;
         }
-        Ok(Some(results))
+        Ok(Ok(results))
+    }
+
+    async fn blob_value(&self, task: &TaskId, name: &str) -> Result<Option<Value>, EngineError> {
+        let found = self.read(task, Key::blob(name).as_slice()).await?;
+        Ok(match found.into_values().flatten().next() {
+            Some(Record::Blob(value)) => Some(Arc::unwrap_or_clone(value)),
+            _ => None,
+        })
     }
 }
 
@@ -182,14 +241,12 @@ fn position(step: &StepId, index: u32, outcomes: &ChildOutcomes) -> ChildPositio
 }
 
 /// Shows a child as templates of its parent read it.
-fn result(child: ChildResult, is_detached: bool) -> Value {
+fn result(child: ChildResult, output: Option<Value>, is_detached: bool) -> Value {
     let unended = if is_detached { "started" } else { "open" };
     let status = child.outcome.map_or(unended.to_owned(), |outcome| outcome.to_string());
     let mut result = json!({ "task": child.task, "status": status });
-    match child.output {
-        Some(Payload::Inline(output)) => result["output"] = output,
-        Some(Payload::Blob { bytes, .. }) => result["output_bytes"] = bytes.into(),
-        None => {}
+    if let Some(output) = output {
+        result["output"] = output;
     }
     if let Some(message) = child.notice.and_then(|notice| notice.message) {
         result["error"] = Value::String(message);

@@ -166,8 +166,7 @@ impl ClaimService {
         match report {
             OutcomeReport::Failed { class, message, retry_after, output, cost, effect, error } => {
                 let effect = Box::pin(self.effect_end(task, effect)).await?;
-                let small = serde_json::to_vec(&output).map_or(0, |bytes| bytes.len());
-                let output = if small <= OUTPUT_INLINE_BYTES_MAX { output } else { Value::Null };
+                let (message, output) = limit_failure_output(message, output);
                 // A wait beyond what timers may take has no date that can be shown.
                 let retry_after = retry_after.map(|wait| wait.min(SPAN_MAX));
                 let failure = Failure { class, message, retry_after, output, effect, error };
@@ -215,8 +214,10 @@ impl ClaimService {
         let bytes = serde_json::to_vec(&value).expect("values are JSON");
         if bytes.len() > OUTPUT_BYTES_MAX {
             let size = bytes.len();
-            let error = format!("its {name} has {size} bytes; at most {OUTPUT_BYTES_MAX} are kept");
-            return Ok(Err(error));
+            return Ok(Err(format!(
+                "its {name} has {size} bytes; at most {OUTPUT_BYTES_MAX} are kept, so store the \
+                 data as an artifact"
+            )));
         }
         self.store_payload(task, value, bytes).await.map(Ok)
     }
@@ -275,6 +276,19 @@ impl ClaimService {
             .map_err(|error| StoreError::Unavailable(error.to_string()))?;
         Ok(Payload::Blob { name: kept.name, bytes: kept.bytes, sha256: kept.sha256 })
     }
+}
+
+/// Drops a failure's output if it is too large for its record, and says so in the message.
+fn limit_failure_output(message: String, output: Value) -> (String, Value) {
+    let bytes = standfast_expressions::json_bytes(&output);
+    if bytes <= OUTPUT_INLINE_BYTES_MAX {
+        return (message, output);
+    }
+    let note = format!(
+        "its output of {bytes} bytes was not stored: the limit for a failure is \
+         {OUTPUT_INLINE_BYTES_MAX}, so write details to the log"
+    );
+    (format!("{message} ({note})"), Value::Null)
 }
 
 fn report_fault(artifacts: &[Artifact], checkpoint: Option<&str>) -> Option<String> {

@@ -15,7 +15,7 @@ const VIEWS_MAX: usize = 4_096;
 /// loaded anew, piece by piece.
 const RECORDS_MAX: usize = 65_536;
 /// Bytes of large records in all of them, as stored; in memory they are some times that.
-const LARGE_BYTES_MAX: usize = 16 * 1024 * 1024;
+pub(super) const LARGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Bytes from which a record counts as large: plans' inputs and outputs, not what each step has.
 const LARGE_RECORD_BYTES_MIN: usize = 1024;
 

@@ -4,6 +4,7 @@
 //! corrected since, or given anew in a later round, says nothing about what is to be undone.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde_json::{Value, json};
 use standfast_domain::error::DecideError;
@@ -14,13 +15,17 @@ use standfast_expressions::{ArtifactValues, EvaluationContext, References, StepV
 
 use super::{failure_value, status_word};
 
+/// Bytes of large outputs that one step's expressions may refer to. All are in memory at once.
+const READ_BYTES_MAX: u64 = 256 * 1024 * 1024;
+
 /// Reads what expressions refer to; for the undo of an effect as of its confirmation.
+/// The inner error says that they refer to too much data.
 pub(super) fn context(
     view: &View,
     references: &References,
     round: u32,
     undo_of: Option<&UndoOf>,
-) -> Result<EvaluationContext, DecideError> {
+) -> Result<Result<EvaluationContext, String>, DecideError> {
     let confirmation = undo_of.map(|of| of.confirmation);
     let steps: Vec<StepId> =
         references.steps.iter().filter_map(|name| StepId::new(name.as_str()).ok()).collect();
@@ -45,9 +50,14 @@ pub(super) fn context(
         outputs.insert(step.clone(), key(known.unwrap_or(last)));
     }
     view.require(outputs.values().cloned())?;
+    let large_outputs = match large_outputs(view, &outputs)? {
+        Ok(outputs) => outputs,
+        Err(message) => return Ok(Err(message)),
+    };
     let meta = view.meta()?;
-    Ok(EvaluationContext {
+    Ok(Ok(EvaluationContext {
         input: task_input(view, confirmation)?,
+        large_outputs,
         steps: step_views(view, &steps, &outputs)?,
         artifacts: artifact_views(view, &files)?,
         plan_dir: meta.plan_dir.clone(),
@@ -60,7 +70,35 @@ pub(super) fn context(
             let value = parent.item.as_ref()?;
             Some(json!({ "value": value, "index": parent.position.index }))
         }),
-    })
+    }))
+}
+
+/// Loads the outputs that are stored in blobs, leaving out those whose blob is lost.
+fn large_outputs(
+    view: &View,
+    outputs: &BTreeMap<StepId, Key>,
+) -> Result<Result<BTreeMap<String, Arc<Value>>, String>, DecideError> {
+    let (mut blobs, mut total) = (Vec::new(), 0);
+    for (step, key) in outputs {
+        if let Some(Record::Payload(Payload::Blob { name, bytes, .. })) = view.get(key)? {
+            blobs.extend(Key::blob(name).map(|key| (step, key)));
+            total += bytes;
+        }
+    }
+    if total > READ_BYTES_MAX {
+        return Ok(Err(format!(
+            "the outputs that it reads have {total} bytes, and the limit is {READ_BYTES_MAX}; read \
+             them in separate steps, or pass the data as artifacts"
+        )));
+    }
+    view.require(blobs.iter().map(|(_, key)| key.clone()))?;
+    let mut values = BTreeMap::new();
+    for (step, key) in blobs {
+        if let Some(Record::Blob(value)) = view.get(&key)? {
+            values.insert(step.to_string(), value.clone());
+        }
+    }
+    Ok(Ok(values))
 }
 
 /// Gives the task's input, as a person has last corrected it.

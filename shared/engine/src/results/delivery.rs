@@ -7,6 +7,7 @@ use standfast_domain::ids::{Principal, TaskId};
 use standfast_domain::record::{Payload, ResultRecipient};
 use standfast_domain::results::ResultStatus;
 use standfast_domain::view::View;
+use standfast_expressions::json_bytes;
 
 use super::TaskResult;
 use crate::outbox::{OutgoingMessage, Recipient};
@@ -14,6 +15,8 @@ use crate::{Engine, EngineError};
 
 /// Hex digits of the digest in a message ID. It only distinguishes the results of one task.
 const DIGEST_CHARS: usize = 16;
+/// Bytes of a plan's evaluated `output` that are sent in a message, well within a broker's limit.
+const MESSAGE_RESULT_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 impl Engine {
     /// Delivers the task's current result, returning the message to publish if there is one.
@@ -60,7 +63,12 @@ fn body(task: &TaskId, result: TaskResult) -> Option<Value> {
         ResultStatus::Completed(Payload::Blob { bytes, .. }) => {
             return Some(too_large(task, bytes));
         }
-        ResultStatus::Completed(Payload::Inline(output)) => ("completed", "output", output),
+        ResultStatus::Completed(Payload::Inline(output)) => match json_bytes(&output) {
+            bytes if bytes > MESSAGE_RESULT_BYTES_MAX => {
+                return Some(too_large(task, bytes as u64));
+            }
+            _ => ("completed", "output", output),
+        },
         ResultStatus::Failed(error) => ("failed", "error", json!(error)),
         ResultStatus::Cancelled(error) => ("cancelled", "error", json!(error)),
         ResultStatus::Blocked(error) => ("blocked", "error", json!(error)),

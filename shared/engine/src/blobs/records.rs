@@ -1,0 +1,165 @@
+//! Keeps large records in blobs, invisibly to the code that reads and writes them.
+//!
+//! The store holds only the blob's name. The domain still sees whole values, so digests, approvals
+//! and forks work the same at every size.
+
+use std::borrow::Cow;
+use std::sync::{Arc, OnceLock};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use sha2::{Digest, Sha256};
+use standfast_domain::commit::{Commit, CommitId, CommitResult, IndexScope, Scope, StoredRecord};
+use standfast_domain::ids::TaskId;
+use standfast_domain::json::{OUTPUT_INLINE_BYTES_MAX, PLAN_BYTES_MAX};
+use standfast_domain::record::{FIRST_FORMAT, Key, Record};
+use standfast_domain::time::Time;
+
+use super::{BlobError, BlobStore};
+use crate::ports::{IndexRange, LoadRequest, Store, StoreError, StoreHealth};
+
+/// Bytes of an input or result that stays in the store: an inline output and its envelope.
+const VALUE_BYTES_MAX: usize = OUTPUT_INLINE_BYTES_MAX + 64;
+/// Bytes of a task's or step's definition that stays in the store. These are read often, so only
+/// data from run time moves them out, never a submitted plan.
+const DEFINITION_BYTES_MAX: usize = 2 * PLAN_BYTES_MAX;
+
+/// A store that moves large records to blobs, and serves [`Key::Blob`].
+pub(crate) struct BlobBackedStore {
+    store: Arc<dyn Store>,
+    /// Set after the engine has started, because opening the blobs needs the installation's ID.
+    blobs: OnceLock<BlobStore>,
+}
+
+impl BlobBackedStore {
+    pub fn new(store: Arc<dyn Store>) -> Self {
+        Self { store, blobs: OnceLock::new() }
+    }
+
+    pub fn attach(&self, blobs: &BlobStore) {
+        self.blobs.get_or_init(|| blobs.clone());
+    }
+
+    pub fn blobs(&self) -> Result<&BlobStore, StoreError> {
+        let error = || StoreError::Unavailable("this process has not opened the blobs".to_owned());
+        self.blobs.get().ok_or_else(error)
+    }
+
+    /// Returns `None` for a missing or damaged blob, which must not fail other tasks' reads.
+    async fn read(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
+        match self.blobs()?.get(name).await {
+            Ok(bytes) => Ok(name.ends_with(&hex::encode(Sha256::digest(&bytes))).then_some(bytes)),
+            Err(BlobError::Missing(_)) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Replaces references by their records. [`Record::decode`] reports one that remains.
+    async fn restore(&self, records: &mut [Option<StoredRecord>]) -> Result<(), StoreError> {
+        for record in records.iter_mut().flatten() {
+            let Some(name) = record.bytes.strip_prefix(Record::IN_BLOB) else { continue };
+            let name = String::from_utf8_lossy(name).into_owned();
+            if let Some(bytes) = Box::pin(self.read(&name)).await? {
+                record.bytes = bytes.into();
+            }
+        }
+        Ok(())
+    }
+
+    async fn move_out(&self, commits: &mut [Commit]) -> Result<(), StoreError> {
+        for commit in commits {
+            let Scope::Task(task) = &commit.scope else { continue };
+            for write in &mut commit.writes {
+                if is_large(write)
+                    && let Some(bytes) = write.1.take()
+                {
+                    let blob = self.blobs()?.put(task, bytes.into()).await?;
+                    write.1 = Some([Record::IN_BLOB, blob.name.as_bytes()].concat());
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Only immutable records move, because a blob is not removed before its task.
+fn is_large((field, bytes): &(String, Option<Vec<u8>>)) -> bool {
+    let bytes = bytes.as_ref().map_or(0, Vec::len);
+    bytes > VALUE_BYTES_MAX
+        && match field.split('/').next() {
+            Some("with" | "check" | "out" | "result") => true,
+            Some("meta" | "def" | "input" | "inherited") => bytes > DEFINITION_BYTES_MAX,
+            _ => false,
+        }
+}
+
+impl From<BlobError> for StoreError {
+    fn from(error: BlobError) -> Self {
+        Self::Unavailable(error.to_string())
+    }
+}
+
+#[async_trait]
+impl Store for BlobBackedStore {
+    async fn load(
+        &self,
+        loads: &[LoadRequest],
+    ) -> Result<(Time, Vec<Vec<Option<StoredRecord>>>), StoreError> {
+        let (now, mut loaded) = self.store.load(loads).await?;
+        for (load, records) in loads.iter().zip(&mut loaded) {
+            self.restore(records).await?;
+            for (field, record) in load.fields.iter().zip(records) {
+                let Some(name) = field.strip_prefix(Key::BLOB_PREFIX) else { continue };
+                *record = Box::pin(self.read(name)).await?.map(|json| StoredRecord {
+                    version: CommitId(0),
+                    bytes: [format!("{FIRST_FORMAT} ").as_bytes(), &json].concat(),
+                });
+            }
+        }
+        Ok((now, loaded))
+    }
+
+    async fn commit(&self, commits: &[Commit]) -> Result<(Time, Vec<CommitResult>), StoreError> {
+        let mut commits = Cow::Borrowed(commits);
+        if commits.iter().any(|commit| commit.writes.iter().any(is_large)) {
+            Box::pin(self.move_out(commits.to_mut())).await?;
+        }
+        let (now, mut results) = self.store.commit(&commits).await?;
+        for result in &mut results {
+            self.restore(&mut result.records).await?;
+        }
+        Ok((now, results))
+    }
+
+    async fn read_events(
+        &self,
+        scope: &Scope,
+        from: u64,
+        limit: usize,
+    ) -> Result<Vec<Vec<u8>>, StoreError> {
+        self.store.read_events(scope, from, limit).await
+    }
+
+    async fn read_ranges(&self, ranges: &[IndexRange]) -> Result<Vec<Vec<String>>, StoreError> {
+        self.store.read_ranges(ranges).await
+    }
+
+    async fn count_entries(
+        &self,
+        indexes: &[(IndexScope, String)],
+    ) -> Result<Vec<u64>, StoreError> {
+        self.store.count_entries(indexes).await
+    }
+
+    async fn erase(&self, task: &TaskId, limit: usize) -> Result<bool, StoreError> {
+        self.store.erase(task, limit).await
+    }
+
+    async fn now(&self) -> Result<Time, StoreError> {
+        self.store.now().await
+    }
+
+    async fn health(&self) -> Result<StoreHealth, StoreError> {
+        self.store.health().await
+    }
+}
