@@ -4,16 +4,20 @@
 //! indexes from the oldest entry on, over all partitions. Entries are hints: a task is given at
 //! the entry of its oldest hold that the filters take, if that is still open, and so only once.
 
+mod sources;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use standfast_domain::commit::IndexScope;
-use standfast_domain::hold::HoldReason;
-use standfast_domain::ids::{Partition, TaskId};
-use standfast_domain::index::{held_index, held_member, parse_held_member, task_member, time_key};
+use standfast_domain::hold::{Hold, HoldReason};
+use standfast_domain::ids::TaskId;
+use standfast_domain::index::{held_member, parse_held_member, task_member, time_key};
+use standfast_domain::permissions::{Permission, TaskPrincipals};
 use standfast_domain::record::Key;
 use standfast_domain::time::Time;
 use standfast_engine::ports::{BATCH_MAX, IndexRange};
 
+use self::sources::HoldSource;
 use crate::auth::Caller;
 use crate::problems::ApiError;
 use crate::task_filter::{
@@ -23,11 +27,17 @@ use crate::task_filter::{
 use crate::task_records::{self, TASK_RECORD_KEYS, TaskRecords, TaskSummary};
 use crate::{Api, present, task_summary};
 
+/// Ranges that one call reads: one index in every partition.
+const RANGES_MAX: usize = 64;
+
 /// Which holds are looked for.
 struct HoldMatcher<'a> {
     reasons: &'a [HoldReason],
     /// Holds that began later are too young.
     since_max: Option<Time>,
+    /// If set, only holds that this caller can answer.
+    addressee: Option<&'a Caller>,
+    sources: Vec<HoldSource>,
 }
 
 /// Gives a page from an entry on; and the entry to go on from, if there may be more.
@@ -38,15 +48,51 @@ pub(crate) async fn page(
     place: String,
     limit: usize,
 ) -> Result<(Vec<TaskSummary>, Option<String>), ApiError> {
+    let wanted = hold_matcher(api, holds, None).await?;
+    matching_page(api, caller, (filter, &wanted), place, limit).await
+}
+
+/// Like [`page`], for the holds that the caller can answer.
+pub(crate) async fn inbox_page(
+    api: &Api,
+    caller: &Caller,
+    (filter, holds): (&TaskFilter, &HoldFilter),
+    place: String,
+    limit: usize,
+) -> Result<(Vec<TaskSummary>, Option<String>), ApiError> {
+    let wanted = hold_matcher(api, holds, Some(caller)).await?;
+    matching_page(api, caller, (filter, &wanted), place, limit).await
+}
+
+/// True if a hold waits for a person, and the caller can be that one.
+pub(crate) fn is_for(caller: &Caller, base: &TaskRecords, hold: &Hold) -> bool {
+    if hold.reason.facts().ended_by.is_some() {
+        return false;
+    }
+    match hold.asked.is_empty() {
+        true => {
+            let people = TaskPrincipals::of(&base.meta.owner, &base.meta);
+            caller.identity.has_task_permission(Permission::Answer, &people)
+        }
+        false => hold.asked.iter().any(|one| caller.identity.matches(one)),
+    }
+}
+
+async fn matching_page(
+    api: &Api,
+    caller: &Caller,
+    (filter, wanted): (&TaskFilter, &HoldMatcher<'_>),
+    place: String,
+    limit: usize,
+) -> Result<(Vec<TaskSummary>, Option<String>), ApiError> {
     if !place.is_empty() {
         parse_held_member(&place).ok_or_else(ApiError::bad_cursor)?;
     }
-    let wanted = hold_matcher(api, holds).await?;
     let mut page =
         HeldTaskPage { limit, room: CANDIDATES_MAX, last_read: place, ..HeldTaskPage::default() };
     let mut each = first_round_size(limit);
     let more = loop {
-        let (members, threshold) = read_next_entries(api, &wanted, &page.last_read, each).await?;
+        let (members, threshold) = read_next_entries(api, wanted, &page.last_read, each).await?;
         if page.fill(api, caller, filter, &members).await? {
             break true;
         }
@@ -64,7 +110,11 @@ pub(crate) async fn page(
     Ok((given, Some(page.last_read).filter(|_| more)))
 }
 
-async fn hold_matcher<'a>(api: &Api, holds: &'a HoldFilter) -> Result<HoldMatcher<'a>, ApiError> {
+async fn hold_matcher<'a>(
+    api: &Api,
+    holds: &'a HoldFilter,
+    addressee: Option<&'a Caller>,
+) -> Result<HoldMatcher<'a>, ApiError> {
     let HoldFilter { reasons, older_ms, as_of } = holds;
     let as_of = match as_of {
         Some(time) => Some(*time),
@@ -72,7 +122,13 @@ async fn hold_matcher<'a>(api: &Api, holds: &'a HoldFilter) -> Result<HoldMatche
         None => Some(api.engine().now().await?),
     };
     let since_max = as_of.map(|time| Time(time.0.saturating_sub_unsigned(*older_ms)));
-    Ok(HoldMatcher { reasons, since_max })
+    let sources = match addressee {
+        Some(caller) => {
+            sources::by_addressee(api.engine().store(), &caller.identity, reasons).await?
+        }
+        None => sources::by_reason(reasons),
+    };
+    Ok(HoldMatcher { reasons, since_max, addressee, sources })
 }
 
 impl HoldMatcher<'_> {
@@ -92,6 +148,7 @@ impl HoldMatcher<'_> {
             Some((Some(&live.step), hold))
         });
         let open = own.chain(of_steps).filter(|(_, hold)| self.matches(hold.reason, hold.since));
+        let open = open.filter(|(_, hold)| self.addressee.is_none_or(|it| is_for(it, base, hold)));
         open.map(|(step, hold)| held_member(hold.since, &base.task, step)).min()
     }
 }
@@ -190,7 +247,7 @@ impl HeldTaskPage {
     }
 }
 
-/// Reads the next entries of all partitions and reasons and merges them up to where all are
+/// Reads the next entries of all sources and merges them up to where all are
 /// known; gives that place, or nothing if there is no more.
 async fn read_next_entries(
     api: &Api,
@@ -200,11 +257,12 @@ async fn read_next_entries(
 ) -> Result<(Vec<String>, Option<String>), ApiError> {
     let before = wanted.since_max.map(|max| time_key(Time(max.0.saturating_add(1))));
     let mut pages = Vec::new();
-    for reason in wanted.reasons {
-        let ranges: Vec<IndexRange> = Partition::all()
-            .map(|partition| IndexRange {
-                index_scope: IndexScope::Partition(partition),
-                index: held_index(*reason),
+    for sources in wanted.sources.chunks(RANGES_MAX) {
+        let ranges: Vec<IndexRange> = sources
+            .iter()
+            .map(|source| IndexRange {
+                index_scope: IndexScope::Partition(source.partition),
+                index: source.index.clone(),
                 after: after.to_owned(),
                 before: before.clone(),
                 limit: each,
@@ -213,7 +271,13 @@ async fn read_next_entries(
             .collect();
         pages.extend(api.engine().store().read_ranges(&ranges).await?);
     }
-    Ok(merge(pages, each))
+    let mut included = BTreeSet::new();
+    for (source, page) in wanted.sources.iter().zip(&pages) {
+        included.extend(page.iter().filter(|member| source.includes(member)).cloned());
+    }
+    let (mut members, threshold) = merge(pages, each);
+    members.retain(|member| included.contains(member));
+    Ok((members, threshold))
 }
 
 /// Merges pages of `each` members, oldest first, up to the oldest of the last members of full

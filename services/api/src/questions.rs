@@ -7,7 +7,6 @@ use serde_json::{Value, json};
 use standfast_domain::decide::question;
 use standfast_domain::hold::{Hold, HoldReason};
 use standfast_domain::ids::StepId;
-use standfast_domain::permissions::{Permission, TaskPrincipals};
 use standfast_domain::plan::{LiteralInput, OnExpiry, Uses};
 use standfast_domain::record::{AskState, Definition, Key, Record, StepState, StepStatus};
 use standfast_domain::time::Time;
@@ -19,6 +18,7 @@ use standfast_protocol::tasks::TaskQuery;
 
 use crate::auth::{Authorized, AuthorizedTask, Caller, required};
 use crate::extract::{self, PathParams};
+use crate::held_tasks::is_for;
 use crate::problems::ApiError;
 use crate::task_filter::TaskFilter;
 use crate::task_records::{self, TaskRecords, TaskSummary};
@@ -131,7 +131,8 @@ pub(crate) async fn inbox(
     holds.reasons.retain(|reason| reason.facts().ended_by.is_none());
     let holds = filter.holds.as_ref().expect("they were there");
     let place = place.unwrap_or_default();
-    let (tasks, last) = held_tasks::page(&api, &caller, (&filter, holds), place, limit).await?;
+    let (tasks, last) =
+        held_tasks::inbox_page(&api, &caller, (&filter, holds), place, limit).await?;
     let mut items = Vec::new();
     for summary in &tasks {
         items.extend(waiting_for(&api, &caller, summary).await?);
@@ -171,20 +172,6 @@ async fn waiting_for(
         items.push(item(Some(&live.step), hold, question));
     }
     Ok(items)
-}
-
-/// True if a hold waits for a person, and the caller can be that one.
-fn is_for(caller: &Caller, base: &TaskRecords, hold: &Hold) -> bool {
-    if hold.reason.facts().ended_by.is_some() {
-        return false;
-    }
-    match hold.asked.is_empty() {
-        true => {
-            let people = TaskPrincipals::of(&base.meta.owner, &base.meta);
-            caller.identity.has_task_permission(Permission::Answer, &people)
-        }
-        false => hold.asked.iter().any(|one| caller.identity.matches(one)),
-    }
 }
 
 /// Reads the input of a step that is asked about, templates resolved.

@@ -1,5 +1,7 @@
 //! Listing: filters, pages while tasks come and change, cursors that belong elsewhere.
 
+mod inbox;
+
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};

@@ -1,0 +1,65 @@
+//! The inbox reads only the tasks that concern its caller.
+
+use serde_json::{Value, json};
+use standfast_domain::commit::{IndexChange, Scope};
+use standfast_domain::ids::TaskId;
+use standfast_domain::index::{ASKED, ASKED_OPERATORS};
+use standfast_engine::ports::{IndexRange, Store};
+use standfast_engine::tokens::Role;
+
+use crate::tests::{TestApi, request};
+
+fn asking(owner: &str, approvals: &[Value]) -> Value {
+    let step = |(n, it)| json!({ "id": format!("s{n}"), "uses": "echo", "approval": it });
+    let steps: Vec<Value> = approvals.iter().enumerate().map(step).collect();
+    json!({ "kind": "k", "owner": owner, "steps": steps })
+}
+
+/// Returns the number of items in an inbox, and of the records that were read for it.
+async fn inbox(world: &TestApi, role: Role, who: &str) -> (usize, usize) {
+    let token = format!("Bearer {}", world.token(role, who).await);
+    let before = world.store.records();
+    let page = world.send(request("GET", "/v1/inbox", &[("authorization", &token)], "")).await;
+    assert!(page.json()["next_cursor"].is_null());
+    (page.json()["items"].as_array().unwrap().len(), world.store.records() - before)
+}
+
+#[tokio::test]
+async fn holds_for_other_approvers_are_not_read() {
+    let world = TestApi::open().await;
+    let plan = asking("user:olga", &[json!({ "by": ["user:ana"] })]);
+    futures::future::join_all((0..100).map(|_| world.submit(&plan))).await;
+    let both = [json!({ "by": ["user:ana"] }), json!({ "by": ["user:ben"] })];
+    world.submit(&asking("user:olga", &both)).await;
+    for (role, who, expected) in [
+        (Role::Admin, "user:root", 0),
+        (Role::Publisher, "user:olga", 0),
+        (Role::Participant, "user:ben", 1),
+    ] {
+        let (items, records) = inbox(&world, role, who).await;
+        assert!(items == expected && records < 50, "{who}: {items} items, {records} records");
+    }
+}
+
+#[tokio::test]
+async fn holds_for_other_owners_are_not_read() {
+    let world = TestApi::open().await;
+    let plan = asking("user:olga", &[json!({})]);
+    futures::future::join_all((0..100).map(|_| world.submit(&plan))).await;
+    world.submit(&asking("user:ben", &[json!({})])).await;
+    for (who, expected) in [("user:eve", 0), ("user:ben", 1)] {
+        let (items, records) = inbox(&world, Role::Publisher, who).await;
+        assert!(items == expected && records < 50, "{who}: {items} items, {records} records");
+    }
+}
+
+#[tokio::test]
+async fn a_hold_from_before_the_addressee_indexes_is_found() {
+    let world = TestApi::open().await;
+    let task = TaskId::parse(&world.submit(&asking("user:ben", &[json!({})])).await).unwrap();
+    let range = IndexRange::first_page(task.partition(), ASKED);
+    let member = world.store.read_ranges(&[range]).await.unwrap().remove(0).remove(0);
+    let removed = [ASKED, ASKED_OPERATORS].map(|it| IndexChange::remove((it, member.as_str())));
+    world.api.engine().change_indexes(Scope::Task(task), removed.into()).await.unwrap();
+    assert_eq!(inbox(&world, Role::Publisher, "user:ben").await.0, 1);
+}
