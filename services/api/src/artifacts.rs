@@ -10,7 +10,7 @@ use serde::Deserialize;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::outcome::Artifact;
 use standfast_domain::permissions::Permission;
-use standfast_domain::record::{Key, Record};
+use standfast_domain::record::{Key, LIST_CHUNK, Record};
 use standfast_protocol::artifacts::{ArtifactPage, ArtifactView};
 use standfast_protocol::headers::OCTETS;
 use standfast_protocol::paths;
@@ -41,18 +41,14 @@ pub(crate) async fn all(api: &Api, base: &TaskRecords) -> Result<Vec<ArtifactVie
     if base.header.succeeded == 0 {
         return Ok(views);
     }
-    for chunk in 0..base.header.order_chunks {
-        let key = Key::Order(chunk);
-        let mut found =
-            task_records::read_task_records(api.engine(), &base.task, vec![key.clone()]).await?;
-        let Some(Record::Names(names)) = found.remove(&key) else { continue };
+    for names in api.engine().step_ids(&base.task, &base.header).await?.chunks(LIST_CHUNK) {
         let keys = names.iter().cloned().map(Key::Artifacts).collect();
         let mut found = task_records::read_task_records(api.engine(), &base.task, keys).await?;
         for step in names {
             if let Some(Record::Artifacts(artifacts)) = found.remove(&Key::Artifacts(step.clone()))
             {
                 let each = artifacts.iter();
-                views.extend(each.map(|found| present::step::artifact(base, &step, found)));
+                views.extend(each.map(|found| present::step::artifact(base, step, found)));
             }
         }
     }

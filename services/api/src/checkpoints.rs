@@ -9,18 +9,19 @@
 //!               1st   2nd   3rd     the next page begins with that event
 //! ```
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::extract::State;
 use axum::http::Uri;
 use serde_json::json;
-use standfast_domain::commit::Scope;
-use standfast_domain::event::{
-    ArtifactSummary, Change, Event, Inheriting, SettledState, decode_event,
+use standfast_domain::checkpoints::{
+    CheckpointSearch, FoundCheckpoint, LogPosition, SettledStep, moves_task, settled,
 };
+use standfast_domain::commit::Scope;
+use standfast_domain::event::{ArtifactSummary, Change, Event, SettledState, decode_event};
 use standfast_domain::ids::StepId;
-use standfast_domain::record::{Key, Record, StepGroup};
+use standfast_domain::record::{Key, Record};
 use standfast_engine::ports::StoreError;
 use standfast_protocol::checkpoints::{
     CheckpointArtifact, CheckpointPage, CheckpointQuery, CheckpointView, NextEvent,
@@ -66,104 +67,6 @@ pub(crate) async fn list(
     Ok(Json(CheckpointPage { checkpoints, next_cursor }))
 }
 
-/// A place in the log, and what was counted before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct LogPosition {
-    /// The number of the next event.
-    event: u64,
-    /// The last round that was opened.
-    round: u32,
-    /// Effects that have happened.
-    effects: u64,
-}
-
-impl LogPosition {
-    fn write(self) -> String {
-        format!("{}.{}.{}", self.event, self.round, self.effects)
-    }
-
-    fn read(text: &str) -> Option<Self> {
-        let mut parts = text.splitn(3, '.');
-        let (event, round) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
-        Some(Self { event, round, effects: parts.next()?.parse().ok()? })
-    }
-
-    /// Goes past an event.
-    fn pass(&mut self, event: &Event) {
-        self.event = event.sequence + 1;
-        match &event.change {
-            Change::EffectConfirmed { .. } => self.effects += 1,
-            Change::RoundOpened { round, .. } | Change::StepsRepeated { round, .. } => {
-                self.round = *round;
-            }
-            Change::TaskRewound(rewinding) => self.round = rewinding.round,
-            _ => {}
-        }
-    }
-}
-
-/// A step that has settled, as its event tells it.
-struct SettledStep<'a> {
-    step: &'a StepId,
-    state: StepState,
-    name: Option<&'a str>,
-    artifacts: &'a [ArtifactSummary],
-}
-
-/// Gives the step of the plan that an event has settled. Those that undo or clean up are none.
-fn settled<'a>(
-    base: &TaskRecords,
-    event: &'a Event,
-    timers: &'a BTreeMap<StepId, String>,
-) -> Option<SettledStep<'a>> {
-    let (step, state, name) = match &event.change {
-        Change::StepSucceeded { step, checkpoint, .. }
-        | Change::ChildrenJoined { step, checkpoint, .. }
-        | Change::StepAnswered { step, checkpoint, .. } => {
-            (step, StepState::Succeeded, checkpoint.as_deref())
-        }
-        Change::TimerFired { step } => {
-            (step, StepState::Succeeded, timers.get(step).map(String::as_str))
-        }
-        Change::StepInherited(Inheriting { step, settled: Some(state), checkpoint, .. }) => {
-            let state = match state {
-                SettledState::Succeeded => StepState::Succeeded,
-                SettledState::Failed => StepState::Failed,
-                SettledState::Skipped => StepState::Skipped,
-            };
-            (step, state, checkpoint.as_deref())
-        }
-        Change::StepFailed { step, .. } => (step, StepState::Failed, None),
-        Change::StepSkipped { step, .. } => (step, StepState::Skipped, None),
-        _ => return None,
-    };
-    let artifacts = match &event.change {
-        Change::StepSucceeded { artifacts, .. }
-        | Change::StepInherited(Inheriting { artifacts, .. }) => artifacts.as_slice(),
-        _ => &[],
-    };
-    let is_main = base.meta.step_group(step) == StepGroup::Main;
-    is_main.then_some(SettledStep { step, state, name, artifacts })
-}
-
-/// Says whether an event tells where the task went on, or that it did not.
-fn moves_task(change: &Change) -> bool {
-    matches!(
-        change,
-        Change::StepReady { .. }
-            | Change::StepHeld { .. }
-            | Change::PeopleAsked { .. }
-            | Change::ChildrenPlanned { .. }
-            | Change::RoundOpened { .. }
-            | Change::TaskRewound(_)
-            | Change::TaskHeld { .. }
-            | Change::StopRequested { .. }
-            | Change::TaskFailing { .. }
-            | Change::FinallyStarted { .. }
-            | Change::TaskEnded { .. }
-    )
-}
-
 /// Reads up to `limit` checkpoints from a place on, and gives where to go on.
 async fn page(
     api: &Api,
@@ -189,7 +92,7 @@ async fn page(
         }
         let timers = timer_names(api, base, &events).await?;
         for event in &events {
-            if let Some(settled) = settled(base, event, &timers) {
+            if let Some(settled) = settled(&base.meta, event, &timers) {
                 if found.len() == limit {
                     return Ok((found, Some(place)));
                 }
@@ -254,7 +157,11 @@ fn view(event: &Event, settled: &SettledStep<'_>, place: LogPosition) -> Checkpo
         sequence: event.sequence + 1,
         at: event.at.rfc3339(),
         step: settled.step.to_string(),
-        state: settled.state,
+        state: match settled.state {
+            SettledState::Succeeded => StepState::Succeeded,
+            SettledState::Failed => StepState::Failed,
+            SettledState::Skipped => StepState::Skipped,
+        },
         round: place.round,
         name: settled.name.map(str::to_owned),
         artifacts: settled.artifacts.iter().map(artifact).collect(),
@@ -268,16 +175,6 @@ fn next_event(event: &Event) -> NextEvent {
     NextEvent { sequence, kind, step }
 }
 
-/// A checkpoint that was found by its number or its name.
-pub(crate) struct FoundCheckpoint {
-    /// Its number.
-    pub sequence: u64,
-    /// The step that had settled.
-    pub step: StepId,
-    /// The steps of the plan that have settled since.
-    pub settled_since: BTreeSet<StepId>,
-}
-
 /// Finds a checkpoint by its number or its name; of several with this name the last one counts.
 /// `or_step`: the name of a step means the last time that it settled.
 pub(crate) async fn find(
@@ -286,30 +183,17 @@ pub(crate) async fn find(
     checkpoint: &str,
     or_step: bool,
 ) -> Result<FoundCheckpoint, ApiError> {
-    let sequence: Option<u64> = checkpoint.parse().ok();
-    let mut steps = BTreeSet::new();
+    let mut search = CheckpointSearch::new(checkpoint, or_step);
     let mut end = base.header.next_event;
-    while end > 0 && sequence.is_none_or(|sequence| sequence <= end) {
+    while search.may_be_within(end) {
         let from = end.saturating_sub(EVENTS_PER_READ);
         let events = read_events(api, base, from, end - from).await?;
         let timers = timer_names(api, base, &events).await?;
         for event in events.iter().rev() {
-            let Some(settled) = settled(base, event, &timers) else { continue };
-            let is_meant = match sequence {
-                Some(sequence) => event.sequence + 1 == sequence,
-                None => {
-                    settled.name == Some(checkpoint)
-                        || (or_step && settled.step.as_str() == checkpoint)
-                }
-            };
-            if is_meant {
-                return Ok(FoundCheckpoint {
-                    sequence: event.sequence + 1,
-                    step: settled.step.clone(),
-                    settled_since: steps,
-                });
+            let settled = settled(&base.meta, event, &timers);
+            if let Some(found) = settled.and_then(|settled| search.visit(event, &settled)) {
+                return Ok(found);
             }
-            steps.insert(settled.step.clone());
         }
         end = from;
     }

@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::State;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::StepId;
-use standfast_domain::record::{Definition, EffectClass, Key, Record, StopMode};
+use standfast_domain::record::{Definition, EffectClass, Key, LIST_CHUNK, Record, StopMode};
 use standfast_engine::{EngineError, schedulers};
 use standfast_protocol::explain::{MissingProcess, TaskExplanation};
 use standfast_protocol::paths;
@@ -167,11 +167,10 @@ async fn definitions(
 async fn first_pending(api: &Api, summary: &TaskSummary) -> Result<Vec<StepId>, ApiError> {
     let base = &summary.records;
     let mut pending = Vec::new();
-    for chunk in 0..base.header.order_chunks {
-        let key = Key::Order(chunk);
-        let mut found =
-            task_records::read_task_records(api.engine(), &base.task, vec![key.clone()]).await?;
-        let Some(Record::Names(names)) = found.remove(&key) else { continue };
+    if base.header.open + base.header.undo_open == 0 {
+        return Ok(pending);
+    }
+    for names in api.engine().step_ids(&base.task, &base.header).await?.chunks(LIST_CHUNK) {
         let keys = names.iter().cloned().map(Key::Step).collect();
         let found = task_records::read_task_records(api.engine(), &base.task, keys).await?;
         let settled = |step: &StepId| match found.get(&Key::Step(step.clone())) {
@@ -179,7 +178,8 @@ async fn first_pending(api: &Api, summary: &TaskSummary) -> Result<Vec<StepId>, 
             _ => false,
         };
         let finally = &base.meta.finally;
-        pending.extend(names.into_iter().filter(|step| !settled(step) && !finally.contains(step)));
+        pending
+            .extend(names.iter().filter(|step| !settled(step) && !finally.contains(step)).cloned());
         if pending.len() >= crate::present::explain::SHOWN_MAX {
             break;
         }

@@ -10,12 +10,10 @@ use axum::response::Response;
 use serde_json::{Value, json};
 use standfast_domain::canonical::digest_hex;
 use standfast_domain::decide::Submission;
-use standfast_domain::error::CommandRejection;
 use standfast_domain::fork::{Inheritance, PlanOfTask};
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::json::PLAN_BYTES_MAX;
 use standfast_domain::permissions::Permission;
-use standfast_domain::plan::{Fault, StepPlan, Uses};
 use standfast_domain::record::ForkOrigin;
 use standfast_engine::EngineError;
 use standfast_engine::fork::{ForkError, ForkPoint};
@@ -82,10 +80,6 @@ async fn prepare(
     key: Option<String>,
 ) -> Result<(TaskId, Submission), ApiError> {
     caller.require(Permission::Submit)?;
-    if let Some(parent) = &of.meta.parent {
-        let why = format!("a step of {} has started this one; fork that one", parent.parent());
-        return Err(EngineError::Refused(CommandRejection::ForkRefused(why)).into());
-    }
     let sha256 = digest_hex(&json!({ "fork": of.task, "as": request }));
     let origin = origin(api, of, request.from.as_deref()).await?;
     let mut point = ForkPoint::read(api.engine(), origin).await?;
@@ -100,9 +94,12 @@ async fn prepare(
     }
     let new = api.engine().new_task(caller.principal(), key.as_deref());
     let inherited = point.inheritance(&new, &submission.plan, &submission.ceiling).await?;
-    require_within_ceiling(&submission, &inherited)?;
+    let faults = inherited.ceiling_violations(&submission.ceiling);
+    if !faults.is_empty() {
+        return Err(rejected_plan(&PlanRejection { faults, forbidden: true }));
+    }
     if is_changed {
-        require_asked_again(&submission, &inherited)?;
+        inherited.require_no_kept_approval(&submission.plan).map_err(EngineError::Refused)?;
     }
     let inherited = Some(Box::new(inherited));
     Ok((new, Submission { sha256, idempotency_key: key, inherited, ..submission }))
@@ -176,39 +173,6 @@ async fn same_plan(
     })
 }
 
-/// Refuses to keep an approval where people have not seen what it would now let through.
-fn require_asked_again(submission: &Submission, inherited: &Inheritance) -> Result<(), ApiError> {
-    let is_kept = |step: &StepPlan| {
-        inherited.steps().any(|(kept, taken)| *kept == step.id && taken.result.is_some())
-    };
-    let mut approvals =
-        submission.plan.steps.iter().filter(|step| matches!(step.uses, Uses::Approval(_)));
-    let Some(step) = approvals.find(|step| is_kept(step)) else { return Ok(()) };
-    let why = format!(
-        "nobody has approved the new input or plan at step `{}`; fork from a step before it, or \
-         from 0",
-        step.id
-    );
-    Err(EngineError::Refused(CommandRejection::ForkRefused(why)).into())
-}
-
-/// Holds steps that outcomes had added to what the forker may submit.
-fn require_within_ceiling(
-    submission: &Submission,
-    inherited: &Inheritance,
-) -> Result<(), ApiError> {
-    let results = inherited.steps().filter_map(|(_, inherited)| inherited.result.as_ref());
-    let added: Vec<StepPlan> = results
-        .flat_map(|result| &result.added)
-        .map(|added| added.definition.plan.clone())
-        .collect();
-    let faults: Vec<Fault> = submission.ceiling.step_violations(&added, "/then");
-    match faults.is_empty() {
-        true => Ok(()),
-        false => Err(rejected_plan(&PlanRejection { faults, forbidden: true })),
-    }
-}
-
 fn view(of: &TaskRecords, submission: &Submission) -> ForkPlan {
     let none = Inheritance::default();
     let inherited = submission.inherited.as_deref().unwrap_or(&none);
@@ -227,7 +191,7 @@ fn view(of: &TaskRecords, submission: &Submission) -> ForkPlan {
             })),
         }
     }
-    steps.retain(|step| !kept.contains(step));
+    steps.retain(|step| kept.binary_search(step).is_err());
     let names = |steps: Vec<&StepId>| steps.into_iter().map(StepId::to_string).collect();
     ForkPlan {
         checkpoint: inherited.forked_from.as_ref().map_or(0, |origin| origin.checkpoint),

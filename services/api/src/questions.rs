@@ -80,7 +80,7 @@ pub(crate) async fn read(
     let input = input.as_ref().unwrap_or(&definition.plan.with);
     let own = definition.plan.ask().map(|ask| ask.card.clone()).unwrap_or_default();
     let card = value(&card).unwrap_or(own);
-    let asked = question(definition, input, &card, state.input_modified_by());
+    let asked = question((definition, ask), input, &card, state.input_modified_by());
     Ok(Some(view(base, now, (definition, hold, ask), asked)?))
 }
 
@@ -105,7 +105,7 @@ fn view(
         approved_by: ask.votes.iter().map(|vote| vote.by.to_string()).collect(),
         owner: !ask.without_owner,
         undo: plan.undo.as_ref().map(|undo| undo.uses.to_string()),
-        unattended: plan.ask().is_some_and(|ask| ask.unattended),
+        unattended: ask.renewal.is_none() && plan.ask().is_some_and(|ask| ask.unattended),
         since: hold.since.rfc3339(),
         expires_at: expires_at.map(Time::rfc3339),
         on_expiry: hold.then.as_ref().map(|then: &OnExpiry| then.as_str().to_owned()),

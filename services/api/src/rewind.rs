@@ -62,7 +62,7 @@ async fn planned(
     match run(api, &of.task, wanted, caller.principal().clone()).await {
         // Without a digest nothing is done: the plan is the refusal.
         Err(EngineError::Refused(CommandRejection::RewindNotConfirmed(plan))) => {
-            Ok(Json(view(of, *plan)))
+            Ok(Json(view(*plan)))
         }
         Err(other) => Err(refusal(of, other)),
         Ok(_) => Err(ApiError::internal(&"a rewind without a digest was carried out")),
@@ -116,14 +116,13 @@ fn refusal(of: &TaskRecords, error: EngineError) -> ApiError {
         EngineError::Refused(CommandRejection::RewindNotConfirmed(plan)) => {
             let detail = "nothing was taken back: the task has moved since that plan was made; \
                           look at the plan of now, and confirm it by its digest";
-            ApiError::new(ProblemKind::PlanMoved, detail).with_rewind_plan(view(of, *plan))
+            ApiError::new(ProblemKind::PlanMoved, detail).with_rewind_plan(view(*plan))
         }
         other => other.into(),
     }
 }
 
-fn view(of: &TaskRecords, plan: domain::RewindPlan) -> RewindPlan {
-    let again = u32::try_from(plan.steps.len()).unwrap_or(u32::MAX);
+fn view(plan: domain::RewindPlan) -> RewindPlan {
     let effects = plan.effects.into_iter().map(|effect| RewoundEffect {
         step: effect.step.to_string(),
         name: effect.name,
@@ -141,7 +140,8 @@ fn view(of: &TaskRecords, plan: domain::RewindPlan) -> RewindPlan {
         },
     });
     RewindPlan {
-        kept: of.header.steps.saturating_sub(again),
+        kept: plan.kept,
+        withdrawn: plan.withdrawn.iter().map(StepId::to_string).collect(),
         steps: plan.steps.iter().map(StepId::to_string).collect(),
         effects: effects.collect(),
         tasks: tasks.collect(),

@@ -7,9 +7,8 @@ use standfast_domain::decide::{
     EffectSelector, RewindRequest as Rewind, RewindTarget, TasksSelection, UndoSelection,
 };
 use standfast_domain::ids::StepId;
-use standfast_domain::record::{Key, Payload, Record};
+use standfast_domain::record::{Key, Payload};
 use standfast_domain::rewind_plan::TasksChoice;
-use standfast_engine::resolve::reads_input;
 use standfast_protocol::rewinds::{CorrectedOutput, RewindRequest, TasksChoice as ChosenTasks};
 
 use crate::answers::too_large;
@@ -107,17 +106,15 @@ fn corrected_output(output: CorrectedOutput) -> Result<RewindTarget, ApiError> {
     Ok(RewindTarget::Output(step(&output.step)?, Payload::Inline(output.value)))
 }
 
-/// Puts new values in place of fields that the task's input has, and finds the steps that read
-/// them.
+/// Checks that the task's input has the corrected fields.
 async fn corrected_input(
     api: &Api,
     of: &TaskRecords,
     fields: BTreeMap<String, Value>,
 ) -> Result<RewindTarget, ApiError> {
-    let mut input = current_input(api, of).await?;
-    let names = fields.keys().cloned().collect();
-    replace_fields(&mut input, fields)?;
-    Ok(RewindTarget::Input(input, steps_that_read(api, of, &names).await?))
+    let mut input = api.engine().query(&of.task, |view| view.input().cloned()).await?;
+    replace_fields(&mut input, fields.clone())?;
+    Ok(RewindTarget::Input(Value::Object(fields.into_iter().collect()), BTreeSet::new()))
 }
 
 /// Puts new values in place of fields that an input has.
@@ -139,35 +136,4 @@ pub(crate) fn replace_fields(
         *field = value;
     }
     Ok(())
-}
-
-async fn current_input(api: &Api, of: &TaskRecords) -> Result<Value, ApiError> {
-    let corrected = (of.header.input_round > 0).then_some(Key::Input(of.header.input_round));
-    let keys = corrected.clone().into_iter().chain([Key::Meta]).collect();
-    let mut found = read_task_records(api.engine(), &of.task, keys).await?;
-    let corrected = corrected.and_then(|key| found.remove(&key));
-    Ok(match (corrected, found.remove(&Key::Meta)) {
-        (Some(Record::Value(input)), _) => input,
-        (_, Some(Record::Meta(meta))) => meta.input,
-        _ => Value::Null,
-    })
-}
-
-async fn steps_that_read(
-    api: &Api,
-    of: &TaskRecords,
-    fields: &BTreeSet<String>,
-) -> Result<BTreeSet<StepId>, ApiError> {
-    let mut reading = BTreeSet::new();
-    for chunk in 0..of.header.order_chunks {
-        let order = read_task_records(api.engine(), &of.task, vec![Key::Order(chunk)]).await?;
-        let Some(Record::Names(names)) = order.get(&Key::Order(chunk)) else { continue };
-        let keys = names.iter().cloned().map(Key::Definition).collect();
-        let definitions = read_task_records(api.engine(), &of.task, keys).await?;
-        reading.extend(definitions.into_values().filter_map(|record| match record {
-            Record::Definition(of) if reads_input(&of.plan, fields) => Some(of.plan.id),
-            _ => None,
-        }));
-    }
-    Ok(reading)
 }

@@ -88,8 +88,10 @@ pub(crate) async fn summarize_tasks(
         if wanting.is_empty() {
             break;
         }
-        read_active_steps(engine, &mut summaries, &wanting, chunk).await?;
-        chunk += 1;
+        // An agent loop has one small chunk for each turn, so the batches grow.
+        let end = chunk + chunk.clamp(1, 256);
+        read_active_steps(engine, &mut summaries, &wanting, chunk..end).await?;
+        chunk = end;
     }
     find_causes(engine, &mut summaries).await?;
     find_leases(engine, &mut summaries).await?;
@@ -106,16 +108,20 @@ async fn read_active_steps(
     engine: &Engine,
     summaries: &mut [TaskSummary],
     wanting: &[usize],
-    chunk: u32,
+    chunks: std::ops::Range<u32>,
 ) -> Result<(), EngineError> {
     let task = |at: &usize| summaries[*at].records.task.clone();
-    let orders: Vec<_> = wanting.iter().map(|at| (task(at), vec![Key::Order(chunk)])).collect();
+    let orders: Vec<_> =
+        wanting.iter().map(|at| (task(at), chunks.clone().map(Key::Order).collect())).collect();
     let names: Vec<Vec<StepId>> = read_records(engine, &orders)
         .await?
         .into_iter()
-        .map(|mut found| match found.remove(&Key::Order(chunk)) {
-            Some(Record::Names(names)) => names,
-            _ => Vec::new(),
+        .map(|mut found| {
+            let names = |chunk| match found.remove(&Key::Order(chunk)) {
+                Some(Record::Names(names)) => names,
+                _ => Vec::new(),
+            };
+            chunks.clone().flat_map(names).collect()
         })
         .collect();
     let wants: Vec<(TaskId, Vec<Key>)> = wanting

@@ -8,13 +8,14 @@ use std::sync::Arc;
 
 use crate::commit::CommitId;
 use crate::decide::{
-    Command, Decision, DecisionContext, Resolution, decide, guarded_keys, is_written_at_creation,
-    prefetch_keys,
+    Command, Decision, DecisionContext, Resolution, RewindTarget, StepReads, decide, guarded_keys,
+    is_written_at_creation, prefetch_keys, to_resolve,
 };
 use crate::error::{CommandRejection, DecideError};
 use crate::event::{Change, Event};
 use crate::evolve::{event_time, evolve};
 use crate::ids::{HandlerName, Principal, Queue, StepId, WorkerId};
+use crate::plan::StepPlan;
 use crate::record::{ClaimRequestId, Key, Payload, Phase};
 use crate::stage::{StagedCommit, stage};
 use crate::time::{Span, Time};
@@ -39,6 +40,9 @@ pub trait Evaluator {
         step: &StepId,
         now: Time,
     ) -> Result<Resolution, DecideError>;
+
+    /// Returns what a step's expressions read.
+    fn reads(&self, step: &StepPlan) -> StepReads;
 
     /// Checks whether the task may complete; gives what speaks against it.
     fn completion_fault(&self, view: &View) -> Result<Option<String>, DecideError>;
@@ -301,9 +305,32 @@ fn reevaluate(
     let todo = match command {
         Command::ReleaseStep { step, .. } => FollowUp::Release(step.clone()),
         Command::VerifyCompletion { .. } => FollowUp::VerifyCompletion,
+        Command::Rewind(request) if matches!(request.to, RewindTarget::Input(..)) => {
+            let mut request = request.clone();
+            add_input_readers(view, &mut request.to, context.evaluator)?;
+            return Ok(Some(Command::Rewind(request)));
+        }
         _ => return Ok(None),
     };
     command_for(view, &todo, context.now, context.evaluator).map(Some)
+}
+
+/// Adds the steps that read corrected input fields to the target of a rewind.
+fn add_input_readers(
+    view: &View,
+    target: &mut RewindTarget,
+    evaluator: &dyn Evaluator,
+) -> Result<(), DecideError> {
+    let RewindTarget::Input(serde_json::Value::Object(fields), readers) = target else {
+        return Ok(());
+    };
+    for definition in view.definitions()?.into_iter().filter(|it| it.templated) {
+        let reads = evaluator.reads(&definition.plan);
+        if fields.keys().any(|field| reads.input_field(field)) {
+            readers.insert(definition.plan.id.clone());
+        }
+    }
+    Ok(())
 }
 
 /// Decides one command and carries out what happens.
@@ -432,6 +459,10 @@ pub fn command_for(
         FollowUp::Release(step) => Command::ReleaseStep {
             step: step.clone(),
             resolution: evaluator.resolve_step(view, step, now)?,
+            reads: Box::new(match to_resolve(view, step)? {
+                Some(step) if StepReads::matter_for(view, step)? => evaluator.reads(&step.plan),
+                _ => StepReads::default(),
+            }),
         },
         FollowUp::NotifyDependents(step) => Command::NotifyDependents { step: step.clone() },
         FollowUp::Rewind => Command::GoOnRewinding,

@@ -26,6 +26,7 @@ pub use parts::Rewinding;
 pub use parts::SetResult;
 pub use parts::SettledState;
 pub use parts::StepsRewound;
+pub use parts::{EffectsSuperseded, RepeatDecided, StepsRevised};
 
 pub use crate::outcome::ArtifactSummary;
 pub use codec::{StoredEvent, decode_event, encode_event, verify_event};

@@ -3,6 +3,7 @@
 //! Live running, recovery and `verify` all use it. It halts with `Need` where a record that
 //! the change touches is not known, so a decision and its evolution ask for the same records.
 
+mod added;
 mod amend;
 mod ask;
 mod attempts;
@@ -16,10 +17,11 @@ mod results;
 mod rewind;
 mod roots;
 mod signal;
+mod superseded;
 mod timers;
 
 use crate::error::DecideError;
-use crate::event::{Change, Event, HandOver};
+use crate::event::{Change, Event};
 use crate::hold::{Hold, HoldClass};
 use crate::ids::StepId;
 use crate::plan::TimeSpec;
@@ -74,6 +76,7 @@ pub fn header_follow_up(header: &Header) -> Option<FollowUp> {
 
 /// Gives every event the function that carries it out. Neither this match nor those functions
 /// have a `_`: a new event does not compile until somebody has decided what it changes.
+#[expect(clippy::too_many_lines, reason = "one exhaustive match over all events")]
 fn apply_change(view: &mut View, event: &Event, at: Time) -> Result<(), DecideError> {
     match &event.change {
         Change::TaskSubmitted { steps, .. } => task_submitted(view, at, *steps),
@@ -90,8 +93,11 @@ fn apply_change(view: &mut View, event: &Event, at: Time) -> Result<(), DecideEr
         Change::StepSkipped { step, reason: why } => step_skipped(view, at, step, *why),
         Change::TimerFired { step } => settle(view, step, StepStatus::Succeeded { at }),
         Change::StepSucceeded { .. } => attempts::step_succeeded(view, event),
-        Change::StepsAdded { by, steps, .. } => steps_added(view, by, steps),
-        Change::StepsRepeated { by, round, steps } => steps_repeated(view, by, *round, steps),
+        Change::StepsAdded { steps, .. } => added::steps_added(view, steps),
+        Change::StepsRepeated { round, steps, .. } => added::repeated(view, *round, steps),
+        Change::StepsRevised(revised) => added::revised(view, at, revised.round),
+        Change::EffectsSuperseded(work) => superseded::listed(view, work),
+        Change::RepeatDecided(decided) => superseded::decided(view, at, decided),
         Change::AttemptFailed { .. } => attempts::attempt_failed(view, event),
         Change::LateResultRefused { .. } => attempts::late_result_refused(view, event),
         Change::ResultSet(set) => results::set(view, set),
@@ -121,13 +127,13 @@ fn apply_change(view: &mut View, event: &Event, at: Time) -> Result<(), DecideEr
         Change::RetryScheduled { step, due } => retry_scheduled(view, at, step, *due),
         Change::StepFailed { .. } => attempts::step_failed(view, event),
         Change::RoundOpened { by, round, steps, .. } => round_opened(view, by, *round, steps),
-        Change::TaskRewound(rewinding) => rewind::rewound(view, rewinding),
-        Change::StepsRewound(steps) => rewind::steps_rewound(view, steps),
+        Change::TaskRewound(rewinding) => rewind::rewound(view, at, rewinding),
+        Change::StepsRewound(steps) => rewind::steps_rewound(view, at, steps),
         Change::DependentsNotified { step, chunk } => dependents_notified(view, step, *chunk),
         Change::TaskHeld { hold } => lifecycle::task_held(view, at, hold),
         Change::TaskReleased { reason, by } => lifecycle::task_released(view, at, *reason, by),
         Change::HoldAnswered { .. } => ask::hold_answered(view, event),
-        Change::HandedOver(HandOver { to, .. }) => owner::handed_over(view, to),
+        Change::HandedOver(hand_over) => owner::handed_over(view, hand_over),
         Change::TaskForked(fork) => inherited::task_forked(view, at, fork),
         Change::TaskAmended(amendment) => amend::amended(view, event, amendment),
         Change::LeaseChanged(change) => lease::changed(view, change),
@@ -252,6 +258,10 @@ fn step_reopened(view: &mut View, at: Time, step: &StepId) -> Result<(), DecideE
 fn step_held(view: &mut View, at: Time, step: &StepId, hold: &Hold) -> Result<(), DecideError> {
     leave_status(view, step, at)?;
     enter_status(view, step, StepStatus::Held { hold: Box::new(hold.clone()) })?;
+    if view.step(step)?.ask.as_ref().is_some_and(|ask| ask.renewal.is_some()) {
+        // The approvers may be named only in the plan of a parent or child task.
+        hold.asked.iter().try_for_each(|approver| owner::asked(view, approver))?;
+    }
     view.edit_step(step, timers::reset)
 }
 
@@ -287,6 +297,7 @@ fn settle(view: &mut View, step: &StepId, status: StepStatus) -> Result<(), Deci
         StepGroup::Undo => decrement(&mut header.undo_open),
         StepGroup::Finally => decrement(&mut header.finally_open),
     })?;
+    added::notify_awaiting(view, step)?;
     let mut next = Some(step.clone());
     while let Some(step) = next.take() {
         if view.step(&step)?.added_open > 0 || !view.step(&step)?.is_settled() {
@@ -316,7 +327,7 @@ fn mark_notified(view: &mut View, step: &StepId) -> Result<Option<StepId>, Decid
         state.dependents_notified = true;
         state.notifying_chunk = None;
     })?;
-    let parent = view.definition(step)?.added_by.clone();
+    let parent = view.definition(step)?.waiter().cloned();
     if let Some(parent) = &parent
         && first
     {
@@ -379,26 +390,6 @@ fn notify_each(
     view.edit_step(step, |state| state.notified_chunks = state.notified_chunks.max(list + 1))
 }
 
-fn steps_added(view: &mut View, by: &StepId, steps: &[(StepId, u32)]) -> Result<(), DecideError> {
-    let count = u32::try_from(steps.len()).expect("fewer than the limit of steps");
-    let after_stop = view.gate()?.stop.is_some();
-    view.edit_header(|header| {
-        header.steps += count;
-        header.open += count;
-        header.order_chunks += 1;
-    })?;
-    view.edit_step(by, |state| state.added_open += count)?;
-    for (step, remaining) in steps {
-        let key = Key::Step(step.clone());
-        let state = StepState { after_stop, ..StepState::pending(*remaining) };
-        view.put(key, Some(Record::Step(state)))?;
-        if *remaining == 0 {
-            view.follow_ups.push_back(FollowUp::Release(step.clone()));
-        }
-    }
-    Ok(())
-}
-
 fn round_opened(
     view: &mut View,
     by: &StepId,
@@ -420,29 +411,6 @@ fn round_opened(
                 state.attempt += 1;
             }
         })?;
-    }
-    view.edit_header(|header| header.round = round)
-}
-
-/// Runs steps anew that an outcome names once more; its step's dependents wait for them again.
-fn steps_repeated(
-    view: &mut View,
-    by: &StepId,
-    round: u32,
-    steps: &[(StepId, u32)],
-) -> Result<(), DecideError> {
-    view.require(steps.iter().map(|(step, _)| Key::Step(step.clone())))?;
-    for (step, remaining) in steps {
-        let was_notified = view.step(step)?.dependents_notified;
-        reopen(view, step, round, *remaining)?;
-        view.edit_step(step, |state| {
-            state.need_skipped = false;
-            state.attempt += 1;
-            state.dependents_notified = false;
-        })?;
-        if was_notified {
-            view.edit_step(by, |state| state.added_open += 1)?;
-        }
     }
     view.edit_header(|header| header.round = round)
 }
@@ -472,6 +440,13 @@ fn reopen(view: &mut View, step: &StepId, round: u32, remaining: u32) -> Result<
         state.details = None;
         state.resolved = false;
         state.notifying_chunk = None;
+        state.awaits.clear();
+        state.allowed_repeats.clear();
+        if state.ask.as_ref().is_some_and(|ask| ask.renewal.is_some()) {
+            state.inputs_given = state.last_modified_input();
+            state.renewed_in =
+                state.ask.take().and_then(|ask| ask.asked_at).map_or(0, |at| at.round);
+        }
         if let Some(ask) = &mut state.ask {
             ask.votes.clear(); // what the new round would run is another question
             ask.modified_by = None;

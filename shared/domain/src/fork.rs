@@ -5,20 +5,23 @@
 //! as it had, without running. The rest runs, but knows of all that was sent since, so that the
 //! same request is not sent twice. A task that takes another's place only has the latter.
 
+mod effects;
+mod eligibility;
+pub mod predecessors;
+
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::Value;
-
+pub use self::eligibility::require_root;
 use crate::canonical::digest_of;
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::{StepId, TaskId};
 use crate::outcome::{Artifact, ArtifactSummary, Payload};
 use crate::plan::{EffectClass, OnFailure, Plan, StepPlan};
 use crate::record::{
-    Definition, Dependent, Effect, EffectStatus, Effects, ForkOrigin, GivenInput,
-    InheritedDefinition, InheritedResult, InheritedStep, Key, LIST_CHUNK, Meta, Record, SkipReason,
-    StepState, StepStatus,
+    Definition, Dependent, Effects, ForkOrigin, GivenInput, InheritedDefinition, InheritedResult,
+    InheritedStep, Key, Record, SkipReason, StepState, StepStatus,
 };
+use crate::superseded::Superseded;
 use crate::view::View;
 
 /// Steps added by one other that a fork takes over: they are born in one commit.
@@ -30,6 +33,8 @@ pub struct Inheritance {
     /// Where it was forked; none: it takes the place of another task.
     pub forked_from: Option<ForkOrigin>,
     steps: BTreeMap<StepId, InheritedStep>,
+    /// Work that the new task must not repeat under other step IDs.
+    superseded: Superseded,
     /// Outputs, artifacts, requests, receipts and inputs.
     records: BTreeMap<Key, Record>,
     /// The new task, if it is to have blobs of its own.
@@ -43,7 +48,12 @@ pub struct Inheritance {
 impl Inheritance {
     /// True if there is nothing to take over.
     pub fn is_empty(&self) -> bool {
-        self.steps.is_empty()
+        self.steps.is_empty() && self.superseded.is_empty()
+    }
+
+    /// Returns the superseded work that the new task starts with, if any.
+    pub fn superseded(&self) -> Option<&Superseded> {
+        Some(&self.superseded).filter(|work| !work.is_empty())
     }
 
     /// True if a step takes something over.
@@ -61,7 +71,11 @@ impl Inheritance {
         let steps = self.steps.iter().map(|(step, inherited)| {
             (Key::Inherited(step.clone()), Record::Inherited(Box::new(inherited.clone())))
         });
-        steps.chain(self.records.iter().map(|(key, record)| (key.clone(), record.clone())))
+        let work =
+            self.superseded().map(|it| (Key::InheritedEffects, Record::Superseded(it.clone())));
+        steps
+            .chain(work)
+            .chain(self.records.iter().map(|(key, record)| (key.clone(), record.clone())))
     }
 
     /// Returns the highest number of an inherited task result, or 0.
@@ -72,7 +86,7 @@ impl Inheritance {
 
     /// Counts the records to be stored.
     pub fn len(&self) -> usize {
-        self.steps.len() + self.records.len()
+        self.steps.len() + self.records.len() + usize::from(self.superseded().is_some())
     }
 
     /// Walks the blobs that the new task has, each with the one whose content it has.
@@ -108,7 +122,7 @@ pub fn plan_of(task: &View) -> Result<PlanOfTask, DecideError> {
     let (mut steps, mut finally) = (Vec::new(), Vec::new());
     let (mut templated, mut named_in_if) = (BTreeSet::new(), BTreeMap::new());
     let definitions = definitions(task)?;
-    require_lists(task, &definitions)?;
+    task.require_edges(&definitions)?;
     for definition in definitions {
         if definition.added_by.is_some() {
             continue;
@@ -131,7 +145,7 @@ pub fn plan_of(task: &View) -> Result<PlanOfTask, DecideError> {
     let plan = Plan {
         kind: meta.kind.clone(),
         goal: task.owner()?.goal(meta).to_owned(),
-        input: input(task, meta)?,
+        input: task.input()?.clone(),
         owner: None,
         viewers: meta.viewers.clone(),
         operators: meta.operators.clone(),
@@ -152,78 +166,17 @@ pub fn plan_of(task: &View) -> Result<PlanOfTask, DecideError> {
     Ok(PlanOfTask { plan, templated, named_in_if })
 }
 
-/// Gives the task's input, as a person has last corrected it.
-fn input(task: &View, meta: &Meta) -> Result<Value, DecideError> {
-    Ok(match task.get(&Key::Input(task.header()?.input_round))? {
-        Some(Record::Value(input)) => input.clone(),
-        _ => meta.input.clone(),
-    })
-}
-
-/// Gives the definitions of all steps but those that undo, in the order in which they came.
+/// Returns the definitions of all steps except undo steps, in the order of their creation.
 fn definitions(task: &View) -> Result<Vec<&Definition>, DecideError> {
-    let chunks = 0..task.header()?.order_chunks;
-    task.require(chunks.clone().map(Key::Order))?;
-    let mut names = Vec::new();
-    for chunk in chunks {
-        names.extend(task.names(&Key::Order(chunk))?);
-    }
-    names.retain(|step| step.undo_target().is_none());
-    task.require(names.iter().map(|step| Key::Definition((*step).clone())))?;
-    names.into_iter().map(|step| task.definition(step)).collect()
-}
-
-/// Asks for what the steps need, and what waits for them, all at once.
-fn require_lists(task: &View, of: &[&Definition]) -> Result<(), DecideError> {
-    task.require(of.iter().flat_map(|definition| {
-        let step = || definition.plan.id.clone();
-        let needs = 0..definition.needs_count.div_ceil(LIST_CHUNK as u32);
-        let needs = needs.map(move |chunk| Key::Needs(step(), chunk));
-        let dependents = 0..definition.dependents_chunks;
-        needs.chain(dependents.map(move |chunk| Key::Dependents(step(), chunk)))
-    }))
+    Ok(task.definitions()?.into_iter().filter(|it| it.undo_of.is_none()).collect())
 }
 
 fn dependents(task: &View, of: &Definition) -> Result<Vec<Dependent>, DecideError> {
-    let mut all = of.dependents.clone();
-    for chunk in 0..of.dependents_chunks {
-        all.extend_from_slice(task.dependents(&of.plan.id, chunk)?);
-    }
-    Ok(all)
+    Ok(task.dependents_of(&of.plan.id)?.into_iter().cloned().collect())
 }
 
 fn needs(task: &View, of: &Definition) -> Result<Vec<StepId>, DecideError> {
-    let mut all = Vec::new();
-    for chunk in 0..of.needs_count.div_ceil(LIST_CHUNK as u32) {
-        all.extend_from_slice(task.names(&Key::Needs(of.plan.id.clone(), chunk))?);
-    }
-    Ok(all)
-}
-
-/// Names the records that say what became of an effect, and what was sent.
-fn records_of(step: &StepId, name: &str, effect: &Effect) -> Vec<Key> {
-    let mut keys = Vec::new();
-    if let Some(attempt) = effect.request_attempt {
-        keys.push(Key::Request(step.clone(), name.to_owned(), attempt));
-    }
-    if let EffectStatus::Confirmed { output_round, confirmation, .. } = effect.status {
-        keys.push(match output_round {
-            Some(round) => Key::Output(step.clone(), round),
-            None => Key::Receipt(step.clone(), name.to_owned(), effect.generation),
-        });
-        keys.extend(confirmation.map(|number| Key::Step(step.undo_run(number))));
-    }
-    keys
-}
-
-fn was_undone(task: &View, step: &StepId, effect: &Effect) -> Result<bool, DecideError> {
-    let EffectStatus::Confirmed { confirmation: Some(number), .. } = effect.status else {
-        return Ok(false);
-    };
-    Ok(match task.get(&Key::Step(step.undo_run(number)))? {
-        Some(Record::Step(run)) => matches!(run.status, StepStatus::Succeeded { .. }),
-        _ => false,
-    })
+    Ok(task.needs_of(of)?.into_iter().cloned().collect())
 }
 
 impl Inheritance {
@@ -235,87 +188,6 @@ impl Inheritance {
     ) -> Self {
         let (forked_from, blobs_of) = (Some(origin), Some(new));
         Self { forked_from, blobs_of, effects_allowed, ..Self::default() }
-    }
-
-    /// Adds what the steps of a task have changed outside, or may have, up to now. What was undone,
-    /// or was found not to have happened, is not among it; nor is what `finally` steps have done.
-    pub fn add_effects(&mut self, task: &View) -> Result<(), DecideError> {
-        let header = task.header()?;
-        if header.effects + header.children == 0 {
-            return Ok(());
-        }
-        let definitions = definitions(task)?;
-        let steps: Vec<_> = definitions.iter().filter(|definition| !definition.finally).collect();
-        task.require(steps.iter().map(|it| Key::Step(it.plan.id.clone())))?;
-        let mut with_effects = Vec::new();
-        for definition in &steps {
-            let state = task.step(&definition.plan.id)?;
-            if state.effects > 0 || state.children.is_some() {
-                with_effects.push(*definition);
-            }
-        }
-        task.require(with_effects.iter().map(|it| Key::Effects(it.plan.id.clone())))?;
-        let mut keys = Vec::new();
-        for definition in &with_effects {
-            let step = &definition.plan.id;
-            for (name, effect) in task.effects(step)? {
-                keys.extend(records_of(step, &name, &effect));
-            }
-        }
-        task.require(keys)?;
-        for definition in with_effects {
-            let step = &definition.plan.id;
-            // A task that it runs takes over from the one before; one that it adds, from its like.
-            let mut known = Some(step);
-            while let Some(step) = known {
-                self.step(step, task.task());
-                known = task.definition(step)?.added_by.as_ref();
-            }
-            for (name, effect) in task.effects(step)? {
-                let may_have_happened = effect.is_open() || effect.is_confirmed();
-                if may_have_happened && !was_undone(task, step, &effect)? {
-                    self.add_effect(task, step, name, effect)?;
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn add_effect(
-        &mut self,
-        task: &View,
-        step: &StepId,
-        name: String,
-        mut effect: Effect,
-    ) -> Result<(), DecideError> {
-        if let Some(attempt) = effect.request_attempt {
-            let of = |attempt| Key::Request(step.clone(), name.clone(), attempt);
-            self.copy(task, &of(attempt), of(0))?;
-        }
-        let receipt = Key::Receipt(step.clone(), name.clone(), effect.generation);
-        match &mut effect.status {
-            EffectStatus::Confirmed { output_round, confirmation, receipt_sha256, .. } => {
-                *confirmation = None;
-                let from = match output_round.take() {
-                    Some(round) => Key::Output(step.clone(), round),
-                    None => receipt.clone(),
-                };
-                if let Some(digest) = self.copy(task, &from, receipt)? {
-                    *receipt_sha256 = digest;
-                }
-            }
-            EffectStatus::InFlight if !task.header()?.state.is_final() => {
-                let why = format!("effect `{name}` of step `{step}` is being sent; try again soon");
-                return Err(CommandRejection::ForkRefused(why).into());
-            }
-            EffectStatus::InFlight => {
-                effect.status = EffectStatus::Uncertain { since: effect.intended_at };
-            }
-            EffectStatus::Uncertain { .. } | EffectStatus::NotApplied { .. } => {}
-        }
-        let effect = effect.handed_down(task.task());
-        self.step(step, task.task()).effects.insert(name, effect);
-        Ok(())
     }
 
     /// Takes over a record, if there is one, under a key of the new task; gives its digest.
@@ -364,7 +236,7 @@ impl Inheritance {
         let planned: BTreeSet<&StepId> = plan.steps.iter().map(|step| &step.id).collect();
         let definitions = definitions(task)?;
         task.require(definitions.iter().map(|it| Key::Step(it.plan.id.clone())))?;
-        require_lists(task, &definitions)?;
+        task.require_edges(&definitions)?;
         let mut keys = Vec::new();
         for definition in &definitions {
             let (step, state) = (&definition.plan.id, task.step(&definition.plan.id)?);
@@ -378,17 +250,17 @@ impl Inheritance {
         }
         task.require(keys)?;
         let mut added: BTreeMap<StepId, Vec<&Definition>> = BTreeMap::new();
+        let mut children: BTreeMap<Option<&StepId>, Vec<&Definition>> = BTreeMap::new();
         for definition in definitions {
-            let step = &definition.plan.id;
-            // Who has added a step stands before it.
-            let is_wanted = match &definition.added_by {
-                Some(by) => added.get_mut(by).map(|all| all.push(definition)).is_some(),
-                None => planned.contains(step),
-            };
-            let state = task.step(step)?;
-            if !is_wanted || definition.finally {
-                continue;
+            if !definition.finally && !task.step(&definition.plan.id)?.is_withdrawn() {
+                children.entry(definition.added_by.as_ref()).or_default().push(definition);
             }
+        }
+        let mut open = children.remove(&None).unwrap_or_default();
+        open.retain(|definition| planned.contains(&definition.plan.id));
+        while let Some(definition) = open.pop() {
+            let step = &definition.plan.id;
+            let state = task.step(step)?;
             if let Some(given) = state.amended.as_deref() {
                 // Somebody may give this task's step another one before the step takes this over.
                 let key = |number| Key::ModifiedInput(step.clone(), number);
@@ -397,10 +269,13 @@ impl Inheritance {
                 self.step(step, task.task()).amended = Some(given);
             }
             if counts(definition, &state) {
-                added.insert(step.clone(), Vec::new());
+                let children = children.remove(&Some(step)).unwrap_or_default();
+                open.extend(&children);
+                added.insert(step.clone(), children);
                 self.add_result(task, definition, &state)?;
             }
         }
+        self.keep_work(task)?;
         for (by, definitions) in added {
             self.add_definitions(task, plan, &by, &definitions)?;
         }
@@ -467,6 +342,9 @@ impl Inheritance {
                 effects_allowed: self.effects_allowed.clone(),
                 approve: plan.approve.clone(),
                 inherits: self.knows(&definition.plan.id),
+                follows_rerun: self.superseded().is_some(),
+                revised: 0,
+                replaces: None,
                 ..(*definition).clone()
             };
             let needs = needs(task, &definition)?;

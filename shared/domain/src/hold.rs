@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{Meter, Principal, StepId};
 use crate::plan::OnExpiry;
+use crate::superseded::SupersededEffect;
 use crate::time::Time;
 
 /// What a signal is matched by.
@@ -395,6 +396,12 @@ pub struct Hold {
     /// The limit that it is about.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<HeldLimit>,
+    /// The earlier effect that the step may be about to repeat.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repeats: Option<Box<SupersededEffect>>,
+    /// Whether the step is an approval that was not granted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unapproved: bool,
 }
 
 /// The limit of a lease that a hold is about.
@@ -443,6 +450,22 @@ impl Hold {
             by: None,
             effect: None,
             limit: None,
+            repeats: None,
+            unapproved: false,
+        }
+    }
+
+    /// Returns the answers that this hold accepts. An approval cannot be settled by hand.
+    pub fn answers(&self) -> &'static [Answer] {
+        if self.unapproved { BLOCKED_STEP.answers } else { self.reason.answers() }
+    }
+
+    /// Describes what an answer does. `{}` stands for the step.
+    pub fn effect_of(&self, answer: Answer) -> &'static str {
+        match answer {
+            Answer::Retry if self.unapproved => "requests approval for `{}` again",
+            Answer::Skip if self.unapproved => "skips `{}` and the steps that it guards",
+            _ => self.reason.effect_of(answer),
         }
     }
 }

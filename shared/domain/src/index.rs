@@ -349,6 +349,8 @@ pub fn entries(task: &TaskId, key: &Key, record: &Record) -> Vec<IndexEntry> {
         | Record::ResultQueues(_)
         | Record::Signals(_)
         | Record::ArtifactUpload(_)
+        | Record::Superseded(_)
+        | Record::Revision(_)
         | Record::UploadTotals(_) => {}
     }
     entries

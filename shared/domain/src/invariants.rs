@@ -98,7 +98,8 @@ impl<'r> InvariantCheck<'r> {
     ) {
         let runs = matches!(state.status, StepStatus::Ready { .. } | StepStatus::Retrying { .. });
         let is_approved = state.ask.as_ref().is_some_and(|ask| ask.is_approved());
-        if definition.plan.ask().is_some() && !is_approved && (runs || self.claim(step).is_some()) {
+        let asks = definition.plan.ask().is_some() || state.ask.is_some();
+        if asks && !is_approved && (runs || self.claim(step).is_some()) {
             faults.push(format!("`{step}` may run, and nobody has approved it"));
         }
     }
@@ -265,7 +266,7 @@ impl<'r> InvariantCheck<'r> {
         }
         let last = confirmations.keys().last().copied().unwrap_or(0);
         let (said, found) = (self.header.confirmations, confirmations.len() as u64);
-        if u64::from(said) != found || last != said || due != said {
+        if u64::from(said) != found || last != said || (due != said && self.header.revised == 0) {
             faults.push(format!("{said} landings are said, {found} found up to {last}, {due} due"));
         }
         let mut open: BTreeSet<u32> = confirmations.keys().copied().collect();
@@ -348,6 +349,7 @@ impl<'r> InvariantCheck<'r> {
 
     /// A step waits for exactly those of its needs that have not told it.
     fn remaining(&self, step: &StepId, state: &StepState, waits: u32, faults: &mut Vec<String>) {
+        let waits = waits + state.awaits.len() as u32;
         if waits != state.remaining {
             let said = state.remaining;
             faults.push(format!("step `{step}` says {said} needs are left, there are {waits}"));
@@ -361,7 +363,7 @@ impl<'r> InvariantCheck<'r> {
     fn open_added_steps(&self) -> BTreeMap<&'r StepId, u32> {
         let mut added = BTreeMap::new();
         for (step, definition) in self.definitions() {
-            if let Some(by) = &definition.added_by
+            if let Some(by) = definition.waiter()
                 && !self.state(step, definition).dependents_notified
             {
                 *added.entry(by).or_default() += 1;

@@ -13,11 +13,12 @@ mod header;
 mod inherited;
 mod key;
 mod outgoing;
+mod revision;
 mod signal;
 mod step;
 
 pub use ask::AskState;
-pub use ask::Vote;
+pub use ask::{ApprovalGuard, AskedAt, Renewal, Vote};
 pub use attempt::AttemptLog;
 pub use attempt::Claim;
 pub use attempt::ClaimRequestId;
@@ -70,6 +71,7 @@ pub use outgoing::RESULT_QUEUES_MAX;
 pub use outgoing::ResultDelivery;
 pub use outgoing::ResultQueue;
 pub use outgoing::ResultRecipient;
+pub use revision::{AddedStepsReset, Revision, StepVersion};
 pub use signal::KeptSignal;
 pub use signal::SIGNAL_IDS_MAX;
 pub use signal::SIGNALS_KEPT_MAX;
@@ -87,7 +89,7 @@ pub use crate::outcome::Payload;
 pub use crate::plan::EffectClass;
 
 /// The highest format this program reads; it refuses a higher one by name.
-pub const FORMAT: u32 = 7;
+pub const FORMAT: u32 = 8;
 /// The format of all that the first release can read and write back without losing anything.
 pub const FIRST_FORMAT: u32 = 1;
 /// The format of timers that a pause has suspended: an older program would never resume them.
@@ -107,6 +109,9 @@ pub const FORK_FORMAT: u32 = 6;
 /// The format of task results, literal input and error details. An older program would evaluate
 /// literal input and drop the rest.
 pub const RESULTS_FORMAT: u32 = 7;
+/// The format of approval guards, withdrawn steps and superseded effects. An older program would
+/// run steps without approval and repeat effects.
+pub const GUARDS_FORMAT: u32 = 8;
 /// Dependents kept within a step's definition; more stand in chunks of this size, so that no
 /// commit over them grows beyond a batch.
 pub const DEPENDENTS_CHUNK: usize = 200;

@@ -241,12 +241,7 @@ fn step_error(
 
 /// Returns the stored states of all steps, in plan order.
 pub(crate) fn step_states(view: &View) -> Result<Vec<(&StepId, &StepState)>, DecideError> {
-    let chunks = (0..view.header()?.order_chunks).map(Key::Order);
-    view.require(chunks.clone())?;
-    let mut steps = Vec::new();
-    for chunk in chunks {
-        steps.extend(view.names(&chunk)?);
-    }
+    let steps = view.step_ids()?;
     view.require(steps.iter().map(|step| Key::Step((*step).clone())))?;
     let mut states = Vec::new();
     for step in steps {

@@ -9,6 +9,10 @@ use crate::ids::StepId;
 pub struct RewindPlan {
     /// Steps that run again.
     pub steps: Vec<StepId>,
+    /// Added steps that are withdrawn. The steps that run again may add them again.
+    pub withdrawn: Vec<StepId>,
+    /// How many steps are unaffected.
+    pub kept: u32,
     /// Effects of these steps that have happened.
     pub effects: Vec<RewoundEffect>,
     /// What becomes of the tasks that these steps have run.

@@ -133,6 +133,7 @@ fn guards(view: &View, events: &[Event], relied: &[Key], logged: bool) -> Vec<Gu
 
 /// Names what the commit of a change guards besides the header. Of a submission, what was written
 /// ahead must still be its body's; of a renewal the gate, so that the answer tells of a stop.
+#[expect(clippy::too_many_lines, reason = "one exhaustive match over all events")]
 fn add_guarded_keys(view: &View, change: &Change, keys: &mut Vec<Key>) {
     match change {
         Change::StepClaimed { step, .. } => keys.extend(claim_guards(view, step)),
@@ -147,10 +148,14 @@ fn add_guarded_keys(view: &View, change: &Change, keys: &mut Vec<Key>) {
         | Change::TimerPostponed { step, .. }
         | Change::TimerSuspended { step }
         | Change::StepFailed { step, .. } => keys.extend(known_claim(view, step)),
-        Change::RoundOpened { steps, .. }
-        | Change::StepsRepeated { steps, .. }
-        | Change::StepsRewound(StepsRewound { steps, .. })
-        | Change::TaskRewound(Rewinding { steps, .. }) => keys.extend(known_claims(view, steps)),
+        Change::RoundOpened { steps, .. } | Change::StepsRepeated { steps, .. } => {
+            keys.extend(known_claims(view, steps))
+        }
+        Change::StepsRewound(StepsRewound { steps, added, .. })
+        | Change::TaskRewound(Rewinding { steps, added, .. }) => {
+            keys.extend(known_claims(view, steps));
+            keys.extend(added.withdrawn.iter().filter_map(|step| known_claim(view, step)));
+        }
         Change::StepReady { .. }
         | Change::TaskStarted { .. }
         | Change::RootsOpened { .. }
@@ -158,6 +163,9 @@ fn add_guarded_keys(view: &View, change: &Change, keys: &mut Vec<Key>) {
         | Change::TimerFired { .. }
         | Change::TimersResumed { .. }
         | Change::StepsAdded { .. }
+        | Change::StepsRevised(_)
+        | Change::EffectsSuperseded(_)
+        | Change::RepeatDecided(_)
         | Change::LateResultRefused { .. }
         | Change::ResultSet(_)
         | Change::ResultRequested(_)

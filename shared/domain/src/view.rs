@@ -1,8 +1,11 @@
 //! What is known of one task at one header version: records that were loaded (missing means
 //! unknown, `None` means absent), changed in place while a batch of commands is decided.
 
+mod follow_up;
 mod inherited;
 mod slots;
+mod steps;
+mod superseded;
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -17,27 +20,11 @@ use crate::record::{
     CHILDREN_CHUNK, ChildOutcomes, Claim, Confirmation, Definition, Dependent, Effects, Gate,
     Header, Key, Meta, Ownership, Payload, Record, Signals, StepState,
 };
+use crate::time::Time;
 
+pub use self::follow_up::FollowUp;
 use self::slots::{Slot, Slots, StepRecordKind};
-
-/// What must follow a change, in the same commit if it has room, else found by an index.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum FollowUp {
-    /// A step has no needs left: resolve and release it.
-    Release(StepId),
-    /// A settled step has more dependents to tell.
-    NotifyDependents(StepId),
-    /// A rewind is under way: let the next steps run again. Nothing else is done before.
-    Rewind,
-    /// The next chunk of steps without needs must be released.
-    OpenRoots,
-    /// A pause is over: set anew the timers that came due in it.
-    ResumeTimers,
-    /// No step is open: check completion.
-    VerifyCompletion,
-    /// The task is closing: when no attempt runs any more, raise the epoch and go on.
-    AdvanceEnding,
-}
+pub(crate) use self::superseded::{call_digest, receipt_key};
 
 /// A point to go back to.
 #[derive(Clone, Copy, Debug)]
@@ -64,6 +51,9 @@ pub struct View {
     /// True from a creation that this view has seen on, as long as it sees all that follows: then
     /// everything unknown is absent, but for what changes without the header.
     complete: bool,
+    /// The creation time and revision of the task to which the retained immutable records belong.
+    /// A task ID is reused when its idempotency key is submitted again after retention.
+    retained_from: Option<(Time, u32)>,
     /// What evolving has made necessary, in order.
     pub follow_ups: VecDeque<FollowUp>,
 }
@@ -80,6 +70,7 @@ impl View {
             changes_pruned: true,
             task_missing: false,
             complete: false,
+            retained_from: None,
             follow_ups: VecDeque::new(),
         }
     }
@@ -100,6 +91,10 @@ impl View {
     pub fn load(&mut self, key: Key, record: Option<Record>, version: Option<CommitId>) {
         if key == Key::Header {
             self.task_missing = record.is_none();
+            if self.retained_from.take().is_some_and(|from| Some(from) != identity(record.as_ref()))
+            {
+                self.slots = Slots::default();
+            }
         }
         let record = record.map(Arc::new);
         self.slots.insert(key, Slot { record, version, ..Slot::default() });
@@ -140,6 +135,7 @@ impl View {
 
     /// Forgets what may have changed elsewhere: everything but immutable records that exist.
     pub fn forget_mutable(&mut self) {
+        self.retained_from = identity(self.get(&Key::Header).ok().flatten()).or(self.retained_from);
         (self.task_missing, self.complete) = (false, false);
         self.slots.retain(|key, slot| key.is_immutable() && slot.record.is_some());
     }
@@ -572,6 +568,11 @@ impl View {
         self.follow_ups.clear();
         self.forget_mutable();
     }
+}
+
+fn identity(header: Option<&Record>) -> Option<(Time, u32)> {
+    let Some(Record::Header(header)) = header else { return None };
+    Some((header.created_at, header.revised))
 }
 
 /// Names an attempt and who claims to hold it.

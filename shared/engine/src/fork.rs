@@ -7,9 +7,9 @@
 
 use standfast_domain::ceiling::Ceiling;
 use standfast_domain::decide::{Command, Submission};
-use standfast_domain::error::{CommandRejection, DecideError};
+use standfast_domain::error::CommandRejection;
 use standfast_domain::event::ArtifactSummary;
-use standfast_domain::fork::{Inheritance, PlanOfTask, plan_of};
+use standfast_domain::fork::{Inheritance, PlanOfTask, plan_of, require_root};
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::outcome::Artifact;
 use standfast_domain::plan::Plan;
@@ -41,6 +41,7 @@ pub struct ForkPoint<'e> {
 impl<'e> ForkPoint<'e> {
     /// Reads the log of a task up to the event of its checkpoint.
     pub async fn read(engine: &'e Engine, origin: ForkOrigin) -> Result<Self, EngineError> {
+        engine.query(&origin.task, |view| Ok(require_root(view.meta()?)?)).await?;
         let mut then = LogFold::new(engine, &origin.task);
         // The first event is the submission: before it, there is nothing to fork.
         then.advance(Some(origin.checkpoint.max(1))).await?;
@@ -112,18 +113,11 @@ impl Engine {
         task: &TaskId,
         begun: Inheritance,
     ) -> Result<Inheritance, EngineError> {
-        let mut view = View::new(task.clone());
-        loop {
+        let add = |view: &View| {
             let mut all = begun.clone();
-            let missing = match all.add_effects(&view) {
-                Ok(()) => return Ok(all),
-                Err(DecideError::Rejected(refusal)) => return Err(refusal.into()),
-                Err(DecideError::MissingRecords(keys)) => keys,
-            };
-            for (key, record) in self.read(task, &missing).await? {
-                view.load(key, record, None);
-            }
-        }
+            all.add_effects(view).map(|()| all)
+        };
+        self.query(task, add).await
     }
 
     /// Creates a fork under an id, unless it exists; says whether it is new.

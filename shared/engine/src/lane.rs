@@ -452,6 +452,7 @@ impl Lane {
         for (mut batch, mut decided) in stored {
             crash_points(&batch, CommitStage::Woken);
             batch.contention.record_commit();
+            batch.loads = 0;
             self.core.notify_committed(&batch.view);
             self.settle_later(&batch);
             self.move_family_later(&batch, &decided.events);

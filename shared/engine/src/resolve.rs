@@ -1,11 +1,9 @@
 //! Evaluates what a step's definition leaves open, once, when the step becomes ready; and the
 //! checks of completion. Reads only the view, so it asks for records like a decision does.
 
-use std::collections::BTreeSet;
-
 use serde_json::{Value, json};
 use standfast_domain::batch::Evaluator;
-use standfast_domain::decide::{Resolution, to_resolve};
+use standfast_domain::decide::{Resolution, StepReads, to_resolve};
 use standfast_domain::error::DecideError;
 use standfast_domain::ids::StepId;
 use standfast_domain::plan::read::timer_due;
@@ -26,6 +24,7 @@ pub use standfast_expressions::secrets::{secret_names, secret_references};
 
 mod batch_evaluator;
 mod context;
+mod reads;
 
 /// Where the input of an effect's check stands within its step.
 const CHECK_WITH: &str = "effect/check/with";
@@ -58,6 +57,10 @@ impl Evaluator for ExpressionEvaluator {
         now: Time,
     ) -> Result<Resolution, DecideError> {
         resolve_step(view, step, now)
+    }
+
+    fn reads(&self, step: &StepPlan) -> StepReads {
+        reads::of(step)
     }
 
     fn completion_fault(&self, view: &View) -> Result<Option<String>, DecideError> {
@@ -173,23 +176,6 @@ fn evaluate(view: &View, definition: &Definition, now: Time) -> Result<Resolutio
         (Ok(None), Uses::Task(_)) => children(&plan.with, None),
         (Err(message), _) => Resolution::Fault { message },
     })
-}
-
-/// True if the step reads one of these fields of the task's input.
-pub fn reads_input(plan: &StepPlan, fields: &BTreeSet<String>) -> bool {
-    let check = plan.effect.as_ref().and_then(|effect| effect.check.as_ref());
-    let templates = plan.templates();
-    let inputs = [
-        Some((&*templates, "with")),
-        check.map(|check| (&check.with, CHECK_WITH)),
-        plan.ask().map(|ask| (&ask.card, CARD)),
-    ];
-    let of_inputs = inputs.into_iter().flatten();
-    let condition = plan.condition.as_deref().and_then(|text| Expression::parse(text).ok());
-    condition.is_some_and(|condition| condition.references().reads_input(fields))
-        || of_inputs
-            .map(|(input, place)| find_faults_and_references(input, place).0)
-            .any(|references| references.reads_input(fields))
 }
 
 /// Reads what a step's expressions refer to, including the effect that it undoes.

@@ -45,11 +45,11 @@ impl Engine {
 
     /// Like [`Engine::task_result`], reusing the records in `view`.
     pub async fn task_result_from(&self, view: &mut View) -> Result<TaskResult, EngineError> {
-        let mut result = self.query(view, own_result).await?;
+        let mut result = self.query_consistent(view, own_result).await?;
         if let ResultStatus::Failed(error) | ResultStatus::Blocked(error) = &mut result.status {
             self.find_origin(error).await?;
         } else if result.status == ResultStatus::Pending {
-            for children in self.query(view, results::blocked_children).await? {
+            for children in self.query_consistent(view, results::blocked_children).await? {
                 if let Some(error) = self.blocking_error(&children).await? {
                     result.status = ResultStatus::Blocked(error);
                     break;
@@ -85,7 +85,7 @@ impl Engine {
     /// Replaces an error by that of the child task in which it originated.
     async fn find_origin(&self, error: &mut Box<TaskError>) -> Result<(), EngineError> {
         while let Some(child) = error.failed_child.take() {
-            match self.query(&mut View::new(child), results::status).await {
+            match self.query_consistent(&mut View::new(child), results::status).await {
                 Ok(ResultStatus::Failed(origin)) => *error = origin,
                 Ok(_) | Err(EngineError::Refused(CommandRejection::TaskNotFound(_))) => {}
                 Err(other) => return Err(other),
@@ -95,7 +95,7 @@ impl Engine {
     }
 
     /// Runs a function of the domain, loading the records that it asks for.
-    async fn query<T>(
+    async fn query_consistent<T>(
         &self,
         view: &mut View,
         function: impl Fn(&View) -> Result<T, DecideError>,

@@ -57,6 +57,8 @@ pub struct Asked {
     pub effect: Option<Value>,
     /// In the plan's words: `says`, `scope`, `evidence`, `uncertain`, `consequences`; and
     /// `modified_by` if a person has changed the input. What the plan does not say is absent.
+    /// `artifacts` has the digests of the files that the step receives. `reason` explains why an
+    /// approval upstream does not cover the step.
     pub card: Value,
 }
 

@@ -68,9 +68,12 @@ pub struct RewoundTasks {
 pub struct RewindPlan {
     /// Steps that run again.
     pub steps: Vec<String>,
+    /// Added steps that are withdrawn, because the step that added them runs again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub withdrawn: Vec<String>,
     /// How many of the plan's steps stay as they are.
     pub kept: u32,
-    /// Effects of `steps` that have happened, and what becomes of each.
+    /// Effects of `steps` and `withdrawn` that have happened, and what becomes of each.
     pub effects: Vec<RewoundEffect>,
     /// The tasks that `steps` have run, and what becomes of them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -23,6 +23,9 @@ pub struct StepView {
     pub queue: String,
     /// Where it stands.
     pub state: StepState,
+    /// Why it was skipped: `condition`, `need`, `answer`, `expired` or `withdrawn`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub skip_reason: Option<String>,
     /// The round, from 1; raised by `redo`.
     pub round: u32,
     /// The number of the last attempt, 0 before the first; never reused.

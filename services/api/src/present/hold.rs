@@ -117,8 +117,12 @@ pub(crate) fn add_blocked_children(view: &mut HoldView, found: &BlockedChildren)
 pub(crate) fn answers(base: &TaskRecords, step: Option<&StepId>, hold: &Hold) -> Vec<AnswerView> {
     let effect = hold.effect.as_ref().map(|effect| effect.name.as_str());
     let about = AnswerTarget { step, effect: effect.filter(|name| *name != MAIN_EFFECT) };
-    let each = hold.reason.answers().iter();
-    each.map(|answer| answer_view(base, about, hold.reason, *answer)).collect()
+    let name = step.map_or("the task", StepId::as_str);
+    let view = |answer: &Answer| AnswerView {
+        effect: hold.effect_of(*answer).replace("{}", name),
+        ..answer_view(base, about, hold.reason, *answer)
+    };
+    hold.answers().iter().map(view).collect()
 }
 
 /// Names who is asked to end a hold.

@@ -181,6 +181,7 @@ pub(crate) fn view(parts: StepDetails<'_>) -> StepView {
         uses: plan.uses.as_str().to_owned(),
         queue: plan.queue.to_string(),
         state: word,
+        skip_reason: record.status.skip_reason().map(|reason| reason.as_str().to_owned()),
         round: record.round,
         attempt: last_attempt(definition, &record, claim.is_some()),
         charged: record.charged,

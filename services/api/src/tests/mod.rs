@@ -1,6 +1,8 @@
 //! Drives the router over the embedded store, request by request.
 
 mod access;
+mod added_steps;
+mod approvals;
 mod args;
 mod attempts;
 mod bounds;
@@ -22,11 +24,13 @@ mod queues;
 mod result_waits;
 mod rewinds;
 mod rights;
+mod scenario;
 mod signals;
 mod steering;
 mod stops;
 mod strange;
 mod submission;
+mod superseded;
 mod taking;
 mod task_effects;
 mod task_results;

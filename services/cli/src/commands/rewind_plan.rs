@@ -157,6 +157,9 @@ fn lines(plan: &RewindPlan) -> Vec<String> {
         lines.push(format!("is undone   effect `{name}` of `{step}`: it is sent anew"));
     }
     lines.push(format!("runs again  {}", named(&plan.steps)));
+    if !plan.withdrawn.is_empty() {
+        lines.push(format!("withdrawn   {}", named(&plan.withdrawn)));
+    }
     if plan.kept > 0 {
         lines.push(format!("stays       {} of the plan's steps", plan.kept));
     }
@@ -215,7 +218,15 @@ mod tests {
             choice,
         });
         let tasks = tasks.to_vec();
-        let plan = RewindPlan { steps, kept: 3, effects, tasks, reopens: true, digest };
+        let plan = RewindPlan {
+            steps,
+            withdrawn: Vec::new(),
+            kept: 3,
+            effects,
+            tasks,
+            reopens: true,
+            digest,
+        };
         insta::assert_snapshot!(lines(&plan).join("\n"));
     }
 }

@@ -49,6 +49,7 @@ pub fn step(id: &str, state: StepState) -> StepView {
     let begun = !matches!(state, StepState::Pending | StepState::Ready);
     let ended = matches!(state, StepState::Succeeded | StepState::Failed | StepState::Cancelled);
     StepView {
+        skip_reason: None,
         id: id.to_owned(),
         uses: "exec".to_owned(),
         queue: "default".to_owned(),

@@ -49,8 +49,7 @@ pub(super) fn decide(view: &View, wanted: &AmendRequest) -> Result<Decision, Dec
         let is_work = matches!(definition.plan.uses, Uses::Handler(_));
         let is_open = state.status == StepStatus::Pending && state.remaining > 0;
         if !is_work || !is_open || definition.step_group() != StepGroup::Main {
-            let why = "only a step of the plan that runs a handler and still waits for others can \\
-                       have another input";
+            let why = "only a handler step that is still waiting for its needs can be amended";
             let (step, why) = (step.clone(), why.to_owned());
             return Err(CommandRejection::StepNotSteerable { step, why }.into());
         }

@@ -2,7 +2,8 @@
 
 use super::release::ReadyReason;
 use super::{
-    Decision, DecisionContext, ask, children, digest, effect, lease, release, stop, undo, verify,
+    Decision, DecisionContext, ask, children, digest, effect, lease, release, stop, superseded,
+    undo, verify,
 };
 use crate::error::{CommandRejection, DecideError};
 use crate::event::Change;
@@ -74,7 +75,7 @@ pub(super) fn decide(
             changes.extend(unpause(view, step)?);
         }
         (Some(step), Answer::Keep | Answer::SendAlso) => {
-            changes.extend(resolve_changed_request(view, step, &hold, answer, given)?);
+            return resolve_changed_request(view, step, (&hold, answer), changes, given);
         }
         (step, Answer::Grant) => {
             changes.push(lease::grant(view, step, &hold, given)?);
@@ -194,26 +195,29 @@ fn effect_finding(
 fn resolve_changed_request(
     view: &View,
     step: &StepId,
-    hold: &Hold,
-    answer: Answer,
+    (hold, answer): (&Hold, Answer),
+    mut changes: Vec<Change>,
     given: &DecisionContext,
-) -> Result<Vec<Change>, DecideError> {
+) -> Result<Decision, DecideError> {
     view.require([Key::Effects(step.clone())])?;
-    let Some(held) = &hold.effect else { return Ok(Vec::new()) };
+    let Some(held) = &hold.effect else { return Ok(changes.into()) };
     let generation = view.effects(step)?.get(&held.name).map_or(1, |effect| effect.generation);
     let (step, name) = (step.clone(), held.name.clone());
-    let change = match answer {
-        Answer::Keep => {
+    let decided = match (&hold.repeats, answer) {
+        (Some(earlier), _) => superseded::decide(view, &step, (held, earlier), answer)?,
+        (None, Answer::Keep) => {
             let request_sha256 = held.request_sha256.clone().unwrap_or_default();
-            Change::ReceiptReused { step: step.clone(), name, request_sha256 }
+            Change::ReceiptReused { step: step.clone(), name, request_sha256 }.into()
         }
-        _ => {
+        (None, _) => {
             let generation = generation + 1;
-            Change::EffectReopened { step: step.clone(), name, generation }
+            Change::EffectReopened { step: step.clone(), name, generation }.into()
         }
     };
     let (definition, state) = (view.definition(&step)?, view.step(&step)?);
-    Ok(vec![change, release::ready(view, definition, &state, given.now, ReadyReason::Restarted)?])
+    changes.extend(decided.changes);
+    changes.push(release::ready(view, definition, &state, given.now, ReadyReason::Restarted)?);
+    Ok(Decision { changes, payloads: decided.payloads })
 }
 
 /// Finds the hold that an answer is for.

@@ -9,17 +9,23 @@
 //! A vote is for a digest: that of the handler, its whole input, the effect and the card. Whatever
 //! changes one of them makes another question, with votes of its own.
 
-use serde_json::{Map, Value, json};
+mod request;
 
+use serde_json::{Value, json};
+
+pub use self::request::question;
+pub(super) use self::request::{ResolvedAsk, check_at_claim, request};
+use self::request::{address, asked};
 use super::release::ReadyReason;
-use super::{Decision, DecisionContext, digest, effect, end_attempt, release, signal, stop, take};
+use super::{Decision, DecisionContext, digest, effect, end_attempt, release, stop, take};
+use crate::canonical::approval_digest;
 use crate::error::{CommandRejection, DecideError};
 use crate::event::Change;
 use crate::hold::{Answer, Hold, HoldReason};
 use crate::ids::{Principal, StepId};
 use crate::outcome::{FailureClass, Payload, truncate};
 use crate::permissions::Groups;
-use crate::plan::{AskPlan, EffectClass, OnExpiry, Uses};
+use crate::plan::{AskPlan, OnExpiry, Uses};
 use crate::record::{AskState, Definition, Key, Phase, Record, SkipReason, StepState, StepStatus};
 use crate::view::View;
 
@@ -66,98 +72,6 @@ impl Verdict {
             Self::Respond(_) => Answer::Respond,
         }
     }
-}
-
-/// What evaluating the templates of a question gave.
-pub(super) struct ResolvedAsk<'a> {
-    pub with: Option<&'a Value>,
-    pub check: Option<&'a Value>,
-    pub card: Option<&'a Value>,
-}
-
-/// Writes down all that a person is asked about: what its digest is of. Anybody can compute that:
-/// SHA-256 of the canonical form (RFC 8785).
-pub fn question(
-    definition: &Definition,
-    input: &Value,
-    card: &Value,
-    modified_by: Option<&Principal>,
-) -> Value {
-    let plan = &definition.plan;
-    let mut shown = card.as_object().cloned().unwrap_or_default();
-    let input = match plan.uses {
-        Uses::Approval(_) => input.get("input").cloned().unwrap_or_else(|| json!({})),
-        _ => input.clone(),
-    };
-    let mut asked = json!({ "handler": plan.uses.as_str(), "input": input });
-    if let Some(effect) = plan.effect.as_ref().filter(|it| it.class != EffectClass::None) {
-        let mut outside = Map::from_iter([("class".to_owned(), json!(effect.class))]);
-        outside.extend(effect.target.iter().map(|target| ("target".to_owned(), json!(target))));
-        asked["effect"] = Value::Object(outside);
-        if let Some(says) = effect.says.as_ref().filter(|_| !shown.contains_key("says")) {
-            shown.insert("says".to_owned(), json!(says));
-        }
-    }
-    if let Some(who) = modified_by {
-        shown.insert("modified_by".to_owned(), json!(who));
-    }
-    asked["card"] = Value::Object(shown);
-    asked
-}
-
-/// Holds a step that is about to run until people have approved it, or given its output.
-pub(super) fn request(
-    view: &View,
-    (definition, state): (&Definition, &StepState),
-    plan: &AskPlan,
-    resolved: &ResolvedAsk<'_>,
-    given: &DecisionContext,
-) -> Result<Decision, DecideError> {
-    let (step, round) = (definition.plan.id.clone(), state.round);
-    let by = people(view, plan)?;
-    let input = resolved.with.unwrap_or(&definition.plan.with);
-    let card = resolved.card.unwrap_or(&plan.card);
-    let given_by = state.amended.as_ref().map(|given| &given.by);
-    let ask = AskState {
-        digest: digest(&question(definition, input, card, given_by)),
-        quorum: plan.quorum,
-        without_owner: plan.without_owner,
-        votes: Vec::new(),
-        modified_inputs: state.last_modified_input(),
-        modified_by: None,
-    };
-    let reason = match definition.plan.uses {
-        Uses::Input(_) => HoldReason::Input,
-        Uses::Signal(_) => HoldReason::Signal,
-        Uses::Handler(_) | Uses::Timer | Uses::Task(_) | Uses::Approval(_) => HoldReason::Approval,
-    };
-    let mut hold = hold(view, plan, reason, by, given)?;
-    if reason == HoldReason::Signal {
-        let awaited = signal::awaited(input);
-        let about = awaited.key.as_ref().map_or_else(String::new, |key| format!(" about `{key}`"));
-        hold.message = format!("waits for the signal `{}`{about}", awaited.name);
-        hold.signal = Some(awaited);
-    }
-    let changes = vec![
-        Change::PeopleAsked {
-            step: step.clone(),
-            round,
-            with_sha256: resolved.with.map(digest),
-            ask: Box::new(ask),
-        },
-        Change::StepHeld { step: step.clone(), hold },
-    ];
-    let records = [
-        (Key::Resolution(step.clone(), round), resolved.with),
-        (Key::Check(step.clone(), round), resolved.check),
-        (Key::Card(step, round), resolved.card),
-    ];
-    let records = records.into_iter().filter_map(|(key, value)| Some((key, value?)));
-    if state.ask.is_some() {
-        view.require(records.clone().map(|(key, _)| key))?; // asked anew: they may be there
-    }
-    let payloads = records.map(|(key, value)| (key, Record::Value(value.clone())));
-    Ok(Decision { changes, payloads: payloads.collect() })
 }
 
 /// Names who may answer: the task's approvers unless the step says otherwise. Signals come from
@@ -230,6 +144,10 @@ pub(super) fn answer(
     };
     require_asked(hold, who, given)?;
     require_other_than_owner(view, ask, &said.groups, given)?;
+    // The timer may not have fired yet, for example because no scheduler is running.
+    if let Some(due) = view.gate()?.hold_ends_at(hold, given.now).filter(|due| *due <= given.now) {
+        return refuse(format!("the request expired at {}", due.rfc3339()));
+    }
     if matches!(said.verdict, Verdict::Approve | Verdict::Modify(_)) {
         require_digest(ask, said, answer)?;
     }
@@ -244,29 +162,9 @@ pub(super) fn answer(
         Verdict::Approve if ask.votes.len() + 1 < ask.quorum as usize => return Ok(decision),
         Verdict::Approve => {
             let input = current_input(view, definition, &state)?;
-            approved(view, (definition, &state), &input, given)?
+            approved(view, (definition, &state), ask, &input, given)?
         }
-        Verdict::Modify(input) => {
-            let input = match definition.plan.uses {
-                Uses::Approval(_) => &json!({ "input": input }),
-                _ => input,
-            };
-            let card = card(view, definition, &state)?;
-            let asked = question(definition, input, &card, Some(&given.actor));
-            let number = ask.modified_inputs + 1;
-            decision.changes.push(Change::InputModified {
-                step: step.clone(),
-                number,
-                input_sha256: digest(input),
-                digest: digest(&asked),
-            });
-            let key = Key::ModifiedInput(step.clone(), number);
-            decision.payloads.push((key, Record::Value(input.clone())));
-            match ask.quorum {
-                1 => approved(view, (definition, &state), input, given)?,
-                _ => return Ok(decision),
-            }
-        }
+        Verdict::Modify(input) => modify(view, (definition, &state), ask, input, given)?,
         Verdict::Reject => {
             let why = said.note.as_ref().map_or_else(String::new, |note| format!(": {note}"));
             let message = format!("{} has rejected it{why}", given.actor);
@@ -277,6 +175,46 @@ pub(super) fn answer(
     };
     decision.changes.extend(then.changes);
     decision.payloads.extend(then.payloads);
+    Ok(decision)
+}
+
+/// Replaces the input. This counts as the approver's vote, and discards earlier votes.
+fn modify(
+    view: &View,
+    (definition, state): (&Definition, &StepState),
+    ask: &AskState,
+    input: &Value,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let refuse = |why: &str| {
+        let (answer, why) = (Answer::Modify, format!("{why}; approve or reject it"));
+        Err(CommandRejection::AnswerNotApplicable { answer, why }.into())
+    };
+    if ask.renewal.as_ref().is_some_and(|renewal| renewal.current > 0) {
+        return refuse("other approvers have already approved this input");
+    }
+    let input = match definition.plan.uses {
+        Uses::Task(_) => return refuse("the input of child tasks cannot be modified"),
+        Uses::Approval(_) => &json!({ "input": input }),
+        _ => input,
+    };
+    let card = card(view, definition, state)?;
+    let (step, number) = (definition.plan.id.clone(), ask.modified_inputs + 1);
+    let ask = AskState {
+        digest: approval_digest(&question((definition, ask), input, &card, Some(&given.actor))),
+        modified_inputs: number,
+        modified_by: Some(given.actor.clone()),
+        ..ask.clone()
+    };
+    let mut decision = match ask.quorum {
+        1 => approved(view, (definition, state), &ask, input, given)?,
+        _ => Decision::default(),
+    };
+    decision
+        .payloads
+        .push((Key::ModifiedInput(step.clone(), number), Record::Value(input.clone())));
+    let (input_sha256, digest) = (digest(input), ask.digest);
+    decision.changes.insert(0, Change::InputModified { step, number, input_sha256, digest });
     Ok(decision)
 }
 
@@ -321,9 +259,9 @@ fn require_other_than_owner(
         return Ok(());
     }
     view.require([Key::Owner, Key::Meta])?;
-    match stands_for(&view.owner()?.owner, groups, given) {
+    match view.owner()?.all_owners(view.meta()?).any(|owner| stands_for(owner, groups, given)) {
         true => {
-            let why = "the task's owner may not give it".to_owned();
+            let why = "current and former owners of the task may not give it".to_owned();
             Err(CommandRejection::NotAsked(why).into())
         }
         false => Ok(()),
@@ -368,7 +306,7 @@ fn require_digest(ask: &AskState, said: &AskAnswer, answer: Answer) -> Result<()
 }
 
 /// Gives the input that would run.
-fn current_input(
+pub(super) fn current_input(
     view: &View,
     definition: &Definition,
     state: &StepState,
@@ -394,9 +332,19 @@ fn card(view: &View, definition: &Definition, state: &StepState) -> Result<Value
 fn approved(
     view: &View,
     (definition, state): (&Definition, &StepState),
+    ask: &AskState,
     input: &Value,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
+    if let Some(renewal) = &ask.renewal
+        && renewal.current as usize + 1 < renewal.guards.len()
+    {
+        let next = address(view, definition, ask.clone(), renewal.current + 1, given)?;
+        return Ok(asked((definition, state), next, None).into());
+    }
+    if let Uses::Task(_) = definition.plan.uses {
+        return Ok(Change::StepReopened { step: definition.plan.id.clone() }.into());
+    }
     if let Uses::Approval(_) = definition.plan.uses {
         let output = input.get("input").cloned().unwrap_or_else(|| json!({}));
         return Ok(succeeded(definition, state, Payload::Inline(output)));
@@ -465,5 +413,5 @@ pub(super) fn reminded(definition: &Definition, hold: &Hold, given: &DecisionCon
 
 /// Says whether a step must be asked about before it may run again.
 pub(super) fn is_unapproved(definition: &Definition, state: &StepState) -> bool {
-    definition.plan.ask().is_some() && !state.ask.as_ref().is_some_and(|ask| ask.is_approved())
+    state.ask.as_ref().map_or(definition.plan.ask().is_some(), |ask| !ask.is_approved())
 }

@@ -489,6 +489,6 @@ pub(super) fn leave(
 
 /// Says what follows when a step of a task has failed for good and its plan does not say: a task
 /// that a step of another one runs fails, so that this one hears of it.
-pub(super) fn usual_failure_policy(view: &View) -> Result<Option<OnFailure>, DecideError> {
-    Ok(view.header()?.is_child.then_some(OnFailure::Fail))
+pub(super) fn usual_failure_policy(header: &crate::record::Header) -> Option<OnFailure> {
+    header.is_child.then_some(OnFailure::Fail)
 }

@@ -71,6 +71,9 @@ pub(super) fn claim(
     if give_up_at.is_some_and(|at| at <= given.now) {
         return refuse("has used up its total time");
     }
+    if let Some(request) = super::ask::check_at_claim(view, (definition, &state), given)? {
+        return Ok(request);
+    }
     let permit = match lease::permit_start(view, definition, &state, given)? {
         Ok(permit) => permit,
         Err(instead) => return Ok(instead),

@@ -19,7 +19,7 @@ pub(super) use assessment::{EffectAssessment, assess_effects, confirmed_with, se
 use serde_json::Value;
 
 use super::release::ReadyReason;
-use super::{Decision, DecisionContext, digest, end_attempt, lease, release};
+use super::{Decision, DecisionContext, digest, end_attempt, lease, release, superseded};
 use crate::amounts::Amounts;
 use crate::error::{CommandRejection, DecideError};
 use crate::event::{Change, IntentRecord};
@@ -83,10 +83,7 @@ pub(super) fn intend(
     if let Some(ended) = end_before_sending(view, at, is_of_plan, given)? {
         return Ok(ended);
     }
-    let refuse = |why: String| {
-        let (step, name) = (at.step.clone(), intent.name.clone());
-        Err(DecideError::from(CommandRejection::EffectRejected { step, name, why }))
-    };
+    let refuse = |why: String| Err(rejected(at, intent, why));
     if let Err(fault) = check_name(&intent.name) {
         return refuse(fault.to_string());
     }
@@ -110,11 +107,28 @@ pub(super) fn intend(
     if let Some(what) = lease.and_then(|lease| lease.terms.effect_violation(intent.class)) {
         return refuse(format!("it is {what}"));
     }
-    let effects = view.effects(&at.step)?;
     let sha256 = match &intent.request {
         Some(_) => intent.request_sha256.clone(),
         None => input_digest(view, view.definition(&at.step)?, &state)?,
     };
+    let request = (intent.name.as_str(), sha256.as_str());
+    if let Some(hold) = superseded::hold_repeat(view, (definition, &state), request, given.now)? {
+        let held = Change::StepHeld { step: at.step.clone(), hold };
+        return end_uncharged(view, at, "its effect may repeat an earlier one", vec![held]);
+    }
+    record_intent(view, at, intent, sha256, given)
+}
+
+/// Decides a permitted intent by the step's effect ledger.
+fn record_intent(
+    view: &View,
+    at: &Attempt,
+    intent: &Intent,
+    sha256: String,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let refuse = |why: String| Err(rejected(at, intent, why));
+    let effects = view.effects(&at.step)?;
     let Some(effect) = effects.get(&intent.name) else {
         if effects.len() >= EFFECTS_MAX {
             return refuse(format!("a step has at most {EFFECTS_MAX} effects"));
@@ -123,7 +137,13 @@ pub(super) fn intend(
     };
     let same = effect.request_sha256 == sha256;
     match &effect.status {
-        EffectStatus::Confirmed { .. } if same => Ok(Decision::unchanged()),
+        EffectStatus::Confirmed { .. } if same => {
+            let (step, name) = (at.step.clone(), intent.name.clone());
+            Ok(match superseded::is_listed(view, (&step, &name), effect.generation)? {
+                true => Change::ReceiptReused { step, name, request_sha256: sha256 }.into(),
+                false => Decision::unchanged(),
+            })
+        }
         EffectStatus::Confirmed { .. } => changed(view, at, intent, effect, sha256, given),
         // A request stands under its attempt's number, and what stands there is never changed.
         EffectStatus::NotApplied { .. } if effect.attempt == at.attempt && !same => {
@@ -143,6 +163,11 @@ pub(super) fn intend(
             resolve_repeat(view, at, intent, effect, sha256, given)
         }
     }
+}
+
+fn rejected(at: &Attempt, intent: &Intent, why: String) -> DecideError {
+    CommandRejection::EffectRejected { step: at.step.clone(), name: intent.name.clone(), why }
+        .into()
 }
 
 /// Ends an attempt that may send nothing more, if so: its task is ending, or one above it, or the
@@ -285,11 +310,16 @@ pub(super) fn changed_at_release(
     now: Time,
 ) -> Result<Option<Hold>, DecideError> {
     let step = &definition.plan.id;
-    if state.effects == 0 || definition.plan.effect_class() == EffectClass::None {
+    let has_history = state.effects > 0 || view.header()?.has_superseded;
+    if !has_history || definition.plan.effect_class() == EffectClass::None {
         return Ok(None);
     }
     let effects = view.effects(step)?;
     let sha256 = digest(sent);
+    let repeat = superseded::hold_repeat(view, (definition, state), (MAIN_EFFECT, &sha256), now)?;
+    if repeat.is_some() {
+        return Ok(repeat);
+    }
     let Some(effect) = effects.get(MAIN_EFFECT).filter(|one| one.request_sha256 != sha256) else {
         return Ok(None);
     };

@@ -9,7 +9,7 @@ use crate::event::Change;
 use crate::hold::{Hold, HoldReason};
 use crate::ids::StepId;
 use crate::outcome::{Failure, FailureClass, MESSAGE_BYTES_MAX, truncate};
-use crate::plan::OnFailure;
+use crate::plan::{OnFailure, Uses};
 use crate::record::{Claim, Definition, Gate, Key, Phase, StepGroup, StepState};
 use crate::results::step_failure_reason;
 use crate::retry;
@@ -330,11 +330,12 @@ fn apply_failure_policy(
         | FailureClass::Cancelled
         | FailureClass::Rejected => HoldReason::Failures,
     };
-    let hold = Hold::new(reason, message.clone(), given.now);
+    let unapproved = matches!(definition.plan.uses, Uses::Approval(_));
+    let hold = Hold { unapproved, ..Hold::new(reason, message.clone(), given.now) };
     let held = Change::StepHeld { step: step.clone(), hold };
     let usual = match definition.plan.on_failure {
         Some(_) => None,
-        None => children::usual_failure_policy(view)?,
+        None => children::usual_failure_policy(view.header()?),
     };
     match definition.plan.on_failure.as_ref().or(usual.as_ref()) {
         Some(OnFailure::Continue) => Ok(failed.into()),

@@ -4,7 +4,7 @@ use crate::error::{CommandRejection, DecideError};
 use crate::hold::HoldReason;
 use crate::ids::StepId;
 use crate::outcome::FailureClass;
-use crate::record::{Key, StepGroup, StepState, StepStatus};
+use crate::record::{StepGroup, StepState, StepStatus};
 use crate::time::Time;
 use crate::view::View;
 
@@ -23,16 +23,12 @@ pub struct FailureFilter {
 pub(super) fn require_failure(view: &View, filter: &FailureFilter) -> Result<(), DecideError> {
     let header = view.header()?;
     // Without a step that has failed for good or is held, none needs to be read.
-    let chunks = if header.failed + header.blocked > 0 { header.order_chunks } else { 0 };
-    for chunk in 0..chunks {
-        let names = view.names(&Key::Order(chunk))?;
-        let meant = |step: &&StepId| filter.step.as_ref().is_none_or(|wanted| wanted == *step);
-        let steps: Vec<&StepId> = names.iter().filter(meant).collect();
-        view.require(steps.iter().map(|step| Key::Definition((*step).clone())))?;
-        view.require(steps.iter().map(|step| Key::Step((*step).clone())))?;
-        for step in steps {
-            let is_main = view.definition(step)?.step_group() == StepGroup::Main;
-            if is_main && filter.matches(&*view.step(step)?) {
+    if header.failed + header.blocked > 0 {
+        for definition in view.definitions()? {
+            let step = &definition.plan.id;
+            let is_meant = filter.step.as_ref().is_none_or(|wanted| wanted == step);
+            let is_main = definition.step_group() == StepGroup::Main;
+            if is_meant && is_main && filter.matches(&*view.step(step)?) {
                 return Ok(());
             }
         }

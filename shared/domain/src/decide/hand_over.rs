@@ -31,5 +31,6 @@ pub(super) fn decide(
         return Err(CommandRejection::OwnerChanged(owner).into());
     }
     let reason = reason.as_deref().map(|reason| truncate(reason, stop::NOTE_BYTES_MAX));
-    Ok(Change::HandedOver(HandOver { from: owner, to: to.clone(), reason }).into())
+    let remembers_owner = owner != view.meta()?.owner;
+    Ok(Change::HandedOver(HandOver { from: owner, remembers_owner, to: to.clone(), reason }).into())
 }

@@ -2,9 +2,11 @@
 //!
 //! A decision reads the view, never changes it, and is the same whatever else the view knows.
 
+mod added_steps;
 mod advance;
 mod amend;
 mod answer;
+mod approval;
 mod ask;
 mod children;
 mod claim;
@@ -14,6 +16,7 @@ mod effect;
 mod end_attempt;
 mod escalate;
 mod failed_steps;
+mod forecast;
 mod hand_over;
 mod inherit;
 mod lease;
@@ -24,12 +27,15 @@ mod repeated_steps;
 mod results;
 mod rewind;
 mod rewind_parts;
+mod rewind_scope;
 mod rewound_steps;
 mod rewound_tasks;
 mod signal;
+mod step_tree;
 mod stop;
 mod stop_attempt;
 mod submit;
+mod superseded;
 mod take;
 mod timer;
 mod undo;
@@ -51,7 +57,9 @@ use crate::stop_plan::StopPlanBasis;
 use crate::time::{Span, Time};
 use crate::view::{Attempt, View};
 
+pub use added_steps::AddedStepInfo;
 pub use amend::AmendRequest;
+pub use approval::{StepReads, child_guards};
 pub use ask::AskAnswer;
 pub use ask::DIGEST_CHARS_MIN;
 pub use ask::Verdict;
@@ -59,10 +67,10 @@ pub use ask::question;
 pub use children::ChildrenCommand;
 pub use children::EndedChild;
 pub use children::join_output;
-pub use complete::AddedStepInfo;
 pub use effect::{EffectReporter, Intent};
 pub use escalate::Escalation;
 pub use failed_steps::FailureFilter;
+pub use forecast::{Forecast, forecast};
 pub use lease::{LeaseAction, LeaseRequest, child_lease};
 pub use release::{Resolution, to_resolve};
 pub use rewind::{EffectSelector, RewindRequest, RewindTarget, UndoSelection};
@@ -87,6 +95,8 @@ pub enum Command {
         step: StepId,
         /// What evaluating its templates gave.
         resolution: Resolution,
+        /// What its expressions read.
+        reads: Box<StepReads>,
     },
     /// Tell the next chunk of a settled step's dependents.
     NotifyDependents {
@@ -435,8 +445,8 @@ pub fn decide(
         Command::Submit(submission) => submit::decide(view, submission, given),
         Command::OpenRoots => release::open_roots(view),
         Command::ResumeTimers => pause::resume_timers(view),
-        Command::ReleaseStep { step, resolution } => {
-            release::release(view, step, resolution, given)
+        Command::ReleaseStep { step, resolution, reads } => {
+            release::release(view, step, (resolution, reads), given)
         }
         Command::NotifyDependents { step } => release::notify_dependents(view, step),
         Command::VerifyCompletion { fault, output } => verify::decide(view, fault, output, given),

@@ -4,10 +4,11 @@
 //! What waits for a step is told in the step's own round, so both become one round: whatever
 //! of the earlier one is not settled takes part in the new one, from its beginning.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::rewound_steps::count_waits;
-use super::{Decision, end_attempt};
+use super::step_tree::StepTree;
+use super::{Decision, end_attempt, superseded};
 use crate::error::DecideError;
 use crate::event::Change;
 use crate::ids::StepId;
@@ -26,21 +27,20 @@ pub(super) fn open_round(
     let by = definition.plan.id.clone();
     let round = view.header()?.round + 1;
     let steps = steps(view, definition)?;
+    let (header, ids) = (view.header()?, steps.iter().map(|(step, _)| step));
+    let message = truncate(&failure.message, MESSAGE_BYTES_MAX);
     let why = RoundFailure {
-        step: by.clone(),
-        class: failure.class,
-        message: truncate(&failure.message, MESSAGE_BYTES_MAX),
         output: failure.output.clone(),
-        round,
-        steps: steps.iter().map(|(step, _)| step.clone()).collect(),
+        steps: ids.clone().cloned().collect(),
         skipped: skipped(view, &steps)?,
-        rewind_sha256: None,
-        confirmations: view.header()?.confirmations,
-        waits: Vec::new(),
-        tasks: BTreeMap::new(),
+        confirmations: header.confirmations,
+        ..RoundFailure::new(by.clone(), failure.class, message, round)
     };
     let message = format!("step `{by}` failed, and round {round} runs this one anew");
-    let mut changes = interrupt_attempts(view, Some(&by), &message, &steps)?;
+    let mut changes = interrupt_attempts(view, &message, ids.clone().filter(|step| **step != by))?;
+    if header.order_chunks > 1 && header.effects + header.children > 0 {
+        changes.extend(superseded::list(view, &StepTree::read(view)?, ids)?);
+    }
     changes.push(Change::RoundOpened { by, from: from.clone(), round, steps });
     Ok(Decision { changes, payloads: vec![(Key::Failure(round), Record::Failure(why))] })
 }
@@ -54,7 +54,7 @@ fn steps(view: &View, definition: &Definition) -> Result<Vec<(StepId, u32)>, Dec
         return Ok(own.clone()); // all needs outside are done, or the step would not have run
     }
     loop {
-        let (waits, joins) = count_waits(view, &all)?;
+        let (waits, joins) = count_waits(view, &all, &BTreeSet::new())?;
         if joins.is_empty() {
             return Ok(waits.into_iter().map(|(step, state)| (step, state.waits)).collect());
         }
@@ -146,14 +146,13 @@ fn tolerates(view: &View, step: &StepId, need: &StepId) -> Result<bool, DecideEr
 
 /// Ends the attempts that run in an earlier round, uncharged. Steps that are ready are looked
 /// at even if nobody has claimed them, so that the commit guards against a claim meanwhile.
-pub(super) fn interrupt_attempts(
+pub(super) fn interrupt_attempts<'s>(
     view: &View,
-    by: Option<&StepId>,
     message: &str,
-    steps: &[(StepId, u32)],
+    steps: impl Iterator<Item = &'s StepId>,
 ) -> Result<Vec<Change>, DecideError> {
     let mut ready = Vec::new();
-    for (step, _) in steps.iter().filter(|(step, _)| Some(step) != by) {
+    for step in steps {
         if matches!(view.step(step)?.status, StepStatus::Ready { .. }) {
             ready.push(step);
         }

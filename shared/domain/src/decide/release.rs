@@ -3,6 +3,7 @@
 
 use serde_json::Value;
 
+use super::approval::{self, StepReads};
 use super::undo::UNDO_ALLOWANCE;
 use super::{Decision, DecisionContext, ask, children, digest, effect, inherit, lease, signal};
 use crate::error::DecideError;
@@ -97,7 +98,7 @@ pub fn to_resolve<'v>(
 pub(super) fn release(
     view: &View,
     step: &StepId,
-    resolution: &Resolution,
+    (resolution, reads): (&Resolution, &StepReads),
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
     view.require([Key::Header, Key::Gate, Key::Definition(step.clone()), Key::Step(step.clone())])?;
@@ -109,13 +110,16 @@ pub(super) fn release(
         return Ok(taken);
     }
     let step = step.clone();
-    if state.need_skipped {
+    if state.need_skipped || approval::is_denied(view, definition, reads)? {
         return Ok(Change::StepSkipped { step, reason: SkipReason::Need }.into());
     }
     if let Resolution::Run { with, .. } = resolution
         && let Some(instead) = beyond_lease(view, definition, with.as_ref(), given)?
     {
         return Ok(instead);
+    }
+    if let Some(request) = ask_first(view, (definition, &state), (resolution, reads), given)? {
+        return Ok(request);
     }
     match resolution {
         Resolution::Skip => Ok(Change::StepSkipped { step, reason: SkipReason::Condition }.into()),
@@ -138,19 +142,6 @@ pub(super) fn release(
             let class = FailureClass::Permanent;
             super::end_attempt::fail_for_good(view, definition, &state, class, message, given)
         }
-        Resolution::Run { with, check, card } if definition.plan.ask().is_some() => {
-            let plan = definition.plan.ask().cloned().unwrap_or_default();
-            let (with, check, card) = (with.as_ref(), check.as_ref(), card.as_ref());
-            if let Uses::Signal(_) = definition.plan.uses {
-                let with = with.unwrap_or(&definition.plan.with);
-                let kept = signal::take_kept(view, (definition, &state), &plan, with)?;
-                if let Some(taken) = kept {
-                    return Ok(taken);
-                }
-            }
-            let resolved = ask::ResolvedAsk { with, check, card };
-            ask::request(view, (definition, &state), &plan, &resolved, given)
-        }
         Resolution::Run { with, check, .. } => {
             let sha256 = with.as_ref().map(digest);
             let sent = with.as_ref().unwrap_or(&definition.plan.with);
@@ -169,6 +160,52 @@ pub(super) fn release(
             Ok(Decision { changes, payloads: payloads.collect() })
         }
     }
+}
+
+/// Returns the request for approval, input or a signal that a step must wait for, if any.
+fn ask_first(
+    view: &View,
+    step: (&Definition, &StepState),
+    (resolution, reads): (&Resolution, &StepReads),
+    given: &DecisionContext,
+) -> Result<Option<Decision>, DecideError> {
+    let (definition, state) = step;
+    let resolved = match resolution {
+        Resolution::Run { with, check, card } => {
+            ask::ResolvedAsk { with: with.as_ref(), check: check.as_ref(), card: card.as_ref() }
+        }
+        // A step that starts child tasks is released again once it is approved.
+        Resolution::Children { with, .. }
+            if state.ask.as_ref().is_some_and(|it| it.is_approved()) =>
+        {
+            let approved = ask::current_input(view, definition, state)?;
+            if with.as_ref().is_none_or(|with| *with == approved) {
+                return Ok(None);
+            }
+            let (class, why) =
+                (FailureClass::Permanent, "its input changed after approval; rewind it");
+            return super::end_attempt::fail_for_good(view, definition, state, class, why, given)
+                .map(Some);
+        }
+        Resolution::Children { with, .. } => {
+            ask::ResolvedAsk { with: with.as_ref(), check: None, card: None }
+        }
+        Resolution::Timer { .. } | Resolution::Skip | Resolution::Fault { .. } => return Ok(None),
+    };
+    if let Uses::Signal(plan) = &definition.plan.uses {
+        let with = resolved.with.unwrap_or(&definition.plan.with);
+        if let Some(taken) = signal::take_kept(view, step, plan, with)? {
+            return Ok(Some(taken));
+        }
+    }
+    let mut renewal = approval::renewal(view, step, reads)?;
+    if renewal.is_none() && definition.plan.ask().is_none() {
+        // A rejected renewal stays necessary for the rest of its round.
+        let rejected = state.ask.as_ref().and_then(|ask| ask.renewal.clone());
+        let Some(rejected) = rejected else { return Ok(None) };
+        renewal = Some(rejected);
+    }
+    ask::request(view, step, renewal, &resolved, given).map(Some)
 }
 
 /// Says what happens instead to a step that would go beyond its lease.

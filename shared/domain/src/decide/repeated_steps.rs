@@ -1,159 +1,115 @@
-//! Tells the steps of an outcome that are new from those that its step has added in an earlier
-//! round: the same definition again is the same step, which runs anew; anything else under a
-//! name that is taken is refused.
+//! Handles added steps whose IDs already exist.
 //!
-//! Repeated steps get a round of their own, so that no record of theirs is written twice. They
-//! know the failure that opened the round of the step that adds them. A step of an earlier round
-//! that is not named again stays as it is.
+//! The ID of a withdrawn step is free for any definition. Any other ID may only be added again by
+//! the same step with the same definition, which happens after a `redo`.
+//!
+//! Repeated steps get a round of their own, so that their earlier inputs and outputs are kept. They
+//! see the failure that opened the round of the adding step.
 
-use std::collections::BTreeSet;
-
-use super::complete::fault;
-use super::{Decision, redo};
-use crate::digest::RecordsDigest;
+use super::added_steps::{AddedStep, fault};
+use super::{Decision, digest, redo};
 use crate::error::DecideError;
-use crate::event::Change;
+use crate::event::{Change, StepsRevised};
 use crate::ids::StepId;
-use crate::plan::{Fault, StepPlan, Uses};
-use crate::record::{Definition, Key, Record, RoundFailure};
+use crate::plan::Fault;
+use crate::record::{Definition, Key, Record, Revision, RoundFailure, StepVersion};
 use crate::view::View;
 
-/// Leaves new steps in `addition`, which is made of `then`, and turns the others into steps that
-/// run anew; gives the faults if names are taken.
-pub(super) fn split_known_steps(
-    view: &View,
-    by: &Definition,
-    then: &[StepPlan],
-    addition: Decision,
-) -> Result<Result<Decision, Vec<Fault>>, DecideError> {
-    let (mut known, mut faults) = (BTreeSet::new(), Vec::new());
-    for (key, record) in &addition.payloads {
-        if let (Key::Definition(step), Record::Definition(said)) = (key, record)
-            && let Some(Record::Definition(stored)) = view.get(key)?
-        {
-            if !is_same(stored, said) {
-                let message = format!(
-                    "step `{step}` exists already and is defined otherwise; give the new one \
-                     another name"
-                );
-                faults.push(fault(place(then, step, "id"), message));
-            } else if matches!(stored.plan.uses, Uses::Task(_)) {
-                let message = format!(
-                    "step `{step}` has run its tasks already; give the new one another name"
-                );
-                faults.push(fault(place(then, step, "id"), message));
+/// Returns an error for each step whose ID is taken.
+pub(super) fn conflicts(view: &View, steps: &[AddedStep]) -> Result<Vec<Fault>, DecideError> {
+    let stored: Vec<_> = steps.iter().filter_map(|step| view.definition(step.id()).ok()).collect();
+    view.require_edges(&stored)?;
+    let is_taken = |step: &StepId| view.step(step).is_ok_and(|state| !state.is_withdrawn());
+    let mut errors = Vec::new();
+    for step in steps {
+        let (id, new) = (step.id(), &step.version);
+        let mut reject = |field, problem: String| {
+            let message = format!("{problem}; give the new one another name");
+            errors.push(fault(format!("/then/{}/{field}", step.index), message));
+        };
+        let starts_tasks = new.definition.plan.uses.children().is_some();
+        if !is_taken(id) {
+            if !starts_tasks && view.step(id).is_ok_and(|state| state.children.is_some()) {
+                reject("id", format!("step `{id}` has run its tasks already"));
             }
-            known.insert(step.clone());
+            // The dependents of a step that is repeated unchanged cannot grow.
+            let mut repeated = steps.iter().map(AddedStep::id).filter(|other| is_taken(other));
+            if let Some(need) = repeated.find(|other| new.needs.contains(other)) {
+                let problem = "was added in an earlier round, and no new step may need it";
+                reject("needs", format!("`{need}` {problem}"));
+            }
+        } else if !is_same_call(view.definition(id)?, &new.definition) {
+            reject("id", format!("step `{id}` exists already and is defined otherwise"));
+        } else if starts_tasks {
+            reject("id", format!("step `{id}` has run its tasks already"));
+        } else if !view.needs_of(view.definition(id)?)?.into_iter().eq(&new.needs) {
+            reject("needs", format!("step `{id}` exists already and needs other steps"));
         }
     }
-    if faults.is_empty() {
-        faults = other_needs(view, &known, then, &addition)?;
-    }
-    if !faults.is_empty() {
-        return Ok(Err(faults));
-    }
-    if known.is_empty() {
-        return Ok(Ok(addition));
-    }
-    repeat(view, by, &known, addition).map(Ok)
+    Ok(errors)
 }
 
-/// True if both define one step. Who depends on it may be fewer now: they are told only in
-/// their own round.
-fn is_same(stored: &Definition, said: &Definition) -> bool {
-    let dependents = |definition: &Definition| Definition {
-        dependents: Vec::new(),
-        dependents_chunks: 0,
-        inherits: false,
-        ..definition.clone()
-    };
-    stored.dependents_chunks == said.dependents_chunks
-        && said.dependents.iter().all(|dependent| {
+/// Returns true if both define the same step. It may have fewer dependents now, since they are
+/// only notified in their own round.
+fn is_same_call(stored: &Definition, new: &Definition) -> bool {
+    (&stored.plan, &stored.added_by, &stored.redo, stored.needs_count)
+        == (&new.plan, &new.added_by, &new.redo, new.needs_count)
+        && new.dependents.iter().all(|dependent| {
             stored.dependents.contains(dependent)
                 || !stored.dependents.iter().any(|other| other.step == dependent.step)
         })
-        && dependents(stored) == dependents(said)
 }
 
-/// Points at a field of a step of `then`.
-fn place(then: &[StepPlan], step: &StepId, field: &str) -> String {
-    let n = then.iter().position(|other| other.id == *step).unwrap_or_default();
-    format!("/then/{n}/{field}")
-}
-
-/// Finds known steps that need others than before, and new ones that need a known one: a step's
-/// list of dependents never changes.
-fn other_needs(
+/// Extends a decision so that existing steps run again.
+pub(super) fn repeat(
     view: &View,
-    known: &BTreeSet<StepId>,
-    then: &[StepPlan],
-    addition: &Decision,
-) -> Result<Vec<Fault>, DecideError> {
-    let mut faults = Vec::new();
-    for (key, record) in &addition.payloads {
-        match (key, record) {
-            (Key::Needs(step, _), said) if known.contains(step) && view.get(key)? != Some(said) => {
-                let message = format!(
-                    "step `{step}` exists already and needs other steps; give the new one another \
-                     name"
-                );
-                faults.push(fault(place(then, step, "needs"), message));
-            }
-            (Key::Definition(step), Record::Definition(said)) if known.contains(step) => {
-                let new = said.dependents.iter().filter(|other| !known.contains(&other.step));
-                faults.extend(new.map(|new| {
-                    let message = format!(
-                        "`{step}` was added in an earlier round, and no new step may need it; give \
-                         it another name too"
-                    );
-                    fault(place(then, &new.step, "needs"), message)
-                }));
-            }
-            _ => {}
-        }
+    by: &StepId,
+    known: Vec<AddedStep>,
+    decision: &mut Decision,
+) -> Result<(), DecideError> {
+    let header = view.header()?;
+    let round = header.round + 1;
+    let steps: Vec<_> = known.iter().map(|step| (step.id().clone(), step.waits)).collect();
+    let revision = revise(view, known, round)?;
+    if !revision.after.is_empty() {
+        let revision_sha256 = digest(&revision);
+        decision.changes.push(Change::StepsRevised(StepsRevised { round, revision_sha256 }));
+        decision.payloads.push((Key::Revision(round), Record::Revision(revision)));
     }
-    Ok(faults)
-}
-
-fn repeat(
-    view: &View,
-    by: &Definition,
-    known: &BTreeSet<StepId>,
-    mut addition: Decision,
-) -> Result<Decision, DecideError> {
-    let round = view.header()?.round + 1;
-    let of = view.step(&by.plan.id)?.round;
-    view.require((of > 1).then_some(Key::Failure(of)))?;
-    addition.payloads.retain_mut(|(key, record)| match (key, record) {
-        (Key::Definition(step) | Key::Needs(step, _), _) => !known.contains(step),
-        (Key::Order(_), Record::Names(names)) => {
-            names.retain(|name| !known.contains(name));
-            !names.is_empty()
-        }
-        _ => true,
-    });
-    let mut repeated = Vec::new();
-    let mut changes = Vec::new();
-    for change in addition.changes {
-        let Change::StepsAdded { by, mut steps, .. } = change else {
-            changes.push(change);
-            continue;
+    if let Some(Record::Failure(cause)) = view.get(&Key::Failure(view.step(by)?.round))? {
+        let cause = RoundFailure {
+            output: cause.output.clone(),
+            rewind_sha256: cause.rewind_sha256.clone(),
+            confirmations: header.confirmations,
+            ..RoundFailure::new(cause.step.clone(), cause.class, cause.message.clone(), cause.round)
         };
-        repeated.extend(steps.extract_if(.., |(step, _)| known.contains(step)));
-        if !steps.is_empty() {
-            let definitions_sha256 = RecordsDigest::of(&addition.payloads);
-            changes.push(Change::StepsAdded { by, steps, definitions_sha256 });
+        decision.payloads.push((Key::Failure(round), Record::Failure(cause)));
+    }
+    let message = format!("step `{by}` added this step again");
+    let ids = steps.iter().map(|(step, _)| step);
+    decision.changes.extend(redo::interrupt_attempts(view, &message, ids)?);
+    decision.changes.push(Change::StepsRepeated { by: by.clone(), round, steps });
+    Ok(())
+}
+
+/// Collects the withdrawn steps whose definitions change.
+fn revise(view: &View, known: Vec<AddedStep>, round: u32) -> Result<Revision, DecideError> {
+    let mut revision = Revision::default();
+    for step in known {
+        if !view.step(step.id())?.is_withdrawn() {
+            continue;
+        }
+        let definition = view.definition(step.id())?.clone();
+        let needs = view.needs_of(&definition)?.into_iter().cloned().collect();
+        let mut after = step.version;
+        after.definition.revised = definition.revised;
+        after.definition.follows_rerun = definition.follows_rerun;
+        let before = StepVersion { definition, needs };
+        if before != after {
+            after.definition.revised = round;
+            revision.before.push(before);
+            revision.after.push(after);
         }
     }
-    if of > 1
-        && let Some(Record::Failure(failure)) = view.get(&Key::Failure(of))?
-    {
-        let why = RoundFailure { steps: Vec::new(), skipped: Vec::new(), ..failure.clone() };
-        addition.payloads.push((Key::Failure(round), Record::Failure(why)));
-    }
-    let by = by.plan.id.clone();
-    let message = format!("step `{by}` added this one again, and it runs anew");
-    changes.extend(redo::interrupt_attempts(view, Some(&by), &message, &repeated)?);
-    changes.push(Change::StepsRepeated { by, round, steps: repeated });
-    Ok(Decision { changes, payloads: addition.payloads })
+    Ok(revision)
 }

@@ -12,18 +12,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 
 use super::failed_steps::{FailureFilter, require_failure};
-use super::rewound_steps::{StepsToRun, check_step, first_steps, steps_to_run};
+use super::rewind_scope::{self, RewindScope};
+use super::rewound_steps::{check_step, first_steps};
 use super::rewound_tasks::{self, TasksSelection};
+use super::step_tree::StepTree;
 use super::undo::{self, UndoProgress};
-use super::{Decision, DecisionContext, digest, redo, rewind_parts, stop};
+use super::{Decision, DecisionContext, digest, redo, rewind_parts, stop, superseded};
 use crate::canonical::digest_hex;
 use crate::error::{CommandRejection, DecideError};
-use crate::event::{Change, CorrectedValue, Rewinding};
+use crate::event::{Change, CorrectedValue, Rewinding, StepsRewound};
 use crate::hold::{Hold, HoldReason};
 use crate::ids::StepId;
 use crate::outcome::{FailureClass, truncate};
 use crate::record::{Key, Payload, Phase, Record, RoundFailure, TaskOutcome};
-use crate::rewind_plan::{RewindPlan, RewoundEffect, RewoundTasks};
+use crate::rewind_plan::{RewindPlan, RewoundEffect};
 use crate::view::View;
 
 /// Characters of a digest that are enough.
@@ -41,7 +43,8 @@ pub enum RewindTarget {
     Steps(BTreeSet<StepId>),
     /// What depends on this step, whose output is another one from now on.
     Output(StepId, Payload),
-    /// These steps, which read the task's input: it is another one from now on.
+    /// The steps that read these input fields, which get new values. The batch finds those steps
+    /// and adds them to the set.
     Input(Value, BTreeSet<StepId>),
 }
 
@@ -98,14 +101,19 @@ pub(super) fn decide(
         require_failure(view, filter)?;
     }
     let reopens = check_phase(view)?;
-    let steps = steps_to_run(view, first_steps(view, &wanted.to, reopens)?)?;
-    view.require(
-        steps.keys().flat_map(|step| [Key::Step(step.clone()), Key::Claim(step.clone())]),
-    )?;
-    for step in steps.keys() {
+    let tree = StepTree::read(view)?;
+    let corrected = match &wanted.to {
+        RewindTarget::Output(step, _) => Some(step),
+        _ => None,
+    };
+    let first = first_steps(view, &tree, &wanted.to, reopens)?;
+    let scope = rewind_scope::compute(view, &tree, first, corrected)?;
+    view.require(scope.affected().cloned().map(Key::Claim))?;
+    let effects = confirmed_effects(view, &wanted.undo, &scope)?;
+    for step in scope.affected() {
         check_step(view, step, given)?;
     }
-    let plan = plan(view, wanted, &steps, reopens)?;
+    let plan = plan(view, wanted, &scope, effects, reopens)?;
     let confirmed = wanted.digest.as_ref().is_some_and(|digest| {
         digest.len() >= DIGEST_CHARS_MIN && plan.digest.starts_with(digest.as_str())
     });
@@ -113,7 +121,10 @@ pub(super) fn decide(
         let plan = Box::new(in_plan_order(view, plan)?);
         return Err(CommandRejection::RewindNotConfirmed(plan).into());
     }
-    open_round(view, wanted, steps, &plan, given)
+    let superseded = superseded::list(view, &tree, scope.steps.keys())?;
+    let mut decision = open_round(view, wanted, scope, &plan, given)?;
+    decision.changes.splice(0..0, superseded);
+    Ok(decision)
 }
 
 fn last_confirmed(view: &View) -> Result<Option<String>, DecideError> {
@@ -145,14 +156,14 @@ fn check_phase(view: &View) -> Result<bool, DecideError> {
     }
 }
 
-fn plan(
+fn confirmed_effects(
     view: &View,
-    wanted: &RewindRequest,
-    steps: &StepsToRun,
-    reopens: bool,
-) -> Result<RewindPlan, DecideError> {
+    selection: &UndoSelection,
+    scope: &RewindScope,
+) -> Result<Vec<RewoundEffect>, DecideError> {
+    undo::require_confirmations(view)?;
     let mut with_effects = Vec::new();
-    for step in steps.keys() {
+    for step in scope.affected() {
         if view.step(step)?.effects > 0 {
             with_effects.push(step);
         }
@@ -167,14 +178,30 @@ fn plan(
             let undo = undo::progress(view, step, &effect)?;
             let can_undo = undo != UndoProgress::Impossible;
             // What an earlier rewind has begun to undo is undone, whatever this one says.
-            let is_undone = undo == UndoProgress::Begun || wanted.undo.contains(step, &name);
+            let is_undone = undo == UndoProgress::Begun || selection.contains(step, &name);
             effects.push(RewoundEffect { step: step.clone(), name, is_undone, can_undo });
         }
     }
+    Ok(effects)
+}
+
+fn plan(
+    view: &View,
+    wanted: &RewindRequest,
+    scope: &RewindScope,
+    effects: Vec<RewoundEffect>,
+    reopens: bool,
+) -> Result<RewindPlan, DecideError> {
     check_undo(&wanted.undo, &effects)?;
-    let tasks = rewound_tasks::plan(view, &wanted.tasks, steps)?;
-    let steps: Vec<StepId> = steps.keys().cloned().collect();
-    let corrected = corrected(&wanted.to);
+    let tasks = rewound_tasks::plan(view, &wanted.tasks, scope)?;
+    let steps: Vec<StepId> = scope.steps.keys().cloned().collect();
+    let corrected = corrected(view, &wanted.to)?;
+    let mut kept = view.header()?.steps.saturating_sub(scope.affected().count() as u32);
+    for step in view.step_ids()? {
+        kept = kept.saturating_sub(u32::from(view.step(step)?.is_withdrawn()));
+    }
+    // Withdrawn steps count only through their effects and child tasks. Otherwise every turn of a
+    // running agent would invalidate the preview.
     let mut known = json!([view.header()?.round, reopens, steps, effects, corrected]);
     if let Value::Array(known) = &mut known
         && !tasks.is_empty()
@@ -183,21 +210,16 @@ fn plan(
         known.push(json!(tasks.iter().map(|it| (&it.step, it.choice)).collect::<Vec<_>>()));
     }
     let digest = digest_hex(&known);
-    Ok(RewindPlan { steps, effects, tasks, reopens, digest })
+    let withdrawn = scope.added.withdrawn.clone();
+    Ok(RewindPlan { steps, withdrawn, kept, effects, tasks, reopens, digest })
 }
 
 /// Puts the steps and effects in the order that the task lists them in.
 fn in_plan_order(view: &View, mut plan: RewindPlan) -> Result<RewindPlan, DecideError> {
-    let chunks = 0..view.header()?.order_chunks;
-    view.require(chunks.clone().map(Key::Order))?;
-    let mut places = BTreeMap::new();
-    for chunk in chunks {
-        for step in view.names(&Key::Order(chunk))? {
-            places.insert(step, places.len());
-        }
-    }
-    plan.steps.sort_by_key(|step| places.get(step));
-    plan.effects.sort_by_key(|effect| places.get(&effect.step));
+    let places: BTreeMap<&StepId, usize> = view.step_ids()?.into_iter().zip(0..).collect();
+    plan.withdrawn.sort_by_cached_key(|step| places.get(step));
+    plan.steps.sort_by_cached_key(|step| places.get(step));
+    plan.effects.sort_by_cached_key(|effect| places.get(&effect.step));
     plan.tasks.sort_by_key(|tasks| places.get(&tasks.step));
     Ok(plan)
 }
@@ -228,74 +250,75 @@ fn check_undo(wanted: &UndoSelection, effects: &[RewoundEffect]) -> Result<(), D
     Ok(())
 }
 
-fn corrected(target: &RewindTarget) -> Option<CorrectedValue> {
-    match target {
+fn corrected(view: &View, target: &RewindTarget) -> Result<Option<CorrectedValue>, DecideError> {
+    Ok(match target {
         RewindTarget::Failed | RewindTarget::Step(_) | RewindTarget::Steps(_) => None,
         RewindTarget::Output(step, output) => {
             Some(CorrectedValue::Output { step: step.clone(), output_sha256: digest(output) })
         }
-        RewindTarget::Input(input, _) => {
-            Some(CorrectedValue::Input { input_sha256: digest(input) })
+        RewindTarget::Input(fields, _) => {
+            Some(CorrectedValue::Input { input_sha256: digest(&corrected_input(view, fields)?) })
         }
-    }
+    })
+}
+
+fn corrected_input(view: &View, fields: &Value) -> Result<Value, DecideError> {
+    let mut input = view.input()?.as_object().cloned().unwrap_or_default();
+    input.extend(fields.as_object().cloned().unwrap_or_default());
+    Ok(Value::Object(input))
 }
 
 fn open_round(
     view: &View,
     wanted: &RewindRequest,
-    mut steps: StepsToRun,
+    mut scope: RewindScope,
     plan: &RewindPlan,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
     let round = view.header()?.round + 1;
     let undone: Vec<&RewoundEffect> = plan.effects.iter().filter(|it| it.is_undone).collect();
-    let undos = undo::before_rewind(view, &undone, &mut steps)?;
-    let steps: Vec<(StepId, u32)> =
-        steps.into_iter().map(|(step, state)| (step, state.waits)).collect();
-    let message =
-        format!("{} took the task back, and round {round} runs this step anew", given.actor);
+    let undos = undo::before_rewind(view, &undone, &mut scope.steps)?;
+    let steps: Vec<_> = scope.steps.iter().map(|(step, it)| (step.clone(), it.waits)).collect();
     let to = match &wanted.to {
         RewindTarget::Step(step) | RewindTarget::Output(step, _) => Some(step.clone()),
         RewindTarget::Failed | RewindTarget::Steps(_) | RewindTarget::Input(..) => None,
     };
-    view.require([Key::Order(0)])?;
-    let first = steps.first().map(|(step, _)| step).or(view.names(&Key::Order(0))?.first());
-    let mut why = RoundFailure {
-        step: to.as_ref().or(first).cloned().expect("a plan has a step"),
-        class: FailureClass::Cancelled,
-        message: message.clone(),
-        output: Value::Null,
-        round,
-        steps: steps.iter().map(|(step, _)| step.clone()).collect(),
+    let first = to.as_ref().or(plan.steps.first()).or(view.names(&Key::Order(0))?.first());
+    let first = first.cloned().expect("a plan has a step");
+    let message = format!("{} rewound the task to round {round}", given.actor);
+    let mut cause = RoundFailure {
+        steps: plan.steps.clone(),
         skipped: redo::skipped(view, &steps)?,
         rewind_sha256: wanted.digest.clone(),
         confirmations: view.header()?.confirmations,
-        waits: Vec::new(),
-        tasks: BTreeMap::new(),
+        waits: steps.iter().map(|(_, waits)| *waits).collect(),
+        tasks: plan.tasks.iter().map(|tasks| (tasks.step.clone(), tasks.choice)).collect(),
+        added: scope.added.clone(),
+        corrects_output: matches!(wanted.to, RewindTarget::Output(..)),
+        ..RoundFailure::new(first, FailureClass::Cancelled, message, round)
     };
-    let again: BTreeSet<StepId> = steps.iter().map(|(step, _)| step.clone()).collect();
-    let reason = wanted.reason.as_deref().map(|reason| truncate(reason, stop::NOTE_BYTES_MAX));
-    let corrected = corrected(&wanted.to);
-    let (adopted, left) = (Vec::new(), 0);
-    let mut rewinding = Rewinding { to, round, steps, reason, corrected, adopted, left };
-    rewind_parts::begin(&mut rewinding, &mut why, &plan.tasks, given);
-    rewinding.adopted = rewind_parts::adopted(&rewinding.steps, &plan.tasks);
-    let is_first = |tasks: &&RewoundTasks| rewinding.steps.iter().any(|(it, _)| *it == tasks.step);
-    let tasks: Vec<RewoundTasks> = plan.tasks.iter().filter(is_first).cloned().collect();
-    let mut payloads = vec![(Key::Failure(round), Record::Failure(why))];
+    let part = rewind_parts::part(view, &cause, 0, given)?;
+    let StepsRewound { steps, adopted, added, left, .. } = part.rewound;
+    if left == 0 {
+        (cause.waits, cause.tasks, cause.added) = Default::default();
+    }
+    let mut payloads = vec![(Key::Failure(round), Record::Failure(cause))];
     payloads.extend(corrected_records(view, &wanted.to, round)?);
-    let mut changes = redo::interrupt_attempts(view, None, &message, &rewinding.steps)?;
+    let mut changes = part.interrupted;
     let ends = |hold: &Hold| {
         hold.reason == HoldReason::Verification
-            || hold.by.as_ref().is_some_and(|by| again.contains(by))
+            || scope.affected().any(|step| hold.by.as_ref() == Some(step))
     };
     let holds = view.gate()?.holds.into_iter().filter(ends);
     changes.extend(holds.map(|hold| Change::TaskReleased { reason: hold.reason, by: hold.by }));
     if plan.reopens {
         changes.push(Change::EpochRaised { epoch: view.gate()?.epoch + 1 });
     }
+    let reason = wanted.reason.as_deref().map(|reason| truncate(reason, stop::NOTE_BYTES_MAX));
+    let corrected = corrected(view, &wanted.to)?;
+    let rewinding = Rewinding { to, round, steps, reason, corrected, adopted, added, left };
     changes.push(Change::TaskRewound(rewinding));
-    changes.extend(rewound_tasks::part(view, &tasks)?);
+    changes.extend(part.children);
     changes.extend(undos.changes);
     payloads.extend(undos.payloads);
     Ok(Decision { changes, payloads })
@@ -312,8 +335,8 @@ fn corrected_records(
         RewindTarget::Failed | RewindTarget::Step(_) | RewindTarget::Steps(_) => {
             return Ok(Vec::new());
         }
-        RewindTarget::Input(input, _) => {
-            return Ok(vec![(Key::Input(round), Record::Value(input.clone()))]);
+        RewindTarget::Input(fields, _) => {
+            return Ok(vec![(Key::Input(round), Record::Value(corrected_input(view, fields)?))]);
         }
         RewindTarget::Output(step, output) => (step, output),
     };

@@ -4,28 +4,23 @@
 //! more of them run again. Until the last one, every other command on the task waits: whoever has
 //! one goes on with the rewind first. So nothing sees it half done, whoever began it.
 
-use super::rewound_tasks::part;
-use super::{Decision, DecisionContext, redo};
+use super::{Decision, DecisionContext, redo, rewound_tasks};
 use crate::error::DecideError;
-use crate::event::{Change, Rewinding, StepsRewound};
-use crate::ids::StepId;
-use crate::record::{Key, Record, RoundFailure};
+use crate::event::{Change, StepsRewound};
+use crate::record::{AddedStepsReset, Key, Record, RoundFailure};
 use crate::rewind_plan::{RewoundTasks, TasksChoice};
 use crate::view::View;
 
-/// Gives how many steps one commit lets run again: each changes a record and some index entries.
-pub(super) fn steps_at_once(given: &DecisionContext) -> usize {
-    (given.room / 2).max(1)
+/// The share of a rewind that one commit applies.
+pub(super) struct RewindPart {
+    /// The ends of running attempts, which come first.
+    pub interrupted: Vec<Change>,
+    pub rewound: StepsRewound,
+    /// The changes to open child tasks, which come last.
+    pub children: Vec<Change>,
 }
 
-/// Names those of some steps whose tasks count for the new round.
-pub(super) fn adopted(steps: &[(StepId, u32)], tasks: &[RewoundTasks]) -> Vec<StepId> {
-    let adopted = tasks.iter().filter(|tasks| tasks.choice == TasksChoice::Adopt);
-    let adopted = adopted.map(|tasks| &tasks.step);
-    adopted.filter(|step| steps.iter().any(|(own, _)| own == *step)).cloned().collect()
-}
-
-/// Lets the next steps of a rewind run again.
+/// Applies the next part of a rewind that is under way.
 pub(super) fn go_on(view: &View, given: &DecisionContext) -> Result<Decision, DecideError> {
     let header = view.header()?;
     if header.rewinding == 0 {
@@ -33,46 +28,53 @@ pub(super) fn go_on(view: &View, given: &DecisionContext) -> Result<Decision, De
     }
     let key = Key::Failure(header.round);
     let Some(Record::Failure(round)) = view.get(&key)? else { return Ok(Decision::unchanged()) };
-    let steps = next_steps(round, header.rewinding, steps_at_once(given));
-    view.require(steps.iter().flat_map(|(step, _)| {
-        [Key::Definition(step.clone()), Key::Step(step.clone()), Key::Claim(step.clone())]
-    }))?;
+    let done = entries(round).saturating_sub(header.rewinding as usize);
+    let RewindPart { interrupted, rewound, children } = part(view, round, done, given)?;
+    Ok([interrupted, vec![Change::StepsRewound(rewound)], children].concat().into())
+}
+
+fn entries(round: &RoundFailure) -> usize {
+    round.steps.len() + round.added.len()
+}
+
+/// Returns the part that follows the first `done` entries of a round.
+pub(super) fn part(
+    view: &View,
+    round: &RoundFailure,
+    done: usize,
+    given: &DecisionContext,
+) -> Result<RewindPart, DecideError> {
+    // Each entry changes a record and some index entries.
+    let end = entries(round).min(done + (given.room / 2).max(1));
+    let mut offset = 0;
+    let mut next = |len: usize| {
+        let range = done.saturating_sub(offset).min(len)..end.saturating_sub(offset).min(len);
+        offset += len;
+        range
+    };
+    let steps = next(round.steps.len()).map(|n| (round.steps[n].clone(), round.waits[n]));
+    let (steps, all): (Vec<_>, _) = (steps.collect(), &round.added);
+    let added = AddedStepsReset {
+        withdrawn: all.withdrawn[next(all.withdrawn.len())].to_vec(),
+        added_open: all.added_open[next(all.added_open.len())].to_vec(),
+        awaits: all.awaits[next(all.awaits.len())].to_vec(),
+    };
+    let affected = steps.iter().map(|(step, _)| step).chain(&added.withdrawn);
+    view.require(affected.clone().flat_map(super::step_keys))?;
     let mut tasks = Vec::new();
-    for (step, _) in &steps {
-        if let (Some(choice), Some(children)) =
-            (round.tasks.get(step).copied(), &view.step(step)?.children)
+    for step in affected.clone() {
+        if let (Some(choice), Some(children)) = (round.tasks.get(step), &view.step(step)?.children)
         {
             let (step, total, open) = (step.clone(), children.total, children.open());
-            tasks.push(RewoundTasks { step, choice, total, open });
+            tasks.push(RewoundTasks { step, choice: *choice, total, open });
         }
     }
-    let mut changes = redo::interrupt_attempts(view, None, &round.message, &steps)?;
-    let (adopted, count) = (adopted(&steps, &tasks), steps.len() as u32);
-    let left = header.rewinding.saturating_sub(count);
-    changes.push(Change::StepsRewound(StepsRewound { round: header.round, steps, adopted, left }));
-    changes.extend(part(view, &tasks)?);
-    Ok(changes.into())
-}
-
-fn next_steps(round: &RoundFailure, left: u32, most: usize) -> Vec<(StepId, u32)> {
-    let done = round.steps.len().saturating_sub(left as usize);
-    let steps = round.steps.iter().cloned().zip(round.waits.iter().copied());
-    steps.skip(done).take(most).collect()
-}
-
-/// Leaves the first steps in what opens the round, and notes the rest for the commits that follow.
-pub(super) fn begin(
-    rewinding: &mut Rewinding,
-    round: &mut RoundFailure,
-    tasks: &[RewoundTasks],
-    given: &DecisionContext,
-) {
-    let most = steps_at_once(given);
-    if rewinding.steps.len() <= most {
-        return;
-    }
-    round.waits = rewinding.steps.iter().map(|(_, waits)| *waits).collect();
-    round.tasks = tasks.iter().map(|tasks| (tasks.step.clone(), tasks.choice)).collect();
-    rewinding.left = (rewinding.steps.len() - most) as u32;
-    rewinding.steps.truncate(most);
+    let adopted = tasks.iter().filter(|tasks| tasks.choice == TasksChoice::Adopt);
+    let adopted = adopted.map(|tasks| tasks.step.clone()).collect();
+    let left = (entries(round) - end) as u32;
+    Ok(RewindPart {
+        interrupted: redo::interrupt_attempts(view, &round.message, affected)?,
+        rewound: StepsRewound { round: round.round, steps, adopted, added, left },
+        children: rewound_tasks::part(view, &tasks)?,
+    })
 }

@@ -1,18 +1,16 @@
-//! Which steps run again when a task is taken back: the first ones, and all that depends on them.
+//! Selects the first steps of a rewind, and counts what steps in a new round wait for.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::failed_steps::has_failed;
 use super::rewind::RewindTarget;
+use super::step_tree::StepTree;
 use super::{DecisionContext, effect, undo};
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::StepId;
 use crate::plan::OnFailure;
-use crate::record::{Definition, Key, LIST_CHUNK, StepGroup, StepState, StepStatus};
+use crate::record::{Definition, Key, StepGroup, StepState, StepStatus};
 use crate::view::View;
-
-/// Steps in a row that are looked up one after the other, before all of the plan is read at once.
-const WAVES_MAX: usize = 8;
 
 /// What a step that runs again waits for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -30,6 +28,7 @@ pub(super) type StepsToRun = BTreeMap<StepId, StepWaits>;
 /// well.
 pub(super) fn first_steps(
     view: &View,
+    tree: &StepTree<'_>,
     target: &RewindTarget,
     reopens: bool,
 ) -> Result<BTreeSet<StepId>, DecideError> {
@@ -40,7 +39,8 @@ pub(super) fn first_steps(
         RewindTarget::Steps(steps) | RewindTarget::Input(_, steps) => steps_that_ran(view, steps)?,
         RewindTarget::Output(step, _) => {
             require_output(view, step)?;
-            steps_that_ran(view, &dependents(view, step)?)?
+            let dependents = view.dependents_of(step)?.into_iter().map(|it| &it.step);
+            steps_that_ran(view, dependents.chain(tree.readers(step).iter().copied()))?
         }
     };
     let header = view.header()?;
@@ -61,8 +61,9 @@ fn not_steerable(step: &StepId, why: impl Into<String>) -> DecideError {
 fn named_step(view: &View, step: &StepId) -> Result<BTreeSet<StepId>, DecideError> {
     view.require([Key::Definition(step.clone()), Key::Step(step.clone())])?;
     let (definition, state) = (view.definition(step)?, view.step(step)?);
-    if let Some(by) = &definition.added_by {
-        return Err(not_steerable(step, format!("step `{by}` has added it; go back to that one")));
+    if state.is_withdrawn() {
+        let why = "an earlier rewind withdrew it; fork from its checkpoint to continue from there";
+        return Err(not_steerable(step, why));
     }
     if definition.step_group() != StepGroup::Main {
         return Err(not_steerable(step, "it belongs to the end of the task, not to its plan"));
@@ -82,29 +83,23 @@ fn require_output(view: &View, step: &StepId) -> Result<(), DecideError> {
     view.require([Key::Definition(step.clone()), Key::Step(step.clone())])?;
     let (definition, state) = (view.definition(step)?, view.step(step)?);
     let is_done =
-        matches!(state.status, StepStatus::Succeeded { .. }) && !state.blocks_dependents();
+        matches!(state.status, StepStatus::Succeeded { .. }) && state.notifying_chunk.is_none();
     match is_done && definition.step_group() == StepGroup::Main {
         true => Ok(()),
         false => Err(not_steerable(step, "it has no output yet that could be corrected")),
     }
 }
 
-/// Leaves out what has not run. What an outcome has added runs again with the step that added it.
-fn steps_that_ran(view: &View, steps: &BTreeSet<StepId>) -> Result<BTreeSet<StepId>, DecideError> {
+/// Selects the steps that have run and are still part of the task.
+fn steps_that_ran<'s>(
+    view: &View,
+    steps: impl IntoIterator<Item = &'s StepId>,
+) -> Result<BTreeSet<StepId>, DecideError> {
     let mut first = BTreeSet::new();
-    let mut next = steps.clone();
-    while !next.is_empty() {
-        view.require(next.iter().cloned().map(Key::Definition))?;
-        view.require(next.iter().cloned().map(Key::Step))?;
-        for step in std::mem::take(&mut next) {
-            let definition = view.definition(&step)?;
-            if definition.step_group() != StepGroup::Main || !has_run(&*view.step(&step)?) {
-                continue;
-            }
-            match &definition.added_by {
-                Some(by) => next.insert(by.clone()),
-                None => first.insert(step),
-            };
+    for step in steps {
+        let (definition, state) = (view.definition(step)?, view.step(step)?);
+        if definition.step_group() == StepGroup::Main && has_run(&state) && !state.is_withdrawn() {
+            first.insert(step.clone());
         }
     }
     Ok(first)
@@ -117,131 +112,52 @@ fn add_unfinished(
     reopens: bool,
     first: &mut BTreeSet<StepId>,
 ) -> Result<(), DecideError> {
-    for chunk in 0..view.header()?.order_chunks {
-        let names = view.names(&Key::Order(chunk))?;
-        view.require(names.iter().cloned().map(Key::Definition))?;
-        view.require(names.iter().cloned().map(Key::Step))?;
-        for step in names {
-            let state = view.step(step)?;
-            let definition = view.definition(step)?;
-            let is_tolerated = definition.plan.on_failure == Some(OnFailure::Continue);
-            let failed = has_failed(&state) && (with_tolerated || !is_tolerated);
-            let cut_off = reopens && !state.is_settled();
-            if (failed || cut_off) && definition.step_group() == StepGroup::Main {
-                first.insert(step.clone());
-            }
+    for definition in view.definitions()? {
+        let state = view.step(&definition.plan.id)?;
+        let is_tolerated = definition.plan.on_failure == Some(OnFailure::Continue);
+        let failed = has_failed(&state) && (with_tolerated || !is_tolerated);
+        let cut_off = reopens && !state.is_settled();
+        if (failed || cut_off) && definition.step_group() == StepGroup::Main {
+            first.insert(definition.plan.id.clone());
         }
     }
     Ok(())
 }
 
-/// Gives all steps that depend on the first ones, with the needs that each waits for. What an
-/// earlier round has open takes part: it tells only steps of its own round that it is done.
-pub(super) fn steps_to_run(
-    view: &View,
-    first: BTreeSet<StepId>,
-) -> Result<StepsToRun, DecideError> {
-    let mut all = BTreeSet::new();
-    let mut next = first;
-    loop {
-        add_dependents(view, next, &mut all)?;
-        let (steps, joins) = count_waits(view, &all)?;
-        if joins.is_empty() {
-            return Ok(steps);
-        }
-        next = joins;
-    }
+/// Returns true if a need lists a step as its dependent. An added step is listed only by steps of
+/// the same outcome.
+pub(super) fn notifies(view: &View, need: &StepId, step: &Definition) -> Result<bool, DecideError> {
+    let mut dependents = view.definition(need)?.dependents.iter();
+    Ok(step.added_by.is_none() || dependents.any(|dependent| dependent.step == step.plan.id))
 }
 
-/// Gives the steps that wait for one.
-pub(super) fn dependents(view: &View, step: &StepId) -> Result<BTreeSet<StepId>, DecideError> {
-    view.require([Key::Definition(step.clone())])?;
-    let definition = view.definition(step)?;
-    let chunks = 0..definition.dependents_chunks;
-    view.require(chunks.clone().map(|chunk| Key::Dependents(step.clone(), chunk)))?;
-    let mut dependents: BTreeSet<StepId> =
-        definition.dependents.iter().map(|dependent| dependent.step.clone()).collect();
-    for chunk in chunks {
-        let further = view.dependents(step, chunk)?.iter();
-        dependents.extend(further.map(|dependent| dependent.step.clone()));
-    }
-    Ok(dependents)
-}
-
-fn add_dependents(
-    view: &View,
-    mut next: BTreeSet<StepId>,
-    all: &mut BTreeSet<StepId>,
-) -> Result<(), DecideError> {
-    for wave in 0.. {
-        if next.is_empty() {
-            return Ok(());
-        }
-        if let Err(unknown) = view.require(next.iter().cloned().map(Key::Definition)) {
-            return Err(if wave < WAVES_MAX { unknown } else { all_definitions(view)? });
-        }
-        let mut further = BTreeSet::new();
-        for step in &next {
-            further.append(&mut dependents(view, step)?);
-        }
-        all.append(&mut next);
-        next = further.difference(all).cloned().collect();
-    }
-    Ok(())
-}
-
-/// Names the definitions of a plan that are not known yet.
-fn all_definitions(view: &View) -> Result<DecideError, DecideError> {
-    let chunks = 0..view.header()?.order_chunks;
-    view.require(chunks.clone().map(Key::Order))?;
-    let mut keys = Vec::new();
-    for chunk in chunks {
-        keys.extend(view.names(&Key::Order(chunk))?.iter().cloned().map(Key::Definition));
-    }
-    keys.retain(|key| !view.knows(key));
-    Ok(DecideError::MissingRecords(keys))
-}
-
-/// Counts the needs that each step will wait for: those that run again, others that have not told
-/// it yet, and undos. Gives too which others must run again, since they would not tell it.
+/// Counts the notifications that each step will wait for: from needs that run again, are among the
+/// `waiters` or have not notified it yet, and from undos. Also returns the other steps that must
+/// run again, because they would not notify it.
 pub(super) fn count_waits(
     view: &View,
     steps: &BTreeSet<StepId>,
+    waiters: &BTreeSet<StepId>,
 ) -> Result<(StepsToRun, BTreeSet<StepId>), DecideError> {
-    view.require(steps.iter().cloned().map(Key::Definition))?;
-    let lists = |step: &StepId, definition: &Definition| {
-        let chunks = definition.needs_count.div_ceil(LIST_CHUNK as u32);
-        (0..chunks).map(|chunk| Key::Needs(step.clone(), chunk)).collect::<Vec<_>>()
-    };
-    let mut needs = Vec::new();
-    for step in steps {
-        needs.extend(lists(step, view.definition(step)?).into_iter().map(|key| (step, key)));
-    }
-    view.require(needs.iter().map(|(_, key)| key.clone()))?;
-    let mut names = BTreeSet::new();
-    for (_, key) in &needs {
-        names.extend(view.names(key)?);
-    }
-    view.require(names.iter().map(|step| Key::Definition((*step).clone())))?;
-    view.require(names.iter().map(|step| Key::Step((*step).clone())))?;
-    let mut waits: StepsToRun =
-        steps.iter().map(|step| (step.clone(), StepWaits::default())).collect();
-    let mut joins = BTreeSet::new();
-    for (step, key) in &needs {
-        let names = view.names(key)?;
-        for need in names {
-            // A step that an outcome has added waits only for steps of the same outcome.
-            if view.definition(need)?.added_by != view.definition(step)?.added_by {
+    view.require_steps(steps)?;
+    let definitions = steps.iter().map(|step| view.definition(step));
+    let definitions = definitions.collect::<Result<Vec<_>, _>>()?;
+    view.require_edges(&definitions)?;
+    let needs = definitions.iter().map(|it| view.needs_of(it)).collect::<Result<Vec<_>, _>>()?;
+    view.require_steps(needs.iter().flatten().copied())?;
+    let (mut waits, mut joins) = (StepsToRun::new(), BTreeSet::new());
+    for (definition, needs) in definitions.into_iter().zip(needs) {
+        let own = waits.entry(definition.plan.id.clone()).or_default();
+        for need in needs {
+            if !notifies(view, need, definition)? {
                 continue;
             }
             let state = view.step(need)?;
-            let tells_again = !steps.contains(need) && state.notified_chunks > 0;
-            if tells_again && state.blocks_dependents() {
+            if steps.contains(need) || waiters.contains(need) || state.notified_chunks == 0 {
+                own.waits += 1;
+                own.follows |= steps.contains(need);
+            } else if state.blocks_dependents() {
                 joins.insert(need.clone());
-            }
-            if !tells_again && let Some(state) = waits.get_mut(*step) {
-                state.waits += 1;
-                state.follows |= steps.contains(need);
             }
         }
     }
@@ -264,9 +180,6 @@ pub(super) fn check_step(
     let refuse = |why: &str| Err(not_steerable(step, why));
     if state.effects_unresolved > 0 {
         return refuse("nobody knows yet what became of its effect; answer that first");
-    }
-    if state.added_open > 0 {
-        return refuse("steps that it has added are still open; wait for them");
     }
     if let Some(claim) = view.claim(step)?
         && let Some(until) = effect::send_deadline(view, definition, &state, claim)?

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use super::rewound_steps::StepsToRun;
+use super::rewind_scope::RewindScope;
 use crate::error::{CommandRejection, DecideError};
 use crate::event::Change;
 use crate::ids::StepId;
@@ -32,10 +32,10 @@ pub struct TasksSelection {
 pub(super) fn plan(
     view: &View,
     wanted: &TasksSelection,
-    steps: &StepsToRun,
+    scope: &RewindScope,
 ) -> Result<Vec<RewoundTasks>, DecideError> {
     let mut found = Vec::new();
-    for step in steps.keys() {
+    for step in scope.affected() {
         if let Some(children) = &view.step(step)?.children {
             found.push(RewoundTasks {
                 step: step.clone(),

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use super::{Decision, DecisionContext};
+use super::{Decision, DecisionContext, approval, digest};
 use crate::ceiling::Ceiling;
 use crate::digest::RecordsDigest;
 use crate::error::{CommandRejection, DecideError};
-use crate::event::Change;
+use crate::event::{Change, EffectsSuperseded};
 use crate::fork::Inheritance;
 use crate::ids::{Principal, StepId};
 use crate::plan::{OnFailure, Plan, StepPlan, graph};
@@ -16,6 +16,7 @@ use crate::record::{
     DEPENDENTS_CHUNK, Definition, Dependent, Key, LIST_CHUNK, Meta, Outgoing, ParentLink, Record,
     ResultQueue,
 };
+use crate::superseded::Superseded;
 use crate::time::{Span, Time};
 use crate::view::View;
 
@@ -118,7 +119,15 @@ pub(super) fn decide(
         records_sha256,
     }];
     changes.extend(submission.result_to.clone().map(Change::ResultRequested));
+    changes.extend(inherited_work(submission).map(|work| {
+        let inherited_sha256 = Some(digest(work));
+        Change::EffectsSuperseded(EffectsSuperseded { steps: Vec::new(), inherited_sha256 })
+    }));
     Ok(Decision { changes, payloads })
+}
+
+fn inherited_work(submission: &Submission) -> Option<&Superseded> {
+    submission.inherited.as_ref()?.superseded()
 }
 
 /// Refuses a child of a task that is ending or held, or that stands below one: nothing new starts
@@ -204,6 +213,8 @@ fn senders(plan: &Plan) -> Vec<Principal> {
 /// Turns planned steps into definitions, needs and dependents.
 fn definitions(submission: &Submission) -> Vec<(Key, Record)> {
     let plan = &submission.plan;
+    let outer = submission.parent.as_ref().map_or(&[][..], |parent| &parent.guards);
+    let mut guards = approval::guards_of(&plan.steps, outer, |_| None);
     let mut records = Vec::new();
     for (steps, finally) in [(&plan.steps, false), (&plan.finally, true)] {
         let counts: BTreeMap<&StepId, u32> =
@@ -226,18 +237,16 @@ fn definitions(submission: &Submission) -> Vec<(Key, Record)> {
             let templated = submission.templated.contains(&step.id);
             let redo = redo_set(steps, step);
             let base = Definition {
-                plan: StepPlan { needs: Vec::new(), ..step.clone() },
                 needs_count: count(step.needs.len()),
-                dependents: Vec::new(),
-                dependents_chunks: 0,
                 finally,
-                added_by: None,
                 redo,
-                undo_of: None,
                 templated,
                 effects_allowed: submission.ceiling.effects.clone(),
                 approve: plan.approve.clone(),
                 inherits: submission.inherited.as_ref().is_some_and(|it| it.knows(&step.id)),
+                guards: guards.remove(&step.id).unwrap_or_default(),
+                follows_rerun: inherited_work(submission).is_some(),
+                ..Definition::new(step.clone())
             };
             records.extend(definition_records(base, &step.needs, waiting));
         }

@@ -82,6 +82,10 @@ pub(super) fn settle(
     (output, note): (&Value, &Option<String>),
 ) -> Result<Decision, DecideError> {
     let (step, answer) = (&definition.plan.id, Answer::Respond);
+    if let Uses::Approval(_) = definition.plan.uses {
+        let why = format!("only an approver can approve `{step}`; answer `retry` to ask again");
+        return Err(CommandRejection::AnswerNotApplicable { answer, why }.into());
+    }
     let effects = match state.effects {
         0 => Effects::new(),
         _ => {

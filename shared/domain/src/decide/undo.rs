@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::rewound_steps::StepsToRun;
 use super::submit::definition_records;
-use super::{Decision, DecisionContext, rewound_steps};
+use super::{Decision, DecisionContext};
 use crate::digest::RecordsDigest;
 use crate::error::{CommandRejection, DecideError};
 use crate::event::Change;
@@ -52,7 +52,7 @@ pub(super) fn next_undo(
     }
     let Some(number) = next_confirmation(view, header.undo_top)? else { return Ok(None) };
     let confirmation = view.confirmation(number)?;
-    let of = view.definition(&confirmation.step)?;
+    let of = view.definition_at(&confirmation.step, confirmation.revised)?;
     let Some(undo) = &of.plan.undo else { return Ok(None) }; // a confirmation has one
     let step = confirmation.step.undo_run(number);
     let run = undo_step(of, undo, confirmation, (number, false));
@@ -108,7 +108,9 @@ pub(super) fn progress(
     let EffectStatus::Confirmed { confirmation, .. } = effect.status else {
         return Ok(UndoProgress::Impossible);
     };
-    if effect.origin.is_some() || view.definition(step)?.plan.undo.is_none() {
+    let definition = view.definition(step)?;
+    let has_undo = definition.plan.undo.is_some() && definition.revised == 0;
+    if effect.origin.is_some() || (confirmation.is_none() && !has_undo) {
         return Ok(UndoProgress::Impossible);
     }
     let Some(number) = confirmation else { return Ok(UndoProgress::Possible) };
@@ -138,7 +140,7 @@ pub(super) fn before_rewind(
     let mut previous: Option<StepId> = None;
     for (place, number) in numbers.iter().enumerate() {
         let confirmation = view.confirmation(*number)?;
-        let of = view.definition(&confirmation.step)?;
+        let of = view.definition_at(&confirmation.step, confirmation.revised)?;
         let Some(undo) = &of.plan.undo else { continue }; // a confirmation has one
         let step = confirmation.step.undo_run(*number);
         let mut needs = vec![confirmation.step.clone()];
@@ -170,15 +172,24 @@ pub(super) fn before_rewind(
     Ok(decision)
 }
 
+/// Requests all confirmations and the states of their undo steps. Returns their number.
+pub(super) fn require_confirmations(view: &View) -> Result<u32, DecideError> {
+    let last = view.header()?.confirmations;
+    view.require((1..=last).map(Key::Confirmation))?;
+    let run = |number| Ok(Key::Step(view.confirmation(number)?.step.undo_run(number)));
+    view.require((1..=last).map(run).collect::<Result<Vec<_>, DecideError>>()?)?;
+    Ok(last)
+}
+
 /// Finds the confirmations of effects, all generations of each, the last first. What is being
 /// undone, or was, is not among them.
 fn confirmations_of(view: &View, effects: &[&RewoundEffect]) -> Result<Vec<u32>, DecideError> {
-    let last = view.header()?.confirmations;
-    view.require((1..=last).map(Key::Confirmation))?;
+    let last = require_confirmations(view)?;
+    let effects: BTreeSet<_> = effects.iter().map(|effect| (&effect.step, &effect.name)).collect();
     let mut numbers = Vec::new();
     for number in (1..=last).rev() {
         let landed = view.confirmation(number)?;
-        let is_meant = effects.iter().any(|it| it.step == landed.step && it.name == landed.name);
+        let is_meant = effects.contains(&(&landed.step, &landed.name));
         if is_meant && view.get(&Key::Step(landed.step.undo_run(number)))?.is_none() {
             numbers.push(number);
         }
@@ -192,13 +203,11 @@ pub(super) fn open_dependents(view: &View) -> Result<Vec<StepId>, DecideError> {
     if view.header()?.undo_open == 0 {
         return Ok(waiting);
     }
-    let last = view.header()?.confirmations;
-    view.require((1..=last).map(Key::Confirmation))?;
-    for number in 1..=last {
+    for number in 1..=require_confirmations(view)? {
         let run = view.confirmation(number)?.step.undo_run(number);
         match view.get(&Key::Step(run.clone()))? {
             Some(Record::Step(state)) if !state.is_settled() => {
-                waiting.extend(rewound_steps::dependents(view, &run)?);
+                waiting.extend(view.dependents_of(&run)?.into_iter().map(|it| it.step.clone()));
             }
             _ => {}
         }
@@ -240,34 +249,28 @@ fn undo_step(
     (number, by_rewind): (u32, bool),
 ) -> Definition {
     let step: StepId = confirmation.step.undo_run(number);
+    let plan = StepPlan {
+        id: step,
+        uses: Uses::Handler(undo.uses.clone()),
+        queue: undo.queue.clone().unwrap_or_else(|| of.plan.queue.clone()),
+        needs: Vec::new(),
+        condition: None,
+        with: undo.with.clone(),
+        literal: LiteralInput::None,
+        timeout: undo.timeout,
+        retry: undo.retry,
+        artifact: None,
+        checkpoint: None,
+        on_failure: None,
+        effect: undo.effect.clone(),
+        undo: None,
+        approval: None,
+        estimate: BTreeMap::new(),
+    };
+    // It needs no approval: requesting the undo is the decision.
     Definition {
-        plan: StepPlan {
-            id: step,
-            uses: Uses::Handler(undo.uses.clone()),
-            queue: undo.queue.clone().unwrap_or_else(|| of.plan.queue.clone()),
-            needs: Vec::new(),
-            condition: None,
-            with: undo.with.clone(),
-            literal: LiteralInput::None,
-            timeout: undo.timeout,
-            retry: undo.retry,
-            artifact: None,
-            checkpoint: None,
-            on_failure: None,
-            effect: undo.effect.clone(),
-            undo: None,
-            approval: None,
-            estimate: BTreeMap::new(),
-        },
         needs_count: 1,
-        dependents: Vec::new(),
-        dependents_chunks: 0,
-        finally: false,
-        added_by: None,
-        redo: Vec::new(),
         effects_allowed: of.effects_allowed.clone(),
-        approve: BTreeSet::new(), // who has asked for the undo has approved it
-        inherits: false,
         undo_of: Some(UndoOf {
             confirmation: number,
             step: confirmation.step.clone(),
@@ -278,5 +281,6 @@ fn undo_step(
         }),
         // What was confirmed is known only now, so its input is always resolved.
         templated: undo.with != Value::Null,
+        ..Definition::new(plan)
     }
 }

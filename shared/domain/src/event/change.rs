@@ -3,8 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Amendment, ArtifactSummary, ClaimRenewal, EndedChildren, Forking, HandOver, Inheriting,
-    IntentRecord, LateResult, LeaseChange, ReceivedSignal, Rewinding, SetResult, StepsRewound,
+    Amendment, ArtifactSummary, ClaimRenewal, EffectsSuperseded, EndedChildren, Forking, HandOver,
+    Inheriting, IntentRecord, LateResult, LeaseChange, ReceivedSignal, RepeatDecided, Rewinding,
+    SetResult, StepsRevised, StepsRewound,
 };
 use crate::amounts::Amounts;
 use crate::hold::{Answer, Hold, HoldReason};
@@ -172,6 +173,12 @@ pub enum Change {
         /// The steps and how many of their needs are among them.
         steps: Vec<(StepId, u32)>,
     },
+    /// Withdrawn steps were added again with new definitions.
+    StepsRevised(StepsRevised),
+    /// Effects were listed that later steps must not repeat.
+    EffectsSuperseded(EffectsSuperseded),
+    /// An operator decided whether a step repeats a superseded effect.
+    RepeatDecided(RepeatDecided),
     /// An attempt did not work.
     AttemptFailed {
         /// The step.
@@ -270,7 +277,7 @@ pub enum Change {
         /// How that is known.
         how: NotAppliedReason,
     },
-    /// A person took an effect's receipt for another request too.
+    /// A receipt was reused: for a changed request by decision, or for a superseded effect.
     #[serde(rename = "effect_kept")]
     ReceiptReused {
         /// The step.

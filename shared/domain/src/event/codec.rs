@@ -11,14 +11,24 @@ use crate::hold::{Answer, Hold, HoldReason};
 use crate::outcome::FailureClass;
 use crate::plan::OnStop;
 use crate::record::{
-    CHILDREN_FORMAT, DecodeError, FIRST_FORMAT, FIRST_HASH, FORK_FORMAT, FORMAT, LEASE_FORMAT,
-    PEOPLE_FORMAT, RESULTS_FORMAT, SUSPENDED_TIMERS_FORMAT, SkipReason,
+    CHILDREN_FORMAT, DecodeError, FIRST_FORMAT, FIRST_HASH, FORK_FORMAT, FORMAT, GUARDS_FORMAT,
+    LEASE_FORMAT, PEOPLE_FORMAT, RESULTS_FORMAT, SUSPENDED_TIMERS_FORMAT, SkipReason,
 };
 
 impl Change {
     /// The lowest format that knows it.
     fn format(&self) -> u32 {
         match self {
+            Self::StepsRevised(_) | Self::EffectsSuperseded(_) | Self::RepeatDecided(_) => {
+                GUARDS_FORMAT
+            }
+            Self::TaskRewound(part) if !part.added.is_empty() => GUARDS_FORMAT,
+            Self::StepsRewound(part) if !part.added.is_empty() => GUARDS_FORMAT,
+            Self::HandedOver(hand_over) if hand_over.remembers_owner => GUARDS_FORMAT,
+            Self::PeopleAsked { ask, .. } if ask.needs_guards_format() => GUARDS_FORMAT,
+            Self::StepHeld { hold, .. } if hold.unapproved || hold.repeats.is_some() => {
+                GUARDS_FORMAT
+            }
             Self::ResultSet(_)
             | Self::ResultRequested(_)
             | Self::ChildBlocked(_)

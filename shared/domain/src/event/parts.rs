@@ -6,7 +6,10 @@ use crate::amounts::Amounts;
 use crate::ids::{Principal, StepId, TaskId, WorkerId};
 use crate::lease::Lease;
 use crate::outcome::{ArtifactSummary, FailureClass};
-use crate::record::{EffectClass, KeptSignal, StepStatus, TaskOutcome, is_zero, is_zero_u64};
+use crate::record::{
+    AddedStepsReset, EffectClass, KeptSignal, StepStatus, TaskOutcome, is_zero, is_zero_u64,
+};
+use crate::superseded::SupersededEffect;
 use crate::time::Time;
 
 /// Who intended an effect, and what exactly.
@@ -80,6 +83,9 @@ pub struct HandOver {
     pub from: Principal,
     /// Who owns it now.
     pub to: Principal,
+    /// Whether `from` is added to the former owners. The first owner is known without that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub remembers_owner: bool,
     /// In the words of who handed it over.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
@@ -191,6 +197,9 @@ pub struct Rewinding {
     /// Those of the steps whose tasks count for the new round too.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub adopted: Vec<StepId>,
+    /// What happens to added steps.
+    #[serde(flatten)]
+    pub added: AddedStepsReset,
     /// How many further steps of the round run again, which the next events name.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub left: u32,
@@ -206,6 +215,9 @@ pub struct StepsRewound {
     /// Those of the steps whose tasks count for the new round too.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub adopted: Vec<StepId>,
+    /// What happens to added steps.
+    #[serde(flatten)]
+    pub added: AddedStepsReset,
     /// How many are still to come.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub left: u32,
@@ -274,4 +286,42 @@ pub struct SetResult {
     pub number: u32,
     /// The digest of its value.
     pub result_sha256: String,
+}
+
+/// Withdrawn steps that got new definitions.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StepsRevised {
+    /// The round under which the revision is stored.
+    pub round: u32,
+    /// The digest of the revision.
+    pub revision_sha256: String,
+}
+
+/// Work that later steps must not repeat without a decision.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EffectsSuperseded {
+    /// The steps of this task that did it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub steps: Vec<StepId>,
+    /// The digest of the list that a new task inherits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inherited_sha256: Option<String>,
+}
+
+/// An operator's decision about an effect that may repeat a superseded one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RepeatDecided {
+    /// The step that was about to send the effect.
+    pub step: StepId,
+    /// The effect's name.
+    pub name: String,
+    /// The effect's generation.
+    pub generation: u32,
+    /// The digest of its request.
+    pub request_sha256: String,
+    /// The superseded effect.
+    pub earlier: Box<SupersededEffect>,
+    /// The digest of the receipt that the step reuses; `None` if it sends the effect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub receipt_sha256: Option<String>,
 }

@@ -1,12 +1,14 @@
 //! Changes of a step by its attempts: from the moment it may be claimed to what came of it.
 
 use super::lease::{AttemptResult, SpentAttempt};
-use super::{effects, enter_status, lease, leave_status, settle, timers};
+use super::{effects, enter_status, lease, leave_status, settle, superseded, timers};
 use crate::amounts::{Amounts, USD};
 use crate::error::DecideError;
 use crate::event::{Change, ClaimRenewal, Event, LateResult};
 use crate::ids::{Principal, StepId, WorkerId};
-use crate::record::{Claim, Key, LastAttempt, LastFailure, Record, StepStatus};
+use crate::record::{
+    Claim, EffectClass, Key, LastAttempt, LastFailure, MAIN_EFFECT, Record, StepStatus,
+};
 use crate::time::Time;
 use crate::view::View;
 
@@ -95,6 +97,9 @@ pub(super) fn step_succeeded(view: &mut View, event: &Event) -> Result<(), Decid
     attempt_ended(view, step, (ran, at), &meters.with_usd(*cost_usd_micros))?;
     lease::count_idle(view, checkpoint.is_some())?;
     effects::mark_uncertain(view, step, attempt, at)?;
+    if view.definition(step)?.plan.effect_class() != EffectClass::None {
+        superseded::reused(view, step, MAIN_EFFECT)?;
+    }
     view.edit_step(step, |state| state.details = None)?;
     if let Some(name) = checkpoint {
         view.edit_header(|header| header.checkpoint = Some(name.clone()))?;

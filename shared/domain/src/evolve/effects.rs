@@ -1,7 +1,8 @@
 //! Changes of a step's effects, and of the counts that follow from them.
 
+use super::superseded;
 use crate::error::DecideError;
-use crate::event::{Change, Event, IntentRecord};
+use crate::event::{Change, Event, IntentRecord, RepeatDecided};
 use crate::ids::StepId;
 use crate::record::{
     Confirmation, Effect, EffectCounts, EffectStatus, Effects, Key, MAIN_EFFECT, NotAppliedReason,
@@ -56,6 +57,7 @@ pub(super) fn effect_confirmed(view: &mut View, event: &Event) -> Result<(), Dec
         at,
         output_round,
         previous: 0,
+        revised: view.definition(step)?.revised,
     };
     let confirmation = confirmed(view, new)?;
     edit(view, (step, name), |effect| {
@@ -69,7 +71,10 @@ pub(super) fn effect_confirmed(view: &mut View, event: &Event) -> Result<(), Dec
 
 /// It is known that an effect has not happened.
 pub(super) fn effect_not_applied(view: &mut View, event: &Event) -> Result<(), DecideError> {
-    let Change::EffectNotApplied { step, name, how, .. } = &event.change else { return Ok(()) };
+    let Change::EffectNotApplied { step, name, how, generation } = &event.change else {
+        return Ok(());
+    };
+    superseded::remove(view, (step, name), *generation)?;
     let (at, how) = (event.at, *how);
     edit(view, (step, name), |effect| effect.status = EffectStatus::NotApplied { at, how })
 }
@@ -77,6 +82,7 @@ pub(super) fn effect_not_applied(view: &mut View, event: &Event) -> Result<(), D
 /// The receipt of what was sent counts for another request too.
 pub(super) fn receipt_reused(view: &mut View, event: &Event) -> Result<(), DecideError> {
     let Change::ReceiptReused { step, name, request_sha256 } = &event.change else { return Ok(()) };
+    superseded::reused(view, step, name)?;
     edit(view, (step, name), |effect| effect.request_sha256.clone_from(request_sha256))
 }
 
@@ -84,6 +90,7 @@ pub(super) fn receipt_reused(view: &mut View, event: &Event) -> Result<(), Decid
 pub(super) fn effect_reopened(view: &mut View, event: &Event) -> Result<(), DecideError> {
     let Change::EffectReopened { step, name, generation } = &event.change else { return Ok(()) };
     let (at, generation) = (event.at, *generation);
+    superseded::sent_also(view, (step, name), (step, name, generation - 1))?;
     edit(view, (step, name), |effect| {
         effect.generation = generation;
         effect.origin = None;
@@ -93,12 +100,53 @@ pub(super) fn effect_reopened(view: &mut View, event: &Event) -> Result<(), Deci
 
 /// What had happened is undone, so that its step sends it anew, under another key.
 pub(super) fn effect_undone(view: &mut View, of: &UndoOf, at: Time) -> Result<(), DecideError> {
+    superseded::remove(view, (&of.step, &of.name), of.generation)?;
     edit(view, (&of.step, &of.name), |effect| {
         if effect.is_confirmed() && effect.generation == of.generation {
             effect.generation += 1;
             effect.origin = None;
             effect.status = EffectStatus::NotApplied { at, how: NotAppliedReason::Undone };
         }
+    })
+}
+
+/// Starts a new generation of a step's confirmed effects, because its ID now names a call to another
+/// handler, which must not get their receipts. They remain listed as superseded.
+pub(super) fn retire(view: &mut View, step: &StepId, at: Time) -> Result<(), DecideError> {
+    update(view, step, |effects| {
+        for effect in effects.values_mut().filter(|effect| effect.is_confirmed()) {
+            effect.generation += 1;
+            effect.origin = None;
+            effect.status = EffectStatus::NotApplied { at, how: NotAppliedReason::NotSent };
+        }
+    })
+}
+
+/// Confirms an effect with the receipt of a superseded one. It is counted and undone only there.
+pub(super) fn adopt(
+    view: &mut View,
+    at: Time,
+    event: &RepeatDecided,
+    receipt_sha256: &str,
+) -> Result<(), DecideError> {
+    let RepeatDecided { step, name, generation, earlier, .. } = event;
+    let intent = IntentRecord {
+        class: earlier.class,
+        request_sha256: event.request_sha256.clone(),
+        stored: false,
+        attempt: 0,
+        worker: earlier.worker.clone(),
+        principal: None,
+        target: None,
+        says: Some(format!("reuses the receipt of {}", earlier.key)),
+    };
+    let (receipt_sha256, origin) = (receipt_sha256.to_owned(), Some(view.task().clone()));
+    let status =
+        EffectStatus::Confirmed { at, receipt_sha256, output_round: None, confirmation: None };
+    update(view, step, |effects| {
+        let inherited = effects.get(name).map_or(0, |was| was.inherited) + 1;
+        let effect = intended(earlier.at, *generation, &intent, [earlier.at; 2]);
+        effects.insert(name.clone(), Effect { status, origin, inherited, ..effect });
     })
 }
 

@@ -1,6 +1,7 @@
 //! Who owns a task: set when it is created, changed by hand-overs. And who else has come to see it.
 
 use crate::error::DecideError;
+use crate::event::HandOver;
 use crate::ids::Principal;
 use crate::record::{Key, Ownership, Record};
 use crate::view::View;
@@ -16,8 +17,11 @@ pub(super) fn set_first_owner(view: &mut View) -> Result<(), DecideError> {
 }
 
 /// Gives a task to another owner.
-pub(super) fn handed_over(view: &mut View, to: &Principal) -> Result<(), DecideError> {
-    let owner = Ownership { owner: to.clone(), ..view.owner()? };
+pub(super) fn handed_over(view: &mut View, hand_over: &HandOver) -> Result<(), DecideError> {
+    let mut owner = Ownership { owner: hand_over.to.clone(), ..view.owner()? };
+    if hand_over.remembers_owner && !owner.former.contains(&hand_over.from) {
+        owner.former.push(hand_over.from.clone());
+    }
     view.put(Key::Owner, Some(Record::Owner(owner)))
 }
 

@@ -1,18 +1,20 @@
 //! Takes a task back: its steps run anew, and one that had ended goes on.
 
-use super::{children, lease, reopen};
+use super::{added, children, lease, reopen};
 use crate::error::DecideError;
 use crate::event::{CorrectedValue, Rewinding, StepsRewound};
 use crate::ids::StepId;
-use crate::record::{Key, Phase, Record};
+use crate::record::{AddedStepsReset, Key, Phase, Record};
+use crate::time::Time;
 use crate::view::View;
 
-pub(super) fn rewound(view: &mut View, rewinding: &Rewinding) -> Result<(), DecideError> {
-    let Rewinding { round, steps, corrected, adopted, left, .. } = rewinding;
+pub(super) fn rewound(view: &mut View, at: Time, rewinding: &Rewinding) -> Result<(), DecideError> {
+    let Rewinding { round, steps, corrected, adopted, added, left, .. } = rewinding;
     if let Phase::Ended { .. } = view.header()?.phase {
         reopen_task(view)?;
     }
     run_steps_again(view, *round, steps, adopted)?;
+    reset_added_steps(view, (at, *round), added, adopted)?;
     match corrected {
         Some(CorrectedValue::Output { step, .. }) => {
             view.edit_step(step, |state| state.round = *round)?;
@@ -28,10 +30,27 @@ pub(super) fn rewound(view: &mut View, rewinding: &Rewinding) -> Result<(), Deci
     })
 }
 
-pub(super) fn steps_rewound(view: &mut View, rewound: &StepsRewound) -> Result<(), DecideError> {
-    let StepsRewound { round, steps, adopted, left } = rewound;
+pub(super) fn steps_rewound(
+    view: &mut View,
+    at: Time,
+    rewound: &StepsRewound,
+) -> Result<(), DecideError> {
+    let StepsRewound { round, steps, adopted, added, left } = rewound;
     run_steps_again(view, *round, steps, adopted)?;
+    reset_added_steps(view, (at, *round), added, adopted)?;
     view.edit_header(|header| header.rewinding = *left)
+}
+
+fn reset_added_steps(
+    view: &mut View,
+    (at, round): (Time, u32),
+    reset: &AddedStepsReset,
+    adopted: &[StepId],
+) -> Result<(), DecideError> {
+    // Reopening ends their attempts, holds and results. The open need prevents their release.
+    let withdrawn: Vec<_> = reset.withdrawn.iter().map(|step| (step.clone(), 1)).collect();
+    run_steps_again(view, round, &withdrawn, adopted)?;
+    added::reset(view, at, reset)
 }
 
 fn run_steps_again(

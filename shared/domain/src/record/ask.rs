@@ -1,14 +1,16 @@
 //! What a step has asked people, and what they have said.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::is_zero;
-use crate::ids::Principal;
+use crate::ids::{Principal, StepId};
 use crate::time::Time;
 
 /// A question to people, as it stands; whom it is put to stands in the hold. It stays with the step
 /// once it is answered.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AskState {
     /// Digest of exactly what would run and what was said of it: what each vote is for.
     pub digest: String,
@@ -26,6 +28,62 @@ pub struct AskState {
     /// Who has put the last of them there, if that is what would run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub modified_by: Option<Principal>,
+    /// When an approval step or a renewal was requested.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub asked_at: Option<AskedAt>,
+    /// The digests of the artifacts that the step receives, by `STEP/NAME`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub artifacts: BTreeMap<String, String>,
+    /// Set if an approval upstream no longer covers the step.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub renewal: Option<Renewal>,
+}
+
+/// The point in a task's history at which approval was requested. Later changes are not approved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AskedAt {
+    /// The time of the request.
+    pub time: Time,
+    /// The task's latest round.
+    pub round: u32,
+    /// The round of the latest input correction, or 0.
+    pub input_round: u32,
+}
+
+/// An approval step upstream of another step, and who decides it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ApprovalGuard {
+    /// The approval step, or the step whose child tasks contain it. `None` if it is in an ancestor.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub step: Option<StepId>,
+    /// The approvers. If empty, those of the task.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub by: Vec<Principal>,
+    /// How many must approve.
+    pub quorum: u32,
+    /// Whether the owner is excluded.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub without_owner: bool,
+}
+
+impl ApprovalGuard {
+    /// Returns true if both guards are decided by the same approvers under the same rules.
+    pub fn has_same_approvers(&self, other: &Self) -> bool {
+        (&self.by, self.quorum, self.without_owner)
+            == (&other.by, other.quorum, other.without_owner)
+    }
+}
+
+/// A request to approve a guarded step itself.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Renewal {
+    /// Why the earlier approval does not apply.
+    pub reason: String,
+    /// The guards whose approvers are asked, one after the other.
+    pub guards: Vec<ApprovalGuard>,
+    /// The index of the guard whose approvers are being asked.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub current: u32,
 }
 
 /// One approval.
@@ -38,6 +96,11 @@ pub struct Vote {
 }
 
 impl AskState {
+    /// Returns true if it has a field that [`GUARDS_FORMAT`](super::GUARDS_FORMAT) introduced.
+    pub(crate) fn needs_guards_format(&self) -> bool {
+        self.asked_at.is_some() || !self.artifacts.is_empty()
+    }
+
     /// True once enough have approved.
     pub fn is_approved(&self) -> bool {
         self.votes.len() >= self.quorum as usize

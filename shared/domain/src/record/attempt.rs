@@ -136,6 +136,33 @@ pub struct RoundFailure {
     /// The same: what becomes of the tasks that they have run.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tasks: BTreeMap<StepId, TasksChoice>,
+    /// The same: what happens to added steps.
+    #[serde(default, skip_serializing_if = "super::AddedStepsReset::is_empty")]
+    pub added: super::AddedStepsReset,
+    /// Whether the round was opened by correcting the output of `step`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub corrects_output: bool,
+}
+
+impl RoundFailure {
+    /// Creates the cause of a round that has no steps yet.
+    pub fn new(step: StepId, class: FailureClass, message: String, round: u32) -> Self {
+        Self {
+            step,
+            class,
+            message,
+            output: Value::Null,
+            round,
+            steps: Vec::new(),
+            skipped: Vec::new(),
+            rewind_sha256: None,
+            confirmations: 0,
+            waits: Vec::new(),
+            tasks: BTreeMap::new(),
+            added: super::AddedStepsReset::default(),
+            corrects_output: false,
+        }
+    }
 }
 
 /// What an attempt wrote: the head and the tail, the rest as a blob.

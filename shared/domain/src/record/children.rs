@@ -59,6 +59,12 @@ pub struct ParentLink {
     /// True if its parent has only started it: from the first it is a task of its own.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub detached: bool,
+    /// The approvals that guard the parent's step, and therefore every step of this task.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub guards: Vec<super::ApprovalGuard>,
+    /// Former owners of its ancestors, whom `owner: false` also excludes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_owners: Vec<crate::ids::Principal>,
 }
 
 impl ParentLink {

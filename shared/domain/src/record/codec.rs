@@ -7,16 +7,17 @@ use serde_json::Value;
 
 use super::{
     AttemptLog, CHILDREN_FORMAT, ChildNotice, ChildOutcomes, ChildrenState, Claim, Confirmation,
-    Definition, Dependent, Effect, Effects, FIRST_FORMAT, FORK_FORMAT, FORMAT, Fork, Gate, Header,
-    InheritedStep, Key, LEASE_FORMAT, Meta, Outgoing, Ownership, PEOPLE_FORMAT, Payload, Phase,
-    RESULTS_FORMAT, ResultQueue, RoundFailure, SUSPENDED_TIMERS_FORMAT, Signals, StepState,
-    StepStatus, UploadTotals,
+    Definition, Dependent, Effect, Effects, FIRST_FORMAT, FORK_FORMAT, FORMAT, Fork, GUARDS_FORMAT,
+    Gate, Header, InheritedStep, Key, LEASE_FORMAT, Meta, Outgoing, Ownership, PEOPLE_FORMAT,
+    Payload, Phase, RESULTS_FORMAT, ResultQueue, Revision, RoundFailure, SUSPENDED_TIMERS_FORMAT,
+    Signals, StepState, StepStatus, UploadTotals,
 };
 use crate::hold::{Hold, HoldReason};
 use crate::ids::StepId;
 use crate::lease::LeaseState;
 use crate::outcome::Artifact;
 use crate::plan::{Join, OnStop, StepPlan, Uses};
+use crate::superseded::Superseded;
 
 /// Room that most encoded records fit into.
 const ENCODED_BYTES: usize = 448;
@@ -74,6 +75,10 @@ pub enum Record {
     Lease(Box<LeaseState>),
     /// See [`InheritedStep`].
     Inherited(Box<InheritedStep>),
+    /// See [`Superseded`].
+    Superseded(Superseded),
+    /// See [`Revision`].
+    Revision(Revision),
     /// See [`Fork`].
     Forks(Vec<Fork>),
     /// See [`ResultQueue`].
@@ -104,6 +109,9 @@ pub enum DecodeError {
 impl Record {
     /// The lowest format that knows all it holds, so that older programs read what they can.
     fn format(&self) -> u32 {
+        if self.needs_guards_format() {
+            return GUARDS_FORMAT;
+        }
         if self.needs_results_format() {
             return RESULTS_FORMAT;
         }
@@ -130,6 +138,38 @@ impl Record {
             (true, _) => CHILDREN_FORMAT,
             (false, true) => SUSPENDED_TIMERS_FORMAT,
             (false, false) => FIRST_FORMAT,
+        }
+    }
+
+    /// Returns true if it contains a field that [`GUARDS_FORMAT`] introduced.
+    fn needs_guards_format(&self) -> bool {
+        match self {
+            Self::Superseded(_) | Self::Revision(_) => true,
+            Self::Header(header) => header.revised > 0 || header.has_superseded,
+            Self::Owner(owner) => !owner.former.is_empty(),
+            Self::Meta(meta) => meta.parent.as_ref().is_some_and(|parent| {
+                !parent.guards.is_empty() || !parent.former_owners.is_empty()
+            }),
+            Self::Definition(definition) => definition_needs_guards_format(definition),
+            Self::Inherited(step) => {
+                let mut added = step.result.iter().flat_map(|result| &result.added);
+                added.any(|added| definition_needs_guards_format(&added.definition))
+            }
+            Self::Confirmation(confirmation) => confirmation.revised > 0,
+            Self::Failure(round) => round.corrects_output || !round.added.is_empty(),
+            Self::Step(state) => {
+                let is_new = |status: &StepStatus| match status {
+                    StepStatus::Held { hold } => hold.unapproved || hold.repeats.is_some(),
+                    StepStatus::Skipped { reason, .. } => *reason == super::SkipReason::Withdrawn,
+                    _ => false,
+                };
+                is_new(&state.status)
+                    || is_new(state.last_settled().0)
+                    || state.awaits.len() + state.awaited_by.len() + state.allowed_repeats.len() > 0
+                    || state.renewed_in + state.inputs_given > 0
+                    || state.ask.as_ref().is_some_and(|ask| ask.needs_guards_format())
+            }
+            _ => false,
         }
     }
 
@@ -270,6 +310,8 @@ impl Record {
             Self::Lease(record) => serde_json::to_writer(out, record),
             Self::Inherited(record) => serde_json::to_writer(out, record),
             Self::ResultQueues(record) => serde_json::to_writer(out, record),
+            Self::Superseded(record) => serde_json::to_writer(out, record),
+            Self::Revision(record) => serde_json::to_writer(out, record),
             Self::Forks(record) => serde_json::to_writer(out, record),
         };
         done.expect("records hold only what JSON can carry");
@@ -329,10 +371,22 @@ impl Record {
             Key::Lease => serde_json::from_slice(json).map(Self::Lease),
             Key::Inherited(_) => serde_json::from_slice(json).map(Self::Inherited),
             Key::ResultQueues => serde_json::from_slice(json).map(Self::ResultQueues),
+            Key::InheritedEffects | Key::Superseded(_) => {
+                serde_json::from_slice(json).map(Self::Superseded)
+            }
+            Key::Revision(_) => serde_json::from_slice(json).map(Self::Revision),
             Key::Forks => serde_json::from_slice(json).map(Self::Forks),
         };
         decoded.map_err(|error| malformed(error.to_string()))
     }
+}
+
+fn definition_needs_guards_format(definition: &Definition) -> bool {
+    !definition.guards.is_empty()
+        || definition.counted_by.is_some()
+        || definition.revised > 0
+        || definition.follows_rerun
+        || definition.replaces.is_some()
 }
 
 fn step_needs_results_format(step: &StepPlan) -> bool {

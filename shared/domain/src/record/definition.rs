@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{ForkOrigin, ParentLink, is_zero};
+use super::{ApprovalGuard, ForkOrigin, ParentLink, is_zero};
 use crate::ceiling::Ceiling;
 use crate::ids::{Principal, StepId, TaskKind};
 use crate::lease::Lease;
 use crate::plan::{Deadline, EffectClass, StepPlan, present};
+use crate::superseded::ParentStep;
 use crate::time::{Span, Time};
 
 /// What was submitted and never changes.
@@ -115,6 +116,9 @@ pub struct Ownership {
     /// The goal, if somebody has changed it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub goal: Option<String>,
+    /// The owners between the first and the current one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former: Vec<Principal>,
 }
 
 impl Ownership {
@@ -126,7 +130,14 @@ impl Ownership {
             created_at: meta.created_at,
             asked: Vec::new(),
             goal: None,
+            former: Vec::new(),
         }
+    }
+
+    /// Returns the current owner and all former ones.
+    pub fn all_owners<'a>(&'a self, meta: &'a Meta) -> impl Iterator<Item = &'a Principal> {
+        let above = meta.parent.iter().flat_map(|parent| &parent.former_owners);
+        [&self.owner, &meta.owner].into_iter().chain(&self.former).chain(above)
     }
 
     /// Gives the goal of now.
@@ -147,7 +158,8 @@ pub struct Dependent {
     pub tolerant: bool,
 }
 
-/// A step's definition; immutable. The needs stand in records of their own.
+/// A step's definition. Only a [`Revision`](super::Revision) replaces it. Its needs are stored in
+/// separate records.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Definition {
     /// The step as planned; its `needs` are left empty here.
@@ -186,6 +198,21 @@ pub struct Definition {
     /// True if it takes something over from another task: a record of its own says what.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub inherits: bool,
+    /// The nearest approvals upstream, one for each set of approvers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub guards: Vec<ApprovalGuard>,
+    /// The step that counts this one as open, if that is not `added_by`. See [`Self::waiter`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub counted_by: Option<StepId>,
+    /// The round of the revision that wrote this definition; 0 for the original.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub revised: u32,
+    /// Whether it descends from a step that ran again, so that it may repeat a superseded effect.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub follows_rerun: bool,
+    /// The superseded step from whose child tasks its own inherit effects.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaces: Option<ParentStep>,
 }
 
 /// What a run of an `undo` undoes.
@@ -209,6 +236,35 @@ pub struct UndoOf {
 }
 
 impl Definition {
+    /// Creates the definition of a planned step without needs or dependents.
+    pub fn new(plan: StepPlan) -> Self {
+        Self {
+            plan: StepPlan { needs: Vec::new(), ..plan },
+            needs_count: 0,
+            dependents: Vec::new(),
+            dependents_chunks: 0,
+            finally: false,
+            added_by: None,
+            redo: Vec::new(),
+            undo_of: None,
+            templated: false,
+            effects_allowed: None,
+            approve: BTreeSet::new(),
+            inherits: false,
+            guards: Vec::new(),
+            counted_by: None,
+            revised: 0,
+            follows_rerun: false,
+            replaces: None,
+        }
+    }
+
+    /// Returns the step whose dependents wait for this added step. Ancestors without dependents
+    /// are bypassed, like tail calls, so the end of a loop does not update each of its turns.
+    pub fn waiter(&self) -> Option<&StepId> {
+        self.counted_by.as_ref().or(self.added_by.as_ref())
+    }
+
     /// Says when in its task's life the step runs.
     pub fn step_group(&self) -> StepGroup {
         match (self.finally, &self.undo_of) {

@@ -178,6 +178,9 @@ pub struct Confirmation {
     #[serde(default, skip_serializing_if = "is_zero")]
     #[serde(rename = "below")]
     pub previous: u32,
+    /// The revision of the step's definition whose `undo` applies.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub revised: u32,
 }
 
 /// All effects of a step, by name.

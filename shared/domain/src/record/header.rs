@@ -297,6 +297,12 @@ pub struct Header {
     /// when all child tasks have ended.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_blocked_child: bool,
+    /// The round of the latest revision, or 0. Cached definitions are stale when it changes.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub revised: u32,
+    /// Whether the task has ever listed [superseded](crate::superseded) work.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_superseded: bool,
     /// The log's envelope: the number that the next event gets.
     pub next_event: u64,
     /// The log's envelope: the hash of the last event, in hex.
@@ -354,6 +360,8 @@ impl Header {
             result: 0,
             has_result_queues: false,
             has_blocked_child: false,
+            revised: 0,
+            has_superseded: false,
             next_event: 0,
             hash: FIRST_HASH.to_owned(),
         }

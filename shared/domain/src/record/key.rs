@@ -74,6 +74,12 @@ pub enum Key {
     Children(StepId, u32),
     /// What the step takes over from another task.
     Inherited(StepId),
+    /// The superseded work that the task inherited when it was created.
+    InheritedEffects,
+    /// One shard of the task's superseded work.
+    Superseded(u32),
+    /// The definitions that were replaced in one round.
+    Revision(u32),
     /// The tasks that were forked from this one.
     Forks,
     /// What a child told its parent with its end.
@@ -103,7 +109,8 @@ impl Key {
         Some(Self::Blob(TaskId::parse(task).ok()?, sha256.to_owned()))
     }
 
-    /// True for records that are never changed once written.
+    /// True for records that are never changed once written. Revisions are the exception: they
+    /// replace the definitions and needs of withdrawn steps, and the header announces that.
     pub fn is_immutable(&self) -> bool {
         match self {
             Self::Meta
@@ -126,6 +133,8 @@ impl Key {
             | Self::Confirmation(_)
             | Self::Listing
             | Self::Inherited(_)
+            | Self::InheritedEffects
+            | Self::Revision(_)
             | Self::Notice => true,
             Self::Header
             | Self::Gate
@@ -140,6 +149,7 @@ impl Key {
             | Self::SuspendedTimer(_)
             | Self::Children(..)
             | Self::Forks
+            | Self::Superseded(_)
             | Self::ResultQueues
             | Self::AncestorGate(_)
             | Self::Log(..)
@@ -211,6 +221,9 @@ impl Key {
             Self::Children(step, chunk) => numbered("children/", step, *chunk),
             Self::Inherited(step) => ["inherited/", step.as_str()].concat(),
             Self::ResultQueues => "result-to".to_owned(),
+            Self::InheritedEffects => "inherited-effects".to_owned(),
+            Self::Superseded(shard) => format!("superseded/{shard}"),
+            Self::Revision(round) => format!("revision/{round}"),
             Self::Forks => "forks".to_owned(),
             Self::Signals => "signals".to_owned(),
             Self::Signal(number) => format!("signal/{number}"),

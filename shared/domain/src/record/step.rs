@@ -56,6 +56,11 @@ pub enum StepStatus {
 }
 
 impl StepStatus {
+    /// Returns why the step was skipped, if it was.
+    pub fn skip_reason(&self) -> Option<SkipReason> {
+        if let Self::Skipped { reason, .. } = self { Some(*reason) } else { None }
+    }
+
     /// Gives when the step was settled, if it was.
     pub fn settled_at(&self) -> Option<Time> {
         match self {
@@ -79,6 +84,21 @@ pub enum SkipReason {
     Answer,
     /// Nobody answered in time.
     Expired,
+    /// The step that added it was rewound.
+    Withdrawn,
+}
+
+impl SkipReason {
+    /// Returns the name used in storage and in the API.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Condition => "condition",
+            Self::Need => "need",
+            Self::Answer => "answer",
+            Self::Expired => "expired",
+            Self::Withdrawn => "withdrawn",
+        }
+    }
 }
 
 /// How the last ended attempt failed, or why the step failed before any.
@@ -255,6 +275,21 @@ pub struct StepState {
     /// The number of the task result that its handler set; 0 if none, or once it is reopened.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub result: u32,
+    /// Open needs that do not list this added step as a dependent. They count in `remaining`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub awaits: Vec<StepId>,
+    /// The steps that await this one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub awaited_by: Vec<StepId>,
+    /// Effects that an operator has allowed in this round, although they may be repeats.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub allowed_repeats: Vec<String>,
+    /// The round in which a renewed approval was last requested, once the step is reopened.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub renewed_in: u32,
+    /// The number of the last modified input, once `ask` and `amended` no longer hold it.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub inputs_given: u32,
 }
 
 impl StepState {
@@ -293,6 +328,11 @@ impl StepState {
             effects_unresolved: 0,
             has_inherited: false,
             result: 0,
+            awaits: Vec::new(),
+            awaited_by: Vec::new(),
+            allowed_repeats: Vec::new(),
+            renewed_in: 0,
+            inputs_given: 0,
         }
     }
 
@@ -315,7 +355,7 @@ impl StepState {
     /// Gives the number of the last input that a person has put in place of another.
     pub fn last_modified_input(&self) -> u32 {
         let asked = self.ask.as_ref().map_or(0, |ask| ask.modified_inputs);
-        self.amended.as_ref().map_or(0, |given| given.number).max(asked)
+        self.amended.as_ref().map_or(0, |given| given.number).max(asked).max(self.inputs_given)
     }
 
     /// Names who has given the input that would run, if the plan has not.
@@ -331,6 +371,11 @@ impl StepState {
             Some(earlier) => (&earlier.status, earlier.round),
             None => (&self.status, self.round),
         }
+    }
+
+    /// Returns true if a rewind withdrew the step and it was not added again.
+    pub fn is_withdrawn(&self) -> bool {
+        self.status.skip_reason() == Some(SkipReason::Withdrawn)
     }
 
     /// True while its dependents still wait for it: it runs, or telling them is not done.

@@ -102,6 +102,9 @@ fn slot_position(key: &Key) -> SlotPosition<'_> {
         | Key::SuspendedTimer(_)
         | Key::Children(..)
         | Key::Inherited(_)
+        | Key::InheritedEffects
+        | Key::Superseded(_)
+        | Key::Revision(_)
         | Key::Forks
         | Key::Notice
         | Key::AncestorGate(_)

@@ -105,3 +105,20 @@ fn what_a_batch_left_as_it_was_keeps_its_version() {
     assert_eq!(view.version(&Key::Gate), Some(CommitId(1)));
     assert_eq!(view.version(&Key::Header), Some(CommitId(2)));
 }
+
+#[test]
+fn cached_records_are_dropped_when_the_task_is_replaced_or_revised() {
+    let header =
+        |at, revised| Some(Record::Header(Header { revised, ..Header::new(Time(at), 1, 0, None) }));
+    for (reloaded, is_kept) in
+        [(header(1, 0), true), (None, false), (header(2, 0), false), (header(1, 3), false)]
+    {
+        let mut view = View::new(TaskId::random([1; 16]));
+        view.load(Key::Header, header(1, 0), None);
+        view.load(Key::Order(0), Some(Record::Names(Vec::new())), None);
+        view.forget_mutable();
+        view.forget_mutable();
+        view.load(Key::Header, reloaded, None);
+        assert_eq!(matches!(view.get(&Key::Order(0)), Ok(Some(_))), is_kept);
+    }
+}

@@ -197,6 +197,8 @@ fn grandchild_with(link: impl FnOnce(&mut ParentLink)) -> (TaskId, DomainHarness
         stops_from: 0,
         outlives_parent: false,
         detached: false,
+        guards: Vec::new(),
+        former_owners: Vec::new(),
     };
     link(&mut above);
     submission.parent = Some(above);

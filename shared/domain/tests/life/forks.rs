@@ -88,7 +88,12 @@ fn what_a_step_adds_again_is_not_sent_again() {
     fork.work("think", success(vec![mail()]));
     assert_eq!(fork.claim(0, "mail", "w1"), Ok(true));
     let at = fork.attempt_of("mail");
-    assert_eq!(fork.intend(0, &at, MAIN_EFFECT, EffectClass::Irreversible), Ok(false), "as before");
+    assert_eq!(
+        fork.intend(0, &at, MAIN_EFFECT, EffectClass::Irreversible),
+        Ok(true),
+        "the receipt is reused"
+    );
+    assert!(fork.effect("mail", MAIN_EFFECT).is_some_and(|effect| effect.is_confirmed()));
 }
 
 #[test]

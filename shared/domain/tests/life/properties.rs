@@ -44,6 +44,13 @@ fn random_action() -> impl Strategy<Value = RandomAction> {
     )
 }
 
+/// Mostly claims, completions that add steps, effects and rewinds.
+fn agent_action() -> impl Strategy<Value = RandomAction> {
+    let kinds = vec![0, 0, 0, 0, 12, 12, 12, 12, 28, 32, 39, 41, 43, 55, 66, 66];
+    let (kind, then) = (prop::sample::select(kinds), prop::collection::vec(draw(), 0..4));
+    (random_action(), kind, then).prop_map(|(it, kind, then)| RandomAction { kind, then, ..it })
+}
+
 /// Everything that was ever seen, to be said again later.
 #[derive(Default)]
 struct ActionHistory {
@@ -93,7 +100,14 @@ fn completion(past: &mut ActionHistory, deed: &RandomAction, at: Attempt) -> Com
     let (mut then, mut added) = (Vec::new(), Vec::<AddedStepInfo>::new());
     if !deed.then.is_empty() {
         past.added += 1;
-        (then, added) = plans::steps(&deed.then, &format!("x{}.", past.added));
+        let prefix = match deed.process {
+            0 => format!("x{}.", past.added),
+            _ => format!("{}.", at.step.as_str().replace('~', "-")), // the same IDs in every round
+        };
+        (then, added) = plans::steps(&deed.then, &prefix);
+        let outside = pick(&past.attempts, deed.how).filter(|_| deed.which.is_multiple_of(4));
+        let outside = outside.filter(|other| then.iter().all(|new| new.id != other.step));
+        then[0].needs.extend(outside.map(|other| other.step));
         past.added_steps.push((at.step.clone(), then.clone(), added.clone()));
     } else if deed.which.is_multiple_of(2) {
         let own = past.added_steps.iter().filter(|(step, _, _)| *step == at.step);
@@ -188,7 +202,7 @@ fn command(
 
 /// Takes the task back to a step, or to what has failed, as the plan says that was shown.
 fn rewound(world: &mut DomainHarness, deed: &RandomAction) -> Option<Command> {
-    let named = StepId::new(format!("s{}", deed.which % 12)).expect("a name");
+    let named = pick(&step_ids(world), deed.which)?;
     let choices = [TasksChoice::Stop, TasksChoice::Keep, TasksChoice::Adopt];
     let wanted = RewindRequest {
         to: match deed.how % 4 {
@@ -206,6 +220,14 @@ fn rewound(world: &mut DomainHarness, deed: &RandomAction) -> Option<Command> {
         }
         _ => None,
     }
+}
+
+fn step_ids(world: &DomainHarness) -> Vec<StepId> {
+    let steps = world.store.records().into_keys().filter_map(|key| match key {
+        Key::Definition(step) => Some(step),
+        _ => None,
+    });
+    steps.collect()
 }
 
 /// A signal, sometimes one that has come before, sometimes from nobody whom the task asks.
@@ -378,6 +400,17 @@ proptest! {
         room in prop_oneof![Just(1usize), 2..6usize, Just(250)],
         deeds in prop::collection::vec(random_action(), 0..80),
         forked_after in prop::option::of(0..40usize),
+    ) {
+        run_actions(submission, seed, room, &deeds, forked_after);
+    }
+
+    #[test]
+    fn any_rewind_of_added_steps_keeps_the_rules_and_ends(
+        submission in plans::submissions(),
+        seed in any::<u64>(),
+        room in prop_oneof![2..6usize, Just(250)],
+        deeds in prop::collection::vec(agent_action(), 40..100),
+        forked_after in prop::option::of(20..50usize),
     ) {
         run_actions(submission, seed, room, &deeds, forked_after);
     }

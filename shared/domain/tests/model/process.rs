@@ -6,12 +6,12 @@ use std::sync::Arc;
 use standfast_domain::batch::{
     BatchCommand, BatchContext, DecidedBatch, Evaluator, command_for, decide_batch,
 };
-use standfast_domain::decide::{Command, Resolution, to_resolve};
+use standfast_domain::decide::{Command, Resolution, StepReads, to_resolve};
 use standfast_domain::error::{CommandRejection, DecideError};
 use standfast_domain::evolve::header_follow_up;
 use standfast_domain::ids::{Principal, StepId};
 use standfast_domain::index::{CLAIMS, ClaimEntry, entries, parse_step_member};
-use standfast_domain::plan::{ChildrenInput, Uses};
+use standfast_domain::plan::{ChildrenInput, StepPlan, Uses};
 use standfast_domain::record::{Key, Payload, Record};
 use standfast_domain::time::{Span, Time};
 use standfast_domain::view::{FollowUp, View};
@@ -227,6 +227,10 @@ impl Evaluator for ModelScenario {
 
     fn task_output(&self, _: &View) -> Result<Option<Result<Payload, String>>, DecideError> {
         Ok(None)
+    }
+
+    fn reads(&self, _: &StepPlan) -> StepReads {
+        StepReads::default()
     }
 
     fn completion_fault(&self, _: &View) -> Result<Option<String>, DecideError> {

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use standfast_domain::canonical::digest_hex;
-use standfast_domain::decide::{ChildrenCommand, Submission, child_lease};
+use standfast_domain::decide::{ChildrenCommand, Submission, child_guards, child_lease};
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{Principal, TaskId};
 use standfast_domain::lease::Lease;
 use standfast_domain::plan::{ChildrenInput, ChildrenPlan, Fault, Join, OnStop, Plan, Uses};
 use standfast_domain::record::{
-    CHILDREN_STARTED_MAX, ChildPosition, Definition, Key, Meta, Ownership, ParentLink, Record,
+    ApprovalGuard, CHILDREN_STARTED_MAX, ChildPosition, Definition, Key, Meta, Ownership,
+    ParentLink, Record,
 };
 
 use super::predecessors::EarlierTasks;
@@ -22,6 +23,8 @@ use crate::{Engine, EngineError};
 pub(super) struct Family<'a> {
     meta: Meta,
     owner: Principal,
+    former_owners: Vec<Principal>,
+    guards: Vec<ApprovalGuard>,
     ancestors: Vec<TaskId>,
     /// The first of `ancestors` whose stop reaches their parent.
     stops_from: u32,
@@ -90,10 +93,14 @@ impl Engine {
         let mut found = self.read(task, &keys).await?;
         let mut take = |key: &Key| found.remove(key).flatten();
         let Some(Record::Meta(meta)) = take(&Key::Meta) else { return Ok(None) };
-        let owner = match take(&Key::Owner) {
-            Some(Record::Owner(Ownership { owner, .. })) => owner,
-            _ => meta.owner.clone(),
+        let ownership = match take(&Key::Owner) {
+            Some(Record::Owner(ownership)) => ownership,
+            _ => Ownership::initial(&meta),
         };
+        let owner = ownership.owner.clone();
+        let former_owners =
+            ownership.all_owners(&meta).filter(|it| **it != owner).cloned().collect();
+        let guards = child_guards(definition, &meta.approvers);
         let lease = match take(&Key::Lease) {
             Some(Record::Lease(lease)) => {
                 child_lease(&lease.terms, &plan.plan.lease, &own.children.share)
@@ -122,7 +129,19 @@ impl Engine {
         let sha256 = digest_hex(&json!(plan.plan));
         let meta = *meta;
         let earlier = self.earlier_tasks(task, definition, own, input.items.as_deref()).await?;
-        Ok(Some(Family { meta, owner, ancestors, stops_from, plan, lease, sha256, input, earlier }))
+        Ok(Some(Family {
+            meta,
+            owner,
+            former_owners,
+            guards,
+            ancestors,
+            stops_from,
+            plan,
+            lease,
+            sha256,
+            input,
+            earlier,
+        }))
     }
 }
 
@@ -137,6 +156,8 @@ impl Family<'_> {
             stops_from: self.stops_from,
             outlives_parent: self.plan.on_stop != OnStop::Stop,
             detached: self.plan.join == Join::None,
+            guards: self.guards.clone(),
+            former_owners: self.former_owners.clone(),
             position,
         }
     }

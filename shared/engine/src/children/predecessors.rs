@@ -1,41 +1,22 @@
-//! Finds out whose place a task takes that a step starts: that of one which was started there
-//! before, or for the same item in an earlier round, or in the task from which this one was forked.
-//! What that one has sent is not sent again.
+//! Loads the [earlier child task](standfast_domain::fork::predecessors) that a new one replaces.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeSet;
 
 use serde_json::Value;
-use standfast_domain::canonical::digest_hex;
 use standfast_domain::fork::Inheritance;
-use standfast_domain::ids::{StepId, TaskId};
-use standfast_domain::plan::ChildrenInput;
+use standfast_domain::fork::predecessors::earlier_children;
+use standfast_domain::ids::TaskId;
 use standfast_domain::record::{ChildPosition, Definition, Key, Record};
+use standfast_domain::superseded::ParentStep;
 
 use super::ChildrenStep;
 use crate::{Engine, EngineError};
 
-/// Earlier rounds of a step whose items are looked through.
-const ROUNDS_MAX: u32 = 20;
-
-/// The tasks of earlier courses of the step.
-pub(super) struct EarlierTasks {
-    /// The task whose step has run them.
-    parent: TaskId,
-    /// For each place of now, the place in which one had the same item; none: the same place.
-    places: Option<Vec<Option<u32>>>,
-}
-
-impl EarlierTasks {
-    fn place(&self, index: u32) -> Option<u32> {
-        match &self.places {
-            Some(places) => places.get(index as usize).copied().flatten(),
-            None => Some(index),
-        }
-    }
-}
+/// The steps that started matching child tasks, nearest first, with the index of each match.
+pub(super) struct EarlierTasks(Vec<(ParentStep, Vec<Option<u32>>)>);
 
 impl Engine {
-    /// Looks for an earlier course of a step. `items` are those of now.
+    /// Finds the earlier child tasks for a step's current `items`.
     pub(super) async fn earlier_tasks(
         &self,
         task: &TaskId,
@@ -43,52 +24,25 @@ impl Engine {
         own: &ChildrenStep,
         items: Option<&[Value]>,
     ) -> Result<Option<EarlierTasks>, EngineError> {
-        let step = &definition.plan.id;
-        let (parent, round) = match (own.children.round_before, definition.inherits) {
-            (0, false) => return Ok(None),
-            (0, true) => match self.inherited_course(task, step).await? {
-                Some(course) => course,
-                None => return Ok(None),
-            },
-            (round, _) => (task.clone(), round),
-        };
-        let Some(items) = items else { return Ok(Some(EarlierTasks { parent, places: None })) };
-        let oldest = round.saturating_sub(ROUNDS_MAX);
-        let keys = (oldest + 1..=round).rev().map(|round| Key::Resolution(step.clone(), round));
-        let keys: Vec<Key> = keys.collect();
-        let mut found = self.read(&parent, &keys).await?;
-        let inputs = keys.iter().filter_map(|key| match found.remove(key).flatten() {
-            Some(Record::Value(with)) => Some(with),
-            _ => None,
-        });
-        let mut places = vec![None; items.len()];
-        for with in inputs.chain([definition.plan.with.clone()]) {
-            let before = ChildrenInput::read(&with).ok().and_then(|input| input.items);
-            let found = same_items(&before.unwrap_or_default(), items);
-            places.iter_mut().zip(found).for_each(|(place, found)| *place = place.or(found));
+        if own.children.round_before == 0 && !definition.inherits && definition.replaces.is_none() {
+            return Ok(None);
         }
-        Ok(Some(EarlierTasks { parent, places: Some(places) }))
+        let this = ParentStep { task: task.clone(), step: definition.plan.id.clone() };
+        let mut open = vec![this.clone()];
+        let (mut seen, mut found) = (BTreeSet::new(), Vec::new());
+        while let Some(parent) = open.pop() {
+            if seen.insert(parent.clone()) {
+                let step = (&parent.step, parent == this);
+                let earlier = self.query(&parent.task, |view| earlier_children(view, step, items));
+                let earlier = earlier.await?;
+                open.extend(earlier.inherited.into_iter().chain(earlier.replaced));
+                found.push((parent, earlier.indexes));
+            }
+        }
+        Ok(Some(EarlierTasks(found)))
     }
 
-    /// Names the task that was forked, and the round in which its step has last run tasks.
-    async fn inherited_course(
-        &self,
-        task: &TaskId,
-        step: &StepId,
-    ) -> Result<Option<(TaskId, u32)>, EngineError> {
-        let key = Key::Inherited(step.clone());
-        let found = self.read(task, std::slice::from_ref(&key)).await?.remove(&key).flatten();
-        let Some(Record::Inherited(inherited)) = found else { return Ok(None) };
-        let key = Key::Step(step.clone());
-        let parent = inherited.task;
-        let state = self.read(&parent, std::slice::from_ref(&key)).await?.remove(&key).flatten();
-        Ok(match state {
-            Some(Record::Step(state)) if state.children.is_some() => Some((parent, state.round)),
-            _ => None,
-        })
-    }
-
-    /// Gives what a new task takes over from the one whose place it takes.
+    /// Returns what a new child task inherits from its predecessor.
     pub(super) async fn inherited_by(
         &self,
         task: &TaskId,
@@ -96,20 +50,24 @@ impl Engine {
         item: Option<&Value>,
         earlier: Option<&EarlierTasks>,
     ) -> Result<Option<Box<Inheritance>>, EngineError> {
-        let own = (task, position.clone());
-        let mut before = self.last_with_item(own, item).await?;
-        if before.is_none()
-            && let Some(earlier) = earlier
-            && let Some(index) = earlier.place(position.index)
-        {
-            let there = self.child_place(&earlier.parent, &position.step, index).await?;
-            // In the same task, the last start there may be one of now.
-            let is_own = earlier.parent == *task;
-            let there = ChildPosition { start: there.start + u32::from(!is_own), ..there };
-            before = self.last_with_item((&earlier.parent, there), item).await?;
+        let mut candidates = Vec::new();
+        for (parent, indexes) in earlier.into_iter().flat_map(|earlier| &earlier.0) {
+            let Some(Some(index)) = indexes.get(position.index as usize) else { continue };
+            let last = self.child_place(&parent.task, &parent.step, *index).await?;
+            // In the same step, the last start at that index belongs to the current round.
+            let is_own = parent.task == *task && parent.step == position.step;
+            let next = ChildPosition { start: last.start + u32::from(!is_own), ..last };
+            candidates.push((&parent.task, next));
         }
-        let Some(before) = before else { return Ok(None) };
-        let inherited = self.with_effects_of(&before, Inheritance::default()).await?;
+        // Nearer tasks are added last, so that their effects take precedence.
+        let (mut inherited, mut seen) = (Inheritance::default(), None);
+        for candidate in candidates.into_iter().rev().chain([(task, position.clone())]) {
+            if let Some(before) = self.last_with_item(candidate, item).await?
+                && seen.replace(before.clone()).as_ref() != Some(&before)
+            {
+                inherited = self.with_effects_of(&before, inherited).await?;
+            }
+        }
         Ok((!inherited.is_empty()).then(|| Box::new(inherited)))
     }
 
@@ -130,29 +88,5 @@ impl Engine {
             }
         }
         Ok(None)
-    }
-}
-
-/// Gives, for each item of now, the place of the same item before. Of several that are equal, each
-/// has its own.
-fn same_items(before: &[Value], now: &[Value]) -> Vec<Option<u32>> {
-    let mut places: BTreeMap<String, VecDeque<u32>> = BTreeMap::new();
-    for (place, item) in (0..).zip(before) {
-        places.entry(digest_hex(item)).or_default().push_back(place);
-    }
-    now.iter().map(|item| places.get_mut(&digest_hex(item))?.pop_front()).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn each_item_finds_the_place_that_it_had() {
-        let (before, now) = ([json!("a"), json!("b"), json!("a")], ["new", "a", "a", "b", "a"]);
-        let places = same_items(&before, &now.map(Value::from));
-        assert_eq!(places, [None, Some(0), Some(2), Some(1), None]);
     }
 }

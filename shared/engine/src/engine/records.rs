@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use standfast_domain::commit::{Commit, IndexChange, IndexScope, Scope, StoredRecord};
-use standfast_domain::ids::TaskId;
-use standfast_domain::record::{Key, Record};
+use standfast_domain::error::DecideError;
+use standfast_domain::ids::{StepId, TaskId};
+use standfast_domain::record::{Header, Key, Record};
 use standfast_domain::view::View;
 
 use super::Engine;
@@ -68,6 +69,39 @@ impl Engine {
             }
         }
         Ok(view)
+    }
+
+    /// Lists a task's steps in the order in which they were first defined.
+    pub async fn step_ids(
+        &self,
+        task: &TaskId,
+        header: &Header,
+    ) -> Result<Vec<StepId>, EngineError> {
+        let keys: Vec<Key> = (0..header.order_chunks).map(Key::Order).collect();
+        let chunks = self.read(task, &keys).await?.into_values().map(|chunk| match chunk {
+            Some(Record::Names(names)) => names,
+            _ => Vec::new(),
+        });
+        Ok(chunks.flatten().collect())
+    }
+
+    /// Runs a domain query, loading the records that it asks for. They are not read atomically.
+    pub async fn query<T>(
+        &self,
+        task: &TaskId,
+        query: impl Fn(&View) -> Result<T, DecideError>,
+    ) -> Result<T, EngineError> {
+        let mut view = View::new(task.clone());
+        loop {
+            let missing = match query(&view) {
+                Ok(result) => return Ok(result),
+                Err(DecideError::Rejected(rejection)) => return Err(rejection.into()),
+                Err(DecideError::MissingRecords(keys)) => keys,
+            };
+            for (key, record) in self.read(task, &missing).await? {
+                view.load(key, record, None);
+            }
+        }
     }
 
     /// Reads records of any scope as the store has them.

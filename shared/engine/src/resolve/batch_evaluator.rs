@@ -3,9 +3,10 @@
 use std::cell::Cell;
 
 use standfast_domain::batch::Evaluator;
-use standfast_domain::decide::Resolution;
+use standfast_domain::decide::{Resolution, StepReads};
 use standfast_domain::error::DecideError;
 use standfast_domain::ids::StepId;
+use standfast_domain::plan::StepPlan;
 use standfast_domain::record::Payload;
 use standfast_domain::time::Time;
 use standfast_domain::view::View;
@@ -38,6 +39,10 @@ impl Evaluator for BatchEvaluator {
         };
         self.bytes.set(self.bytes.get() + bytes);
         Ok(resolution)
+    }
+
+    fn reads(&self, step: &StepPlan) -> StepReads {
+        ExpressionEvaluator.reads(step)
     }
 
     fn completion_fault(&self, view: &View) -> Result<Option<String>, DecideError> {

@@ -130,7 +130,7 @@ fn a_release_evaluates_its_step_in_the_batch_and_trusts_no_earlier_answer() {
     view.load(Key::Gate, None, None);
     view.load(resolution.clone(), None, None);
     let stale = Resolution::Run { with: Some(json!({"n": 1})), check: None, card: None };
-    decided(&mut view, &Command::ReleaseStep { step, resolution: stale }, 2);
+    decided(&mut view, &Command::ReleaseStep { step, resolution: stale, reads: Box::default() }, 2);
     let found = view.get(&resolution).expect("it is known");
     assert_eq!(found, Some(&Record::Value(json!({"n": 7}))));
 }

@@ -2,11 +2,14 @@
 
 use standfast_domain::canonical::{digest_hex, digest_of};
 use standfast_domain::digest::RecordsDigest;
-use standfast_domain::event::{Amendment, Change, CorrectedValue, Inheriting, Rewinding};
+use standfast_domain::event::{
+    Amendment, Change, CorrectedValue, EffectsSuperseded, Inheriting, RepeatDecided, Rewinding,
+};
 use standfast_domain::ids::{StepId, TaskId};
-use standfast_domain::record::{EffectStatus, Key, LIST_CHUNK, Record};
+use standfast_domain::record::{Definition, EffectStatus, Key, LIST_CHUNK, Record, StepVersion};
 
 use super::stored::{FoundRecord, read_found, read_one};
+use crate::ports::StoreError;
 use crate::{Engine, EngineError};
 
 /// Definitions that are read at a time: what comes with each is read behind them.
@@ -43,7 +46,14 @@ pub(super) async fn mismatches(
             receipt_sha256,
             output_round: None,
             ..
-        } => {
+        }
+        | Change::RepeatDecided(RepeatDecided {
+            step,
+            name,
+            generation,
+            receipt_sha256: Some(receipt_sha256),
+            ..
+        }) => {
             let key = Key::Receipt(step.clone(), name.clone(), *generation);
             let what = format!("the receipt of step `{step}`");
             payload(engine, task, key, &what, receipt_sha256).await
@@ -73,6 +83,28 @@ pub(super) async fn mismatches(
                 }
             };
             payload(engine, task, key, &what, said).await
+        }
+        _ => plan_mismatches(engine, task, change).await,
+    }
+}
+
+/// Checks the records that replaying an event depends on.
+async fn plan_mismatches(
+    engine: &Engine,
+    task: &TaskId,
+    change: &Change,
+) -> Result<Vec<Mismatch>, EngineError> {
+    let essential = |found: Vec<Mismatch>| {
+        found.into_iter().map(|mismatch| Mismatch { is_plan: true, ..mismatch }).collect()
+    };
+    match change {
+        Change::StepsRevised(revised) => {
+            let (key, digest) = (Key::Revision(revised.round), &revised.revision_sha256);
+            payload(engine, task, key, "the revision of added steps", digest).await.map(essential)
+        }
+        Change::EffectsSuperseded(EffectsSuperseded { inherited_sha256: Some(digest), .. }) => {
+            let what = "the list of inherited effects";
+            payload(engine, task, Key::InheritedEffects, what, digest).await.map(essential)
         }
         Change::StepInherited(inheriting) => inherited(engine, task, inheriting).await,
         Change::StepsAdded { by, steps, definitions_sha256 } => {
@@ -165,6 +197,8 @@ async fn payload(
     let value = match read_one(engine, task, &key).await?.content {
         Ok(Some(Record::Payload(payload))) => serde_json::to_value(&payload).ok(),
         Ok(Some(Record::Value(value))) => Some(value),
+        Ok(Some(Record::Revision(revision))) => serde_json::to_value(revision).ok(),
+        Ok(Some(Record::Superseded(work))) => serde_json::to_value(work).ok(),
         Ok(_) => None,
         Err(damage) => {
             let message = format!("{what} is damaged: {}", damage.reason);
@@ -233,11 +267,38 @@ impl PlanDigest {
                 let lists = found.dependents_chunks;
                 all.extend((0..lists).map(|chunk| Key::Dependents(step.clone(), chunk)));
             }
+            let mut original = None;
             for (key, found) in all.iter().zip(read_found(engine, task, &all).await?) {
-                self.add(key, &found);
+                if let Key::Definition(_) = key {
+                    original = match found.record() {
+                        Some(Record::Definition(it)) => original_version(engine, task, it).await?,
+                        _ => None,
+                    };
+                    let records = original.iter().flat_map(StepVersion::records);
+                    records.for_each(|(key, record)| self.digest.add(&key, &record));
+                }
+                if original.is_none() {
+                    self.add(key, &found);
+                }
             }
         }
         Ok(())
+    }
+}
+
+/// Returns the version with which a revised step was first added.
+async fn original_version(
+    engine: &Engine,
+    task: &TaskId,
+    current: &Definition,
+) -> Result<Option<StepVersion>, EngineError> {
+    if current.revised == 0 {
+        return Ok(None);
+    }
+    let step = &current.plan.id;
+    match engine.query(task, |view| Ok(view.former_versions(step)?.pop().cloned())).await {
+        Err(EngineError::Refused(_) | EngineError::Store(StoreError::Corrupt(_))) => Ok(None),
+        found => found,
     }
 }
 
@@ -257,6 +318,9 @@ async fn submitted_plan(engine: &Engine, task: &TaskId) -> Result<PlanDigest, En
         }
         if let Some(Record::Names(names)) = plan.add(&key, &found) {
             let names = submitted_steps(engine, task, names).await?;
+            if names.is_empty() {
+                break; // the remaining chunks list added steps
+            }
             plan.add_definitions(engine, task, &names).await?;
         }
     }

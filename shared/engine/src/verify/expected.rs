@@ -14,6 +14,9 @@ pub(super) fn is_folded(key: &Key) -> bool {
             | Key::Owner
             | Key::Listing
             | Key::Signals
+            | Key::Definition(_)
+            | Key::Needs(..)
+            | Key::Superseded(_)
             | Key::Step(_)
             | Key::Effects(_)
             | Key::Confirmation(_)

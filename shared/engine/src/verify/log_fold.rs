@@ -103,19 +103,29 @@ impl<'e> LogFold<'e> {
     /// is left out, and found by the event that needs it.
     async fn preload_definitions(&mut self) -> Result<(), EngineError> {
         let task = self.view.task().clone();
-        for chunk in 0.. {
-            let order = read_found(self.engine, &task, &[Key::Order(chunk)]).await?;
-            let Some(Record::Names(names)) = order.first().and_then(FoundRecord::record) else {
-                break;
-            };
-            let keys: Vec<Key> = names.iter().cloned().map(Key::Definition).collect();
+        // Each outcome that adds steps starts a chunk, so there may be thousands.
+        let mut chunks = 0..4;
+        loop {
+            let keys: Vec<Key> = chunks.clone().map(Key::Order).collect();
+            let order = read_found(self.engine, &task, &keys).await?;
+            let names = order.iter().flat_map(|found| match found.record() {
+                Some(Record::Names(names)) => names.as_slice(),
+                _ => &[],
+            });
+            // A revision replaces both records, so they are read together.
+            let keys =
+                names.flat_map(|it| [Key::Definition(it.clone()), Key::Needs(it.clone(), 0)]);
+            let keys: Vec<Key> = keys.collect();
             for (key, found) in keys.iter().zip(read_found(self.engine, &task, &keys).await?) {
                 if let Ok(Some(record)) = found.content {
                     self.view.load(key.clone(), Some(record), None);
                 }
             }
+            if order.last().and_then(FoundRecord::record).is_none() {
+                return Ok(());
+            }
+            chunks = chunks.end..chunks.end * 4;
         }
-        Ok(())
     }
 
     /// Asks the view something, and loads what it must know for that; `None` if a record that it

@@ -90,14 +90,17 @@ impl<'e> TaskCheck<'e> {
         }
         loop {
             let keys = self.folded_keys().into_iter().filter(|key| !checked.contains(key));
-            let keys: Vec<Key> = keys.take(BATCH_MAX - 1).collect();
+            // The log may advance while records are read, and then names more of them.
+            let keys: Vec<Key> = keys.collect();
             if keys.is_empty() {
                 break;
             }
-            let found = self.read(&keys).await?;
-            for (key, found) in keys.iter().zip(&found.records) {
-                let fault = self.record_fault(key, found);
-                self.faults.extend(fault);
+            for keys in keys.chunks(BATCH_MAX - 1) {
+                let found = self.read(keys).await?;
+                for (key, found) in keys.iter().zip(&found.records) {
+                    let fault = self.record_fault(key, found);
+                    self.faults.extend(fault);
+                }
             }
             checked.extend(keys);
         }

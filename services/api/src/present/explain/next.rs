@@ -1,6 +1,7 @@
 //! 3: what comes next, by itself or on each answer.
 
-use standfast_domain::hold::{Answer, HoldReason};
+use standfast_domain::decide::{Forecast, forecast};
+use standfast_domain::hold::{Hold, HoldReason};
 use standfast_domain::ids::StepId;
 use standfast_domain::record::StepStatus;
 use standfast_domain::time::Time;
@@ -9,6 +10,7 @@ use standfast_protocol::steps::StepState;
 use standfast_protocol::tasks::TaskView;
 
 use super::{ExplainContext, SHOWN_MAX};
+use crate::task_records::ActiveStep;
 use crate::text::{clock, names};
 
 /// Lists what follows on the current steps.
@@ -19,16 +21,16 @@ pub(super) fn next(facts: &ExplainContext<'_>, view: &TaskView) -> UpcomingSteps
     for (live, word, _) in facts.current().into_iter().take(SHOWN_MAX) {
         let after = facts.following_steps(&live.step);
         let held = match &live.state.status {
-            StepStatus::Held { hold } if word == StepState::Held => Some(hold.reason),
+            StepStatus::Held { hold } if word == StepState::Held => Some(hold),
             _ => None,
         };
-        match held {
-            Some(HoldReason::Timer | HoldReason::Task) | None => {
+        match held.filter(|hold| !matches!(hold.reason, HoldReason::Timer | HoldReason::Task)) {
+            None => {
                 moving.extend(
                     after.into_iter().filter(|step| !moving.contains(step)).collect::<Vec<_>>(),
                 );
             }
-            Some(reason) => text.push(after_answers(reason, &live.step, after, &mut steps)),
+            Some(hold) => text.push(after_answers(facts, (live, hold), &mut steps)),
         }
     }
     if !moving.is_empty() {
@@ -54,27 +56,37 @@ pub(super) fn next(facts: &ExplainContext<'_>, view: &TaskView) -> UpcomingSteps
     UpcomingSteps { steps, at: at.map(Time::rfc3339), text }
 }
 
-/// Says what follows on each answer to a held step.
+/// Describes what follows on each answer to a held step.
 fn after_answers(
-    reason: HoldReason,
-    step: &StepId,
-    after: Vec<StepId>,
+    facts: &ExplainContext<'_>,
+    (live, hold): (&ActiveStep, &Hold),
     steps: &mut Vec<NextStep>,
 ) -> String {
-    let after: Vec<String> = after.iter().map(StepId::to_string).collect();
-    let again: Vec<String> =
-        std::iter::once(step.to_string()).chain(after.iter().cloned()).collect();
-    let each = reason.answers().iter().filter_map(|answer| match answer.runs_again()? {
-        true => Some((*answer, &again)),
-        false => Some((*answer, &after)),
-    });
-    let each: Vec<(Answer, &Vec<String>)> = each.collect();
-    for (answer, list) in &each {
-        let after = Some(answer.to_string());
-        steps.extend(list.iter().map(|name| NextStep { step: name.clone(), after: after.clone() }));
+    let Some(definition) = facts.definitions.get(&live.step) else { return String::new() };
+    let from = |step: &StepId| [vec![step.clone()], facts.following_steps(step)].concat();
+    let mut text = Vec::new();
+    for answer in hold.answers() {
+        let next = match forecast((definition, &live.state), &facts.summary.records.header, *answer)
+        {
+            None => continue,
+            Some(Forecast::Runs) => Ok(from(&live.step)),
+            Some(Forecast::Continues) => Ok(facts.following_steps(&live.step)),
+            Some(Forecast::Redoes(step)) => Ok(from(&step)),
+            Some(Forecast::Branches) => {
+                Err("its dependents are skipped, unless their `if` names it")
+            }
+            Some(Forecast::Blocks) => Err("the step is blocked until an operator decides"),
+            Some(Forecast::Fails) => Err("the task fails"),
+        };
+        let outcome = next.map_or_else(str::to_owned, |next| {
+            let next: Vec<String> = next.iter().map(StepId::to_string).collect();
+            let after = Some(answer.to_string());
+            steps.extend(next.iter().map(|it| NextStep { step: it.clone(), after: after.clone() }));
+            names(&next)
+        });
+        text.push(format!("{answer}: {outcome}"));
     }
-    let each = each.iter().map(|(answer, list)| format!("{answer}: {}", names(list)));
-    each.collect::<Vec<_>>().join(" · ")
+    text.join(" · ")
 }
 
 /// Finds the next moment at which a clock moves the task; clocks that stand still do not count.

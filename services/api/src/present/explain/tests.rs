@@ -47,20 +47,7 @@ fn definition(name: &str, dependents: &[&str]) -> (StepId, Definition) {
         .iter()
         .map(|name| Dependent { step: id(name), needs: 1, tolerant: false })
         .collect();
-    let definition = Definition {
-        plan,
-        needs_count: 0,
-        dependents: waiting,
-        dependents_chunks: 0,
-        finally: false,
-        added_by: None,
-        redo: Vec::new(),
-        undo_of: None,
-        templated: false,
-        effects_allowed: None,
-        approve: Default::default(),
-        inherits: false,
-    };
+    let definition = Definition { dependents: waiting, ..Definition::new(plan) };
     (id(name), definition)
 }
 

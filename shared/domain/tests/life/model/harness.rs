@@ -5,12 +5,12 @@ use standfast_domain::batch::{
     BatchCommand, BatchContext, DecidedBatch, Evaluator, command_for, decide_batch,
 };
 use standfast_domain::commit::{CommitId, IndexChange};
-use standfast_domain::decide::{Command, Resolution, Submission, to_resolve};
+use standfast_domain::decide::{Command, Resolution, StepReads, Submission, to_resolve};
 use standfast_domain::error::{CommandRejection, DecideError};
 use standfast_domain::evolve::header_follow_up;
 use standfast_domain::ids::{Principal, StepId, TaskId};
 use standfast_domain::index::{CLAIMS, ClaimEntry, entries, parse_step_member};
-use standfast_domain::plan::{ChildrenInput, Uses};
+use standfast_domain::plan::{ChildrenInput, StepPlan, Uses};
 use standfast_domain::record::{Key, Payload, Record};
 use standfast_domain::stage::StagedCommit;
 use standfast_domain::time::{Span, Time};
@@ -317,6 +317,10 @@ impl Evaluator for SeededEvaluator {
             }
             _ => Resolution::Run { with: None, check: None, card: None },
         })
+    }
+
+    fn reads(&self, _: &StepPlan) -> StepReads {
+        StepReads::default()
     }
 
     fn completion_fault(&self, _: &View) -> Result<Option<String>, DecideError> {

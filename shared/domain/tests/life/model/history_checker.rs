@@ -284,6 +284,12 @@ impl HistoryChecker {
 
     fn immutable(&self, before: &Records, now: &Records) {
         for (key, record) in before.iter().filter(|(key, _)| key.is_immutable()) {
+            if let Key::Definition(step) | Key::Needs(step, _) = key
+                && let Some(Record::Step(state)) = before.get(&Key::Step(step.clone()))
+                && state.is_withdrawn()
+            {
+                continue;
+            }
             assert_eq!(now.get(key), Some(record), "{key:?} changes: {:#?}", self.history);
         }
     }
@@ -338,7 +344,12 @@ impl HistoryChecker {
                     Some(Record::Header(Header { next_event, hash, ..header.clone() }))
                 }
                 (
-                    Key::Gate | Key::Owner | Key::Step(_) | Key::Effects(_) | Key::Children(..),
+                    Key::Gate
+                    | Key::Owner
+                    | Key::Step(_)
+                    | Key::Effects(_)
+                    | Key::Children(..)
+                    | Key::Superseded(_),
                     folded,
                 ) => folded.cloned(),
                 _ => continue,

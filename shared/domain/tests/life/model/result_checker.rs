@@ -42,6 +42,11 @@ impl ResultChecker {
     }
 
     pub fn event(&mut self, change: &Change, now: &Records) {
+        if let Change::TaskRewound(Rewinding { added, .. })
+        | Change::StepsRewound(StepsRewound { added, .. }) = change
+        {
+            self.set.retain(|(step, _)| !added.withdrawn.contains(step));
+        }
         match change {
             Change::ResultSet(SetResult { step: Some(step), number, .. }) => {
                 self.set.push((step.clone(), now[&Key::Result(*number)].clone()));

@@ -1,0 +1,252 @@
+//! An approval step guards the steps after it, whichever commands follow.
+
+use serde_json::{Value, json};
+use standfast_domain::canonical::digest_hex;
+use standfast_domain::decide::{Command, TimerKind};
+use standfast_domain::ids::{Principal, StepId};
+use standfast_domain::record::ChildPosition;
+
+use super::scenario::{Scenario, step, with};
+
+fn ask(more: Value) -> Value {
+    let request = json!({ "by": "user:ana", "says": "Pay?", "input": { "usd": 10 } });
+    json!({ "id": "ask", "uses": "approval", "with": with(request, more) })
+}
+
+fn pay(need: &str, usd: &str) -> Value {
+    with(step("pay", &[need]), json!({ "with": { "usd": format!("${{{{ {usd} }}}}") } }))
+}
+
+async fn approved(steps: &[Value]) -> Scenario {
+    let task = Scenario::start(json!([&[ask(json!({}))], steps].concat())).await;
+    task.answer("ana", "ask", "approve").await;
+    task
+}
+
+/// Checks that `pay` waits for the guard's approver, and then runs with the input that was shown.
+async fn assert_asks_again(task: &Scenario, usd: u32) {
+    assert_eq!(task.status("pay").await, "approval");
+    let question = task.question("pay").await;
+    assert_eq!(question["asked"]["input"], json!({ "usd": usd }));
+    assert_eq!(question["digest"], digest_hex(&question["asked"]));
+    assert_eq!(task.try_answer("own", "pay", json!({ "answer": "approve" })).await.status, 403);
+    task.answer("ana", "pay", "approve").await;
+    assert_eq!(task.run("pay", json!({})).await["input"], json!({ "usd": usd }));
+    task.assert_state("completed").await;
+}
+
+fn child(task: &Scenario, step: &str) -> Scenario {
+    let position = ChildPosition { step: StepId::new(step).unwrap(), index: 0, start: 1 };
+    task.of(&json!(position.task(&task.id())))
+}
+
+#[tokio::test]
+async fn an_expired_wait_accepts_no_answer_and_skips_its_dependents() {
+    let expiry = json!({ "expires": "1ms", "on_expiry": "skip" });
+    let signal = with(json!({ "name": "paid" }), expiry.clone());
+    let signal = json!({ "id": "ask", "uses": "signal", "with": signal });
+    let respond = json!({ "answer": "respond", "input": {} });
+    for (wait, late) in [(ask(expiry), json!({ "answer": "approve" })), (signal, respond)] {
+        let branch = with(step("else", &["ask"]), json!({ "if": "steps.ask.status == 'skipped'" }));
+        let task = Scenario::start(json!([wait, step("pay", &["ask"]), branch])).await;
+        let engine = task.world.api.engine();
+        let submitted = engine.now().await.unwrap();
+        while engine.now().await.unwrap().0 <= submitted.0 + 1 {}
+        let late = task.try_answer("ana", "ask", late).await.json();
+        assert!(late["detail"].as_str().unwrap().contains("expired"), "{late}");
+        let fire =
+            Command::FireTimer { step: StepId::new("ask").ok(), kind: TimerKind::Hold, why: None };
+        engine.execute(&task.id(), fire, Principal::system(), Vec::new()).await.unwrap();
+        assert_eq!(task.status("pay").await, "skipped");
+        task.run("else", json!({})).await;
+        task.assert_state("completed").await;
+    }
+}
+
+#[tokio::test]
+async fn a_rejection_cannot_be_overridden_and_is_predicted() {
+    for policy in [json!({}), json!({ "on_failure": "continue" })] {
+        let steps = json!([with(ask(json!({})), policy.clone()), step("pay", &["ask"])]);
+        let task = Scenario::start(steps).await;
+        let next =
+            json!([{ "step": "pay", "after": "approve" }, { "step": "pay", "after": "modify" }]);
+        assert_eq!(task.get("explain").await["next"]["steps"], next);
+        task.answer("ana", "ask", "reject").await;
+        if policy == json!({}) {
+            let settle = json!({ "answer": "respond", "input": { "usd": 10 } });
+            assert_eq!(task.try_answer("own", "ask", settle).await.problem(), "not_applicable");
+            task.answer("own", "ask", "skip").await;
+        }
+        assert_eq!(task.status("pay").await, "skipped");
+        task.assert_state("completed").await;
+    }
+}
+
+#[tokio::test]
+async fn a_corrected_value_needs_approval() {
+    let output = |step| json!({ "output": { "step": step, "value": { "usd": 9000 } } });
+    for (reads, correction) in [
+        ("steps.ask.output.usd", output("ask")),
+        ("steps.prepare.output.usd", output("prepare")),
+        ("input.usd", json!({ "input": { "usd": 9000 } })),
+    ] {
+        let task = approved(&[step("prepare", &["ask"]), pay("prepare", reads)]).await;
+        if reads.contains("prepare") {
+            task.run("prepare", json!({ "output": { "usd": 10 } })).await;
+            task.rewind(correction).await;
+        } else {
+            task.rewind(correction).await;
+            task.run("prepare", json!({})).await;
+        }
+        assert_asks_again(&task, 9000).await;
+    }
+}
+
+#[tokio::test]
+async fn an_output_supplied_by_hand_needs_approval() {
+    let steps = [step("prepare", &["ask"]), pay("prepare", "steps.prepare.output.usd")];
+    let task = approved(&steps).await;
+    task.ok("own", "steps/prepare/take", json!({})).await;
+    let settle = json!({ "answer": "respond", "input": { "usd": 9000 } });
+    task.ok("own", "steps/prepare/answers", settle).await;
+    assert_asks_again(&task, 9000).await;
+}
+
+#[tokio::test]
+async fn an_amended_step_needs_approval_wherever_it_is_defined() {
+    let steps = [step("prepare", &[]), pay("prepare", "10")];
+    let planned = approved(&[step("prepare", &["ask"]), steps[1].clone()]).await;
+    let added = approved(&[step("think", &["ask"])]).await;
+    added.add("think", json!(steps)).await;
+    let plan = json!({ "uses": "task", "with": { "plan": { "kind": "sub", "steps": steps } } });
+    let parent = approved(&[with(step("sub", &["ask"]), plan)]).await;
+    parent.idle().await;
+    for task in [planned, added, child(&parent, "sub")] {
+        task.ok("own", "amend", json!({ "inputs": { "pay": { "usd": 9000 } } })).await;
+        task.run("prepare", json!({})).await;
+        assert_asks_again(&task, 9000).await;
+    }
+}
+
+#[tokio::test]
+async fn every_level_of_approval_is_asked_again() {
+    let second = with(ask(json!({ "by": "user:ben" })), json!({ "id": "boss", "needs": ["ask"] }));
+    let task = approved(&[second, pay("boss", "input.usd")]).await;
+    task.answer("ben", "boss", "approve").await;
+    task.rewind(json!({ "input": { "usd": 9000 } })).await;
+    task.answer("ben", "pay", "approve").await;
+    assert_asks_again(&task, 9000).await;
+}
+
+#[tokio::test]
+async fn an_approval_is_used_once() {
+    let task = approved(&[pay("ask", "input.usd")]).await;
+    let fork = task.fork(json!({})).await;
+    task.run("pay", json!({ "status": "failed", "class": "permanent", "message": "outage" })).await;
+    task.rewind(json!({})).await;
+    task.run("pay", json!({})).await;
+    assert_asks_again(&fork, 10).await;
+    task.rewind(json!({ "to": "pay" })).await;
+    task.answer("ana", "pay", "reject").await;
+    task.answer("own", "pay", "retry").await;
+    task.answer("ana", "pay", "reject").await;
+    task.answer("own", "pay", "skip").await;
+    task.rewind(json!({ "to": "pay" })).await;
+    assert_asks_again(&task, 10).await;
+}
+
+#[tokio::test]
+async fn a_correction_before_a_new_approval_is_approved_only_once() {
+    let ask = ask(json!({ "input": { "usd": "${{ input.usd }}" } }));
+    let task = Scenario::start(json!([ask, pay("ask", "input.usd")])).await;
+    task.answer("ana", "ask", "approve").await;
+    task.run("pay", json!({})).await;
+    task.rewind(json!({ "input": { "usd": 12 } })).await;
+    task.answer("ana", "ask", "approve").await;
+    assert_eq!(task.run("pay", json!({})).await["input"], json!({ "usd": 12 }));
+}
+
+#[tokio::test]
+async fn an_approval_in_a_child_task_does_not_cover_a_fork() {
+    let plan = json!({ "plan": { "kind": "review", "steps": [ask(json!({}))] } });
+    let review = json!({ "id": "review", "uses": "task", "with": plan });
+    let task = Scenario::start(json!([review, pay("review", "input.usd")])).await;
+    task.idle().await;
+    child(&task, "review").answer("ana", "ask", "approve").await;
+    task.run("pay", json!({})).await;
+    let fork = task.fork(json!({ "from": "review", "input": { "usd": 9000 } })).await;
+    assert_asks_again(&fork, 9000).await;
+}
+
+#[tokio::test]
+async fn child_tasks_do_not_start_with_an_unapproved_input() {
+    let plan = json!({ "kind": "sub", "input": { "usd": 0 }, "steps": [step("pay", &[])] });
+    let input = json!({ "plan": plan, "input": { "usd": "${{ input.usd }}" } });
+    let sub = with(step("sub", &["prepare"]), json!({ "uses": "task", "with": input }));
+    let task = approved(&[step("prepare", &["ask"]), sub]).await;
+    task.rewind(json!({ "input": { "usd": 9000 } })).await;
+    task.run("prepare", json!({})).await;
+    assert_eq!(task.question("sub").await["asked"]["input"]["input"]["usd"], 9000);
+    task.answer("ana", "sub", "approve").await;
+    task.run("pay", json!({})).await;
+    task.assert_state("completed").await;
+}
+
+#[tokio::test]
+async fn the_digest_covers_the_artifacts_that_a_step_receives() {
+    let send = with(step("send", &["draft"]), json!({ "approval": { "by": "user:ana" } }));
+    let task = Scenario::start(json!([step("draft", &[]), send])).await;
+    task.write("draft", "first").await;
+    let stale = json!({ "answer": "approve", "digest": task.question("send").await["digest"] });
+    task.rewind(json!({ "to": "draft" })).await;
+    task.write("draft", "second").await;
+    assert_eq!(task.try_answer("ana", "send", stale).await.problem(), "not_applicable");
+}
+
+#[tokio::test]
+async fn an_artifact_replaced_by_a_redo_is_approved_before_the_step_starts() {
+    let send = with(step("send", &["draft"]), json!({ "approval": { "by": "user:ana" } }));
+    let redo = json!({ "on_failure": { "redo": "draft", "max": 1 } });
+    let steps = json!([step("draft", &[]), send, with(step("check", &["draft"]), redo)]);
+    let task = Scenario::start(steps).await;
+    task.write("draft", "first").await;
+    task.run("check", json!({ "status": "failed", "class": "permanent", "message": "typo" })).await;
+    task.write("draft", "second").await;
+    task.run("check", json!({})).await;
+    task.answer("ana", "send", "approve").await;
+    let poll = json!({ "worker": "w", "queue": "default", "handlers": ["echo"], "wait_ms": 0 });
+    while task.status("send").await == "ready" {
+        assert_eq!(task.ok("worker", "/v1/claims", poll.clone()).await, Value::Null);
+    }
+    task.answer("ana", "send", "approve").await;
+    task.run("send", json!({})).await;
+    task.assert_state("completed").await;
+}
+
+#[tokio::test]
+async fn former_owners_cannot_approve_where_the_owner_is_excluded() {
+    let by = json!({ "by": ["user:own", "user:ben", "user:ana"], "owner": false });
+    let task = Scenario::start(json!([ask(by)])).await;
+    for owner in ["user:ben", "user:worker"] {
+        task.ok("own", "hand-over", json!({ "to": owner })).await;
+    }
+    for former in ["own", "ben"] {
+        assert_eq!(
+            task.try_answer(former, "ask", json!({ "answer": "approve" })).await.status,
+            403
+        );
+    }
+    task.answer("ana", "ask", "approve").await;
+    task.assert_state("completed").await;
+}
+
+#[tokio::test]
+async fn a_modified_approval_covers_only_steps_that_read_it() {
+    for (reads, status) in [("steps.ask.output.usd", "ready"), ("input.usd", "approval")] {
+        let task = Scenario::start(json!([ask(json!({})), pay("ask", reads)])).await;
+        let digest = task.question("ask").await["digest"].clone();
+        let modify = json!({ "answer": "modify", "digest": digest, "input": { "usd": 1 } });
+        task.ok("ana", "steps/ask/answers", modify).await;
+        assert_eq!(task.status("pay").await, status);
+    }
+}

@@ -1,0 +1,144 @@
+//! An agent that runs again does not repeat an effect, whichever step IDs it chooses.
+
+use serde_json::{Value, json};
+
+use super::scenario::{Scenario, step, with};
+
+fn only(id: &str) -> Value {
+    json!([step(id, &[])])
+}
+
+/// `think` has added `pay1`, which has paid 10.
+async fn paid() -> Scenario {
+    let task = Scenario::start(only("think")).await;
+    task.add("think", only("pay1")).await;
+    assert_eq!(task.pay("pay1", 10).await["do"], "send");
+    task
+}
+
+async fn assert_held(task: &Scenario, step: &str, usd: u32) {
+    assert_ne!(task.pay(step, usd).await["do"], "send");
+    assert_eq!(task.status(step).await, "effect_changed");
+}
+
+async fn assert_keeps_receipt(task: &Scenario, step: &str) {
+    assert_held(task, step, 10).await;
+    task.answer("own", step, "keep").await;
+    let instruction = task.pay(step, 10).await;
+    assert_eq!(json!([instruction["do"], instruction["receipt"]]), json!(["kept", 10]));
+}
+
+#[tokio::test]
+async fn a_payment_under_a_new_id_is_previewed_and_held() {
+    let task = paid().await;
+    for (old, new) in [("pay1", "pay2"), ("pay2", "pay3")] {
+        assert_eq!(task.rewind(json!({ "to": "think" })).await["effects"][0]["step"], old);
+        task.add("think", only(new)).await;
+        assert_keeps_receipt(&task, new).await;
+        task.assert_state("completed").await;
+    }
+}
+
+#[tokio::test]
+async fn allowing_a_different_payment_does_not_allow_the_same_one() {
+    let task = paid().await;
+    task.rewind(json!({ "to": "think" })).await;
+    task.add("think", json!([step("a", &[]), step("b", &["a"]), step("c", &["b"])])).await;
+    assert_held(&task, "a", 20).await;
+    task.answer("own", "a", "send_also").await;
+    assert_eq!(task.pay("a", 20).await["do"], "send");
+    assert_eq!(task.pay("b", 30).await["do"], "send");
+    assert_keeps_receipt(&task, "c").await;
+    task.assert_state("completed").await;
+}
+
+#[tokio::test]
+async fn the_same_id_reuses_its_receipt_and_later_payments_are_new() {
+    let task = paid().await;
+    task.rewind(json!({ "to": "think" })).await;
+    task.add("think", json!([step("pay1", &[]), step("pay2", &["pay1"])])).await;
+    assert_eq!(task.pay("pay1", 10).await["do"], "kept");
+    assert_eq!(task.pay("pay2", 10).await["do"], "send");
+    task.assert_state("completed").await;
+}
+
+#[tokio::test]
+async fn another_handler_under_the_same_id_does_not_get_the_receipt() {
+    let task = paid().await;
+    task.rewind(json!({ "to": "think" })).await;
+    task.add("think", json!([{ "id": "pay1", "uses": "other" }, step("pay2", &["pay1"])])).await;
+    assert_eq!(task.pay("pay1", 10).await["do"], "send");
+    assert_keeps_receipt(&task, "pay2").await;
+    task.assert_state("completed").await;
+}
+
+#[tokio::test]
+async fn a_redo_holds_a_declared_effect_under_a_new_id() {
+    let redo = json!({ "on_failure": { "redo": "think", "max": 1 } });
+    let steps = json!([step("think", &[]), with(step("check", &["think"]), redo)]);
+    let task = Scenario::start(steps).await;
+    let mail = |id| json!([with(step(id, &[]), json!({ "effect": { "class": "idempotent" } }))]);
+    task.add("think", mail("mail1")).await;
+    task.run("mail1", json!({ "output": "sent" })).await;
+    task.run("check", json!({ "status": "failed", "class": "permanent", "message": "no" })).await;
+    task.add("think", mail("mail2")).await;
+    task.answer("own", "mail2", "keep").await;
+    assert_eq!(task.claim("mail2").await["effect"]["kept"], "sent");
+}
+
+#[tokio::test]
+async fn a_fork_of_a_fork_knows_effects_that_the_first_fork_never_reached() {
+    let task = Scenario::start(json!([step("think", &[]), step("fee", &["think"])])).await;
+    task.add("think", only("pay1")).await;
+    task.pay("pay1", 10).await;
+    task.pay("fee", 1).await;
+    let first = task.fork(json!({ "from": "0" })).await;
+    first.ok("own", "stop", json!({})).await;
+    let second = first.fork(json!({})).await;
+    second.add("think", only("pay2")).await;
+    assert_keeps_receipt(&second, "pay2").await;
+    assert_eq!(second.pay("fee", 1).await["do"], "kept");
+    second.assert_state("completed").await;
+}
+
+#[tokio::test]
+async fn child_tasks_under_a_new_step_id_inherit_the_effects() {
+    let plan = json!({ "plan": { "kind": "sub", "steps": only("pay") } });
+    let task = Scenario::start(only("think")).await;
+    for (id, instruction) in [("sub1", "send"), ("sub2", "kept"), ("sub1", "kept")] {
+        task.add("think", json!([{ "id": id, "uses": "task", "with": plan }])).await;
+        assert_eq!(task.pay("pay", 10).await["do"], instruction);
+        task.assert_state("completed").await;
+        task.rewind(json!({ "to": "think" })).await;
+    }
+}
+
+#[tokio::test]
+async fn a_child_task_finds_its_predecessor_after_many_rounds() {
+    let plan = json!({ "kind": "sub", "steps": [with(step("pay", &[]), json!({ "if": "each.value == 'x'" }))] });
+    let each =
+        json!({ "uses": "task", "with": { "plan": plan, "each": "${{ steps.list.output }}" } });
+    let task =
+        Scenario::start(json!([step("list", &[]), with(step("all", &["list"]), each)])).await;
+    task.run("list", json!({ "output": ["y", "x"] })).await;
+    assert_eq!(task.pay("pay", 10).await["do"], "send");
+    for items in std::iter::repeat_n(json!([]), 22).chain([json!(["x"])]) {
+        task.rewind(json!({ "output": { "step": "list", "value": items } })).await;
+    }
+    assert_eq!(task.pay("pay", 10).await["do"], "kept");
+}
+
+#[tokio::test]
+async fn an_effect_is_undone_by_the_definition_that_sent_it() {
+    let undo = |room: u32| json!({ "undo": { "uses": "echo", "with": { "room": room } } });
+    let task = Scenario::start(only("think")).await;
+    task.add("think", json!([with(step("book", &[]), undo(1))])).await;
+    task.pay("book", 10).await;
+    task.rewind(json!({ "to": "think" })).await;
+    task.add("think", json!([with(step("book", &[]), undo(2))])).await;
+    task.rewind(json!({ "to": "think", "undo_all": true })).await;
+    assert_eq!(task.run("book~undo-1", json!({})).await["input"], json!({ "room": 1 }));
+    task.add("think", only("rebook")).await;
+    assert_eq!(task.pay("rebook", 10).await["do"], "send");
+    task.assert_state("completed").await;
+}

@@ -1,0 +1,239 @@
+//! The reasons why an approval upstream does not cover a step.
+
+use std::collections::BTreeSet;
+
+use super::StepReads;
+use super::guards::{distinct, imposed_by};
+use crate::error::DecideError;
+use crate::ids::StepId;
+use crate::plan::{EffectClass, Uses};
+use crate::record::{
+    ApprovalGuard, AskedAt, Definition, Key, Record, Renewal, RoundFailure, SkipReason, StepGroup,
+    StepState, StepStatus,
+};
+use crate::view::View;
+
+/// Returns the approval that a step must request because its guards do not cover it.
+pub(in crate::decide) fn renewal(
+    view: &View,
+    (definition, state): (&Definition, &StepState),
+    reads: &StepReads,
+) -> Result<Option<Renewal>, DecideError> {
+    let is_steered = view.header()?.round > 1 || state.amended.is_some();
+    if !does_work(definition) || (definition.guards.is_empty() && !is_steered) {
+        return Ok(None);
+    }
+    let needs: BTreeSet<&StepId> = view.needs_of(definition)?.into_iter().collect();
+    let upstream = definition.guards.iter().filter_map(|guard| guard.step.as_ref());
+    view.require_steps(needs.iter().copied().chain(&reads.steps).chain(upstream))?;
+    // Definitions from before format 8 list no guards, but their direct needs are known.
+    let direct = needs.iter().filter_map(|need| view.definition(need).ok());
+    let direct = direct.flat_map(|need| imposed_by(&need.plan));
+    let (mut reason, mut guards) = (None, Vec::new());
+    for guard in distinct(definition.guards.iter().cloned().chain(direct)) {
+        let Some((since, is_granted)) = decision(view, &guard)? else { continue };
+        let step =
+            GuardedStep { view, definition, state, reads, needs: &needs, guard: &guard, since };
+        if let Some(found) = step.uncovered(is_granted)? {
+            reason.get_or_insert(found);
+            guards.push(guard);
+        }
+    }
+    Ok(reason.map(|reason| Renewal { reason, guards, current: 0 }))
+}
+
+/// Returns true for steps that need approval. The others only wait.
+fn does_work(definition: &Definition) -> bool {
+    definition.step_group() == StepGroup::Main
+        && matches!(definition.plan.uses, Uses::Handler(_) | Uses::Task(_))
+}
+
+/// Returns what a guard's approvers have seen, and whether they granted the approval in this task.
+/// Returns `None` if it was denied: only an explicit branch gets past such a guard.
+fn decision(view: &View, guard: &ApprovalGuard) -> Result<Option<(AskedAt, bool)>, DecideError> {
+    let start = AskedAt { time: view.header()?.created_at, round: 1, input_round: 0 };
+    let Some(step) = &guard.step else { return Ok(Some((start, true))) };
+    let (Ok(definition), Ok(state)) = (view.definition(step), view.step(step)) else {
+        return Ok(Some((start, false))); // the plan of a fork has dropped it
+    };
+    let Some(time) = state.status.settled_at().filter(|_| !state.is_withdrawn()) else {
+        return Ok(Some((start, false)));
+    };
+    let settled = AskedAt { time, round: state.round, ..start };
+    Ok(match (&state.status, definition.plan.uses.children()) {
+        (StepStatus::Skipped { reason: SkipReason::Condition | SkipReason::Need, .. }, _) => {
+            Some((settled, true))
+        }
+        (StepStatus::Succeeded { .. }, None) => match &state.ask {
+            Some(ask) if ask.is_approved() => Some((ask.asked_at.unwrap_or(settled), true)),
+            _ => Some((start, false)),
+        },
+        (StepStatus::Succeeded { .. }, Some(plan)) => {
+            let children = state.children.as_ref();
+            let joined = children.is_some_and(|it| it.completed >= plan.join.needed(it.total));
+            Some((settled, joined))
+        }
+        (StepStatus::Skipped { .. }, Some(_)) => Some((settled, false)),
+        _ => None,
+    })
+}
+
+struct GuardedStep<'a> {
+    view: &'a View,
+    definition: &'a Definition,
+    state: &'a StepState,
+    reads: &'a StepReads,
+    needs: &'a BTreeSet<&'a StepId>,
+    guard: &'a ApprovalGuard,
+    since: AskedAt,
+}
+
+impl GuardedStep<'_> {
+    /// Returns why the guard does not cover the step.
+    fn uncovered(&self, is_granted: bool) -> Result<Option<String>, DecideError> {
+        let approval = match &self.guard.step {
+            Some(step) => format!("the approval at `{step}`"),
+            None => "the parent task's approval".to_owned(),
+        };
+        Ok(Some(if self.state.amended.is_some() {
+            format!("{approval} does not cover the amended input")
+        } else if self.reads_corrected_input()? {
+            format!("the task's input was corrected after {approval}")
+        } else if let Some(source) = self.changed_source()? {
+            format!("the output of `{source}` was replaced after {approval}")
+        } else if self.ignores_modification() {
+            format!("{approval} was given for modified values, which this step does not read")
+        } else if !is_granted && self.relies_on_guard()? {
+            format!("{approval} was not granted for this run")
+        } else if self.has_used_approval()? {
+            format!("{approval} was used by an earlier run of this step")
+        } else {
+            return Ok(None);
+        }))
+    }
+
+    fn reads_corrected_input(&self) -> Result<bool, DecideError> {
+        if self.view.header()?.input_round <= self.since.round {
+            return Ok(false);
+        }
+        let approved = self.view.input_at(self.since.input_round)?;
+        let mut fields = self.view.input()?.as_object().into_iter().flatten();
+        Ok(fields
+            .any(|(name, now)| self.reads.input_field(name) && approved.get(name) != Some(now)))
+    }
+
+    /// Finds a step whose output or artifacts this one receives, and that changed unapproved.
+    fn changed_source(&self) -> Result<Option<&StepId>, DecideError> {
+        let mut changed = Vec::new();
+        for source in self.needs.iter().copied().chain(&self.reads.steps) {
+            if self.has_changed(source)? {
+                changed.push(source);
+            }
+        }
+        self.view.require(changed.iter().map(|source| Key::Artifacts((*source).clone())))?;
+        Ok(changed.into_iter().find(|source| {
+            self.reads.steps.contains(*source)
+                || self.definition.added_by.as_ref() == Some(source)
+                || self.view.artifacts(source).is_ok_and(|artifacts| !artifacts.is_empty())
+        }))
+    }
+
+    fn has_changed(&self, source: &StepId) -> Result<bool, DecideError> {
+        let (Ok(definition), Ok(state)) = (self.view.definition(source), self.view.step(source))
+        else {
+            return Ok(false);
+        };
+        let (StepStatus::Succeeded { at }, round) = state.last_settled() else { return Ok(false) };
+        let is_guard = self.guard.step.as_ref() == Some(source);
+        let is_later_round = round > self.since.round;
+        let cause = if is_guard || is_later_round { self.cause(round)? } else { None };
+        if cause.is_some_and(|cause| cause.corrects_output && cause.step == *source) {
+            return Ok(true);
+        }
+        if is_guard || matches!(definition.plan.uses, Uses::Approval(_)) {
+            return Ok(false);
+        }
+        let is_later = *at > self.since.time;
+        // A guarded step went through this check itself, unless an operator supplied its output.
+        if self.guards(definition) && (is_later_round || *at >= self.since.time) {
+            return Ok(was_settled_by_hand(definition, &state));
+        }
+        let is_steered = state.amended.is_some()
+            || was_settled_by_hand(definition, &state)
+            || (definition.templated && self.view.header()?.input_round > self.since.round);
+        Ok(is_later_round || (is_later && is_steered))
+    }
+
+    /// Returns true if the approver replaced the values, and they cannot have reached this step.
+    fn ignores_modification(&self) -> bool {
+        let Some(guard) = &self.guard.step else { return false };
+        let mut sources = self.reads.steps.iter().chain(&self.definition.added_by);
+        let passes_them_on = |source: &StepId| {
+            let guards = self.view.definition(source).map_or(&[][..], |it| &it.guards);
+            source == guard || guards.contains(self.guard)
+        };
+        self.view.step(guard).is_ok_and(|state| state.input_modified_by().is_some())
+            && self.consumes_approval()
+            && !sources.any(passes_them_on)
+    }
+
+    /// Returns true if no step between the guard and this one can have been approved in its place.
+    fn relies_on_guard(&self) -> Result<bool, DecideError> {
+        let reads_input = self.reads.whole_input || !self.reads.input_fields.is_empty();
+        if self.consumes_approval() || reads_input {
+            return Ok(true);
+        }
+        for need in self.needs {
+            let (definition, state) = (self.view.definition(need)?, self.view.step(need)?);
+            if self.guards(definition) && state.attempts == 0 && state.children.is_none() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns true if a rewind repeats the step. A retry or `redo` is part of the approved plan.
+    fn has_used_approval(&self) -> Result<bool, DecideError> {
+        let state = self.state;
+        if state.renewed_in > self.since.round {
+            return Ok(true);
+        }
+        let has_run = match state.last_settled().0 {
+            StepStatus::Skipped { reason: SkipReason::Withdrawn, .. } => {
+                state.attempts > 0 || state.children.is_some()
+            }
+            status => matches!(status, StepStatus::Succeeded { .. }),
+        };
+        let is_repeated = has_run && state.round > self.since.round && self.consumes_approval();
+        Ok(is_repeated && self.cause(state.round)?.is_some_and(|it| it.rewind_sha256.is_some()))
+    }
+
+    /// Returns true if the step directly needs the approval, or can have side effects.
+    fn consumes_approval(&self) -> bool {
+        let plan = &self.definition.plan;
+        self.guard.step.as_ref().is_some_and(|guard| self.needs.contains(guard))
+            || plan.effect_class() != EffectClass::None
+            || plan.uses.children().is_some()
+            || self.state.effects > 0
+    }
+
+    fn guards(&self, other: &Definition) -> bool {
+        other.guards.iter().any(|guard| guard.has_same_approvers(self.guard))
+    }
+
+    fn cause(&self, round: u32) -> Result<Option<&RoundFailure>, DecideError> {
+        Ok(match (round > 1).then(|| self.view.get(&Key::Failure(round))).transpose()?.flatten() {
+            Some(Record::Failure(cause)) => Some(cause),
+            _ => None,
+        })
+    }
+}
+
+/// Returns true if a handler step succeeded without a successful attempt.
+fn was_settled_by_hand(definition: &Definition, state: &StepState) -> bool {
+    let has_no_attempt = match &state.last {
+        Some(last) => last.attempt != state.attempt,
+        None => !state.has_inherited || state.first_ready_at.is_some(),
+    };
+    matches!(definition.plan.uses, Uses::Handler(_)) && state.is_settled() && has_no_attempt
+}

@@ -1,0 +1,94 @@
+//! Finds the earlier child tasks whose effects a new child task inherits.
+//!
+//! They belong to an earlier round of the same step, to the added step that it replaces, or to the
+//! same step in the task that was forked or restarted. Tasks are matched by item, else by index.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use serde_json::Value;
+
+use crate::canonical::digest_hex;
+use crate::error::{CommandRejection, DecideError};
+use crate::ids::StepId;
+use crate::plan::ChildrenInput;
+use crate::record::{JoinStatus, Key, Record};
+use crate::superseded::ParentStep;
+use crate::view::View;
+
+/// The earlier child tasks of one step.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct EarlierChildren {
+    /// For each new child task, the index at which the step last started one for the same item.
+    pub indexes: Vec<Option<u32>>,
+    /// The step that this one replaced.
+    pub replaced: Option<ParentStep>,
+    /// The same step in the task from which this one inherits.
+    pub inherited: Option<ParentStep>,
+}
+
+/// Matches new child tasks with those that a step started before. `is_own` says that the new tasks
+/// belong to this step's current round. A step that retention has removed has no matches.
+pub fn earlier_children(
+    view: &View,
+    (step, is_own): (&StepId, bool),
+    items: Option<&[Value]>,
+) -> Result<EarlierChildren, DecideError> {
+    let keys = [Key::Definition, Key::Step, Key::Inherited];
+    view.require(keys.map(|key| key(step.clone())))?;
+    let source = view.inherited(step)?.map(|inherited| inherited.task.clone());
+    let inherited = source.map(|task| ParentStep { task, step: step.clone() });
+    let mut earlier = EarlierChildren { inherited, ..EarlierChildren::default() };
+    let Ok(definition) = view.definition(step) else { return Ok(earlier) };
+    let former = view.former_versions(step)?.into_iter().map(|version| &version.definition);
+    let versions: Vec<_> = [definition].into_iter().chain(former).collect();
+    earlier.replaced.clone_from(&definition.replaces);
+    let state = view.step(step)?;
+    let Some(children) = &state.children else { return Ok(earlier) };
+    if !is_own && children.join == JoinStatus::Stopping && children.open() > 0 {
+        let why = format!("the child tasks of step `{step}` are still stopping; try again soon");
+        return Err(CommandRejection::ForkRefused(why).into());
+    }
+    let last_round = if is_own { children.round_before } else { state.round };
+    let (Some(items), 1..) = (items, last_round) else {
+        earlier.indexes.extend((last_round > 0).then_some(Some(0)));
+        return Ok(earlier);
+    };
+    let keys = (1..=last_round).rev().map(|round| Key::Resolution(step.clone(), round));
+    view.require(keys.clone())?;
+    let resolved = keys.filter_map(|key| match view.get(&key) {
+        Ok(Some(Record::Value(with))) => Some(with),
+        _ => None,
+    });
+    // If the step was just revised, its current definition has not started any earlier tasks.
+    let literal = versions.iter().filter(|it| it.revised <= last_round).map(|it| &it.plan.with);
+    earlier.indexes = vec![None; items.len()];
+    for with in resolved.chain(literal) {
+        let before = ChildrenInput::read(with).ok().and_then(|input| input.items);
+        let found = same_items(&before.unwrap_or_default(), items);
+        earlier.indexes.iter_mut().zip(found).for_each(|(index, found)| *index = index.or(found));
+    }
+    Ok(earlier)
+}
+
+/// Returns the former index of each item. Equal items get distinct indexes.
+fn same_items(before: &[Value], now: &[Value]) -> Vec<Option<u32>> {
+    let mut places: BTreeMap<String, VecDeque<u32>> = BTreeMap::new();
+    for (place, item) in (0..).zip(before) {
+        places.entry(digest_hex(item)).or_default().push_back(place);
+    }
+    now.iter().map(|item| places.get_mut(&digest_hex(item))?.pop_front()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_item_finds_the_place_that_it_had() {
+        let (before, now) = ([json!("a"), json!("b"), json!("a")], ["new", "a", "a", "b", "a"]);
+        let places = same_items(&before, &now.map(Value::from));
+        assert_eq!(places, [None, Some(0), Some(2), Some(1), None]);
+    }
+}
