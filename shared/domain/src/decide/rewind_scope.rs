@@ -73,6 +73,10 @@ pub(super) fn compute(
     let mut reached = Reached::default();
     loop {
         reached.extend((view, tree), &first, waiter)?;
+        if let Some(undo) = reached.waiters.iter().find(|step| step.undo_target().is_some()) {
+            let why = format!("the steps that the undo `{undo}` added cannot run again");
+            return Err(CommandRejection::RewindRefused(why).into());
+        }
         let withdrawn = tree.descendants(reached.affected.iter());
         let rerun = reached.affected.iter().filter(|step| !withdrawn.contains(step));
         // Open steps of an earlier round join in, since they only notify steps of their own round.

@@ -200,13 +200,13 @@ fn confirmations_of(view: &View, effects: &[&RewoundEffect]) -> Result<Vec<u32>,
 /// Gives the steps that wait for an undo which an earlier rewind has begun.
 pub(super) fn open_dependents(view: &View) -> Result<Vec<StepId>, DecideError> {
     let mut waiting = Vec::new();
-    if view.header()?.undo_open == 0 {
+    if view.header()?.undos == 0 {
         return Ok(waiting);
     }
     for number in 1..=require_confirmations(view)? {
         let run = view.confirmation(number)?.step.undo_run(number);
         match view.get(&Key::Step(run.clone()))? {
-            Some(Record::Step(state)) if !state.is_settled() => {
+            Some(Record::Step(state)) if state.blocks_dependents() => {
                 waiting.extend(view.dependents_of(&run)?.into_iter().map(|it| it.step.clone()));
             }
             _ => {}
