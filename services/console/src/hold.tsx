@@ -89,6 +89,8 @@ function Card({ question }: { question: Schemas["Question"] }) {
     ["Uncertain", card.uncertain],
     ["Consequences", card.consequences],
     ["Undo", asked.effect && (question.undo ?? "the plan has none")],
+    ["Artifacts", card.artifacts],
+    ["Asked again", card.reason],
     ["Changed by", card.modified_by],
   ];
   const quorum = `${question.quorum} approvals, so far ${question.approved_by?.join(", ") || "nobody"}`;

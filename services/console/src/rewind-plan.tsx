@@ -122,7 +122,8 @@ function Undo({ effects, chosen, onChoose }: UndoProps) {
 }
 
 /** Says it in the words of the command line. */
-function linesOf({ steps, kept, effects, tasks = [], reopens }: RewindPlan): string[] {
+function linesOf(plan: RewindPlan): string[] {
+  const { steps, withdrawn = [], kept, effects, tasks = [], reopens } = plan;
   const [undone, stays] = [true, false].map((wanted) =>
     effects
       .filter((effect) => (effect.undone ?? false) === wanted)
@@ -131,6 +132,7 @@ function linesOf({ steps, kept, effects, tasks = [], reopens }: RewindPlan): str
   return [
     ...(undone ?? []).map((effect) => `is undone   ${effect}: it is sent anew`),
     `runs again  ${namesOf(steps)}`,
+    ...(withdrawn.length > 0 ? [`withdrawn   ${namesOf(withdrawn)}`] : []),
     ...(kept > 0 ? [`stays       ${kept} of the plan's steps`] : []),
     ...(stays ?? []).map((effect) => `stays       ${effect}: it is not sent again`),
     ...tasks.map(({ step, total, open, choice }) => {
