@@ -46,6 +46,7 @@ macro_rules! each {
 each! {
     guards_hold_for_the_version_read_and_no_other
     a_guard_over_another_task_of_the_partition_holds_too
+    a_guarded_record_of_another_task_is_replaced_atomically
     a_refused_commit_writes_nothing_even_amid_a_batch
     a_later_commit_of_a_batch_sees_the_earlier_ones
     a_repeat_with_events_is_applied_once_also_after_later_commits

@@ -47,6 +47,25 @@ pub async fn a_guard_over_another_task_of_the_partition_holds_too(store: &dyn St
     assert_eq!(members(store, range(child.index_scope(), "i")).await, ["1", "4"]);
 }
 
+pub async fn a_guarded_record_of_another_task_is_replaced_atomically(store: &dyn Store) {
+    let root = task_id(1);
+    let parent = TaskId::child(&root, ["a"]);
+    let child = Scope::Task(TaskId::child(&parent, ["a"]));
+    let spend = |version, value: &str| {
+        let (task, replacement) = (Some(root.clone()), Some(value.into()));
+        let lease = Guard { task, replacement, ..Guard::new("lease", version) };
+        let gate = Guard { task: Some(parent.clone()), ..Guard::new("gate", None) };
+        Commit { guards: vec![lease, gate], ..commit(&child).put(value, value).add("i", value) }
+    };
+    let first = spend(None, "1");
+    let batch = [first.clone(), spend(Some(first.id), "2"), spend(Some(first.id), "3"), first];
+    let applied: Vec<bool> = commit_all(store, &batch).await.iter().map(|it| it.applied).collect();
+    assert_eq!(applied, [true, true, false, true]);
+    assert_eq!(text(store, &Scope::Task(root), "lease").await.as_deref(), Some("2"));
+    assert_eq!(text(store, &Scope::Task(parent), "gate").await, None);
+    assert_eq!(members(store, range(child.index_scope(), "i")).await, ["1", "2"]);
+}
+
 pub async fn a_refused_commit_writes_nothing_even_amid_a_batch(store: &dyn Store) {
     let scope = task();
     let kept = commit(&scope).put("kept", "1").put("other", "1").add("i", "kept");

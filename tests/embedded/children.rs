@@ -3,7 +3,8 @@
 use serde_json::{Value, json};
 use standfast_domain::decide::Command;
 use standfast_domain::ids::{StepId, TaskId};
-use standfast_domain::record::{Header, StepStatus, StopMode, TaskState};
+use standfast_domain::lease::WAITING_MAX;
+use standfast_domain::record::{Header, Key, StepStatus, StopMode, TaskState};
 use standfast_tests::embedded::TestInstallation;
 use standfast_tests::wait;
 
@@ -235,5 +236,25 @@ async fn a_task_that_a_person_stops_counts_as_stopped_and_a_pause_holds_all() {
     let output = world.output(&task, "all").await.unwrap();
     assert_eq!((&output["completed"], &output["cancelled"]), (&json!(1), &json!(1)));
     assert_eq!(output["results"][0]["error"], "not this");
+    world.shut_down().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn more_children_than_a_waiting_list_holds_take_turns_without_a_sweep() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut world = TestInstallation::open(directory.path()).await;
+    let mut work = sh("work", "until test -e ${{ plan.dir }}/go; do sleep 0.02; done");
+    work["cost"] = json!({ "estimate": { "usd": 1 } });
+    let step = tasks("all", &json!(Vec::from_iter(0..WAITING_MAX + 20)), &[work], &json!({}));
+    let plan = json!({ "kind": "family", "lease": { "limits": { "usd": 4 } }, "steps": [step] });
+    let task = world.submit(plan).await.unwrap();
+    world.start_worker(&["default"], 16);
+    wait::until("a full waiting list", async || {
+        let view = world.engine.view(&task, &[Key::Gate, Key::Lease]).await.unwrap();
+        view.lease().unwrap()?.overflow.first().map(drop)
+    })
+    .await;
+    std::fs::write(directory.path().join("go"), "").unwrap();
+    world.wait_verified(&task, TaskState::Completed).await;
     world.shut_down().await;
 }

@@ -114,3 +114,21 @@ async fn workers_are_listed_and_a_local_token_bypasses_the_proxy() {
     assert!(proxy.request_heads().is_empty());
     worker.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiting_commands_show_an_approval_in_a_child_task() {
+    let dev = Dev::start().await;
+    let step = |plan: Value| json!({ "id": "f", "uses": "task", "with": { "plan": plan } });
+    let parent = |plan| json!({ "kind": "p", "steps": [step(plan)] });
+    let ask = json!({ "id": "ask", "uses": "approval" });
+    let root = parent(parent(json!({ "kind": "c", "steps": [ask] })));
+    for line in ["run - --data other", "submit - --wait --key k"] {
+        let (stdout, stderr) = cli(&dev, line, &[&root], 4);
+        assert!(stdout.contains("/ask approve"), "{stdout}{stderr}");
+    }
+    let task = cli(&dev, "submit - --key k", &[&root], 0).0;
+    let shown = cli(&dev, &format!("answer {task} approve"), &[], 64).1;
+    let digest = &shown.split_once("--digest ").unwrap().1[..16];
+    cli(&dev, &format!("answer {task} approve --digest {digest}"), &[], 0);
+    cli(&dev, &format!("result {task} --timeout 60"), &[], 0);
+}

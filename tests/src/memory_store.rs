@@ -141,6 +141,10 @@ impl MemoryStoreContents {
     }
 
     fn write(&mut self, commit: &Commit) {
+        for (task, field, bytes) in commit.replacements() {
+            let record = StoredRecord { version: commit.id, bytes: bytes.to_vec() };
+            self.records.entry(Scope::Task(task.clone())).or_default().insert(field.into(), record);
+        }
         let records = self.records.entry(commit.scope.clone()).or_default();
         for (field, bytes) in &commit.writes {
             match bytes {

@@ -64,6 +64,7 @@ pub(crate) async fn amend(
     }
     let amendment = Amendment { goal: request.goal, deadline_at, inputs, reason: request.reason };
     let (command, wants) = (Command::Amend(Box::new(amendment)), vec![Key::Header]);
+    let command = command.within(&caller.identity.ceiling);
     let actor = caller.principal().clone();
     let done = match api.engine().execute(&records.task, command, actor, wants).await {
         Err(EngineError::Refused(CommandRejection::StepNotFound(step))) => {

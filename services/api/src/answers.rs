@@ -7,12 +7,12 @@ use axum::http::HeaderMap;
 use serde_json::Value;
 use standfast_domain::decide::{AskAnswer, Command, Verdict};
 use standfast_domain::error::CommandRejection;
-use standfast_domain::hold::Answer;
+use standfast_domain::hold::{Answer, Hold};
 use standfast_domain::ids::StepId;
 use standfast_domain::json::{DEPTH_MAX, OUTPUT_INLINE_BYTES_MAX, check_value};
 use standfast_domain::permissions::{Permission, TaskPrincipals};
 use standfast_domain::plan::Uses;
-use standfast_domain::record::{Header, Key, Payload, Record};
+use standfast_domain::record::{Header, Key, Payload, Record, StepStatus};
 use standfast_domain::view::View;
 use standfast_engine::EngineError;
 use standfast_engine::answer_schema::answer_faults;
@@ -27,10 +27,10 @@ use crate::auth::{AuthorizedTask, Caller, required};
 use crate::extract::{self, PathParams, bad_parameter};
 use crate::problems::ApiError;
 use crate::task_filter::bad_query;
-use crate::task_records::{self, TaskRecords};
+use crate::task_records::{self, ChildQuestion, TaskRecords};
 use crate::tasks::check_note;
 use crate::text::{names, plain};
-use crate::{Api, present, questions, task_summary};
+use crate::{Api, children, present, questions, task_summary};
 
 /// Answers the task's own hold, or its only open hold.
 #[utoipa::path(post, path = paths::TASK_ANSWERS, tag = "answers", request_body = AnswerBody,
@@ -43,6 +43,9 @@ pub(crate) async fn to_task(
     body: Body,
 ) -> Result<Json<AnswerResponse>, ApiError> {
     let request = request(&caller, &records, &headers, body).await?;
+    if let Some(child) = question_below(&api, &caller, &records, None, &request).await? {
+        return answer(&api, &caller, &child.records, Some(child.step), request).await;
+    }
     let step = match records.gate.holds.is_empty() {
         true => find_only_hold(&api, &records).await?,
         false => None,
@@ -66,7 +69,48 @@ pub(crate) async fn to_step(
 ) -> Result<Json<AnswerResponse>, ApiError> {
     let step = place.step()?;
     let request = request(&caller, &records, &headers, body).await?;
+    if let Some(child) = question_below(&api, &caller, &records, Some(&step), &request).await? {
+        return answer(&api, &caller, &child.records, Some(child.step), request).await;
+    }
     answer(&api, &caller, &records, Some(step), request).await
+}
+
+/// Finds the descendant's question that an answer to a task, or to a step with child tasks, means.
+/// An ambiguous answer is rejected, so that repeating a request cannot approve a second task.
+async fn question_below(
+    api: &Api,
+    caller: &Caller,
+    base: &TaskRecords,
+    step: Option<&StepId>,
+    request: &AnswerBody,
+) -> Result<Option<ChildQuestion>, ApiError> {
+    let answer = Answer::parse(&request.answer).filter(|answer| is_for_the_asked(*answer));
+    let Some(answer) = answer.filter(|_| base.header.children_open > 0) else { return Ok(None) };
+    let takes = |hold: &Hold| hold.reason.answers().contains(&answer);
+    let mut summary = task_summary::summarize_task(api.engine(), base.clone()).await?;
+    summary.active_steps.retain(|live| step.is_none_or(|step| live.step == *step));
+    let mut own = summary.active_steps.iter().map(|live| &live.state.status);
+    if own.any(|status| matches!(status, StepStatus::Held { hold } if takes(hold))) {
+        return Ok(None);
+    }
+    children::find_blocked_children(api.engine(), &mut summary).await?;
+    let below = summary.blocked_children.into_values().flat_map(|found| found.questions);
+    let mut found: Vec<_> =
+        below.filter(|it| takes(&it.hold) && caller.may_see(&it.records.meta)).collect();
+    let digest = request.digest.as_deref().unwrap_or_default();
+    let matches = |it: &ChildQuestion| {
+        it.state.ask.as_ref().is_some_and(|ask| ask.digest.starts_with(digest))
+    };
+    if found.iter().any(matches) {
+        found.retain(matches);
+    }
+    if found.len() > 1 {
+        let list: Vec<_> =
+            found.iter().map(|it| format!("{}/{}", it.records.task, it.step)).collect();
+        let detail = format!("several child tasks are waiting; answer one of {}", names(&list));
+        return Err(ApiError::new(ProblemKind::NotApplicable, detail));
+    }
+    Ok(found.pop())
 }
 
 /// Reads an answer. Whoever was asked may give one to that; any other needs a right on the task.
@@ -156,6 +200,7 @@ async fn answer(
             receipt: request.receipt.map(Payload::Inline),
         },
     };
+    let command = command.within(&caller.identity.ceiling);
     let mut wants = vec![Key::Header];
     wants.extend(step.iter().flat_map(|step| [Key::Step(step.clone()), Key::Claim(step.clone())]));
     let actor = caller.principal().clone();

@@ -153,7 +153,7 @@ async fn plan_all(
 ) -> Result<PlannedRewinds, ApiError> {
     let asked = bases.into_iter().map(|base| async move {
         let wanted = RewindRequest { if_failed: Some(failures.clone()), ..Default::default() };
-        let refusal = rewind::run(api, &base.task, wanted, caller.principal().clone()).await;
+        let refusal = rewind::run(api, &base.task, wanted, caller).await;
         (base, refusal)
     });
     let mut planned = PlannedRewinds::default();
@@ -192,7 +192,7 @@ async fn rewind_all(
             if_failed: Some(failures.clone()),
             ..Default::default()
         };
-        let rewound = rewind::run(api, &base.task, wanted, caller.principal().clone()).await;
+        let rewound = rewind::run(api, &base.task, wanted, caller).await;
         (base, rewound)
     });
     for (base, rewound) in join_all(rewinds).await {

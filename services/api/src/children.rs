@@ -9,7 +9,7 @@ use serde_json::json;
 use standfast_domain::hold::HoldReason;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::outcome::Payload;
-use standfast_domain::record::{Header, Key, Record, StepStatus, TaskOutcome};
+use standfast_domain::record::{Header, Key, Phase, Record, StepStatus, TaskOutcome};
 use standfast_engine::children::ChildResult;
 use standfast_engine::{Engine, EngineError};
 use standfast_protocol::children::{ChildPage, ChildQuery, ChildView};
@@ -20,12 +20,15 @@ use crate::auth::{AuthorizedTask, required};
 use crate::cursor::CursorScope;
 use crate::extract::{self, PathParams};
 use crate::problems::ApiError;
-use crate::task_records::{self, ActiveStep, BlockedChildren, TaskSummary};
+use crate::task_records::{
+    self, ActiveStep, BlockedChildren, ChildQuestion, TASK_RECORD_KEYS, TaskSummary,
+};
 use crate::text::plain;
-use crate::{Api, present};
+use crate::{Api, present, task_summary};
 
-/// Tasks below a step that are looked at to find out whether one of them needs a person.
-const LOOKED_AT_MAX: usize = 200;
+/// Descendants that are read at a time. The search goes beyond that only while all are waiting for
+/// a person, so polling a large fan-out that makes progress stays cheap.
+const SEARCH_PAGE: usize = 200;
 
 /// Lists a step's child tasks and their results, in the order of their items.
 #[utoipa::path(get, path = paths::CHILDREN, tag = "steps",
@@ -120,39 +123,64 @@ pub(crate) async fn find_blocked_children(
     Ok(())
 }
 
-/// Looks at the tasks below a step, and at those below them, as far as they are few.
-async fn look_below(
+/// Searches the open descendants of a step for those that need a person.
+pub(crate) async fn look_below(
     engine: &Engine,
     task: &TaskId,
     step: &StepId,
 ) -> Result<BlockedChildren, EngineError> {
-    let (mut found, mut moves, mut looked_at) = (BlockedChildren::default(), false, 0);
-    let mut open = VecDeque::from([(task.clone(), step.clone())]);
-    while let Some((parent, step)) = open.pop_front() {
-        let room = LOOKED_AT_MAX - looked_at;
-        let places = engine.open_children(&parent, &step, 0, room + 1).await?;
-        if places.len() > room {
-            moves = true; // too many to say so of each
-            break;
-        }
-        looked_at += places.len();
+    let (mut found, mut moves, mut read) = (BlockedChildren::default(), false, 0);
+    let mut open = VecDeque::from([(task.clone(), step.clone(), 0)]);
+    while let Some((parent, step, from)) = open.pop_front().filter(|_| !moves || read < SEARCH_PAGE)
+    {
+        let places = engine.open_children(&parent, &step, from, SEARCH_PAGE).await?;
+        read += places.len();
         let tasks: Vec<TaskId> = places.iter().map(|place| place.task(&parent)).collect();
-        let headers = headers(engine, tasks.iter().cloned()).await?;
-        for (child, header) in tasks.into_iter().zip(headers) {
-            let Some(header) = header.filter(|header| !header.state.is_final()) else {
-                moves = true; // it is about to be created, or to be noted
-                continue;
-            };
-            if header.task_holds > 0 || (header.active == 0 && header.blocked > 0) {
-                found.tasks.push(child);
-                continue;
+        let held = held_tasks(engine, &tasks).await?;
+        moves |= held.len() < tasks.len() || (from == 0 && tasks.is_empty());
+        open.extend(places.get(SEARCH_PAGE - 1).map(|last| (parent, step, last.index + 1)));
+        for child in held {
+            let (records, header) = (&child.records, &child.records.header);
+            let (mut needs_person, mut progresses) = (header.task_holds > 0, header.active > 0);
+            for live in &child.active_steps {
+                let hold = present::step::open_hold(&header.phase, live.step_group, &live.state);
+                let Some(hold) = hold else { continue };
+                match hold.reason {
+                    HoldReason::Task if header.task_holds == 0 => {
+                        open.push_back((records.task.clone(), live.step.clone(), 0));
+                    }
+                    reason if reason.needs_person() => needs_person = true,
+                    _ => progresses = true,
+                }
+                if matches!(hold.reason, HoldReason::Approval | HoldReason::Input)
+                    && found.questions.len() < SEARCH_PAGE
+                {
+                    let (step, state, hold) = (live.step.clone(), live.state.clone(), hold.clone());
+                    found.questions.push(ChildQuestion {
+                        records: records.clone(),
+                        step,
+                        state,
+                        hold,
+                    });
+                }
             }
-            let below = engine.steps_with_children(&child).await?;
-            let waits_for_tasks = header.active == 0 && header.waiting as usize == below.len();
-            moves |= !waits_for_tasks || below.is_empty();
-            open.extend(below.into_iter().map(|step| (child.clone(), step)));
+            progresses |= !needs_person && header.phase != Phase::Main;
+            moves |= progresses && header.task_holds == 0;
+            found.tasks.extend(needs_person.then(|| records.task.clone()));
         }
     }
     found.is_stuck = !moves && !found.tasks.is_empty();
     Ok(found)
+}
+
+/// Summarizes those of some tasks that are open and have a hold.
+async fn held_tasks(engine: &Engine, tasks: &[TaskId]) -> Result<Vec<TaskSummary>, EngineError> {
+    let is_held = |it: &Header| !it.state.is_final() && it.task_holds + it.waiting + it.blocked > 0;
+    let all = tasks.iter().zip(headers(engine, tasks.iter().cloned()).await?);
+    let held = all.filter(|(_, header)| header.as_ref().is_some_and(is_held));
+    let wants: Vec<_> = held.map(|(task, _)| (task.clone(), TASK_RECORD_KEYS.to_vec())).collect();
+    let found = task_records::read_records(engine, &wants).await?.into_iter().zip(wants);
+    let bases =
+        found.filter_map(|(mut it, (task, _))| task_records::take_task_records(task, &mut it));
+    task_summary::summarize_tasks(engine, bases.collect()).await
 }

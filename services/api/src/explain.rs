@@ -39,6 +39,9 @@ pub(crate) async fn explain(
 ) -> Result<Json<TaskExplanation>, ApiError> {
     let mut summary = task_summary::summarize_task(api.engine(), on.records).await?;
     children::find_blocked_children(api.engine(), &mut summary).await?;
+    if summary.records.header.is_child {
+        summary.ancestor_leases = api.engine().ancestor_leases(&summary.records.task).await?;
+    }
     let definitions = definitions(&api, &summary).await?;
     let artifacts = artifacts::all(&api, &summary.records).await?;
     let pending = first_pending(&api, &summary).await?;
@@ -50,7 +53,11 @@ pub(crate) async fn explain(
     let outside = task_effects::explained_effects(&api, &summary.records, summary.now).await?;
     let staged_among = pending.len().min(STAGED_AMONG_MAX);
     let staged = steps_with_effects(&api, &summary, &pending[..staged_among]).await?;
-    let questions = open_questions(&api, &summary, &definitions).await?;
+    let mut questions = open_questions(&api, &summary, &definitions).await?;
+    for (step, below) in summary.blocked_children.iter().take(QUESTIONS_MAX) {
+        let asked = questions::read_below(&api, &on.caller, summary.now, below).await?;
+        questions.extend(asked.map(|asked| Question { step: step.to_string(), ..asked }));
+    }
     let stopping = stop_status(&api, &summary).await?;
     let task = &summary.records.task;
     let mut found = task_records::read_task_records(api.engine(), task, vec![Key::Forks]).await?;

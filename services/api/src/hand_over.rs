@@ -48,6 +48,10 @@ pub(crate) async fn hand_over(
     let (Ok(header), Ok(owner)) = (header, owner) else {
         return Err(ApiError::internal(&"a hand-over gave no records"));
     };
+    if header.cascade.is_some() {
+        // The new owner expects access to the child tasks as soon as this returns.
+        api.engine().cascade(&records.task).await?;
+    }
     Ok(Json(HandOverResponse {
         id: records.task.to_string(),
         owner: owner.owner.to_string(),

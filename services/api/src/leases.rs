@@ -70,7 +70,7 @@ pub(crate) async fn change(
     };
     let ceiling = (*caller.identity.ceiling).clone();
     let wanted = LeaseRequest { action, terms, ceiling, reason: request.reason };
-    let command = Command::ChangeLease(Box::new(wanted));
+    let command = Command::ChangeLease(Box::new(wanted)).within(&caller.identity.ceiling);
     let actor = caller.principal().clone();
     api.engine().execute(&records.task, command, actor, Vec::new()).await?;
     read(&api, &records.task).await

@@ -223,9 +223,10 @@ impl From<CommandRejection> for ApiError {
             CommandRejection::StopPlanOutdated | CommandRejection::RewindNotConfirmed(_) => {
                 ProblemKind::PlanMoved
             }
-            CommandRejection::NotAsked(_) | CommandRejection::Forbidden(_) => {
-                ProblemKind::Forbidden
-            }
+            CommandRejection::BudgetExhausted(_) => ProblemKind::LimitReached,
+            CommandRejection::BeyondCeiling(_)
+            | CommandRejection::NotAsked(_)
+            | CommandRejection::Forbidden(_) => ProblemKind::Forbidden,
         };
         Self::new(kind, detail)
     }

@@ -21,9 +21,9 @@ use crate::extract::{self, PathParams};
 use crate::held_tasks::is_for;
 use crate::problems::ApiError;
 use crate::task_filter::TaskFilter;
-use crate::task_records::{self, TaskRecords, TaskSummary};
+use crate::task_records::{self, BlockedChildren, TaskRecords, TaskSummary};
 use crate::text::plain;
-use crate::{Api, held_tasks, present};
+use crate::{Api, children, held_tasks, present};
 
 /// Returns a step's pending request for approval or input.
 #[utoipa::path(get, path = paths::QUESTION, tag = "answers",
@@ -34,7 +34,7 @@ use crate::{Api, held_tasks, present};
     responses((status = 200, body = Question, description = "The request and its digest")))]
 pub(crate) async fn question_of_step(
     State(api): State<Api>,
-    AuthorizedTask { records, .. }: AuthorizedTask<required::View>,
+    AuthorizedTask { records, caller, .. }: AuthorizedTask<required::View>,
     place: PathParams,
 ) -> Result<Json<Question>, ApiError> {
     let step = place.step()?;
@@ -47,12 +47,33 @@ pub(crate) async fn question_of_step(
         Some(Record::Step(state)) => state,
         _ => StepState::pending(0),
     };
-    let asked = read(&api, &records, now, (&definition, &state)).await?;
+    let asked = match read(&api, &records, now, (&definition, &state)).await? {
+        None if state.children.is_some() => {
+            let below = children::look_below(api.engine(), &records.task, &step).await?;
+            read_below(&api, &caller, now, &below).await?
+        }
+        own => own,
+    };
     let nothing = || {
         let detail = format!("step `{step}` asks nobody now");
         ApiError::new(ProblemKind::NotApplicable, detail)
     };
     Ok(Json(asked.ok_or_else(nothing)?))
+}
+
+/// Reads the first question of a step's descendants that the caller may see.
+pub(crate) async fn read_below(
+    api: &Api,
+    caller: &Caller,
+    now: Time,
+    below: &BlockedChildren,
+) -> Result<Option<Question>, ApiError> {
+    let Some(first) = below.questions.iter().find(|it| caller.may_see(&it.records.meta)) else {
+        return Ok(None);
+    };
+    let definition =
+        task_records::definition(api.engine(), &first.records.task, &first.step).await?;
+    read(api, &first.records, now, (&definition, &first.state)).await
 }
 
 /// Reads what a held step asks; `None` if it asks nothing.

@@ -6,7 +6,7 @@ use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use standfast_domain::decide::{Command, RewindRequest as Rewind};
 use standfast_domain::error::CommandRejection;
-use standfast_domain::ids::{Principal, StepId, TaskId};
+use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::record::Key;
 use standfast_domain::rewind_plan as domain;
 use standfast_engine::{EngineError, ExecutionResult};
@@ -59,7 +59,7 @@ async fn planned(
     request: RewindRequest,
 ) -> Result<Json<RewindPlan>, ApiError> {
     let wanted = Rewind { digest: None, ..rewind_request::read(api, of, request).await? };
-    match run(api, &of.task, wanted, caller.principal().clone()).await {
+    match run(api, &of.task, wanted, caller).await {
         // Without a digest nothing is done: the plan is the refusal.
         Err(EngineError::Refused(CommandRejection::RewindNotConfirmed(plan))) => {
             Ok(Json(view(*plan)))
@@ -85,7 +85,7 @@ pub(crate) async fn execute(
         return Err(bad_parameter("/digest", message));
     }
     let wanted = rewind_request::read(&api, &records, request).await?;
-    let done = run(&api, &records.task, wanted, caller.principal().clone()).await;
+    let done = run(&api, &records.task, wanted, &caller).await;
     let done = done.map_err(|error| refusal(&records, error))?;
     let Ok(header) = done.records.header() else {
         return Err(ApiError::internal(&"a rewind gave no header"));
@@ -102,10 +102,10 @@ pub(crate) async fn run(
     api: &Api,
     task: &TaskId,
     wanted: Rewind,
-    actor: Principal,
+    caller: &Caller,
 ) -> Result<ExecutionResult, EngineError> {
-    let command = Command::Rewind(Box::new(wanted));
-    api.engine().execute(task, command, actor, vec![Key::Header]).await
+    let command = Command::Rewind(Box::new(wanted)).within(&caller.identity.ceiling);
+    api.engine().execute(task, command, caller.principal().clone(), vec![Key::Header]).await
 }
 
 fn refusal(of: &TaskRecords, error: EngineError) -> ApiError {

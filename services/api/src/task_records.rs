@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use standfast_domain::commit::Scope;
+use standfast_domain::hold::Hold;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::lease::LeaseState;
 use standfast_domain::record::{
@@ -59,6 +60,17 @@ pub(crate) struct BlockedChildren {
     pub tasks: Vec<TaskId>,
     /// True if none of the others moves by itself.
     pub is_stuck: bool,
+    /// The first pending requests for approval or input among them.
+    pub questions: Vec<ChildQuestion>,
+}
+
+/// A step of a descendant task that waits for approval or input.
+#[derive(Clone, Debug)]
+pub(crate) struct ChildQuestion {
+    pub records: TaskRecords,
+    pub step: StepId,
+    pub state: StepState,
+    pub hold: Hold,
 }
 
 /// A task and all its steps that are at work or held.
@@ -80,6 +92,8 @@ pub(crate) struct TaskSummary {
     pub names_read: u64,
     /// What it may do, if it has a lease.
     pub lease: Option<LeaseState>,
+    /// The leases of ancestors that apply to it, if they were read.
+    pub ancestor_leases: Vec<LeaseState>,
 }
 
 /// Reads records of several tasks. The records of one task are read at one moment if they are
@@ -222,6 +236,7 @@ impl TaskSummary {
             waiting_for: None,
             names_read: 0,
             lease: None,
+            ancestor_leases: Vec::new(),
         }
     }
 }

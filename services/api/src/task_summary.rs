@@ -74,6 +74,7 @@ pub(crate) async fn summarize_tasks(
         waiting_for: None,
         names_read: 0,
         lease: None,
+        ancestor_leases: Vec::new(),
     };
     let mut summaries: Vec<TaskSummary> = bases.into_iter().map(start).collect();
     let mut chunk = 0;

@@ -34,6 +34,14 @@ pub fn is_counted(meter: &str) -> bool {
     COUNTED.contains(&meter)
 }
 
+/// Returns an error message if a name differs from a standard meter only in case or separator. It
+/// would be taken for a custom meter that nothing reports, and so limit nothing.
+pub fn misspelled_meter(name: &str) -> Option<String> {
+    let meant = name.to_ascii_lowercase().replace('-', "_");
+    let is_standard = is_counted(&meant) || [USD, "tokens", "calls"].contains(&meant.as_str());
+    (is_standard && meant != name).then(|| format!("unknown meter `{name}`; write `{meant}`"))
+}
+
 /// Amounts by what they are of, in millionths; what is not there is zero.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]

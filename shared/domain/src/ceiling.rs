@@ -9,7 +9,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::amounts::{parse_amount, show_amount};
+use crate::amounts::{misspelled_meter, parse_amount, show_amount};
 use crate::ids::{HandlerName, Meter, NameError, Principal, Queue};
 use crate::lease::Lease;
 use crate::plan::{EffectClass, Fault, Plan, StepPlan, UndoPlan, Uses, nested_plans};
@@ -253,6 +253,37 @@ impl Ceiling {
         faults
     }
 
+    /// Returns true if it restricts handlers, queues or effect classes.
+    pub fn restricts_tools(&self) -> bool {
+        self.handlers.is_some() || self.queues.is_some() || self.effects.is_some()
+    }
+
+    /// Describes a forbidden handler, queue or effect class in a step or its child plans.
+    pub fn tool_violation(&self, step: &StepPlan) -> Option<String> {
+        let Self { handlers, queues, effects, .. } = self.clone();
+        let tools = Self { handlers, queues, effects, ..Self::default() };
+        let faults = tools.step_violations(std::slice::from_ref(step), "");
+        faults.into_iter().next().map(|fault| fault.message)
+    }
+
+    /// Describes how a change to a lease allows something new that the ceiling forbids.
+    pub fn widening_violation(&self, before: &Lease, after: &Lease) -> Option<String> {
+        after.beyond(before)?;
+        let mut faults = self.lease_violations(after);
+        if let (Some(before), Some(after)) = (&before.effects, &after.effects) {
+            let added = after.difference(before).filter(|class| **class != EffectClass::None);
+            let check = |class| disallowed("effect class", class, &self.effects, "/lease/effects");
+            faults.extend(added.filter_map(check));
+        }
+        if let (Some(before), Some(after)) = (&before.tools, &after.tools)
+            && after.adds_beyond(before, self.handlers.as_ref(), self.queues.as_ref())
+        {
+            let message = "you may only add handlers and queues that your ceiling allows";
+            faults.push(fault("/lease/tools", message));
+        }
+        faults.first().map(|fault| format!("{}: {}", fault.pointer, fault.message))
+    }
+
     /// Says where a plan goes beyond it, but for the plans that its steps run.
     fn own_violations(&self, plan: &Plan, base: &str) -> Vec<Fault> {
         let mut faults = Vec::new();
@@ -297,6 +328,9 @@ impl Ceiling {
                 fault(pointer, format!("expected at most {NAMES_MAX} names, found {found}"))
             })
             .collect();
+        faults.extend(self.lease.limits.keys().filter_map(|meter| {
+            Some(fault(format!("/lease/limits/{meter}"), misspelled_meter(meter.as_str())?))
+        }));
         if self.limits.max_attempts == Some(0) {
             faults.push(fault("/limits/max_attempts", "expected at least 1, found 0"));
         }
@@ -309,6 +343,23 @@ impl Ceiling {
         let plans = nested_plans(steps, base).into_iter();
         faults.extend(plans.flat_map(|(at, plan)| self.own_violations(plan, &at)));
         faults
+    }
+
+    /// Finds child plans of added steps that name an owner who is neither allowed nor already one
+    /// of the task's `people`.
+    pub fn owner_violations(
+        &self,
+        steps: &[StepPlan],
+        base: &str,
+        people: &BTreeSet<Principal>,
+    ) -> Vec<Fault> {
+        let Some(allowed) = &self.owners else { return Vec::new() };
+        let check = |(at, plan): (String, &Plan)| {
+            let owner = plan.owner.as_ref().filter(|owner| !people.contains(owner))?;
+            let message = format!("you may not name `{owner}` as owner; {}", list(allowed));
+            (!allowed.iter().any(|it| it.matches(owner))).then(|| fault(at + "/owner", message))
+        };
+        nested_plans(steps, base).into_iter().filter_map(check).collect()
     }
 
     fn of_steps(&self, steps: &[StepPlan], base: &str) -> Vec<Fault> {

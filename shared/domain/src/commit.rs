@@ -92,12 +92,14 @@ pub struct Guard {
     pub field: String,
     /// The version that was read; `None` demands that the record is absent.
     pub version: Option<CommitId>,
+    /// With `task`: the record's new content, written atomically with the commit.
+    pub replacement: Option<Vec<u8>>,
 }
 
 impl Guard {
     /// Makes a guard.
     pub fn new(field: impl Into<String>, version: Option<CommitId>) -> Self {
-        Self { task: None, field: field.into(), version }
+        Self { task: None, field: field.into(), version, replacement: None }
     }
 }
 
@@ -180,6 +182,13 @@ impl Commit {
     pub fn remove(mut self, field: impl Into<String>) -> Self {
         self.writes.push((field.into(), None));
         self
+    }
+
+    /// Returns the task, field and content of each record that it writes outside its scope.
+    pub fn replacements(&self) -> impl Iterator<Item = (&TaskId, &str, &[u8])> {
+        self.guards.iter().filter_map(|guard| {
+            Some((guard.task.as_ref()?, guard.field.as_str(), guard.replacement.as_deref()?))
+        })
     }
 
     /// Changes index entries.

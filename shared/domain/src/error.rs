@@ -2,6 +2,7 @@
 
 use crate::hold::{Answer, HoldReason};
 use crate::ids::{Principal, StepId, TaskId};
+use crate::lease::Shortfall;
 use crate::plan::Fault;
 use crate::record::{TaskOutcome, TaskState};
 use crate::rewind_plan::RewindPlan;
@@ -115,6 +116,12 @@ pub enum CommandRejection {
     /// The lease cannot be changed like that.
     #[error("change the lease: {0}")]
     LeaseRefused(String),
+    /// The budget of an ancestor task has no room for an attempt.
+    #[error("reserve from the budget of task {}: {}", .0.budget, .0.message())]
+    BudgetExhausted(Box<Shortfall>),
+    /// The command would cause something that the caller's token does not allow.
+    #[error("change the task: {0}")]
+    BeyondCeiling(String),
     /// The actor is none of those who were asked.
     #[error("take the answer: {0}")]
     NotAsked(String),

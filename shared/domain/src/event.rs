@@ -3,6 +3,7 @@
 mod change;
 mod codec;
 mod parts;
+mod tree;
 
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +28,7 @@ pub use parts::SetResult;
 pub use parts::SettledState;
 pub use parts::StepsRewound;
 pub use parts::{EffectsSuperseded, RepeatDecided, StepsRevised};
+pub use tree::TreeChange;
 
 pub use crate::outcome::ArtifactSummary;
 pub use codec::{StoredEvent, decode_event, encode_event, verify_event};

@@ -19,6 +19,7 @@ mod roots;
 mod signal;
 mod superseded;
 mod timers;
+mod tree;
 
 use crate::error::DecideError;
 use crate::event::{Change, Event};
@@ -122,8 +123,7 @@ fn apply_change(view: &mut View, event: &Event, at: Time) -> Result<(), DecideEr
         Change::InputModified { .. } => ask::input_modified(view, event),
         Change::Escalated { .. } => ask::escalated(view, event),
         Change::StepAnswered { .. } => ask::step_answered(view, event),
-        Change::SignalReceived(_) => signal::received(view, event),
-        Change::SignalTaken { number, .. } => signal::taken(view, *number),
+        Change::SignalReceived(_) | Change::SignalTaken { .. } => signal::changed(view, event),
         Change::RetryScheduled { step, due } => retry_scheduled(view, at, step, *due),
         Change::StepFailed { .. } => attempts::step_failed(view, event),
         Change::RoundOpened { by, round, steps, .. } => round_opened(view, by, *round, steps),
@@ -133,7 +133,8 @@ fn apply_change(view: &mut View, event: &Event, at: Time) -> Result<(), DecideEr
         Change::TaskHeld { hold } => lifecycle::task_held(view, at, hold),
         Change::TaskReleased { reason, by } => lifecycle::task_released(view, at, *reason, by),
         Change::HoldAnswered { .. } => ask::hold_answered(view, event),
-        Change::HandedOver(hand_over) => owner::handed_over(view, hand_over),
+        Change::HandedOver(change) => owner::handed_over(view, change),
+        Change::TreeChanged(change) => tree::changed(view, event, change),
         Change::TaskForked(fork) => inherited::task_forked(view, at, fork),
         Change::TaskAmended(amendment) => amend::amended(view, event, amendment),
         Change::LeaseChanged(change) => lease::changed(view, change),

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{Meter, Principal, StepId};
+use crate::ids::{Meter, Principal, StepId, TaskId};
 use crate::plan::OnExpiry;
 use crate::superseded::SupersededEffect;
 use crate::time::Time;
@@ -414,6 +414,9 @@ pub struct HeldLimit {
     /// The step whose attempt asked for more while it ran.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub asked_by: Option<StepId>,
+    /// The descendant that `asked_by` belongs to; `None` for the task itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub asked_in: Option<TaskId>,
 }
 
 /// Leaves zeros out of what is stored.

@@ -399,7 +399,9 @@ fn timer(
 /// True if a header calls for a follow-up.
 fn needs_follow_up(header: &Header) -> bool {
     let ended = matches!(header.phase, Phase::Ended { .. });
-    header_follow_up(header).is_some() || (ended && header.has_stale_entries)
+    header_follow_up(header).is_some()
+        || (ended && header.has_stale_entries)
+        || header.cascade.is_some()
 }
 
 /// Says when a task's deadline strikes, if it does.
@@ -440,6 +442,9 @@ fn meta_entries(task: &TaskId, meta: &Meta, entries: &mut Vec<IndexEntry>) {
 
 /// A task's owner finds it under its own name; so does who submitted it and owns it no more.
 fn owner_entries(task: &TaskId, owner: &Ownership, entries: &mut Vec<IndexEntry>) {
+    if owner.is_unlisted {
+        return;
+    }
     let member = task_member(owner.created_at, task);
     entries.push((owner_index(&owner.owner), member.clone()));
     if owner.submitted_by != owner.owner {

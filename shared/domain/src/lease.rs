@@ -11,6 +11,7 @@
 //!                          └── end: what was spent moves left, the rest is free again
 //! ```
 
+mod shared;
 mod tools;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,9 +24,10 @@ use crate::amounts::{
 };
 use crate::canonical::digest_hex;
 use crate::effect_class::EffectClass;
-use crate::ids::{Meter, Queue, StepId};
+use crate::ids::{Meter, Queue, StepId, TaskId};
 use crate::time::{Span, Time};
 
+pub use shared::{DeferredStart, DescendantUsage, Shortfall, estimate_advice, is_shared};
 pub use tools::{ToolPattern, ToolSet};
 
 /// Names a call by what is called, and the digest of its input.
@@ -37,7 +39,10 @@ pub fn call_digest(handler: &str, input_sha256: &str) -> String {
 /// Different calls whose repeats are counted at a time: a loop goes through few.
 pub const CALLS_MAX: usize = 100;
 /// Waiting steps that are noted.
-const WAITING_MAX: usize = 100;
+pub const WAITING_MAX: usize = 100;
+/// Steps of descendants that are woken when nothing is running. One may belong to a task that was
+/// paused or stopped in the meantime, and would not wake the next.
+const DESCENDANTS_WOKEN: usize = 2;
 
 /// What a task may do. What it does not speak of, it leaves open.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -165,6 +170,9 @@ pub enum Allowance {
 /// A step that waits for what attempts have reserved.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WaitingStep {
+    /// The descendant that it belongs to; `None` for the task itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub task: Option<TaskId>,
     /// The step.
     pub step: StepId,
     /// Its queue.
@@ -192,7 +200,13 @@ pub struct LeaseState {
     /// Steps that could not start since attempts had reserved the rest, the first first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub waiting: Vec<WaitingStep>,
-    /// What tasks that it runs have reserved.
+    /// The queues of waiting steps that did not fit into `waiting`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub overflow: BTreeSet<Queue>,
+    /// Usage by descendants that share the budget.
+    #[serde(default, skip_serializing_if = "DescendantUsage::is_empty")]
+    pub below: DescendantUsage,
+    /// The fixed shares of child tasks that may outlive the task.
     #[serde(default, skip_serializing_if = "Amounts::is_empty")]
     pub reserved_below: Amounts,
     /// How often steps have made the same call, by its digest.
@@ -261,12 +275,17 @@ impl LeaseState {
 
     /// Says whether an attempt may start now.
     pub fn allowance(&self, need: &Need) -> Allowance {
+        self.allowance_of(need, |_| true)
+    }
+
+    /// Like [`Self::allowance`], considering only some meters.
+    pub fn allowance_of(&self, need: &Need, applies: impl Fn(&str) -> bool) -> Allowance {
         let mut reserved = Amounts::default();
-        for (meter, limit) in &self.terms.limits {
+        for (meter, limit) in self.terms.limits.iter().filter(|it| applies(it.0.as_str())) {
             let Some((bound, asks)) = limit.bound() else { continue };
             let name = meter.as_str();
-            let spent = self.spent.get(name);
-            let taken = spent + self.reserved.get(name) + self.reserved_below.get(name);
+            let spent = self.total_spent(name);
+            let taken = spent + self.total_reserved(name);
             let exceeded = |needed| {
                 let (meter, limit) = (meter.clone(), *limit);
                 Allowance::Exceeded(Box::new(Excess { meter, limit, asks, spent, needed }))
@@ -304,8 +323,8 @@ impl LeaseState {
     pub fn left(&self, meter: &Meter, limit: &Limit) -> Option<(u64, Excess)> {
         let (bound, asks) = limit.bound()?;
         let name = meter.as_str();
-        let spent = self.spent.get(name);
-        let taken = spent + self.reserved.get(name) + self.reserved_below.get(name);
+        let spent = self.total_spent(name);
+        let taken = spent + self.total_reserved(name);
         let (meter, limit, needed) = (meter.clone(), *limit, taken);
         Some((bound.saturating_sub(taken), Excess { meter, limit, asks, spent, needed }))
     }
@@ -349,18 +368,39 @@ impl LeaseState {
         }
     }
 
-    /// Notes that a step waits. Beyond some, the sweep of what is ready finds them.
+    /// Adds a step to the waiting list, or remembers its queue if the list is full.
     pub fn wait(&mut self, waiting: WaitingStep) {
-        self.waiting.retain(|other| other.step != waiting.step);
+        if self.waiting.contains(&waiting) {
+            return;
+        }
+        self.stop_waiting(waiting.task.as_ref(), &waiting.step);
         if self.waiting.len() < WAITING_MAX {
             self.waiting.push(waiting);
+        } else if self.overflow.len() < WAITING_MAX {
+            self.overflow.insert(waiting.queue);
         }
     }
 
-    /// Lets the next step that waits try again. Each that starts lets another one try.
+    /// Removes a step from the waiting list.
+    pub fn stop_waiting(&mut self, task: Option<&TaskId>, step: &StepId) {
+        self.waiting.retain(|other| (other.task.as_ref(), &other.step) != (task, step));
+    }
+
+    /// Lets the next step that waits try again. Each that starts lets another one try. Clearing
+    /// `overflow` makes the engine wake the ready steps of those queues.
     pub fn wake_next(&mut self) {
-        if !self.waiting.is_empty() {
-            self.waiting.remove(0);
+        let limits = self.terms.limits.iter();
+        let reserved = limits.filter(|(meter, _)| self.total_reserved(meter.as_str()) > 0);
+        let most = match reserved.filter_map(|(meter, it)| Some(self.left(meter, it)?.0)).min() {
+            Some(0) => return, // the attempt that frees some of it wakes the next
+            Some(_) => 1,
+            None => DESCENDANTS_WOKEN,
+        };
+        let below = self.waiting.iter().take(most).filter(|it| it.task.is_some());
+        let count = below.count().max(1).min(self.waiting.len());
+        self.waiting.drain(..count);
+        if self.waiting.is_empty() {
+            self.overflow.clear();
         }
     }
 

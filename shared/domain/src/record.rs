@@ -16,6 +16,7 @@ mod outgoing;
 mod revision;
 mod signal;
 mod step;
+mod tree;
 
 pub use ask::AskState;
 pub use ask::{ApprovalGuard, AskedAt, Renewal, Vote};
@@ -83,6 +84,7 @@ pub use step::RoundResult;
 pub use step::SkipReason;
 pub use step::StepState;
 pub use step::StepStatus;
+pub use tree::Cascade;
 
 pub use crate::outcome::NotAppliedReason;
 pub use crate::outcome::Payload;
@@ -109,8 +111,8 @@ pub const FORK_FORMAT: u32 = 6;
 /// The format of task results, literal input and error details. An older program would evaluate
 /// literal input and drop the rest.
 pub const RESULTS_FORMAT: u32 = 7;
-/// The format of approval guards, withdrawn steps and superseded effects. An older program would
-/// run steps without approval and repeat effects.
+/// The format of approval guards, withdrawn steps, superseded effects and shared budgets. An older
+/// program would run steps without approval, repeat effects and exceed limits.
 pub const GUARDS_FORMAT: u32 = 8;
 /// Dependents kept within a step's definition; more stand in chunks of this size, so that no
 /// commit over them grows beyond a batch.

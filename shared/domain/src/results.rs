@@ -90,6 +90,7 @@ fn is_failure(hold: &Hold) -> bool {
         | HoldReason::WorkerDied
         | HoldReason::Verification
         | HoldReason::UncertainEffect
+        | HoldReason::EffectChanged
         | HoldReason::UndoFailed => true,
         HoldReason::Timer
         | HoldReason::Task
@@ -98,7 +99,6 @@ fn is_failure(hold: &Hold) -> bool {
         | HoldReason::Signal
         | HoldReason::Taken
         | HoldReason::Paused
-        | HoldReason::EffectChanged
         | HoldReason::Lease
         | HoldReason::Limit
         | HoldReason::LeaseExpired => false,

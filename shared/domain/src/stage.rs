@@ -122,13 +122,23 @@ fn guards(view: &View, events: &[Event], relied: &[Key], logged: bool) -> Vec<Gu
     if relies || view.has_changed(&Key::Lease) {
         keys.push(Key::Lease);
     }
+    keys.extend(view.shared_keys());
+    keys.extend(view.changes().map(|it| it.0).filter(|key| key.other_task().is_some()).cloned());
     keys.sort();
     keys.dedup();
     let guard = |key: &Key| Guard {
         task: key.other_task().cloned(),
+        replacement: replacement(view, key),
         ..Guard::new(key.field(), view.version(key))
     };
     keys.iter().map(guard).collect()
+}
+
+/// Encodes a record of another task, if the batch has changed it.
+fn replacement(view: &View, key: &Key) -> Option<Vec<u8>> {
+    key.other_task()?;
+    let (_, before, now) = view.changes().find(|(changed, ..)| *changed == key)?;
+    now.filter(|_| before != now).map(Record::encode)
 }
 
 /// Names what the commit of a change guards besides the header. Of a submission, what was written
@@ -137,7 +147,7 @@ fn guards(view: &View, events: &[Event], relied: &[Key], logged: bool) -> Vec<Gu
 fn add_guarded_keys(view: &View, change: &Change, keys: &mut Vec<Key>) {
     match change {
         Change::StepClaimed { step, .. } => keys.extend(claim_guards(view, step)),
-        Change::TaskSubmitted { .. } => keys.extend(prewrite(view).chain(gates_above(view))),
+        Change::TaskSubmitted { .. } | Change::TreeChanged(_) => keys.extend(task_guards(view)),
         Change::EffectIntended { step, .. } => keys.extend(gates_above_step(view, step)),
         Change::ClaimRenewed(renewal) => keys.extend([Key::Gate, Key::Claim(renewal.step.clone())]),
         Change::AttemptFailed { step, .. }
@@ -223,6 +233,10 @@ fn prewrite(view: &View) -> impl Iterator<Item = Key> {
     view.version(&Key::Prewrite).map(|_| Key::Prewrite).into_iter()
 }
 
+fn task_guards(view: &View) -> impl Iterator<Item = Key> {
+    prewrite(view).chain(gates_above(view).filter(|key| view.knows(key)))
+}
+
 fn known_claim(view: &View, step: &StepId) -> Option<Key> {
     Some(Key::Claim(step.clone())).filter(|claim| view.knows(claim))
 }
@@ -270,7 +284,8 @@ fn append(
 }
 
 fn writes(changes: &[RecordChange<'_>]) -> Vec<(String, Option<Vec<u8>>)> {
-    changes.iter().map(|(key, _, now)| (key.field(), now.map(Record::encode))).collect()
+    let own = changes.iter().filter(|(key, ..)| key.other_task().is_none());
+    own.map(|(key, _, now)| (key.field(), now.map(Record::encode))).collect()
 }
 
 fn index_changes(view: &View, changes: &[RecordChange<'_>]) -> Vec<IndexChange> {
@@ -278,7 +293,7 @@ fn index_changes(view: &View, changes: &[RecordChange<'_>]) -> Vec<IndexChange> 
     let (mut removed, mut added) = (Vec::new(), Vec::new());
     let (is_reopened, goes_on) = (is_reopened(changes), goes_on_rewinding(changes));
     for &(key, before, now) in changes {
-        if has_same_entries(before, now) {
+        if has_same_entries(before, now) || key.other_task().is_some() {
             continue;
         }
         let stood = before.filter(|_| !(is_reopened && matches!(key, Key::Step(_))));
@@ -433,21 +448,20 @@ fn epoch(view: &View) -> Result<u32, DecideError> {
 
 /// Names the steps that have waited for what attempts had reserved, and may try again.
 fn waited(task: &TaskId, changes: &[RecordChange<'_>]) -> Vec<Wake> {
-    let leases = changes.iter().filter_map(|change| match change {
-        (Key::Lease, Some(Record::Lease(before)), Some(Record::Lease(now))) => Some((before, now)),
-        _ => None,
-    });
-    let gone = leases.flat_map(|(before, now)| {
-        before.waiting.iter().filter(|one| !now.waiting.iter().any(|left| left.step == one.step))
-    });
-    gone.map(|one| Wake {
-        queue: one.queue.clone(),
-        task: task.clone(),
-        step: one.step.clone(),
-        epoch: 0,
-        attempt: one.attempt,
-    })
-    .collect()
+    let mut wakes = Vec::new();
+    for change in changes {
+        let (key, Some(Record::Lease(before)), Some(Record::Lease(now))) = change else { continue };
+        let budget = key.other_task().unwrap_or(task);
+        let gone = before.waiting.iter().filter(|one| !now.waiting.contains(one));
+        wakes.extend(gone.map(|one| Wake {
+            queue: one.queue.clone(),
+            task: one.task.as_ref().unwrap_or(budget).clone(),
+            step: one.step.clone(),
+            epoch: 0,
+            attempt: one.attempt,
+        }));
+    }
+    wakes
 }
 
 /// Names the steps that became ready for an attempt that could not start before.

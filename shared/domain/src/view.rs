@@ -1,6 +1,7 @@
 //! What is known of one task at one header version: records that were loaded (missing means
 //! unknown, `None` means absent), changed in place while a batch of commands is decided.
 
+mod ancestors;
 mod follow_up;
 mod inherited;
 mod slots;
@@ -345,6 +346,9 @@ impl View {
                 Some(Record::Gate(gate)) => gate.clone(),
                 _ => Gate::default(),
             };
+            if gate.left_tree {
+                gates.clear();
+            }
             if !gate.closed || parent.is_stopped_by(task) {
                 gates.push((task.clone(), gate));
             }

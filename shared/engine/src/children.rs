@@ -10,12 +10,15 @@
 //! child's id follows from its place, and its place ends once.
 
 mod below;
+mod budget;
+mod cascade;
 mod creation;
 mod drivers;
 mod notices;
 mod parting;
 mod predecessors;
 mod results;
+mod undo;
 
 use standfast_domain::commit::IndexScope;
 use standfast_domain::decide::{ChildrenCommand, Command};

@@ -249,7 +249,12 @@ impl ClaimService {
         let step = at.step.clone();
         let wants = vec![Key::Gate, Key::Claim(step.clone()), Key::Definition(step.clone())];
         let command = Command::ReserveCost { at, cost: cost.clone() };
-        let done = self.engine.execute(task, command, actor, wants).await?;
+        let done = match self.engine.execute(task, command, actor, wants).await {
+            Err(EngineError::Refused(CommandRejection::BudgetExhausted(shortfall))) => {
+                return Ok(Err(shortfall.message()));
+            }
+            other => other?,
+        };
         let view = done.records;
         let claim = view.claim(&step).map_err(view_error)?;
         let told = claim.and_then(|claim| claim.cost.as_ref());

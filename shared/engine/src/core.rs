@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use standfast_domain::commit::{Commit, CommitId, CommitResult, StoredRecord};
-use standfast_domain::ids::{StepId, TaskId};
+use standfast_domain::decide::TreeCommand;
+use standfast_domain::ids::{Queue, StepId, TaskId};
 use standfast_domain::results::may_have_result;
 use standfast_domain::stage::{CancelNotice, Wake};
 use standfast_domain::time::Time;
@@ -52,6 +53,10 @@ pub(crate) enum DeferredWork {
     MoveAllChildren(TaskId),
     /// Take in what children have told a task.
     TakeNotices(TaskId),
+    /// Wake steps that wait for a task's budget and did not fit into its waiting list.
+    WakeOverflow(TaskId, Queue),
+    /// Send a command to another task of the tree.
+    Tell(TaskId, TreeCommand),
 }
 
 /// Counts since the process started, for metrics.

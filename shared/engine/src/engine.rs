@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, Weak};
 
 use standfast_domain::batch::ChainedClaim;
 use standfast_domain::decide::{Command, Submission};
+use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{Principal, TaskId};
 use standfast_domain::record::Key;
 use standfast_domain::time::Time;
@@ -84,7 +85,12 @@ impl Engine {
         actor: Principal,
         wants: Vec<Key>,
     ) -> Result<ExecutionResult, EngineError> {
-        self.execute_with_chained_claim(task, command, actor, wants, None).await
+        match self.execute_with_chained_claim(task, command, actor, wants, None).await {
+            Err(EngineError::Refused(CommandRejection::BudgetExhausted(shortfall))) => {
+                Err(Box::pin(self.report_shortfall(shortfall)).await)
+            }
+            result => result,
+        }
     }
 
     /// Carries out a command, and claims a step that it releases for a worker who stays.

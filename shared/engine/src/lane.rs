@@ -16,7 +16,9 @@
 //! change one task.
 
 mod crash_points;
+mod follow_ups;
 mod replies;
+mod shared_leases;
 mod view_cache;
 
 use std::collections::HashMap;
@@ -32,9 +34,8 @@ use standfast_domain::batch::{
 use standfast_domain::commit::{Scope, StoredRecord};
 use standfast_domain::decide::Command;
 use standfast_domain::error::DecideError;
-use standfast_domain::event::{Change, Event};
 use standfast_domain::ids::{Principal, StepId, TaskId};
-use standfast_domain::record::{Key, ParentLink, Phase, Record};
+use standfast_domain::record::{Key, Record};
 use standfast_domain::stage::StagedCommit;
 use standfast_domain::time::Time;
 use standfast_domain::view::{FollowUp, View};
@@ -42,6 +43,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use self::crash_points::{CommitStage, crash_points};
 use self::replies::{fail, reload_batch, reply, shrink_batch};
+use self::shared_leases::PendingLeases;
 use self::view_cache::{LARGE_BYTES_MAX, ViewCache, large_record_bytes};
 use crate::EngineError;
 use crate::core::{DeferredWork, EngineCore};
@@ -261,22 +263,29 @@ impl Lane {
     async fn decide_all(&mut self, batches: Vec<TaskBatch>) -> Vec<(TaskBatch, Box<DecidedBatch>)> {
         let mut ready = Vec::with_capacity(batches.len());
         let mut open = batches;
+        let mut pending = PendingLeases::default();
         while !open.is_empty() {
             let mut missing = Vec::new();
-            let mut decided = Vec::with_capacity(open.len());
-            for mut batch in open {
-                match self.decide_one(&mut batch) {
-                    Ok(one) => decided.push((batch, one)),
-                    Err(error) => missing.extend(reload_batch(batch, error)),
+            for group in shared_leases::groups(open) {
+                let mut decided = Vec::with_capacity(group.len());
+                for mut batch in group {
+                    pending.apply_to(&mut batch.view);
+                    match self.decide_one(&mut batch) {
+                        Ok(one) => decided.push((batch, one)),
+                        Err(error) => missing.extend(reload_batch(batch, error)),
+                    }
                 }
-            }
-            for (mut batch, mut decided) in decided {
-                let staged = decided.stage(&mut batch.view, self.core.commit_id());
-                match staged.map(|()| decided.excess_reason(&mut batch.view, BATCH_MAX)) {
-                    Ok(Some(excess)) => missing.extend(shrink_batch(batch, excess)),
-                    Ok(None) if decided.staged.is_some() => ready.push((batch, decided)),
-                    Ok(None) => self.answer(&mut batch, decided),
-                    Err(error) => missing.extend(reload_batch(batch, error)),
+                for (mut batch, mut decided) in decided {
+                    let staged = decided.stage(&mut batch.view, self.core.commit_id());
+                    match staged.map(|()| decided.excess_reason(&mut batch.view, BATCH_MAX)) {
+                        Ok(Some(excess)) => missing.extend(shrink_batch(batch, excess)),
+                        Ok(None) if let Some(staged) = &decided.staged => {
+                            pending.record(&batch.view, staged.commit.id);
+                            ready.push((batch, decided));
+                        }
+                        Ok(None) => self.answer(&mut batch, decided),
+                        Err(error) => missing.extend(reload_batch(batch, error)),
+                    }
                 }
             }
             open = self.load(missing).await;
@@ -433,6 +442,7 @@ impl Lane {
             }
             crash_points(&batch, CommitStage::Stored);
             if let Some(staged) = staged {
+                shared_leases::wake_overflow(&self.core, &batch.view);
                 batch.view.commit_applied(staged.commit.id);
                 load_returned_records(
                     &mut batch,
@@ -454,8 +464,7 @@ impl Lane {
             batch.contention.record_commit();
             batch.loads = 0;
             self.core.notify_committed(&batch.view);
-            self.settle_later(&batch);
-            self.move_family_later(&batch, &decided.events);
+            follow_ups::defer(&self.core, &batch.view, &decided.events);
             self.core.statistics.count(&batch.view, &decided.events, now);
             if decided.hold_released {
                 self.core.defer(DeferredWork::WakeReadySteps(batch.task.clone()));
@@ -506,46 +515,12 @@ impl Lane {
         None
     }
 
-    /// Goes on with a task that is ending, outside of the lane: it needs to know the claims.
-    fn settle_later(&self, batch: &TaskBatch) {
-        let Ok(header) = batch.view.header() else { return };
-        let closing = matches!(header.phase, Phase::Closing { .. });
-        if closing || (header.state.is_final() && header.has_stale_entries) {
-            self.core.defer(DeferredWork::Continue(batch.task.clone()));
-        }
-    }
-
-    /// Goes on with the children of a task, and with its parent, as far as these events call for
-    /// that: it takes other tasks' lanes.
-    fn move_family_later(&self, batch: &TaskBatch, events: &[Event]) {
-        let task = || batch.task.clone();
-        for event in events {
-            match &event.change {
-                Change::ChildrenPlanned { step, .. }
-                | Change::ChildrenRestarted { step, .. }
-                | Change::ChildrenLeft { step, .. }
-                | Change::ChildrenEnded { step, reached: true, .. } => {
-                    self.core.defer(DeferredWork::MoveChildren(task(), step.clone()));
-                }
-                Change::StopStrengthened { .. } => {
-                    self.core.defer(DeferredWork::MoveAllChildren(task()));
-                }
-                Change::TaskEnded { .. } => {
-                    let link = batch.view.meta().ok().and_then(|meta| meta.parent.as_ref());
-                    if let Some(parent) = link.map(ParentLink::parent) {
-                        self.core.defer(DeferredWork::TakeNotices(parent.clone()));
-                    }
-                }
-                _ => {}
-            }
-        }
-    }
-
     /// Answers all commands of a batch and keeps its view.
     fn answer(&mut self, batch: &mut TaskBatch, decided: Box<DecidedBatch>) {
         reply(batch, decided);
         let ended = batch.view.header().is_ok_and(|header| header.state.is_final());
         if !ended {
+            shared_leases::forget(&mut batch.view);
             let none = Box::new(View::new(batch.task.clone()));
             let view = std::mem::replace(&mut batch.view, none);
             self.views.insert(view, batch.contention, batch.large_bytes);

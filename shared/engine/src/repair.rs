@@ -204,6 +204,7 @@ impl Repair<'_> {
             reserved: Amounts::default(),
             cost: None,
             is_over_limit: false,
+            reserved_above: Default::default(),
         })
     }
 

@@ -66,20 +66,24 @@ impl Engine {
         task: &TaskId,
         modes: &[StopMode],
     ) -> Result<Vec<StopPlanSnapshot>, EngineError> {
-        let read = |view: &View| -> Result<Vec<StopPlanSnapshot>, DecideError> {
-            let plans = stop_plan::plans(view, modes)?.into_iter();
-            Ok(plans.map(|(plan, basis)| StopPlanSnapshot { plan, basis }).collect())
-        };
-        let (mut plans, of_one_moment) = self.read_consistent(task, read).await?;
-        if !of_one_moment {
-            plans.iter_mut().for_each(|planned| planned.basis = None);
+        let read = |view: &View| Ok((stop_plan::plans(view, modes)?, view.header()?.clone()));
+        let ((own, header), of_one_moment) = self.read_consistent(task, read).await?;
+        let (children, mut plans) = (self.effects_below(task, &header).await?, Vec::new());
+        for (mut plan, basis) in own {
+            plan.add_children(task, &children);
+            let with_digest = |basis| StopPlanBasis { digest: plan.digest.clone(), ..basis };
+            let basis = basis.filter(|_| of_one_moment).map(with_digest);
+            plans.push(StopPlanSnapshot { plan, basis });
         }
         Ok(plans)
     }
 
     /// Says what a stop came to, so far.
     pub async fn settlement(&self, task: &TaskId) -> Result<Settlement, EngineError> {
-        Ok(self.read_consistent(task, stop_plan::settlement).await?.0)
+        let read = |view: &View| Ok((stop_plan::settlement(view)?, view.header()?.clone()));
+        let ((mut settlement, header), _) = self.read_consistent(task, read).await?;
+        settlement.add_children(&self.effects_below(task, &header).await?);
+        Ok(settlement)
     }
 
     /// Stops a task, or strengthens its stop, if its plan is still the one with this digest. What
@@ -126,7 +130,7 @@ impl Engine {
     }
 
     /// Computes over all records that are asked for; says whether they are of one moment.
-    async fn read_consistent<T>(
+    pub(crate) async fn read_consistent<T>(
         &self,
         task: &TaskId,
         compute: impl Fn(&View) -> Result<T, DecideError>,

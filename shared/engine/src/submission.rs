@@ -193,6 +193,7 @@ pub fn prepare_added_steps(
     }
     check.children(&mut steps, "/then", &mut faults);
     faults.extend(of.ceiling.step_violations(&steps, "/then"));
+    faults.extend(of.ceiling.owner_violations(&steps, "/then", &of.people));
     if faults.is_empty() {
         return Ok((steps, additions));
     }
@@ -247,8 +248,12 @@ pub fn checkable_input<'a>(input: &'a Value, literal: &LiteralInput) -> Cow<'a, 
 
 /// Lets people approve the steps whose effects the plan has approved, whatever the steps say.
 fn add_approvals(steps: &mut [StepPlan], approve: &BTreeSet<EffectClass>) {
-    for step in steps.iter_mut().filter(|step| approve.contains(&step.effect_class())) {
-        step.approval.get_or_insert_default();
+    for step in steps {
+        if let Uses::Task(children) = &mut step.uses {
+            children.plan.approve.extend(approve);
+        } else if approve.contains(&step.effect_class()) {
+            step.approval.get_or_insert_default();
+        }
     }
 }
 
@@ -278,11 +283,6 @@ impl PlanChecker<'_> {
         for (steps, base) in [&mut plan.steps, &mut plan.finally].into_iter().zip(&lists) {
             self.effects(steps, base, faults);
             add_approvals(steps, &plan.approve);
-            for step in steps.iter_mut() {
-                if let Uses::Task(children) = &mut step.uses {
-                    children.plan.approve.extend(&plan.approve);
-                }
-            }
             self.children(steps, base, faults);
         }
         self.complete_when(plan, format!("{base}/complete_when"), faults);

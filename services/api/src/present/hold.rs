@@ -113,6 +113,24 @@ pub(crate) fn add_blocked_children(view: &mut HoldView, found: &BlockedChildren)
     }
 }
 
+/// Shows the first pending question of a step's descendants as a hold of that step.
+pub(crate) fn child_question(
+    step: &StepId,
+    now: Time,
+    found: &BlockedChildren,
+) -> Option<HoldView> {
+    let first = found.questions.first()?;
+    let mut view = view(&first.records, now, Some(&first.step), &first.hold);
+    let more = if found.questions.len() > 1 { " (`standfast inbox` lists more)" } else { "" };
+    view.message =
+        format!("in child task {}/{}{more}: {}", first.records.task, first.step, view.message);
+    view.step = Some(step.to_string());
+    // Sent to the parent's step, these would apply to that step instead of the child's.
+    view.answers
+        .retain(|it| !matches!(Answer::parse(&it.answer), Some(Answer::Skip | Answer::Stop)));
+    Some(view)
+}
+
 /// Shows the answers to a hold.
 pub(crate) fn answers(base: &TaskRecords, step: Option<&StepId>, hold: &Hold) -> Vec<AnswerView> {
     let effect = hold.effect.as_ref().map(|effect| effect.name.as_str());
@@ -216,7 +234,11 @@ mod tests {
         let some = ChildrenState { completed: 4, cancelled: 1, ..ChildrenState::new(9) };
         add_children_counts(&mut view, &some);
         assert_eq!(view.message, "waits for the 9 tasks that it runs: 4 completed, 1 stopped");
-        let found = BlockedChildren { tasks: vec![base.task.clone()], is_stuck: true };
+        let found = BlockedChildren {
+            tasks: vec![base.task.clone()],
+            is_stuck: true,
+            questions: Vec::new(),
+        };
         add_blocked_children(&mut view, &found);
         assert!(
             view.message.ends_with(&format!("needs a person: standfast explain {}", base.task))

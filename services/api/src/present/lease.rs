@@ -9,10 +9,13 @@ use standfast_protocol::leases::{LeaseView, LimitView};
 
 /// Shows what a task may do, and what it has spent.
 pub(crate) fn view(task: &TaskId, header: &Header, lease: Option<&LeaseState>) -> LeaseView {
-    let spent = match lease {
+    let mut spent = match lease {
         Some(lease) => lease.spent.with_usd(header.cost_usd_micros),
         None => Amounts::of(ATTEMPTS, header.attempts * ONE).with_usd(header.cost_usd_micros),
     };
+    if let Some(lease) = lease {
+        spent.add(&lease.below.spent);
+    }
     let terms = lease.map(|lease| &lease.terms);
     LeaseView {
         task: task.to_string(),
@@ -32,12 +35,11 @@ pub(crate) fn view(task: &TaskId, header: &Header, lease: Option<&LeaseState>) -
 
 /// Shows the limits of a lease.
 pub(crate) fn limits(lease: &LeaseState) -> Vec<LimitView> {
-    let each = lease.terms.limits.iter();
+    let each = lease.terms.limits.iter().filter(|(_, it)| it.limit.or(it.ask).is_some());
     each.map(|(meter, limit)| LimitView {
         meter: meter.to_string(),
-        spent_micros: lease.spent.get(meter.as_str()),
-        reserved_micros: lease.reserved.get(meter.as_str())
-            + lease.reserved_below.get(meter.as_str()),
+        spent_micros: lease.total_spent(meter.as_str()),
+        reserved_micros: lease.total_reserved(meter.as_str()),
         ask_micros: limit.ask,
         limit_micros: limit.limit,
         then: match limit.then.unwrap_or_default() {

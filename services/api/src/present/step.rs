@@ -280,6 +280,7 @@ pub(crate) mod tests {
             reserved: Default::default(),
             cost: None,
             is_over_limit: false,
+            reserved_above: Default::default(),
         }
     }
 

@@ -135,7 +135,9 @@ pub(crate) fn holds(summary: &TaskSummary) -> Vec<standfast_protocol::holds::Hol
         }
         Some(view)
     });
-    own.chain(of_steps).collect()
+    let below = summary.blocked_children.iter();
+    let below = below.filter_map(|(step, found)| hold::child_question(step, summary.now, found));
+    own.chain(of_steps).chain(below).collect()
 }
 
 /// Counts steps by where they stand; the counts add up.

@@ -5,6 +5,7 @@ use standfast_domain::json::{JsonLimits, read};
 use standfast_protocol::holds::AnswerResponse;
 use standfast_protocol::questions::{AnswerBody, Question};
 
+use super::approve::find_question;
 use crate::confirm;
 use crate::connect::{IfMissing, ServerArgs, connect};
 use crate::exit::Exit;
@@ -67,14 +68,17 @@ pub async fn execute(args: AnswerArgs) -> Result<Exit, CliError> {
         digest: args.digest,
     };
     let names_what = matches!(&*request.answer, "approve" | "modify");
-    if let (Some(step), None, true) = (step, &request.digest, names_what) {
-        let question = connection.client.question(task, step).await?;
+    let (mut task, mut step) = (task.to_owned(), step.map(str::to_owned));
+    if names_what && request.digest.is_none() {
+        let question =
+            find_question(&connection.client, &args.held, &args.server, &request.answer).await?;
         if !confirm(&question, &request.answer)? {
             return Ok(Exit::Completed);
         }
         request.digest = Some(question.digest);
+        (task, step) = (question.task, Some(question.step));
     }
-    let answered = connection.client.respond(task, step, &request).await?;
+    let answered = connection.client.respond(&task, step.as_deref(), &request).await?;
     let works = connection.embedded.is_none();
     connection.close().await;
     print_answered(&answered, args.json, works, &args.server)

@@ -1,5 +1,7 @@
 //! `standfast approve` and `standfast reject`: answer a pending approval.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
 use standfast_domain::hold::HoldReason;
 use standfast_protocol::children::ChildQuery;
@@ -91,7 +93,7 @@ async fn decide(
 ) -> Result<Exit, CliError> {
     let connection = connect(&args.server, IfMissing::Refuse).await?;
     let client = &connection.client;
-    let question = find_question(client, &args, answer).await?;
+    let question = find_question(client, &args.target, &args.server, answer).await?;
     let card = questions::lines(&question, &OutputStyle::for_stdout());
     card.iter().for_each(|line| output::note(line));
     let (answer, digest) = (answer.to_owned(), digest(&question)?);
@@ -102,17 +104,25 @@ async fn decide(
     print_answered(&answered, args.json, has_workers, &args.server)
 }
 
-async fn find_question(
+/// Finds the pending approval that `TASK[/STEP]` means, which may be in a child task.
+pub(super) async fn find_question(
     client: &Client,
-    args: &DecisionArgs,
+    target: &str,
+    server: &ServerArgs,
     answer: &str,
 ) -> Result<Question, CliError> {
-    let (task, step) = split(&args.target);
-    if let Some(step) = step.filter(|step| !step.is_empty()) {
-        return Ok(client.question(task, step).await?);
+    let (task, step) = split(target);
+    let step = step.filter(|step| !step.is_empty());
+    let mut roots = vec![task.to_owned()];
+    if let Some(step) = step {
+        let question = client.question(task, step).await?;
+        if question.task == task {
+            return Ok(question);
+        }
+        roots = open_children(client, task, step).await?;
     }
-    let server = args.server.arguments();
-    match &pending_approvals(client, task).await?[..] {
+    let server = server.arguments();
+    match &pending_approvals(client, roots).await?[..] {
         [(task, step)] => Ok(client.question(task, step).await?),
         [] => Err(CliError::new(format!("task {task} has no pending approval"))
             .and(format!("see: standfast explain {task}{server}"))),
@@ -125,11 +135,17 @@ async fn find_question(
     }
 }
 
-/// Returns the task and step of the pending approvals in a task and its child tasks.
-async fn pending_approvals(client: &Client, root: &str) -> Result<Vec<(String, String)>, CliError> {
-    let (mut unread, mut found) = (vec![root.to_owned()], Vec::new());
+/// Returns the task and step of the pending approvals in some tasks and their descendants.
+async fn pending_approvals(
+    client: &Client,
+    mut unread: Vec<String>,
+) -> Result<Vec<(String, String)>, CliError> {
+    let mut found = Vec::new();
     while let Some(task) = unread.pop().filter(|_| found.len() < CANDIDATES_MAX) {
-        for hold in client.get(&task).await?.holds {
+        // A second hold of a step repeats a child task's question, which is found there.
+        let (mut holds, mut steps) = (client.get(&task).await?.holds, BTreeSet::new());
+        holds.retain(|hold| steps.insert(hold.step.clone()));
+        for hold in holds {
             match (HoldReason::parse(&hold.reason), hold.step) {
                 (Some(HoldReason::Approval), Some(step)) => found.push((task.clone(), step)),
                 (Some(HoldReason::Task), Some(step)) => {

@@ -115,7 +115,8 @@ fn check_plan(submitted: SubmissionInput, announced: &BTreeSet<String>) -> Check
     let is_new = |found: &Fault| !broken.contains(&part(found));
     faults.extend(analysis.faults.into_iter().filter(is_new));
     sort(&mut faults);
-    let warnings = analysis.warnings.into_iter().filter(is_new).collect();
+    let warnings =
+        analysis.warnings.into_iter().chain(plan.budget_warnings()).filter(is_new).collect();
     CheckedPlan { plan, faults, warnings }
 }
 
@@ -217,6 +218,29 @@ mod tests {
         let places = ["/undo/with/command/1"];
         step_has(&json!({"undo": undo, "effect": effect}), &[], &places);
         step_has(&json!({"undo": undo}), &[], &["/undo", places[0]]);
+    }
+
+    #[test]
+    fn steps_that_a_budget_serializes_are_reported() {
+        let open = json!({"uses": "llm"});
+        let warnings = |steps: &[Value]| {
+            let plan = json!({"kind": "k", "lease": {"limits": {"usd": 1}}, "steps": steps});
+            let (by, body) = (Principal::local(), plan);
+            let input = SubmissionInput { body, plan_dir: None, by, key: None, traceparent: None };
+            let checked = check_plan(input, &["llm".to_owned()].into());
+            assert_eq!(checked.faults, []);
+            checked.warnings.into_iter().map(|it| it.pointer).collect::<Vec<_>>()
+        };
+        assert_eq!(warnings(&[exec("a", &open), exec("b", &open)]), ["/steps/0/cost"]);
+        let free = json!({"uses": "llm", "cost": {"estimate": {"usd": 0}}});
+        assert!(warnings(&[exec("a", &free), exec("b", &free)]).is_empty());
+        let later = json!({"uses": "llm", "needs": ["a"]});
+        assert!(warnings(&[exec("a", &open), exec("b", &later)]).is_empty());
+        let child = json!({"kind": "c", "steps": [exec("a", &open)]});
+        let mut fan = json!({"id": "f", "uses": "task", "with": {"each": [1, 2], "plan": child}});
+        assert_eq!(warnings(&[fan.clone()]), ["/steps/0/with/plan/steps/0/cost"]);
+        fan["with"]["plan"]["lease"] = json!({"limits": {"usd": 0.5}});
+        assert!(warnings(&[fan]).is_empty());
     }
 
     #[test]

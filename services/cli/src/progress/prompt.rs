@@ -44,7 +44,7 @@ pub async fn answer_questions(
         let Ok(question) = client.question(&task.id, step).await else { continue };
         if prompts.unattended && question.unattended {
             let yes = answer("approve", &question, None);
-            client.respond(&task.id, Some(step), &yes).await?;
+            client.respond(&question.task, Some(&question.step), &yes).await?;
             answered = true;
         } else if prompts.person {
             answered |= put(client, &question, screen, look).await?;

@@ -1,5 +1,4 @@
-//! What a person is asked, as a card: everything that an answer is about, and what the plan does
-//! not say of it.
+//! Shows a request for approval or input as a card.
 
 use serde_json::Value;
 use standfast_protocol::questions::Question;
@@ -10,8 +9,6 @@ use crate::text;
 
 /// Columns of a line's name.
 const NAME_WIDTH: usize = 14;
-/// What stands where the plan says nothing.
-const NOT_STATED: &str = "not stated";
 /// Hex digits of a digest that are shown: as many as an answer may give.
 const DIGEST_CHARS: usize = 16;
 
@@ -21,7 +18,7 @@ pub fn lines(question: &Question, look: &OutputStyle) -> Vec<String> {
     let class = asked.effect.as_ref().map_or("", |effect| effect["class"].as_str().unwrap_or(""));
     let class =
         if class.is_empty() { String::new() } else { format!(" · {}", text::plain(class)) };
-    let verb = if question.reason == "input" { "Input" } else { "Approve?" };
+    let verb = if question.reason == "input" { "Input" } else { "Approval" };
     let head = format!("┌ {verb}  {}{class}", text::plain(&question.step));
     let mut rows = vec![
         ("What", stated(&card["says"])),
@@ -44,6 +41,10 @@ pub fn lines(question: &Question, look: &OutputStyle) -> Vec<String> {
         let changed = format!("{} has changed the input after this was written", text::plain(who));
         rows.push(("Note", changed));
     }
+    rows.push(("Asked again", stated(&card["reason"])));
+    for (name, digest) in card["artifacts"].as_object().into_iter().flatten() {
+        rows.push(("Artifact", format!("{} {:.12}", text::plain(name), stated(digest))));
+    }
     let input = text::plain(&asked.input.to_string());
     rows.push(match question.reason.as_str() {
         "input" => ("Answer", input),
@@ -61,7 +62,7 @@ pub fn lines(question: &Question, look: &OutputStyle) -> Vec<String> {
         rows.push(("Expires", format!("{}, then: {}", when(at, look), text::plain(then))));
     }
     let mut lines = vec![look.paint(Tone::Warning, &head)];
-    for (name, value) in rows {
+    for (name, value) in rows.into_iter().filter(|(_, value)| !value.is_empty()) {
         let line = format!("│ {name:NAME_WIDTH$}{value}");
         let wrapped = text::wrap(&line, look.width, 2 + NAME_WIDTH).into_iter().enumerate();
         lines.extend(wrapped.map(|(at, part)| match at {
@@ -78,18 +79,17 @@ pub fn short_digest(question: &Question) -> &str {
 }
 
 fn stated(value: &Value) -> String {
-    value.as_str().map_or_else(|| NOT_STATED.to_owned(), text::plain)
+    value.as_str().map(text::plain).unwrap_or_default()
 }
 
 fn evidence(value: &Value) -> String {
     let each = value.as_array().map(Vec::as_slice).unwrap_or_default().iter().map(stated);
-    let all: Vec<String> = each.collect();
-    if all.is_empty() { NOT_STATED.to_owned() } else { all.join(" · ") }
+    each.collect::<Vec<_>>().join(" · ")
 }
 
 fn consequences(value: &Value) -> String {
-    let part = |name| format!("{name}: {}", stated(&value[name]));
-    ["money", "data", "reputation"].map(part).join(" · ")
+    let part = |name| Some(format!("{name}: {}", text::plain(value[name].as_str()?)));
+    ["money", "data", "reputation"].into_iter().filter_map(part).collect::<Vec<_>>().join(" · ")
 }
 
 #[cfg(test)]
@@ -101,7 +101,7 @@ mod tests {
     use crate::output::samples::terminal;
 
     #[test]
-    fn a_card_says_what_the_plan_leaves_out() {
+    fn a_card_omits_unstated_lines() {
         let question = Question {
             task: "t07-4k9v2mq8r5x1c".to_owned(),
             step: "publish".to_owned(),

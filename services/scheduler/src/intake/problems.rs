@@ -37,6 +37,8 @@ pub(super) fn refusal_problem(refusal: &CommandRejection) -> IntakeError {
         | CommandRejection::ForkRefused(_)
         | CommandRejection::NothingFailed => ProblemKind::NotApplicable,
         CommandRejection::NotAsked(_) | CommandRejection::Forbidden(_) => ProblemKind::Forbidden,
+        CommandRejection::BudgetExhausted(_) => ProblemKind::LimitReached,
+        CommandRejection::BeyondCeiling(_) => ProblemKind::Forbidden,
         CommandRejection::Fenced { .. } => ProblemKind::Fenced,
         CommandRejection::NotClaimable { .. }
         | CommandRejection::NotStoppable { .. }

@@ -16,6 +16,9 @@ pub(super) fn decide(
 ) -> Result<Decision, DecideError> {
     view.require([Key::Header, Key::Gate, Key::Meta])?;
     let header = view.header()?;
+    if undo::awaited_children(view)?.is_some() {
+        return Ok(Decision::unchanged());
+    }
     match header.phase {
         Phase::Closing { ending } => close(view, claimed, ending, given),
         Phase::Undoing { .. } if header.undo_open == 0 => {

@@ -129,7 +129,7 @@ pub(super) fn release(
         Some(RewoundChildren::Adopted) | None => before.map_or(0, |children| children.completed),
     };
     let again = count.saturating_sub(completed);
-    let share = match lease::share(view, definition, &plan.plan.lease, again, given)? {
+    let share = match lease::share(view, definition, plan, again, given)? {
         Ok(share) => share,
         Err(instead) => return Ok(instead),
     };

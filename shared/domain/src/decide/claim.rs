@@ -97,6 +97,7 @@ pub(super) fn claim(
         reserved: permit.reserved,
         cost: None,
         is_over_limit: false,
+        reserved_above: permit.reserved_above,
     };
     let claimed = Change::StepClaimed { step: step.clone(), claim };
     if header.started {

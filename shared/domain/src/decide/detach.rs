@@ -1,8 +1,8 @@
 //! Lets a task go on without the one whose step runs it. Twice is once.
 
-use super::Decision;
+use super::{Decision, lease};
 use crate::error::{CommandRejection, DecideError};
-use crate::event::Change;
+use crate::event::{Change, TreeChange};
 use crate::record::{Key, Phase};
 use crate::view::View;
 
@@ -15,7 +15,15 @@ pub(super) fn decide(view: &View) -> Result<Decision, DecideError> {
     match header.phase {
         Phase::Ended { .. } => Err(CommandRejection::TaskEnded(header.state).into()),
         Phase::Main | Phase::Closing { .. } | Phase::Undoing { .. } | Phase::Finally { .. } => {
-            Ok(Change::Detached { from: parent.parent().clone() }.into())
+            let mut changes = Vec::from_iter(lease::leave_budgets(view)?);
+            if view.gate()?.paused_by_ancestor {
+                changes.push(Change::TreeChanged(TreeChange::AncestorResumed));
+            }
+            if header.children_open > 0 {
+                changes.push(Change::TreeChanged(TreeChange::LeftTree));
+            }
+            changes.push(Change::Detached { from: parent.parent().clone() });
+            Ok(changes.into())
         }
     }
 }

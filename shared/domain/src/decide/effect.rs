@@ -103,8 +103,8 @@ pub(super) fn intend(
         let class = intent.class;
         return refuse(format!("its submitter's ceiling does not allow effects that are {class}"));
     }
-    let lease = view.lease()?.filter(|_| is_of_plan);
-    if let Some(what) = lease.and_then(|lease| lease.terms.effect_violation(intent.class)) {
+    let leases = lease::leases_of_step(view, definition)?;
+    if let Some(what) = leases.iter().find_map(|it| it.1.terms.effect_violation(intent.class)) {
         return refuse(format!("it is {what}"));
     }
     let sha256 = match &intent.request {

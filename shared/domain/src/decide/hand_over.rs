@@ -32,5 +32,12 @@ pub(super) fn decide(
     }
     let reason = reason.as_deref().map(|reason| truncate(reason, stop::NOTE_BYTES_MAX));
     let remembers_owner = owner != view.meta()?.owner;
-    Ok(Change::HandedOver(HandOver { from: owner, remembers_owner, to: to.clone(), reason }).into())
+    Ok(Change::HandedOver(HandOver {
+        from: owner,
+        remembers_owner,
+        with_ancestor: false,
+        to: to.clone(),
+        reason,
+    })
+    .into())
 }

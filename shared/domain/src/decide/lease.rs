@@ -1,17 +1,23 @@
 //! Holds the steps of a plan to its lease: whether an attempt may start, what happens instead, and
 //! how people change what the task may do. What undoes and cleans up is not held to it.
+//!
+//! A step of a child task is held to the leases of its ancestors too, by the same rules.
 
 use std::collections::BTreeMap;
 
 use super::{Decision, DecisionContext, claim, pause, stop};
-use crate::amounts::{ATTEMPTS, Amounts, FAILURES, IDLE_STEPS, ONE, REPEATS, SECONDS};
+use crate::amounts::{ATTEMPTS, Amounts, ONE, SECONDS};
 use crate::ceiling::Ceiling;
 use crate::error::{CommandRejection, DecideError};
 use crate::event::{Change, LeaseChange};
 use crate::hold::{Answer, HeldLimit, Hold, HoldReason};
-use crate::ids::StepId;
-use crate::lease::{Allowance, Excess, Lease, LeaseState, Limit, LimitAction, WaitingStep};
+use crate::ids::{StepId, TaskId};
+use crate::lease::{
+    Allowance, DeferredStart, Excess, Lease, LeaseState, LimitAction, Shortfall, WaitingStep,
+    is_shared,
+};
 use crate::outcome::truncate;
+use crate::plan::{ChildrenPlan, Join};
 use crate::record::{Definition, Key, Phase, StepGroup, StepState, StopMode};
 use crate::time::{Span, Time};
 use crate::view::{Attempt, View};
@@ -45,6 +51,8 @@ pub struct LeaseRequest {
 pub(super) struct StartPermit {
     /// What it reserves.
     pub reserved: Amounts,
+    /// Its reservations in the budgets of ancestors.
+    pub reserved_above: BTreeMap<TaskId, Amounts>,
     /// When it must have ended.
     pub ends_at: Option<Time>,
 }
@@ -56,41 +64,111 @@ pub(super) fn permit_start(
     state: &StepState,
     given: &DecisionContext,
 ) -> Result<Result<StartPermit, Decision>, DecideError> {
-    let Some(lease) = lease_of_step(view, definition)? else {
-        return Ok(Ok(StartPermit::default()));
-    };
-    if lease.terms.ends_at.is_some_and(|at| at <= given.now) {
-        return Ok(Err(Change::TaskHeld { hold: expired_hold(lease, given) }.into()));
+    let (leases, step) = (leases_of_step(view, definition)?, &definition.plan.id);
+    let has_ended = |lease: &LeaseState| lease.terms.ends_at.is_some_and(|at| at <= given.now);
+    if let Some((task, lease)) = leases.iter().find(|(_, lease)| has_ended(lease)) {
+        if *task == view.task() {
+            return Ok(Err(Change::TaskHeld { hold: expired_hold(lease, given) }.into()));
+        }
+        let why = "belongs to a task whose parent's lease has ended";
+        let rejection = CommandRejection::NotClaimable { step: step.clone(), why };
+        return refer_to_ancestor(view, task, rejection).map(Err);
     }
     if let Some(held) = forbidden(view, definition, given)? {
         return Ok(Err(held.into()));
     }
-    let (step, queue) = (definition.plan.id.clone(), definition.plan.queue.clone());
-    Ok(match lease.allowance(&definition.plan.need()) {
-        Allowance::Granted(reserved) => {
-            let seconds = reserved.get(SECONDS);
-            let spent = (seconds > 0).then(|| given.now.after(Span(seconds / 1_000)));
-            let ends_at = lease.terms.ends_at.into_iter().chain(spent).min();
-            Ok(StartPermit { reserved, ends_at })
+    let mut granted = Vec::new();
+    for (budget, lease) in leases {
+        let (budget, task, step) = (budget.clone(), view.task().clone(), step.clone());
+        let applies = |meter: &str| budget == task || is_shared(meter);
+        match lease.allowance_of(&definition.plan.need(), applies) {
+            Allowance::Granted(reserved) => granted.push((budget, lease, reserved)),
+            Allowance::Wait(_) => {
+                let (task, queue) =
+                    ((task != budget).then_some(task), definition.plan.queue.clone());
+                let waiting = WaitingStep { task, step, queue, attempt: state.attempt };
+                return Ok(Err(Change::StartDeferred(DeferredStart { budget, waiting }).into()));
+            }
+            Allowance::Exceeded(excess) => {
+                let shortfall =
+                    Shortfall { budget, task, step, excess: *excess, is_running: false };
+                return exhausted(view, &shortfall, given).map(Err);
+            }
         }
-        Allowance::Wait(_) => {
-            let waiting = WaitingStep { step, queue, attempt: state.attempt };
-            Err(Change::StartDeferred(waiting).into())
-        }
-        Allowance::Exceeded(excess) => {
-            Err(at_limit(view, &excess, excess.message(&does_not_start(&step)), given)?.into())
-        }
-    })
+    }
+    Ok(Ok(permit(view.task(), &granted, given.now)))
 }
 
-/// Gives the lease that a step is held to, if there is one.
-fn lease_of_step<'v>(
+/// Combines the amounts that several leases grant. An attempt without an estimate cannot spend more
+/// than the tightest one allows, so it reserves no more in the others.
+fn permit(task: &TaskId, granted: &[(TaskId, &LeaseState, Amounts)], now: Time) -> StartPermit {
+    let least = |meter: &str| granted.iter().map(|it| it.2.get(meter)).filter(|it| *it > 0).min();
+    let out_of_time = least(SECONDS).map(|micros| now.after(Span(micros / 1_000)));
+    let ends_at = granted.iter().filter_map(|it| it.1.terms.ends_at).chain(out_of_time).min();
+    let mut permit = StartPermit { ends_at, ..StartPermit::default() };
+    for (budget, lease, most) in granted {
+        let mut reserved = Amounts::default();
+        most.iter().for_each(|(meter, most)| reserved.set(meter, least(meter).unwrap_or(most)));
+        if budget == task {
+            permit.reserved = reserved;
+        } else if lease.has_budget() {
+            permit.reserved_above.insert(budget.clone(), reserved);
+        }
+    }
+    permit
+}
+
+/// Rejects a command, leaving the question to the ancestor that owns the lease. An ancestor that is
+/// ending can no longer ask, so the task fails instead of waiting for ever.
+fn refer_to_ancestor(
+    view: &View,
+    ancestor: &TaskId,
+    rejection: CommandRejection,
+) -> Result<Decision, DecideError> {
+    let is_ending =
+        view.leased_ancestors()?.iter().any(|(it, gate)| *it == ancestor && gate.closed);
+    if !is_ending || view.header()?.phase != Phase::Main {
+        return Err(rejection.into());
+    }
+    let reason = format!("the lease of task {ancestor} is used up, and that task is ending");
+    Ok(Change::TaskFailing { reason }.into())
+}
+
+/// Handles an attempt that does not fit into a budget. The task that owns the limit asks once,
+/// however many of its descendants run short.
+pub(super) fn exhausted(
+    view: &View,
+    shortfall: &Shortfall,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let Shortfall { budget, task, step, excess, is_running } = shortfall;
+    if budget != view.task() {
+        let rejection = CommandRejection::BudgetExhausted(Box::new(shortfall.clone()));
+        return refer_to_ancestor(view, budget, rejection);
+    }
+    let limit = view.lease()?.and_then(|lease| lease.terms.limits.get(&excess.meter));
+    let is_held = view.gate()?.holds.iter().any(|hold| hold.reason == HoldReason::Limit);
+    if is_held || limit != Some(&excess.limit) || view.header()?.phase != Phase::Main {
+        return Ok(Decision::unchanged());
+    }
+    let mut changes = at_limit(view, excess, shortfall.message(), given)?;
+    if *is_running
+        && let [Change::TaskHeld { hold: Hold { limit: Some(limit), .. } }] = changes.as_mut_slice()
+    {
+        limit.asked_by = Some(step.clone());
+        limit.asked_in = (task != budget).then(|| task.clone());
+    }
+    Ok(changes.into())
+}
+
+/// Returns all leases that apply to a step, that of its own task first.
+pub(super) fn leases_of_step<'v>(
     view: &'v View,
     definition: &Definition,
-) -> Result<Option<&'v LeaseState>, DecideError> {
+) -> Result<Vec<(&'v TaskId, &'v LeaseState)>, DecideError> {
     match definition.step_group() {
-        StepGroup::Main => view.lease(),
-        StepGroup::Undo | StepGroup::Finally => Ok(None),
+        StepGroup::Main => view.leases(),
+        StepGroup::Undo | StepGroup::Finally => Ok(Vec::new()),
     }
 }
 
@@ -100,8 +178,8 @@ pub(super) fn forbidden(
     definition: &Definition,
     given: &DecisionContext,
 ) -> Result<Option<Change>, DecideError> {
-    let Some(lease) = lease_of_step(view, definition)? else { return Ok(None) };
-    Ok(lease.terms.violation(&definition.plan).map(|what| {
+    let leases = leases_of_step(view, definition)?;
+    Ok(leases.iter().find_map(|(_, lease)| lease.terms.violation(&definition.plan)).map(|what| {
         let hold = Hold::new(HoldReason::Lease, format!("it needs {what}"), given.now);
         Change::StepHeld { step: definition.plan.id.clone(), hold }
     }))
@@ -114,7 +192,7 @@ pub(super) fn repeated_too_often(
     call: &str,
     given: &DecisionContext,
 ) -> Result<Option<Vec<Change>>, DecideError> {
-    let lease = lease_of_step(view, definition)?;
+    let lease = view.lease()?.filter(|_| definition.step_group() == StepGroup::Main);
     let excess = lease.and_then(|lease| lease.repeats_exceeded(call));
     excess.map(|excess| step_at_limit(view, &excess, &definition.plan.id, given)).transpose()
 }
@@ -126,31 +204,40 @@ pub(super) fn reserve(
     cost: &Amounts,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
-    let reserved = &claim::held_claim(view, at)?.reserved;
-    let lease = lease_of_step(view, view.definition(&at.step)?)?;
-    let excess = lease.and_then(|lease| {
+    let (claim, nothing) = (claim::held_claim(view, at)?, Amounts::default());
+    for (budget, lease) in leases_of_step(view, view.definition(&at.step)?)? {
+        let reserved = match budget == view.task() {
+            true => &claim.reserved,
+            false => claim.reserved_above.get(budget).unwrap_or(&nothing),
+        };
         let missing = lease.not_reserved(reserved, cost);
-        missing.iter().find_map(|(meter, more)| lease.excess(meter, more))
-    });
-    let Some(excess) = excess else {
-        return claim::renew(view, at, (None, true, Some(cost.clone())), given);
-    };
-    let is_held = view.gate()?.holds.iter().any(|hold| hold.reason == HoldReason::Limit);
-    if is_held || excess.would_fit(cost.get(excess.meter.as_str())) {
-        return Ok(Decision::unchanged());
+        let Some(excess) = missing.iter().find_map(|(meter, more)| lease.excess(meter, more))
+        else {
+            continue;
+        };
+        if excess.would_fit(cost.get(excess.meter.as_str())) {
+            return Ok(Decision::unchanged());
+        }
+        let (budget, task, step) = (budget.clone(), view.task().clone(), at.step.clone());
+        return exhausted(view, &Shortfall { budget, task, step, excess, is_running: true }, given);
     }
-    let message = excess.message(&format!("step `{}` cannot go on", at.step));
-    let mut changes = at_limit(view, &excess, message, given)?;
-    if let [Change::TaskHeld { hold: Hold { limit: Some(limit), .. } }] = changes.as_mut_slice() {
-        limit.asked_by = Some(at.step.clone());
-    }
-    Ok(changes.into())
+    claim::renew(view, at, (None, true, Some(cost.clone())), given)
 }
 
 /// A step has succeeded without the money that it had asked for: nobody needs to answer.
 pub(super) fn withdraw_question(view: &View, step: &StepId) -> Result<Option<Change>, DecideError> {
-    let is_own =
-        |hold: &Hold| hold.limit.as_ref().is_some_and(|of| of.asked_by.as_ref() == Some(step));
+    withdraw_question_of(view, None, step)
+}
+
+/// Like [`withdraw_question`], for a step that may belong to a descendant.
+pub(super) fn withdraw_question_of(
+    view: &View,
+    task: Option<&TaskId>,
+    step: &StepId,
+) -> Result<Option<Change>, DecideError> {
+    let is_asker =
+        |it: &HeldLimit| it.asked_by.as_ref() == Some(step) && it.asked_in.as_ref() == task;
+    let is_own = |hold: &Hold| hold.limit.as_ref().is_some_and(is_asker);
     let own = view.gate()?.holds.into_iter().find(is_own);
     Ok(own.map(|hold| Change::TaskReleased { reason: hold.reason, by: hold.by }))
 }
@@ -180,7 +267,12 @@ fn at_limit(
     message: String,
     given: &DecisionContext,
 ) -> Result<Vec<Change>, DecideError> {
-    let limit = HeldLimit { meter: excess.meter.clone(), needed: excess.needed, asked_by: None };
+    let limit = HeldLimit {
+        meter: excess.meter.clone(),
+        needed: excess.needed,
+        asked_by: None,
+        asked_in: None,
+    };
     let hold = Hold { limit: Some(limit), ..Hold::new(HoldReason::Limit, message, given.now) };
     Ok(match excess.limit.then.unwrap_or_default() {
         LimitAction::Fail if !excess.asks => vec![Change::TaskFailing { reason: hold.message }],
@@ -215,7 +307,7 @@ pub(super) fn is_over(
     now: Time,
 ) -> Result<bool, DecideError> {
     let ended = |lease: &LeaseState| lease.terms.ends_at.is_some_and(|at| at <= now);
-    let is_over = lease_of_step(view, definition)?.is_some_and(ended);
+    let is_over = leases_of_step(view, definition)?.iter().any(|(_, lease)| ended(lease));
     Ok(is_over && view.header()?.phase == Phase::Main)
 }
 
@@ -231,20 +323,37 @@ pub(super) fn grant(
         Err(CommandRejection::AnswerNotApplicable { answer, why }.into())
     };
     view.require([Key::Meta])?;
-    let Some(lease) = view.lease()? else { return refuse("the task has no lease") };
-    let mut terms = lease.terms.clone();
+    let mut terms = view.lease()?.map(|lease| lease.terms.clone()).unwrap_or_default();
+    let above = view.ancestor_leases()?;
     match (&hold.limit, step) {
         (Some(held), _) => {
             let limit = terms.limits.get(&held.meter).copied().unwrap_or_default();
             terms.limits.insert(held.meter.clone(), limit.granted(held.needed));
         }
-        (None, Some(step)) => terms.allow(&view.definition(step)?.plan),
+        (None, Some(step)) => {
+            let plan = &view.definition(step)?.plan;
+            if let Some((task, _)) = above.iter().find(|it| it.1.terms.violation(plan).is_some()) {
+                return refuse(&format!(
+                    "the lease of parent task {task} does not allow this step; widen it first \
+                     with `standfast lease renew {task}`"
+                ));
+            }
+            terms.allow(plan);
+        }
         (None, None) => terms.ends_at = terms.span.map(|span| given.now.after(span)),
     }
-    if let Some(fault) = view.meta()?.ceiling.lease_violations(&terms).into_iter().next() {
+    // The leases above were checked against the ceiling, and still bound this one.
+    if above.is_empty()
+        && let Some(fault) = view.meta()?.ceiling.lease_violations(&terms).first()
+    {
         return refuse(&fault.message);
     }
-    Ok(Change::LeaseChanged(LeaseChange { terms, reason: None }))
+    changed(view, terms, None)
+}
+
+fn changed(view: &View, terms: Lease, reason: Option<String>) -> Result<Change, DecideError> {
+    let spent_usd_micros = if view.lease()?.is_none() { view.header()?.cost_usd_micros } else { 0 };
+    Ok(Change::LeaseChanged(LeaseChange { terms, spent_usd_micros, reason }))
 }
 
 /// Changes what a task may do. One without a lease gets one.
@@ -262,6 +371,9 @@ pub(super) fn change(
     let mut terms = merged(&current, &wanted.terms, given.now);
     let reason = wanted.reason.as_ref().map(|reason| truncate(reason, stop::NOTE_BYTES_MAX));
     if wanted.action == LeaseAction::Revoke {
+        if !wanted.terms.is_empty() {
+            return refuse("`revoke` takes no terms; use `narrow` to change them".to_owned());
+        }
         if is_over {
             return Ok(Decision::unchanged());
         }
@@ -269,7 +381,7 @@ pub(super) fn change(
         let why = reason.as_ref().map_or_else(String::new, |reason| format!(": {reason}"));
         let message = format!("its lease was revoked by {}{why}", given.actor);
         let hold = Hold::new(HoldReason::LeaseExpired, message, given.now);
-        let changed = Change::LeaseChanged(LeaseChange { terms, reason });
+        let changed = changed(view, terms, reason)?;
         return Ok(vec![changed, Change::TaskHeld { hold }].into());
     }
     if wanted.action == LeaseAction::Narrow
@@ -296,7 +408,7 @@ pub(super) fn change(
     if terms == current && released.is_empty() {
         return Ok(Decision::unchanged());
     }
-    let changed = Change::LeaseChanged(LeaseChange { terms, reason });
+    let changed = changed(view, terms, reason)?;
     Ok(std::iter::once(changed).chain(released).collect::<Vec<_>>().into())
 }
 
@@ -316,61 +428,64 @@ fn merged(current: &Lease, wanted: &Lease, now: Time) -> Lease {
     }
 }
 
-/// Shares out what is left of a task's limits among tasks that a step is about to run.
+/// Sets aside a fixed share of the limits for each child task that may outlive its parent. Other
+/// child tasks draw on the parent's budget directly, and get no share.
 pub(super) fn share(
     view: &View,
     definition: &Definition,
-    own: &Lease,
+    plan: &ChildrenPlan,
     count: u32,
     given: &DecisionContext,
 ) -> Result<Result<Amounts, Decision>, DecideError> {
-    let mut share = Amounts::default();
-    let Some(lease) = lease_of_step(view, definition)? else { return Ok(Ok(share)) };
-    let tasks = u64::from(count.max(1));
-    for (meter, limit) in &lease.terms.limits {
-        let name = meter.as_str();
-        let Some((left, excess)) = lease.left(meter, limit).filter(|_| is_shared(name)) else {
-            continue;
-        };
-        let wanted = own.limits.get(meter).and_then(|limit| limit.limit);
-        let each = wanted.unwrap_or(left / tasks);
-        let each = if name == ATTEMPTS { each / ONE * ONE } else { each };
-        if each == 0 && wanted.is_none() || each.saturating_mul(tasks) > left {
-            let needed = excess.needed + each.max(ONE).saturating_mul(tasks);
-            let excess = Excess { needed, ..excess };
-            let changes = step_at_limit(view, &excess, &definition.plan.id, given)?;
-            return Ok(Err(changes.into()));
+    if !plan.may_outlive_parent() {
+        return Ok(Ok(Amounts::default()));
+    }
+    let (mut share, tasks) = (BTreeMap::new(), u64::from(count.max(1)));
+    for (budget, lease) in leases_of_step(view, definition)? {
+        for (meter, limit) in lease.terms.limits.iter().filter(|it| is_shared(it.0.as_str())) {
+            let Some((left, excess)) = lease.left(meter, limit) else { continue };
+            let unit = if meter.as_str() == ATTEMPTS { ONE } else { 1 };
+            let most = left / tasks / unit * unit;
+            let wanted = plan.plan.lease.limits.get(meter).and_then(|limit| limit.limit);
+            if budget == view.task() && wanted.map_or(most == 0, |wanted| wanted > most) {
+                let needed = excess.needed + wanted.unwrap_or(0).max(ONE).saturating_mul(tasks);
+                let excess = Excess { needed, ..excess };
+                return Ok(Err(step_at_limit(view, &excess, &definition.plan.id, given)?.into()));
+            }
+            let each = share.entry(meter.clone()).or_insert(wanted.unwrap_or(most));
+            *each = most.min(*each);
         }
-        share.set(name, each);
     }
-    Ok(Ok(share))
+    Ok(Ok(share.into_iter().collect()))
 }
 
-/// True for what tasks spend from the limits of the task that runs them; the others count within
-/// one task.
-fn is_shared(meter: &str) -> bool {
-    ![FAILURES, REPEATS, IDLE_STEPS].contains(&meter)
+/// Returns the lease of a step's child tasks, and their `ParentLink::leases_from`.
+pub fn child_lease(
+    parent: &View,
+    plan: &ChildrenPlan,
+    share: &Amounts,
+) -> Result<(Lease, Option<u32>), DecideError> {
+    let share = (plan.join == Join::None || !share.is_empty()).then_some(share);
+    let above = parent.leases()?.into_iter();
+    let lease = above.fold(plan.plan.lease.clone(), |own, it| own.within(&it.1.terms, share));
+    let first = match &parent.meta()?.parent {
+        Some(link) if parent.header()?.is_child => {
+            link.leases_from.or(u32::try_from(link.ancestors.len()).ok())
+        }
+        _ => Some(0),
+    };
+    Ok((lease, first.filter(|_| share.is_none())))
 }
 
-/// Makes the lease of a task that a step runs: within that of the task above it.
-pub fn child_lease(above: &Lease, own: &Lease, share: &Amounts) -> Lease {
-    let mut limits: BTreeMap<_, Limit> = own.limits.clone();
-    for (meter, limit) in &above.limits {
-        let most = match is_shared(meter.as_str()) {
-            true => share.get(meter.as_str()),
-            false => limit.limit.unwrap_or(u64::MAX),
-        };
-        let own = limits.entry(meter.clone()).or_insert(Limit { ask: None, ..*limit });
-        let limit = own.limit.map_or(most, |limit| limit.min(most));
-        *own = Limit { limit: Some(limit), grants: limit, ..*own };
+/// Limits a task that leaves a shared budget to the amounts it has already drawn.
+pub(super) fn leave_budgets(view: &View) -> Result<Option<Change>, DecideError> {
+    let above = view.ancestor_leases()?;
+    if above.is_empty() || view.header()?.phase != Phase::Main {
+        return Ok(None);
     }
-    let tools = match (&own.tools, &above.tools) {
-        (Some(own), Some(above)) => Some(own.within(above)),
-        (own, above) => own.clone().or_else(|| above.clone()),
-    };
-    let effects = match (&own.effects, &above.effects) {
-        (Some(own), Some(above)) => Some(own.intersection(above).copied().collect()),
-        (own, above) => own.clone().or_else(|| above.clone()),
-    };
-    Lease { span: own.span, ends_at: above.ends_at, tools, effects, limits }
+    let own = view.lease()?.cloned().unwrap_or_default();
+    let meters = own.terms.limits.keys();
+    let drawn = meters.map(|meter| (meter.clone(), own.total_spent(meter.as_str()))).collect();
+    let terms = above.iter().fold(own.terms, |own, it| own.within(&it.1.terms, Some(&drawn)));
+    changed(view, terms, Some("detached from its parent's budget".to_owned())).map(Some)
 }

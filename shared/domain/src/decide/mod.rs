@@ -24,6 +24,7 @@ mod pause;
 mod redo;
 mod release;
 mod repeated_steps;
+mod restricted;
 mod results;
 mod rewind;
 mod rewind_parts;
@@ -38,6 +39,7 @@ mod submit;
 mod superseded;
 mod take;
 mod timer;
+mod tree;
 mod undo;
 mod verify;
 
@@ -45,6 +47,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::amounts::Amounts;
+use crate::ceiling::Ceiling;
 use crate::error::DecideError;
 use crate::event::Change;
 use crate::hold::Answer;
@@ -78,7 +81,8 @@ pub use rewound_tasks::TasksSelection;
 pub use signal::{Signal, awaited};
 pub use submit::{Submission, is_written_at_creation, prewrite_record};
 pub use timer::TimerKind;
-pub use undo::UNDO_ALLOWANCE;
+pub use tree::TreeCommand;
+pub use undo::{UNDO_ALLOWANCE, awaited_children};
 
 /// What is asked for.
 #[derive(Clone, Debug, PartialEq)]
@@ -305,6 +309,26 @@ pub enum Command {
     Detach,
     /// Note that index entries of an ended task are gone.
     IndexEntriesCleared,
+    /// Carry a change from one task of a tree to another.
+    Tree(TreeCommand),
+    /// Execute a command on behalf of a caller whose token has a ceiling.
+    Restricted {
+        /// The ceiling.
+        ceiling: Arc<Ceiling>,
+        /// The command.
+        command: Box<Command>,
+    },
+}
+
+impl Command {
+    /// Subjects the command to a caller's ceiling.
+    #[must_use]
+    pub fn within(self, ceiling: &Arc<Ceiling>) -> Self {
+        match ceiling.is_unlimited() {
+            true => self,
+            false => Self::Restricted { ceiling: ceiling.clone(), command: Box::new(self) },
+        }
+    }
 }
 
 /// What a decision takes from outside.
@@ -355,6 +379,7 @@ pub fn guarded_keys(command: &Command) -> Vec<Key> {
         Command::StopAsPlanned { basis, .. } => {
             basis.claims.iter().map(|(step, _)| Key::Claim(step.clone())).collect()
         }
+        Command::Restricted { command, .. } => guarded_keys(command),
         _ => Vec::new(),
     }
 }
@@ -377,6 +402,7 @@ pub fn prefetch_keys(command: &Command) -> Vec<Key> {
         | Command::Pause { .. }
         | Command::Resume { .. }
         | Command::ChangeLease(_)
+        | Command::Tree(_)
         | Command::IndexEntriesCleared
         | Command::GoOnRewinding
         | Command::Rewind(_) => {}
@@ -388,6 +414,7 @@ pub fn prefetch_keys(command: &Command) -> Vec<Key> {
         Command::Amend(_) => keys = vec![Key::Header, Key::Owner, Key::Meta],
         Command::NoteFork { .. } => keys = vec![Key::Header, Key::Forks],
         Command::RequestResult(_) => keys = vec![Key::Header, Key::ResultQueues],
+        Command::Restricted { command, .. } => keys = prefetch_keys(command),
         Command::Detach => keys = vec![Key::Header, Key::Meta, Key::Owner],
         Command::ReleaseStep { step, .. }
         | Command::NotifyDependents { step }
@@ -441,6 +468,18 @@ pub fn decide(
     command: &Command,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
+    let decision = decide_command(view, command, given)?;
+    if let Command::Restricted { ceiling, .. } = command {
+        restricted::check(view, ceiling, &decision)?;
+    }
+    tree::with_cascade(view, decision)
+}
+
+fn decide_command(
+    view: &View,
+    command: &Command,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
     match command {
         Command::Submit(submission) => submit::decide(view, submission, given),
         Command::OpenRoots => release::open_roots(view),
@@ -453,14 +492,9 @@ pub fn decide(
         Command::AdvanceEnding { claimed } => advance::decide(view, claimed, given),
         Command::Children { step, command } => children::decide(view, step, command, given),
         Command::ClaimStep { step, attempt, worker, length, handlers, request } => {
-            let params = claim::ClaimParams {
-                step,
-                attempt: *attempt,
-                worker,
-                length: *length,
-                handlers: handlers.as_deref(),
-                request: request.as_ref(),
-            };
+            let (attempt, length) = (*attempt, *length);
+            let (handlers, request) = (handlers.as_deref(), request.as_ref());
+            let params = claim::ClaimParams { step, attempt, worker, length, handlers, request };
             claim::claim(view, &params, given)
         }
         Command::RenewClaim { at, details, alive, cost } => {
@@ -506,6 +540,8 @@ pub fn decide(
         Command::NoteFork { task, checkpoint } => inherit::note_fork(view, task, *checkpoint),
         Command::RequestResult(queue) => results::request(view, queue),
         Command::Detach => detach::decide(view),
+        Command::Tree(command) => tree::decide(view, command, given),
+        Command::Restricted { command, .. } => decide_command(view, command, given),
         Command::IndexEntriesCleared => index_entries_cleared(view),
     }
 }

@@ -1,7 +1,7 @@
 //! What a due timer does. A timer that is early, late or spent does nothing.
 
 use super::release::ReadyReason;
-use super::{Decision, DecisionContext, ask, end_attempt, lease, release, stop};
+use super::{Decision, DecisionContext, ask, end_attempt, lease, release, stop, tree};
 use crate::error::DecideError;
 use crate::event::Change;
 use crate::hold::{Hold, HoldReason};
@@ -71,6 +71,12 @@ pub(super) fn fire(
     (kind, why): (TimerKind, Option<&str>),
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
+    // The cascade of an ancestor's pause may not have arrived yet. The timer stays due.
+    if kind != TimerKind::Lease
+        && let Some(change) = tree::follow_pause(view, given)?
+    {
+        return Ok(change.into());
+    }
     match (step, kind) {
         (Some(step), TimerKind::Queue) => queue_timed_out(view, step, why, given),
         (Some(step), _) => fire_step(view, step, kind, given),

@@ -75,6 +75,28 @@ pub(super) fn next_undo(
     Ok(Some(Decision { changes, payloads }))
 }
 
+/// Returns a time if the stop must first undo the child tasks of all steps that settled after it.
+/// That is when the task's own next effect was confirmed, so the tree is undone in reverse order.
+pub fn awaited_children(view: &View) -> Result<Option<Time>, DecideError> {
+    let header = view.header()?;
+    let is_next = match header.phase {
+        Phase::Closing { .. } => header.children_open == 0,
+        Phase::Undoing { .. } => header.undo_open == 0,
+        Phase::Main | Phase::Finally { .. } | Phase::Ended { .. } => false,
+    };
+    if header.children == 0
+        || !is_next
+        || view.gate()?.stop.is_none_or(|it| it.mode != StopMode::Undo)
+    {
+        return Ok(None);
+    }
+    let next = match next_confirmation(view, header.undo_top)? {
+        Some(number) => view.confirmation(number)?.at,
+        None => Time(0),
+    };
+    Ok(header.children_undone_after.is_none_or(|done| done > next).then_some(next))
+}
+
 /// Finds the last confirmation that no rewind has undone, or tried to, from this number on.
 fn next_confirmation(view: &View, mut number: u32) -> Result<Option<u32>, DecideError> {
     while number > 0 {

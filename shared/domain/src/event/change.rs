@@ -5,12 +5,12 @@ use serde::{Deserialize, Serialize};
 use super::{
     Amendment, ArtifactSummary, ClaimRenewal, EffectsSuperseded, EndedChildren, Forking, HandOver,
     Inheriting, IntentRecord, LateResult, LeaseChange, ReceivedSignal, RepeatDecided, Rewinding,
-    SetResult, StepsRevised, StepsRewound,
+    SetResult, StepsRevised, StepsRewound, TreeChange,
 };
 use crate::amounts::Amounts;
 use crate::hold::{Answer, Hold, HoldReason};
 use crate::ids::{Principal, Queue, StepId, TaskId, TaskKind, WorkerId};
-use crate::lease::WaitingStep;
+use crate::lease::DeferredStart;
 use crate::outcome::{ErrorDetails, FailureClass};
 use crate::plan::OnStop;
 use crate::record::is_zero_u64 as is_zero;
@@ -222,6 +222,8 @@ pub enum Change {
     ResultRequested(ResultQueue),
     /// A child task waits for an operator after a failure.
     ChildBlocked(ChildPosition),
+    /// A change passes between the task and its ancestors or descendants.
+    TreeChanged(TreeChange),
     /// An attempt is about to change something outside.
     EffectIntended {
         /// The step.
@@ -597,7 +599,7 @@ pub enum Change {
         claim: Claim,
     },
     /// Not logged: the step waits for what attempts have reserved of the lease.
-    StartDeferred(WaitingStep),
+    StartDeferred(DeferredStart),
     /// Not logged: a worker still holds the step.
     ClaimRenewed(ClaimRenewal),
 }

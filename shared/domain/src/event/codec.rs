@@ -37,6 +37,9 @@ impl Change {
             Self::TaskRewound(rewinding) if !rewinding.adopted.is_empty() || rewinding.left > 0 => {
                 FORK_FORMAT
             }
+            Self::TreeChanged(_) => GUARDS_FORMAT,
+            Self::HandedOver(change) if change.with_ancestor => GUARDS_FORMAT,
+            Self::LeaseChanged(change) if change.spent_usd_micros > 0 => GUARDS_FORMAT,
             Self::LeaseChanged(_)
             | Self::TaskRewound(_)
             | Self::UndoAdded { by_rewind: true, .. } => LEASE_FORMAT,

@@ -86,6 +86,9 @@ pub struct HandOver {
     /// Whether `from` is added to the former owners. The first owner is known without that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub remembers_owner: bool,
+    /// Whether it follows the hand-over of an ancestor.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub with_ancestor: bool,
     /// In the words of who handed it over.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
@@ -152,6 +155,9 @@ impl SettledState {
 pub struct LeaseChange {
     /// What the task may do from now on.
     pub terms: Lease,
+    /// For a task's first lease: its cost so far, in micro-dollars.
+    #[serde(default, skip_serializing_if = "is_zero_u64")]
+    pub spent_usd_micros: u64,
     /// In the person's words.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,

@@ -69,10 +69,11 @@ pub(super) fn claim_renewed(view: &mut View, renewal: &ClaimRenewal) -> Result<(
     claim.details = details.clone().or(claim.details);
     claim.last_alive_at = Some(*last_alive_at);
     if let Some(cost) = cost {
-        lease::grow(view, &mut claim, cost)?;
+        lease::grow(view, step, &mut claim, cost)?;
         // What it has reserved for a call may be gone, although later news says less.
         claim.cost.get_or_insert_default().raise_to(cost);
     }
+    claim.is_over_limit |= lease::has_ended_above(view, step)?;
     view.put(Key::Claim(step.clone()), Some(Record::Claim(claim)))
 }
 
@@ -214,8 +215,7 @@ fn attempt_ended(
         late: false,
         after_stop: gate.stop.is_some(),
     };
-    let reserved = view.claim(step)?.map(|claim| claim.reserved.clone()).unwrap_or_default();
-    lease::settle(view, &reserved, &SpentAttempt { cost, started_at, ended_at, result })?;
+    lease::settle(view, step, &SpentAttempt { cost, started_at, ended_at, result })?;
     view.put(Key::Claim(step.clone()), None)?;
     view.edit_header(|header| {
         header.attempts += 1;

@@ -211,6 +211,10 @@ pub(super) fn ended(view: &mut View, event: &Event) -> Result<(), DecideError> {
         header.children_open = header.children_open.saturating_sub(count);
         header.cost_usd_micros = header.cost_usd_micros.saturating_add(*cost);
     })?;
+    if view.header()?.children_open == 0 {
+        // Frees the reservation of a claim that was lost to damage and replaced by a repair.
+        view.edit_lease(|lease| lease.below.reserved = Amounts::default())?;
+    }
     view.edit_step(step, |state| {
         state.cost_usd_micros = state.cost_usd_micros.saturating_add(*cost);
         let Some(children) = &mut state.children else { return };
@@ -265,7 +269,7 @@ pub(super) fn joined(view: &mut View, event: &Event) -> Result<(), DecideError> 
 
 /// Leaves word for the parent of a task that has just ended, if a step of another one runs it.
 pub(super) fn notify_parent(view: &mut View, outcome: TaskOutcome) -> Result<(), DecideError> {
-    if !view.header()?.is_child {
+    if !view.header()?.is_child || view.gate()?.reopened_for_undo {
         return Ok(());
     }
     view.require([Key::Meta])?;

@@ -1,13 +1,13 @@
 //! What a task has spent of its lease, and what people have changed of it.
 
-use crate::amounts::{ATTEMPTS, Amounts, FAILURES, IDLE_STEPS, ONE, SECONDS};
+use crate::amounts::{ATTEMPTS, Amounts, FAILURES, IDLE_STEPS, ONE, SECONDS, USD};
 use crate::canonical::digest_of;
 use crate::error::DecideError;
 use crate::event::LeaseChange;
-use crate::ids::StepId;
-use crate::lease::{Lease, LeaseState, WaitingStep, call_digest};
+use crate::ids::{StepId, TaskId};
+use crate::lease::{DeferredStart, Lease, LeaseState, call_digest};
 use crate::plan::Uses;
-use crate::record::{Claim, Key, Record};
+use crate::record::{Claim, Key, Record, StepGroup};
 use crate::time::Time;
 use crate::view::View;
 
@@ -49,7 +49,8 @@ fn create(view: &mut View, lease: LeaseState) -> Result<(), DecideError> {
 pub(super) fn changed(view: &mut View, change: &LeaseChange) -> Result<(), DecideError> {
     let terms: Lease = change.terms.clone();
     if view.lease()?.is_none() {
-        return create(view, LeaseState { terms, ..LeaseState::default() });
+        let spent = Amounts::of(USD, change.spent_usd_micros);
+        return create(view, LeaseState { terms, spent, ..LeaseState::default() });
     }
     view.edit_lease(|lease| {
         lease.terms = terms;
@@ -62,6 +63,7 @@ pub(super) fn end(view: &mut View) -> Result<(), DecideError> {
     view.edit_lease(|lease| {
         lease.is_over = true;
         lease.waiting.clear();
+        lease.overflow.clear();
     })
 }
 
@@ -70,35 +72,89 @@ pub(super) fn go_on(view: &mut View) -> Result<(), DecideError> {
     view.edit_lease(|lease| lease.is_over = false)
 }
 
-pub(super) fn start_deferred(view: &mut View, waiting: &WaitingStep) -> Result<(), DecideError> {
-    view.edit_lease(|lease| lease.wait(waiting.clone()))
+pub(super) fn start_deferred(view: &mut View, start: &DeferredStart) -> Result<(), DecideError> {
+    let wait = |lease: &mut LeaseState| lease.wait(start.waiting.clone());
+    match start.budget == *view.task() {
+        true => view.edit_lease(wait),
+        false => view.edit_ancestor_lease(&start.budget, wait),
+    }
 }
 
 /// An attempt has started. The next step that waits may fit beside it.
 pub(super) fn reserve(view: &mut View, step: &StepId, claim: &Claim) -> Result<(), DecideError> {
+    for (ancestor, reserved) in &claim.reserved_above {
+        let task = view.task().clone();
+        view.edit_ancestor_lease(ancestor, |lease| {
+            lease.below.reserved.add(reserved);
+            lease.stop_waiting(Some(&task), step);
+            lease.wake_next();
+        })?;
+    }
     view.edit_lease(|lease| {
         lease.reserved.add(&claim.reserved);
-        lease.waiting.retain(|one| one.step != *step);
+        lease.stop_waiting(None, step);
         lease.wake_next();
     })
 }
 
+/// Returns the ancestors on whose budgets the task draws.
+fn budgets_above(view: &View) -> Result<Vec<TaskId>, DecideError> {
+    let budgets = view.ancestor_leases()?.into_iter().filter(|(_, lease)| lease.has_budget());
+    Ok(budgets.map(|(task, _)| task.clone()).collect())
+}
+
+fn edit_budgets_above(view: &mut View, edit: impl Fn(&mut LeaseState)) -> Result<(), DecideError> {
+    budgets_above(view)?.iter().try_for_each(|task| view.edit_ancestor_lease(task, &edit))
+}
+
+/// Returns true if a step's attempt must end because an ancestor's lease has expired.
+pub(super) fn has_ended_above(view: &View, step: &StepId) -> Result<bool, DecideError> {
+    let has_ended = view.leased_ancestors()?.iter().any(|it| it.1.lease_over_since().is_some());
+    Ok(has_ended && view.definition(step)?.step_group() == StepGroup::Main)
+}
+
 /// An attempt that runs has told what it has cost so far: it reserves at least that.
-pub(super) fn grow(view: &mut View, claim: &mut Claim, cost: &Amounts) -> Result<(), DecideError> {
-    let Some(lease) = view.lease()? else { return Ok(()) };
-    let more = lease.not_reserved(&claim.reserved, cost);
-    claim.is_over_limit = more.iter().any(|(meter, more)| lease.excess(meter, more).is_some());
-    claim.reserved.add(&more);
-    view.edit_lease(|lease| lease.reserved.add(&more))
+pub(super) fn grow(
+    view: &mut View,
+    step: &StepId,
+    claim: &mut Claim,
+    cost: &Amounts,
+) -> Result<(), DecideError> {
+    let mut is_over_limit = false;
+    let mut grow = |lease: &LeaseState, reserved: &mut Amounts| {
+        let more = lease.not_reserved(reserved, cost);
+        is_over_limit |= more.iter().any(|(meter, more)| lease.excess(meter, more).is_some());
+        reserved.add(&more);
+        more
+    };
+    view.edit_lease(|lease| {
+        let more = grow(lease, &mut claim.reserved);
+        lease.reserved.add(&more);
+    })?;
+    for task in budgets_above(view)? {
+        if view.definition(step)?.step_group() == StepGroup::Main {
+            view.edit_ancestor_lease(&task, |lease| {
+                let more = grow(lease, claim.reserved_above.entry(task.clone()).or_default());
+                lease.below.reserved.add(&more);
+            })?;
+        }
+    }
+    claim.is_over_limit = is_over_limit;
+    Ok(())
 }
 
 /// An attempt has ended. What it had reserved is free again, for the next step that waits.
 pub(super) fn settle(
     view: &mut View,
-    reserved: &Amounts,
+    step: &StepId,
     ran: &SpentAttempt<'_>,
 ) -> Result<(), DecideError> {
-    if view.lease()?.is_none() {
+    let claimed = view.claim(step)?.map(|it| (it.reserved.clone(), it.reserved_above.clone()));
+    let (reserved, mut above) = claimed.unwrap_or_default();
+    for task in budgets_above(view)? {
+        above.entry(task).or_default();
+    }
+    if view.lease()?.is_none() && above.is_empty() {
         return Ok(());
     }
     let mut spent = ran.cost.clone();
@@ -111,8 +167,14 @@ pub(super) fn settle(
         }
         AttemptResult::Uncharged => {}
     }
+    for (task, reserved) in &above {
+        view.edit_ancestor_lease(task, |lease| {
+            lease.below.settle(reserved, &spent);
+            lease.wake_next();
+        })?;
+    }
     view.edit_lease(|lease| {
-        lease.settle(reserved, &spent);
+        lease.settle(&reserved, &spent);
         lease.wake_next();
     })
 }
@@ -123,6 +185,10 @@ pub(super) fn correct(
     counted: &Amounts,
     cost: &Amounts,
 ) -> Result<(), DecideError> {
+    edit_budgets_above(view, |lease| {
+        lease.below.spent.subtract(counted);
+        lease.below.spent.add(cost);
+    })?;
     view.edit_lease(|lease| {
         lease.spent.subtract(counted);
         lease.spent.add(cost);
@@ -153,10 +219,13 @@ pub(super) fn count_call(
 /// Tasks that a step runs have reserved their shares.
 pub(super) fn share_out(view: &mut View, share: &Amounts, tasks: u32) -> Result<(), DecideError> {
     let all = share.times(tasks);
+    if !all.is_empty() {
+        edit_budgets_above(view, |lease| lease.below.reserved.add(&all))?;
+    }
     view.edit_lease(|lease| lease.reserved_below.add(&all))
 }
 
-/// Tasks that had a share have spent this, and the rest is free again.
+/// Child tasks have ended after spending this. The rest of a fixed share is free again.
 pub(super) fn take_back(
     view: &mut View,
     share: &Amounts,
@@ -164,8 +233,17 @@ pub(super) fn take_back(
     spent: &Amounts,
 ) -> Result<(), DecideError> {
     let all = share.times(tasks);
+    if !share.is_empty() {
+        edit_budgets_above(view, |lease| {
+            lease.below.settle(&all, spent);
+            lease.wake_next();
+        })?;
+    }
     view.edit_lease(|lease| {
         lease.reserved_below.subtract(&all);
+        if share.is_empty() {
+            lease.below.spent.subtract(spent); // counted attempt by attempt until now
+        }
         lease.spent.add(spent);
         lease.wake_next();
     })

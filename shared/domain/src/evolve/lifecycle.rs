@@ -70,6 +70,7 @@ pub(super) fn task_ended(view: &mut View, event: &Event) -> Result<(), DecideErr
     let Change::TaskEnded { ending, remove_at } = event.change else { return Ok(()) };
     lease::end(view)?;
     let at = event.at;
+    end_ancestor_pause(view, at)?;
     view.edit_header(|header| {
         header.phase = Phase::Ended { ending, at };
         header.remove_at = Some(remove_at);
@@ -86,7 +87,8 @@ pub(super) fn task_ended(view: &mut View, event: &Event) -> Result<(), DecideErr
 /// From now on the task is listed, owned and kept by itself.
 pub(super) fn detached(view: &mut View) -> Result<(), DecideError> {
     view.require([Key::Meta, Key::Owner])?;
-    let (listing, owner) = (view.meta()?.listing(), view.owner()?);
+    let (listing, mut owner) = (view.meta()?.listing(), view.owner()?);
+    owner.is_unlisted = false;
     view.create(Key::Listing, Record::Meta(Box::new(listing)));
     view.put(Key::Owner, Some(Record::Owner(owner)))?;
     view.edit_header(|header| header.is_child = false)
@@ -123,17 +125,28 @@ pub(super) fn task_released(
     if let Some(since) = view.gate()?.holds.iter().find(ends).map(|hold| hold.since) {
         count_wait(view, since, at)?;
     }
+    view.edit_gate(|gate| gate.holds.retain(|hold| hold.reason != reason || hold.by != *by))?;
+    let left = u32::try_from(view.gate()?.holds.len()).unwrap_or(u32::MAX);
+    view.edit_header(|header| header.task_holds = left)?;
+    resume_clocks(view, at)
+}
+
+/// Ends the pause that the task has inherited, if it has.
+pub(super) fn end_ancestor_pause(view: &mut View, at: Time) -> Result<(), DecideError> {
+    if !view.gate()?.paused_by_ancestor {
+        return Ok(());
+    }
+    view.edit_gate(|gate| gate.paused_by_ancestor = false)?;
+    resume_clocks(view, at)
+}
+
+fn resume_clocks(view: &mut View, at: Time) -> Result<(), DecideError> {
     let mut still = None;
     view.edit_gate(|gate| {
-        gate.holds.retain(|hold| hold.reason != reason || hold.by != *by);
         gate.released_at = gate.holds.is_empty().then_some(at);
         still = gate.resume_clocks(at);
     })?;
-    let left = u32::try_from(view.gate()?.holds.len()).unwrap_or(u32::MAX);
-    view.edit_header(|header| {
-        header.task_holds = left;
-        header.paused &= still.is_none();
-    })?;
+    view.edit_header(|header| header.paused &= still.is_none())?;
     if let Some(still) = still.filter(|_| view.header().is_ok_and(|h| h.deadline_at.is_some()))
         && let Some(Deadline { when: TimeSpec::In(_), .. }) = view.meta()?.deadline
     {
@@ -146,6 +159,7 @@ pub(super) fn task_released(
 
 pub(super) fn finally_started(view: &mut View, ending: TaskOutcome) -> Result<(), DecideError> {
     lease::end(view)?;
+    end_ancestor_pause(view, view.header()?.changed_at)?;
     let steps = view.meta()?.finally.clone();
     view.require(steps.iter().map(|step| Key::Definition(step.clone())))?;
     view.require(steps.iter().map(|step| Key::Step(step.clone())))?;

@@ -17,11 +17,13 @@ pub(super) fn set_first_owner(view: &mut View) -> Result<(), DecideError> {
 }
 
 /// Gives a task to another owner.
-pub(super) fn handed_over(view: &mut View, hand_over: &HandOver) -> Result<(), DecideError> {
-    let mut owner = Ownership { owner: hand_over.to.clone(), ..view.owner()? };
-    if hand_over.remembers_owner && !owner.former.contains(&hand_over.from) {
-        owner.former.push(hand_over.from.clone());
+pub(super) fn handed_over(view: &mut View, change: &HandOver) -> Result<(), DecideError> {
+    let mut owner = Ownership { owner: change.to.clone(), ..view.owner()? };
+    if change.remembers_owner && !owner.former.contains(&change.from) {
+        owner.former.push(change.from.clone());
     }
+    let was_listed = view.get(&Key::Owner)?.is_some() && !owner.is_unlisted;
+    owner.is_unlisted = change.with_ancestor && !was_listed;
     view.put(Key::Owner, Some(Record::Owner(owner)))
 }
 
@@ -33,5 +35,6 @@ pub(super) fn asked(view: &mut View, who: &Principal) -> Result<(), DecideError>
         return Ok(());
     }
     owner.asked.push(who.clone());
+    owner.is_unlisted = false;
     view.put(Key::Owner, Some(Record::Owner(owner)))
 }

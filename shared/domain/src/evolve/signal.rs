@@ -6,6 +6,13 @@ use crate::ids::StepId;
 use crate::record::{Key, Record, SIGNAL_IDS_MAX, Signals, StepStatus};
 use crate::view::View;
 
+pub(super) fn changed(view: &mut View, event: &Event) -> Result<(), DecideError> {
+    match event.change {
+        Change::SignalTaken { number, .. } => taken(view, number),
+        _ => received(view, event),
+    }
+}
+
 fn edit(view: &mut View, edit: impl FnOnce(&mut Signals)) -> Result<(), DecideError> {
     let mut signals = view.signals()?;
     edit(&mut signals);
@@ -35,7 +42,7 @@ pub(super) fn end_wait(view: &mut View, step: &StepId) -> Result<(), DecideError
     }
 }
 
-pub(super) fn received(view: &mut View, event: &Event) -> Result<(), DecideError> {
+fn received(view: &mut View, event: &Event) -> Result<(), DecideError> {
     let Change::SignalReceived(ReceivedSignal { id, kept, .. }) = &event.change else {
         return Ok(());
     };
@@ -52,7 +59,7 @@ pub(super) fn received(view: &mut View, event: &Event) -> Result<(), DecideError
     })
 }
 
-pub(super) fn taken(view: &mut View, number: u32) -> Result<(), DecideError> {
+fn taken(view: &mut View, number: u32) -> Result<(), DecideError> {
     edit(view, |signals| signals.kept.retain(|kept| kept.number != number))?;
     view.put(Key::Signal(number), None)
 }

@@ -88,6 +88,25 @@ impl ToolSet {
         !self.0.is_empty() && (is_wider(ToolKind::Handlers) || is_wider(ToolKind::Queues))
     }
 
+    /// Returns true if it allows something that is neither in `before` nor among the given names.
+    /// `None` stands for all names.
+    pub fn adds_beyond(
+        &self,
+        before: &Self,
+        handlers: Option<&BTreeSet<HandlerName>>,
+        queues: Option<&BTreeSet<Queue>>,
+    ) -> bool {
+        let adds = |kind, names: Vec<String>| {
+            let Some(before) = before.patterns(kind) else { return false };
+            let is_new = |one: &&ToolPattern| !covered(one, &before) && !names.contains(&one.0);
+            self.patterns(kind).is_none_or(|own| own.iter().any(is_new))
+        };
+        let handlers = handlers.map(|all| all.iter().map(ToString::to_string).collect());
+        let queues = queues.map(|all| all.iter().map(|it| format!("{QUEUE}{it}")).collect());
+        handlers.is_some_and(|names| adds(ToolKind::Handlers, names))
+            || queues.is_some_and(|names| adds(ToolKind::Queues, names))
+    }
+
     /// Gives what both allow.
     pub fn within(&self, other: &Self) -> Self {
         let mut both = BTreeSet::new();

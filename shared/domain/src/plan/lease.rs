@@ -9,10 +9,10 @@ use super::faults::{FaultCollector, found, join};
 use super::fields::ObjectFields;
 use super::grammar::{COST, LEASE, LIMIT};
 use super::values;
-use crate::amounts::{ATTEMPTS, FAILURES, is_counted, parse_amount};
+use crate::amounts::{ATTEMPTS, FAILURES, is_counted, misspelled_meter, parse_amount};
 use crate::ids::Meter;
-use crate::lease::{Lease, Limit, LimitAction, ToolPattern};
-use crate::plan::{StepPlan, Uses};
+use crate::lease::{Lease, Limit, LimitAction, ToolPattern, estimate_advice};
+use crate::plan::{ChildrenPlan, Fault, Join, OnStop, Plan, StepPlan, Uses};
 
 /// Meters of a lease or an estimate: each is looked at for each attempt.
 pub const METERS_MAX: usize = 16;
@@ -92,6 +92,10 @@ fn meters<T>(
     let mut amounts = Vec::new();
     for (name, value) in map {
         let place = join(&at, name);
+        if let Some(message) = misspelled_meter(name) {
+            faults.push(place, message);
+            continue;
+        }
         match Meter::new(name) {
             Ok(meter) => {
                 amounts.extend(read(name, value, place, faults).map(|read| (meter, read)));
@@ -187,5 +191,63 @@ impl Lease {
         if let Some(effects) = &mut self.effects {
             effects.insert(step.effect_class());
         }
+    }
+
+    /// Returns a limited meter of which a step reserves all that is left, for lack of an estimate.
+    pub fn unestimated_meter(&self, step: &StepPlan) -> Option<&Meter> {
+        let mut limited = self.limits.iter().filter(|(_, it)| it.limit.or(it.ask).is_some());
+        let is_missing = |it: &Meter| !is_counted(it.as_str()) && !step.estimate.contains_key(it);
+        limited.find(|it| is_missing(it.0)).map(|it| it.0).filter(|_| step.need().is_open)
+    }
+}
+
+impl Plan {
+    /// Warns of steps that could run in parallel but will wait for each other's reservations.
+    pub fn budget_warnings(&self) -> Vec<Fault> {
+        let mut warnings = Vec::new();
+        self.find_serialized("", &Lease::default(), &Lease::default(), &mut warnings);
+        warnings
+    }
+
+    /// `above` has the limits of all ancestors, `contended` those for which other tasks compete.
+    fn find_serialized(&self, at: &str, above: &Lease, contended: &Lease, found: &mut Vec<Fault>) {
+        let (mut all, mut contended) = (above.clone(), contended.clone());
+        all.limits.extend(self.lease.limits.clone());
+        contended.limits.retain(|meter, _| !self.lease.limits.contains_key(meter));
+        // Steps with the same needs become ready together.
+        let mut peers: BTreeMap<BTreeSet<_>, usize> = BTreeMap::new();
+        for step in self.steps.iter().filter(|it| may_spend(it)) {
+            *peers.entry(step.needs.iter().collect()).or_default() += 1;
+        }
+        let mut first = None;
+        for (n, step) in self.steps.iter().enumerate() {
+            let has_peers = peers.get(&step.needs.iter().collect()).is_some_and(|count| *count > 1);
+            let fans_out = step.uses.children().is_some() && step.with.get("each").is_some();
+            let limits = if has_peers || fans_out { &all } else { &contended };
+            first = first.or(limits.unestimated_meter(step).map(|meter| (n, meter)));
+            if let Some(children) = step.uses.children() {
+                let limits = if children.may_outlive_parent() { &Lease::default() } else { limits };
+                let at = format!("{at}/steps/{n}/with/plan");
+                children.plan.find_serialized(&at, &all, limits, found);
+            }
+        }
+        found.extend(first.map(|(n, meter)| Fault {
+            pointer: format!("{at}/steps/{n}/cost"),
+            message: format!("steps will run one at a time: {}", estimate_advice(meter)),
+        }));
+    }
+}
+
+fn may_spend(step: &StepPlan) -> bool {
+    match step.estimate.is_empty() {
+        true => step.need().is_open || step.uses.children().is_some(),
+        false => step.estimate.values().any(|amount| *amount > 0),
+    }
+}
+
+impl ChildrenPlan {
+    /// Returns true if its tasks can continue after their parent has ended.
+    pub fn may_outlive_parent(&self) -> bool {
+        self.join == Join::None || self.on_stop == OnStop::Detach
     }
 }

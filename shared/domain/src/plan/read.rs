@@ -68,6 +68,11 @@ pub fn read_lease(value: &Value, at: &str) -> Result<Lease, Vec<Fault>> {
         Value::Null => Lease::default(),
         value => super::lease::read_terms(value, at.to_owned(), &mut faults).0,
     };
+    if value.get("approve").is_some() {
+        let message = "`approve` cannot be changed after submission; to hold steps for a decision, \
+                       remove their effect class from `effects`";
+        faults.push(format!("{at}/approve"), message);
+    }
     let faults = faults.into_sorted();
     if faults.is_empty() { Ok(lease) } else { Err(faults) }
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::amounts::Amounts;
-use crate::ids::{Principal, StepId, WorkerId};
+use crate::ids::{Principal, StepId, TaskId, WorkerId};
 use crate::outcome::FailureClass;
 use crate::rewind_plan::TasksChoice;
 use crate::time::{Span, Time};
@@ -59,6 +59,9 @@ pub struct Claim {
     /// True if it has cost more than the lease allows: it is to end.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_over_limit: bool,
+    /// Its reservations in the budgets of ancestor tasks.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub reserved_above: BTreeMap<TaskId, Amounts>,
 }
 
 /// Names a request for a claim: each try of it gets the same claim, however often its answer is

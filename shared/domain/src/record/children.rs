@@ -53,6 +53,10 @@ pub struct ParentLink {
     /// The first of `ancestors` whose stop reaches its parent, and forbids that it is created.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub stops_from: u32,
+    /// The index of the first of `ancestors` whose lease applies to it. `None` if it has a fixed
+    /// share of their limits instead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub leases_from: Option<u32>,
     /// True if it goes on when its parent ends.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub outlives_parent: bool,
@@ -111,7 +115,7 @@ pub struct ChildrenState {
     pub detached: u32,
     /// What the step does about them.
     pub join: JoinStatus,
-    /// What each of them may spend of the limits of the task that runs them.
+    /// The fixed part of the parent's limits that each has. Empty if they share its budget.
     #[serde(default, skip_serializing_if = "Amounts::is_empty")]
     pub share: Amounts,
     /// What becomes of them once their step is released again, if the task was taken back.

@@ -109,7 +109,7 @@ pub enum DecodeError {
 impl Record {
     /// The lowest format that knows all it holds, so that older programs read what they can.
     fn format(&self) -> u32 {
-        if self.needs_guards_format() {
+        if self.needs_guards_format() || self.needs_tree_format() {
             return GUARDS_FORMAT;
         }
         if self.needs_results_format() {
@@ -368,7 +368,7 @@ impl Record {
             Key::Outgoing(_) | Key::Delivery(_) => serde_json::from_slice(json).map(Self::Outgoing),
             Key::ArtifactUpload(..) => serde_json::from_slice(json).map(Self::ArtifactUpload),
             Key::UploadTotals(..) => serde_json::from_slice(json).map(Self::UploadTotals),
-            Key::Lease => serde_json::from_slice(json).map(Self::Lease),
+            Key::Lease | Key::AncestorLease(_) => serde_json::from_slice(json).map(Self::Lease),
             Key::Inherited(_) => serde_json::from_slice(json).map(Self::Inherited),
             Key::ResultQueues => serde_json::from_slice(json).map(Self::ResultQueues),
             Key::InheritedEffects | Key::Superseded(_) => {

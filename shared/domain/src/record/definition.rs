@@ -113,6 +113,9 @@ pub struct Ownership {
     /// Who sees it because somebody has put a question to them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub asked: Vec<Principal>,
+    /// Whether this is a child task that only its parent lists.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unlisted: bool,
     /// The goal, if somebody has changed it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub goal: Option<String>,
@@ -129,6 +132,7 @@ impl Ownership {
             submitted_by: meta.submitted_by.clone(),
             created_at: meta.created_at,
             asked: Vec::new(),
+            is_unlisted: false,
             goal: None,
             former: Vec::new(),
         }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{LIST_CHUNK, StepGroup, is_one, is_zero, is_zero_u64, one};
+use super::{Cascade, LIST_CHUNK, StepGroup, is_one, is_zero, is_zero_u64, one};
 use crate::hold::{Hold, HoldReason};
 use crate::ids::Principal;
 use crate::time::{Span, Time};
@@ -242,6 +242,12 @@ pub struct Header {
     /// Of `children`, those that have not ended, as far as they have told it.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub children_open: u32,
+    /// A change that has yet to reach all descendants.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cascade: Option<Cascade>,
+    /// During a stop with `undo`: child tasks of steps that settled after this time are undone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub children_undone_after: Option<Time>,
     /// True if a step of another task runs it: then that task lists it, and keeps it as long as
     /// itself.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -343,6 +349,8 @@ impl Header {
             undo_open: 0,
             children: 0,
             children_open: 0,
+            cascade: None,
+            children_undone_after: None,
             is_child: false,
             round: 1,
             rewinding: 0,
@@ -492,6 +500,15 @@ pub struct Gate {
     /// True if the task has a lease: a record of its own, which each start looks at.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_leased: bool,
+    /// Whether the task's clocks are stopped because an ancestor is paused.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub paused_by_ancestor: bool,
+    /// Whether the task was detached, so that its former ancestors no longer bind its descendants.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub left_tree: bool,
+    /// Whether the task had already ended when its parent's stop undid it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reopened_for_undo: bool,
 }
 
 impl Default for Gate {
@@ -505,6 +522,9 @@ impl Default for Gate {
             paused_at: None,
             paused_ms: 0,
             is_leased: false,
+            paused_by_ancestor: false,
+            left_tree: false,
+            reopened_for_undo: false,
         }
     }
 }
@@ -530,7 +550,8 @@ impl Gate {
 
     /// Lets the clocks run on if no pause is left.
     pub fn resume_clocks(&mut self, now: Time) -> Option<Span> {
-        let paused = self.holds.iter().any(|hold| hold.reason == HoldReason::Paused);
+        self.paused_by_ancestor &= !self.closed;
+        let paused = self.paused_by_ancestor || self.own_pause_since().is_some();
         let still = self.paused_at.filter(|_| !paused).map(|since| now.since(since))?;
         self.paused_at = None;
         self.paused_ms = self.paused_ms.saturating_add(still.0);

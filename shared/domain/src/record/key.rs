@@ -86,6 +86,8 @@ pub enum Key {
     Notice,
     /// The gate of a task above this one: a record of that task, which this one only reads.
     AncestorGate(TaskId),
+    /// The lease of a task above this one, in which this one's attempts reserve and spend.
+    AncestorLease(TaskId),
     /// A message that a commit promised to send, by its id within the task: text without `|`.
     Outgoing(String),
     /// What a webhook is still to be told, by its id within the task: text without `|`.
@@ -152,6 +154,7 @@ impl Key {
             | Self::Superseded(_)
             | Self::ResultQueues
             | Self::AncestorGate(_)
+            | Self::AncestorLease(_)
             | Self::Log(..)
             | Self::Outgoing(_)
             | Self::Delivery(_)
@@ -164,7 +167,9 @@ impl Key {
     /// Returns the task of a record that this task's header says nothing about.
     pub fn other_task(&self) -> Option<&TaskId> {
         match self {
-            Self::AncestorGate(task) | Self::Blob(task, _) => Some(task),
+            Self::AncestorGate(task) | Self::AncestorLease(task) | Self::Blob(task, _) => {
+                Some(task)
+            }
             _ => None,
         }
     }
@@ -175,6 +180,7 @@ impl Key {
             self,
             Self::Claim(_)
                 | Self::AncestorGate(_)
+                | Self::AncestorLease(_)
                 | Self::Log(..)
                 | Self::Outgoing(_)
                 | Self::Delivery(_)
@@ -232,7 +238,7 @@ impl Key {
             Self::Delivery(id) => format!("delivery/{id}"),
             Self::ArtifactUpload(step, attempt, name) => format!("put/{step}/{attempt}/{name}"),
             Self::UploadTotals(step, attempt) => numbered("puts/", step, *attempt),
-            Self::Lease => "lease".to_owned(),
+            Self::Lease | Self::AncestorLease(_) => "lease".to_owned(),
         }
     }
 }

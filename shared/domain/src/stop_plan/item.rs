@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::hold::HoldReason;
-use crate::ids::{HandlerName, StepId, WorkerId};
+use crate::ids::{HandlerName, StepId, TaskId, WorkerId};
 use crate::plan::OnStop;
 use crate::record::EffectClass;
 use crate::time::Time;
@@ -109,6 +109,9 @@ pub enum PlannedAction {
 /// One item of a stop plan.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct PlanItem {
+    /// The descendant that it belongs to; `None` for the stopped task itself.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub task: Option<TaskId>,
     /// What it is.
     #[serde(flatten)]
     pub subject: StopSubject,
@@ -163,6 +166,7 @@ impl PlanItem {
     /// Makes an item of which nothing more is said.
     pub(super) fn new(subject: StopSubject, state: ItemState, action: PlannedAction) -> Self {
         Self {
+            task: None,
             subject,
             state,
             action,

@@ -14,6 +14,7 @@
 
 mod affected_steps;
 mod basis;
+mod descendants;
 mod digest;
 mod item;
 mod settlement;
@@ -27,6 +28,7 @@ pub use basis::CLAIMS_COVERED_MAX;
 pub use basis::StopPlanBasis;
 pub use basis::basis;
 pub(crate) use basis::is_current;
+pub use descendants::{ChildEffects, child_effects, undo_turn};
 pub use item::ItemState;
 pub use item::PlanItem;
 pub use item::PlannedAction;

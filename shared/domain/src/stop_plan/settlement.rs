@@ -130,7 +130,7 @@ pub fn settlement(view: &View) -> Result<Settlement, DecideError> {
 }
 
 impl AffectedSteps<'_> {
-    fn settled(&self, item: PlanItem) -> SettledItem {
+    pub(super) fn settled(&self, item: PlanItem) -> SettledItem {
         let seen = match &item.subject {
             StopSubject::Effect { step, .. }
             | StopSubject::Attempt { step, .. }

@@ -108,6 +108,7 @@ fn slot_position(key: &Key) -> SlotPosition<'_> {
         | Key::Forks
         | Key::Notice
         | Key::AncestorGate(_)
+        | Key::AncestorLease(_)
         | Key::Outgoing(_)
         | Key::Delivery(_)
         | Key::ArtifactUpload(..)

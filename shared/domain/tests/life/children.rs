@@ -5,18 +5,20 @@ use crate::model::harness::DomainHarness;
 use crate::model::plans::{id, plan, step, submission, tasks, tasks_with};
 use crate::scenarios::{ROOM, broken, done, start_task, with};
 use serde_json::json;
-use standfast_domain::decide::{ChildrenCommand, Command};
+use standfast_domain::decide::{ChildrenCommand, Command, TimerKind, TreeCommand};
 use standfast_domain::error::CommandRejection;
 use standfast_domain::hold::{Answer, Hold, HoldReason};
 use standfast_domain::ids::TaskId;
 use standfast_domain::index::{INBOX, TASKS, WORK};
 use standfast_domain::outcome::Payload;
-use standfast_domain::plan::{Join, OnChildFailure, OnFailure, OnStop};
+use standfast_domain::plan::{
+    Deadline, DeadlineAction, Join, OnChildFailure, OnFailure, OnStop, TimeSpec,
+};
 use standfast_domain::record::{
     CHILDREN_STARTED_MAX, ChildPosition, EffectClass, Gate, JoinStatus, MAIN_EFFECT, ParentLink,
     TaskOutcome, TaskState,
 };
-use standfast_domain::time::Time;
+use standfast_domain::time::{Span, Time};
 
 const COMPLETED: TaskOutcome = TaskOutcome::Completed;
 const FAILED: TaskOutcome = TaskOutcome::Failed;
@@ -195,14 +197,32 @@ fn grandchild_with(link: impl FnOnce(&mut ParentLink)) -> (TaskId, DomainHarness
         item: None,
         output_step: id("b"),
         stops_from: 0,
+        leases_from: None,
         outlives_parent: false,
         detached: false,
         guards: Vec::new(),
         former_owners: Vec::new(),
     };
     link(&mut above);
+    let (when, then) = (TimeSpec::In(Span::from_secs(3_600)), DeadlineAction::Fail);
+    submission.plan.deadline = Some(Deadline { when, then });
     submission.parent = Some(above);
     (root, DomainHarness::new(submission, 0, ROOM))
+}
+
+#[test]
+fn a_deadline_does_not_overtake_the_pause_of_an_ancestor() {
+    let (root, mut world) = grandchild_with(|link| link.leases_from = Some(0));
+    let deadline = world.header().deadline_at.unwrap();
+    let hold = Hold::new(HoldReason::Paused, "paused", Time(deadline.0 - 60_000));
+    world.store.set_gate_above(&root, Gate { holds: vec![hold], ..Gate::default() });
+    world.pass(7_200);
+    assert_eq!(world.fire(None, TimerKind::Deadline), Ok(true), "it follows the pause");
+    assert_eq!(world.fire(None, TimerKind::Deadline), Ok(false));
+    world.store.set_gate_above(&root, Gate::default());
+    assert_eq!(world.run(0, Command::Tree(TreeCommand::FollowPause)), Ok(true));
+    let header = world.header();
+    assert_eq!(header.deadline_at, Some(header.changed_at.after(Span::from_secs(60))));
 }
 
 #[test]

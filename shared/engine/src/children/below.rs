@@ -6,6 +6,8 @@ use standfast_domain::commit::IndexScope;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::index::{CLAIMS, ClaimEntry};
 use standfast_domain::record::{Header, Key, Record};
+use standfast_domain::stop_plan::undo_turn;
+use standfast_domain::time::Time;
 
 use crate::ports::{BATCH_MAX, IndexRange};
 use crate::{Engine, EngineError};
@@ -25,6 +27,14 @@ pub struct TasksBelow {
     pub effects_unresolved: u64,
 }
 
+/// A step that has run child tasks.
+pub(super) struct ParentStep {
+    step: StepId,
+    places: u32,
+    /// See [`undo_turn`].
+    pub turn: Time,
+}
+
 impl Engine {
     /// Sums up the tasks below one. It reads the header of each.
     pub async fn sum_up_below(
@@ -34,30 +44,52 @@ impl Engine {
     ) -> Result<TasksBelow, EngineError> {
         let attempts = self.attempts_below(root).await?;
         let mut below = TasksBelow { attempts, ..TasksBelow::default() };
-        let mut parents = vec![(root.clone(), header.clone())];
+        for (_, header) in self.descendants(root, header).await? {
+            below.tasks += 1;
+            below.open += u64::from(!header.state.is_final());
+            below.effects_confirmed += u64::from(header.effects_confirmed);
+            below.effects_unresolved += u64::from(header.effects_unresolved);
+        }
+        Ok(below)
+    }
+
+    /// Returns all descendants of a task, including ended and replaced ones.
+    pub(super) async fn descendants(
+        &self,
+        root: &TaskId,
+        header: &Header,
+    ) -> Result<Vec<(TaskId, Header)>, EngineError> {
+        let (mut parents, mut all) = (vec![(root.clone(), header.clone())], Vec::new());
         while let Some((parent, header)) = parents.pop() {
-            for (step, total) in self.steps_that_ran_tasks(&parent, &header).await? {
-                for from in (0..total).step_by(BATCH_MAX) {
-                    let to = total.min(from + BATCH_MAX as u32);
-                    let tasks = self.tasks_ever_started(&parent, &step, from..to).await?;
-                    let wants: Vec<_> = tasks.into_iter().map(|task| (task, Key::Header)).collect();
-                    for ((task, _), record) in wants.iter().zip(self.read_each(&wants).await?) {
-                        let Some(Record::Header(header)) = record else { continue };
-                        if !header.is_child {
-                            continue; // it is a task of its own by now
-                        }
-                        below.tasks += 1;
-                        below.open += u64::from(!header.state.is_final());
-                        below.effects_confirmed += u64::from(header.effects_confirmed);
-                        below.effects_unresolved += u64::from(header.effects_unresolved);
-                        if header.children > 0 {
-                            parents.push((task.clone(), header));
-                        }
-                    }
+            for step in self.parent_steps(&parent, &header).await? {
+                let children = self.children_of(&parent, &step).await?;
+                parents.extend(children.iter().filter(|it| it.1.children > 0).cloned());
+                all.extend(children);
+            }
+        }
+        Ok(all)
+    }
+
+    /// Returns all tasks that a step has ever started, except detached ones.
+    pub(super) async fn children_of(
+        &self,
+        parent: &TaskId,
+        step: &ParentStep,
+    ) -> Result<Vec<(TaskId, Header)>, EngineError> {
+        let mut children = Vec::new();
+        for from in (0..step.places).step_by(BATCH_MAX) {
+            let to = step.places.min(from + BATCH_MAX as u32);
+            let tasks = self.tasks_ever_started(parent, &step.step, from..to).await?;
+            let wants: Vec<_> = tasks.into_iter().map(|task| (task, Key::Header)).collect();
+            for (record, (task, _)) in self.read_each(&wants).await?.into_iter().zip(wants) {
+                if let Some(Record::Header(header)) = record
+                    && header.is_child
+                {
+                    children.push((task, header));
                 }
             }
         }
-        Ok(below)
+        Ok(children)
     }
 
     /// Counts the attempts that run in tasks below one: among all that run in its partition.
@@ -110,20 +142,30 @@ impl Engine {
         task: &TaskId,
         header: &Header,
     ) -> Result<Vec<(StepId, u32)>, EngineError> {
+        let steps = self.parent_steps(task, header).await?;
+        Ok(steps.into_iter().map(|it| (it.step, it.places)).collect())
+    }
+
+    pub(super) async fn parent_steps(
+        &self,
+        task: &TaskId,
+        header: &Header,
+    ) -> Result<Vec<ParentStep>, EngineError> {
         let mut steps = Vec::new();
         if header.children == 0 {
             return Ok(steps);
         }
-        for chunk in 0..header.order_chunks {
-            let order = Key::Order(chunk);
-            let names = self.read(task, std::slice::from_ref(&order)).await?.remove(&order);
-            let Some(Some(Record::Names(names))) = names else { continue };
-            let keys: Vec<Key> = names.into_iter().map(Key::Step).collect();
+        for names in self.step_ids(task, header).await?.chunks(BATCH_MAX) {
+            let keys: Vec<Key> = names.iter().cloned().map(Key::Step).collect();
             for (key, record) in self.read(task, &keys).await? {
                 if let (Key::Step(step), Some(Record::Step(state))) = (key, record)
-                    && let Some(children) = state.children
+                    && let Some(children) = &state.children
                 {
-                    steps.push((step, children.places()));
+                    steps.push(ParentStep {
+                        step,
+                        places: children.places(),
+                        turn: undo_turn(&state),
+                    });
                 }
             }
         }

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use standfast_domain::canonical::digest_hex;
-use standfast_domain::decide::{ChildrenCommand, Submission, child_guards, child_lease};
+use standfast_domain::decide::{
+    ChildrenCommand, Submission, TreeCommand, child_guards, child_lease,
+};
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{Principal, TaskId};
 use standfast_domain::lease::Lease;
@@ -13,11 +15,16 @@ use standfast_domain::record::{
     ApprovalGuard, CHILDREN_STARTED_MAX, ChildPosition, Definition, Key, Meta, Ownership,
     ParentLink, Record,
 };
+use standfast_domain::view::View;
+use standfast_expressions::json_bytes;
 
 use super::predecessors::EarlierTasks;
 use super::{ChildrenStep, buffered};
 use crate::ports::StoreError;
 use crate::{Engine, EngineError};
+
+/// Bytes of input in the children that are being created at one time. Each has its own copy.
+const COPIED_INPUT_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// What all children of a step have in common.
 pub(super) struct Family<'a> {
@@ -31,6 +38,8 @@ pub(super) struct Family<'a> {
     plan: &'a ChildrenPlan,
     /// What each may do.
     lease: Lease,
+    /// The first of `ancestors` whose lease applies to them.
+    leases_from: Option<u32>,
     sha256: String,
     input: ChildrenInput,
     /// Those of an earlier course, whose places they take.
@@ -45,18 +54,17 @@ impl Engine {
         task: &TaskId,
         definition: &'a Definition,
         own: &ChildrenStep,
-        family: &mut Option<Family<'a>>,
+        cached: &mut Option<Family<'a>>,
     ) -> Result<bool, EngineError> {
         let step = &definition.plan.id;
-        if family.is_none() {
-            *family = self.read_family(task, definition, own).await?;
+        if cached.is_none() {
+            *cached = self.read_family(task, definition, own).await?;
         }
-        let Some(family) = family else { return Ok(false) };
+        let Some(family) = cached.as_ref() else { return Ok(false) };
         let from = own.children.started;
         let through = own.children.total.min(from + CHILDREN_STARTED_MAX);
         let places = self.open_children(task, step, from, CHILDREN_STARTED_MAX as usize).await?;
         let places = places.into_iter().filter(|position| position.index < through);
-        let family = &*family;
         let births = places.map(|position| {
             let child = position.task(task);
             let submission = family.submission(position.clone());
@@ -68,12 +76,19 @@ impl Engine {
                 self.create(&child, submission, Principal::system(), Vec::new()).await
             }
         });
-        for created in buffered(births, CHILDREN_STARTED_MAX as usize).await {
+        let input_bytes: usize = family.input.input.values().map(json_bytes).sum();
+        let at_once = COPIED_INPUT_BYTES_MAX.div_ceil(input_bytes.max(1));
+        for created in buffered(births, at_once).await {
             match created {
                 Ok(_) => {}
                 Err(EngineError::Refused(CommandRejection::ParentNotOpen(..))) => return Ok(false),
                 Err(error) => return Err(error),
             }
+        }
+        // A hand-over in the meantime may have missed these tasks.
+        let created = TreeCommand::FinishCascade { number: None, owner: family.owner.clone() };
+        if self.command_tree(task, created).await?.changed {
+            *cached = None;
         }
         self.command_children(task, step, ChildrenCommand::Start(through)).await
     }
@@ -88,7 +103,7 @@ impl Engine {
         let Uses::Task(plan) = &definition.plan.uses else { return Ok(None) };
         self.register_queues_of(&plan.plan.steps).await?;
         let resolution = own.resolved.map(|round| Key::Resolution(step.clone(), round));
-        let keys = [Key::Meta, Key::Owner, Key::Lease].into_iter().chain(resolution);
+        let keys = [Key::Meta, Key::Owner].into_iter().chain(resolution);
         let keys: Vec<Key> = keys.collect();
         let mut found = self.read(task, &keys).await?;
         let mut take = |key: &Key| found.remove(key).flatten();
@@ -101,13 +116,13 @@ impl Engine {
         let former_owners =
             ownership.all_owners(&meta).filter(|it| **it != owner).cloned().collect();
         let guards = child_guards(definition, &meta.approvers);
-        let lease = match take(&Key::Lease) {
-            Some(Record::Lease(lease)) => {
-                child_lease(&lease.terms, &plan.plan.lease, &own.children.share)
-            }
-            _ => plan.plan.lease.clone(),
-        };
-        let with = match keys.get(3).and_then(take) {
+        let mut view = View::new(task.clone());
+        view.load(Key::Header, Some(Record::Header(own.header.clone())), None);
+        view.load(Key::Gate, Some(Record::Gate(own.gate.clone())), None);
+        view.load(Key::Meta, Some(Record::Meta(meta.clone())), None);
+        let lease = |view: &View| child_lease(view, plan, &own.children.share);
+        let (lease, leases_from) = self.query_tree(&mut view, lease).await?;
+        let with = match keys.get(2).and_then(take) {
             Some(Record::Value(with)) => with,
             _ => definition.plan.with.clone(),
         };
@@ -138,6 +153,7 @@ impl Engine {
             stops_from,
             plan,
             lease,
+            leases_from,
             sha256,
             input,
             earlier,
@@ -154,6 +170,7 @@ impl Family<'_> {
             item: items.and_then(|items| items.get(position.index as usize).cloned()),
             output_step: last_step.id.clone(),
             stops_from: self.stops_from,
+            leases_from: self.leases_from,
             outlives_parent: self.plan.on_stop != OnStop::Stop,
             detached: self.plan.join == Join::None,
             guards: self.guards.clone(),

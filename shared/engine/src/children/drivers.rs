@@ -5,8 +5,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use standfast_domain::ids::{StepId, TaskId};
 
-/// A parent's inbox, or the children of one of its steps.
-type Work = (TaskId, Option<StepId>);
+/// The jobs of a parent task.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Job {
+    Inbox,
+    Children(StepId),
+    Undo,
+}
+
+type Work = (TaskId, Job);
 
 /// What is being worked at; true if somebody has asked for it again meanwhile.
 #[derive(Clone, Default)]
@@ -25,7 +32,12 @@ impl ActiveDrivers {
 
     /// Begins a work; `None` if somebody is at it, who then looks once more.
     pub(super) fn start(&self, task: &TaskId, step: Option<&StepId>) -> Option<Driver> {
-        let work = (task.clone(), step.cloned());
+        self.start_job(task, step.cloned().map_or(Job::Inbox, Job::Children))
+    }
+
+    /// Like [`Self::start`], for any job.
+    pub(super) fn start_job(&self, task: &TaskId, job: Job) -> Option<Driver> {
+        let work = (task.clone(), job);
         let mut active = self.lock();
         if let Some(again) = active.get_mut(&work) {
             *again = true;

@@ -13,7 +13,7 @@ use crate::ports::BATCH_MAX;
 use crate::{Engine, EngineError};
 
 /// Children that are told at the same time.
-const TOLD_AT_ONCE: usize = 64;
+pub(super) const TOLD_AT_ONCE: usize = 64;
 
 /// How a child has taken what it was told.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use standfast_domain::error::DecideError;
 use standfast_domain::evolve::header_follow_up;
 use standfast_domain::ids::{Principal, StepId, TaskId};
 use standfast_domain::index;
-use standfast_domain::record::{Gate, Key, Record, StepStatus};
+use standfast_domain::record::{Gate, Header, Key, Record, StepStatus};
 use standfast_domain::stage::Wake;
 use standfast_domain::view::{FollowUp, View};
 use tokio::sync::mpsc;
@@ -79,9 +79,12 @@ impl Engine {
         let Some(Some(Record::Header(header))) = records.get(&Key::Header) else {
             return Ok(false);
         };
+        if header.cascade.is_some() {
+            self.cascade(task).await?;
+        }
         if header.state.is_final() {
             return match header.has_stale_entries {
-                true => self.clear_index_entries(task, header.order_chunks).await.map(|()| true),
+                true => self.clear_index_entries(task, header).await.map(|()| true),
                 false => Ok(false),
             };
         }
@@ -91,6 +94,9 @@ impl Engine {
                     self.leave_children(task).await?;
                 }
                 let claimed = self.claimed_steps(task).await?;
+                if claimed.is_empty() && header.children > 0 && header.children_open == 0 {
+                    self.undo_children(task).await?;
+                }
                 let command = Command::AdvanceEnding { claimed };
                 let done = self.execute(task, command, Principal::system(), Vec::new()).await?;
                 Ok(done.changed)
@@ -130,10 +136,9 @@ impl Engine {
             Some(Some(Record::Gate(gate))) => gate.epoch,
             _ => Gate::default().epoch,
         };
-        for chunk in 0..header.order_chunks {
-            let names = self.read_step_names(task, &Key::Order(chunk)).await?;
+        for names in self.step_ids(task, header).await?.chunks(BATCH_MAX) {
             let steps: Vec<Key> = names.iter().cloned().map(Key::Step).collect();
-            let claims: Vec<Key> = names.into_iter().map(Key::Claim).collect();
+            let claims: Vec<Key> = names.iter().cloned().map(Key::Claim).collect();
             let claims = self.read(task, &claims).await?;
             let mut wakes = Vec::new();
             for (key, record) in self.read(task, &steps).await? {
@@ -169,22 +174,10 @@ impl Engine {
         Ok(())
     }
 
-    async fn read_step_names(&self, task: &TaskId, key: &Key) -> Result<Vec<StepId>, EngineError> {
-        Ok(match self.read(task, std::slice::from_ref(key)).await?.remove(key) {
-            Some(Some(Record::Names(names))) => names,
-            _ => Vec::new(),
-        })
-    }
-
     /// Removes index entries of steps that never settled in a task that has ended.
-    async fn clear_index_entries(
-        &self,
-        task: &TaskId,
-        order_chunks: u32,
-    ) -> Result<(), EngineError> {
-        for chunk in 0..order_chunks {
-            let names = self.read_step_names(task, &Key::Order(chunk)).await?;
-            let keys: Vec<Key> = names.into_iter().map(Key::Step).collect();
+    async fn clear_index_entries(&self, task: &TaskId, header: &Header) -> Result<(), EngineError> {
+        for names in self.step_ids(task, header).await?.chunks(BATCH_MAX) {
+            let keys: Vec<Key> = names.iter().cloned().map(Key::Step).collect();
             let records = self.read(task, &keys).await?;
             let stale: Vec<IndexChange> = records
                 .iter()
@@ -217,6 +210,10 @@ pub(super) async fn run_deferred_work(
                 }
                 DeferredWork::MoveAllChildren(task) => engine.move_all_children(task).await,
                 DeferredWork::TakeNotices(task) => engine.take_notices(task).await,
+                DeferredWork::WakeOverflow(task, queue) => engine.wake_overflow(task, queue).await,
+                DeferredWork::Tell(task, command) => {
+                    engine.command_tree(task, command.clone()).await.map(drop)
+                }
             };
             if let Err(error) = done {
                 tracing::debug!(%error, ?next, "left to the sweeps");

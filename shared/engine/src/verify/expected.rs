@@ -66,9 +66,10 @@ fn as_numbered(mut effects: Effects, found: Option<&Record>) -> Effects {
     effects
 }
 
-/// Takes over what follows from claims, which the log does not have.
+/// Takes over what follows from claims and descendants, which the log does not have.
 fn as_claimed(lease: Box<LeaseState>, found: Option<&Record>) -> Box<LeaseState> {
     let Some(Record::Lease(found)) = found else { return lease };
     let (reserved, waiting) = (found.reserved.clone(), found.waiting.clone());
-    Box::new(LeaseState { reserved, waiting, ..*lease })
+    let (overflow, below) = (found.overflow.clone(), found.below.clone());
+    Box::new(LeaseState { reserved, waiting, overflow, below, ..*lease })
 }

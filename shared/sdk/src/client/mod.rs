@@ -147,6 +147,11 @@ impl Client {
         self.read(&fill(paths::LEASE, &[task])).await
     }
 
+    /// Returns a task's input, including corrections.
+    pub async fn input(&self, task: &str) -> Result<serde_json::Value, Error> {
+        self.read(&fill(paths::TASK_INPUT, &[task])).await
+    }
+
     /// Changes what a task may do.
     pub async fn change_lease(
         &self,

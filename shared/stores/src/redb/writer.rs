@@ -257,6 +257,10 @@ impl<'a> OpenTables<'a> {
                 }
             }
         }
+        for (task, field, bytes) in commit.replacements() {
+            self.records
+                .insert((task.as_str(), field), tables::encode(commit.id, bytes).as_slice())?;
+        }
         for (number, event) in (commit.first_event..).zip(&commit.events) {
             self.events.insert((&*scope, number), event.as_slice())?;
         }

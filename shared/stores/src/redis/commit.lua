@@ -6,10 +6,10 @@
 -- ARGV: the caller's latest time, the number of commits, then for each commit
 --         id, seven 16-bit numbers in one text (how many guards, guards over other tasks, puts,
 --         removes, events, runs and returns), guard fields, guard versions ('' demands absence),
---         fields and versions of other tasks in turn, put fields and values in turn, fields to
---         remove, [number of the first event, events], for each run its signed
---         size (+n adds, -n removes) and members (adds: with the score before each), and fields
---         to return.
+--         field, version and replacement ('' for none) of each guard over another task, put fields
+--         and values in turn, fields to remove, [number of the first event, events], for each run
+--         its signed size (+n adds, -n removes) and members (adds: with the score before each), and
+--         fields to return.
 --       Each part lies in one piece, so that `unpack(ARGV, from, to)` needs no table of its own.
 -- Gives {time, {applied, records...}, ...}; an absent record is nil.
 --
@@ -57,7 +57,7 @@ local function apply()
   local guards, others, puts, removes, events, runs, returns =
     struct.unpack('<HHHHHHH', ARGV[arg + 1])
   local guard = arg + 2
-  local put = guard + 2 * (guards + others)
+  local put = guard + 2 * guards + 3 * others
   local remove = put + 2 * puts
   local event = remove + removes
   arg = event + (events > 0 and events + 1 or 0)
@@ -77,7 +77,7 @@ local function apply()
       end
     end
   end
-  for i = guard + 2 * guards, put - 1, 2 do
+  for i = guard + 2 * guards, put - 1, 3 do
     local found = call('HGET', KEYS[key], ARGV[i])
     holds = holds and (found and piece(found, 1, ID) or '') == ARGV[i + 1]
     key = key + 1
@@ -102,6 +102,12 @@ local function apply()
   if writing then
     chunked('HSET', records, put, put + 2 * puts - 1)
     chunked('HDEL', records, remove, remove + removes - 1)
+    for i = 1, others do
+      local other = put - 3 * i
+      if ARGV[other + 2] ~= '' then
+        call('HSET', KEYS[key - i], ARGV[other], ARGV[other + 2])
+      end
+    end
     if not appended then
       chunked('RPUSH', log, event + 1, event + events)
     end

@@ -126,6 +126,10 @@ fn write_commit(cmd: &mut Cmd, commit: &Commit) {
     for (_, guard) in other_guards(commit) {
         cmd.write_arg(guard.field.as_bytes());
         write_version(cmd, guard);
+        match &guard.replacement {
+            Some(bytes) => cmd.write_arg(&[&commit.id.text()[..], bytes].concat()),
+            None => cmd.write_arg(b""),
+        }
     }
     for (field, bytes) in &commit.writes {
         if let Some(bytes) = bytes {

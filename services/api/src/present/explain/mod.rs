@@ -120,7 +120,10 @@ impl ExplainContext<'_> {
             let StopSubject::Effect { step, name, generation } = &item.subject else {
                 return false;
             };
-            *step == seen.step && *name == seen.name && *generation == seen.effect.generation
+            item.task.is_none()
+                && *step == seen.step
+                && *name == seen.name
+                && *generation == seen.effect.generation
         };
         let item = match self.stop {
             StopStatus::Planned(plans) => {
@@ -259,7 +262,7 @@ fn task_status(facts: &ExplainContext<'_>, view: &TaskView) -> TaskOverview {
     let mut text = vec![format!(
         "{place}; {} · {attempts}, {}{most}",
         step_counts_text(&view.steps),
-        money(view.cost_usd_micros)
+        money(view.cost_usd_micros.max(limit_of_usd.map_or(0, |limit| limit.spent_micros)))
     )];
     text.extend(lease_text(facts, view));
     text.extend(view.checkpoint.as_ref().map(|name| format!("last checkpoint: {name}")));

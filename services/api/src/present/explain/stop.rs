@@ -32,7 +32,7 @@ fn planned(facts: &ExplainContext<'_>, plans: &[StopPlanSnapshot]) -> StopPrevie
     let items: &[PlanItem] = plans.first().map_or(&[], |planned| &planned.plan.items);
     let named = |wanted: fn(&PlanItem) -> bool| {
         let found = items.iter().filter(|item| wanted(item)).take(SHOWN_MAX);
-        found.map(|item| stop::label(&item.subject)).collect()
+        found.map(stop::label).collect()
     };
     let mut text: Vec<String> = modes.iter().map(|outlook| outlook.text.clone()).collect();
     text.extend(command.clone());
@@ -51,7 +51,7 @@ fn planned(facts: &ExplainContext<'_>, plans: &[StopPlanSnapshot]) -> StopPrevie
 fn stopped(facts: &ExplainContext<'_>, settlement: &Settlement) -> StopPreview {
     let named = |wanted: fn(ItemOutcome) -> bool| {
         let found = settlement.items.iter().filter(|settled| wanted(settled.outcome));
-        found.map(|settled| stop::label(&settled.item.subject)).take(SHOWN_MAX).collect()
+        found.map(|settled| stop::label(&settled.item)).take(SHOWN_MAX).collect()
     };
     StopPreview {
         told_to_end: named(|became| became == ItemOutcome::Running),

@@ -1,8 +1,10 @@
 //! 2: why a task is not moving, and who or what can change that.
 
-use standfast_domain::ids::Principal;
+use standfast_domain::amounts::{ATTEMPTS, SECONDS};
+use standfast_domain::ids::{Meter, Principal};
+use standfast_domain::lease::{Allowance, estimate_advice, is_shared};
 use standfast_domain::plan::Uses;
-use standfast_domain::record::{Claim, StepStatus};
+use standfast_domain::record::{Claim, StepGroup, StepStatus};
 use standfast_domain::time::Time;
 use standfast_protocol::explain::{MissingProcess, TaskBlockers, WaitingStep};
 use standfast_protocol::holds::HoldView;
@@ -21,7 +23,7 @@ const MESSAGE_CHARS_MAX: usize = 160;
 /// Lists holds, attempts and waits, each as a line that says what ends it.
 pub(super) fn why(facts: &ExplainContext<'_>, view: &TaskView) -> TaskBlockers {
     let now = facts.now();
-    let mut waiting = Vec::new();
+    let (mut waiting, mut advice) = (Vec::new(), None);
     let unattended = facts.unattended;
     let shown = |hold| effects::hold_lines(facts, hold).unwrap_or_else(|| hold_lines(facts, hold));
     let mut text: Vec<String> = unattended.map(unattended_line).into_iter().collect();
@@ -37,6 +39,7 @@ pub(super) fn why(facts: &ExplainContext<'_>, view: &TaskView) -> TaskBlockers {
                 let found = not_starting(facts, live, since);
                 text.extend(not_starting_lines(facts, live, since, &found));
                 waiting.push(found);
+                advice = advice.or_else(|| budget_lines(facts, live)?.1);
             }
             StepState::Pending
             | StepState::Held
@@ -46,6 +49,8 @@ pub(super) fn why(facts: &ExplainContext<'_>, view: &TaskView) -> TaskBlockers {
             | StepState::Cancelled => {}
         }
     }
+    text.extend(waiting_descendants(facts));
+    text.extend(advice.filter(|advice| !text.contains(advice)));
     if text.is_empty() {
         text.push(idle_line(view, facts.summary.records.header.children_open));
     }
@@ -146,6 +151,49 @@ fn approving_worker(facts: &ExplainContext<'_>, live: &ActiveStep) -> Option<Pri
     serving.find(|worker| worker.has_approved(&live.state))?.principal.clone()
 }
 
+/// Returns the reason and a remedy if a ready step does not fit into a budget.
+fn budget_lines(facts: &ExplainContext<'_>, live: &ActiveStep) -> Option<(String, Option<String>)> {
+    let definition =
+        facts.definitions.get(&live.step).filter(|_| live.step_group == StepGroup::Main);
+    let (need, name) = (definition?.plan.need(), &live.step);
+    let own = facts.summary.lease.iter().map(|lease| (lease, "the"));
+    let above = facts.summary.ancestor_leases.iter().map(|lease| (lease, "a parent task's"));
+    own.chain(above).find_map(|(lease, whose)| match lease.allowance_of(&need, is_shared) {
+        Allowance::Granted(_) => None,
+        Allowance::Wait(meter) => {
+            let why = format!("running steps have reserved the rest of {whose} `{meter}` limit");
+            Some((format!("`{name}` waits for budget: {why}"), Some(budget_advice(&meter))))
+        }
+        Allowance::Exceeded(excess) => {
+            Some((format!("`{name}` would exceed {whose} `{}` limit", excess.meter), None))
+        }
+    })
+}
+
+fn budget_advice(meter: &Meter) -> String {
+    match meter.as_str() {
+        SECONDS => {
+            "each attempt reserves its `timeout.attempt`; lower it to run more at once".into()
+        }
+        ATTEMPTS => "raise the limit with `standfast lease renew` to run more at once".into(),
+        _ => estimate_advice(meter),
+    }
+}
+
+/// Explains that steps of child tasks wait for this task's budget, if they do.
+fn waiting_descendants(facts: &ExplainContext<'_>) -> Vec<String> {
+    let Some(lease) = &facts.summary.lease else { return Vec::new() };
+    let reserved = lease.terms.limits.iter().filter(|it| lease.total_reserved(it.0.as_str()) > 0);
+    let tightest = reserved.filter_map(|(meter, it)| Some((lease.left(meter, it)?.0, meter))).min();
+    match tightest.filter(|_| lease.waiting.iter().any(|waiting| waiting.task.is_some())) {
+        Some((_, meter)) => {
+            let why = format!("running steps have reserved the rest of the `{meter}` limit");
+            vec![format!("child tasks wait for budget: {why}"), budget_advice(meter)]
+        }
+        None => Vec::new(),
+    }
+}
+
 fn not_starting_lines(
     facts: &ExplainContext<'_>,
     live: &ActiveStep,
@@ -171,6 +219,10 @@ fn not_starting_lines(
         (_, Some(hold)) => {
             vec![format!("`{name}` is ready and waits for the hold `{}`", hold.reason)]
         }
+        (_, None) if facts.summary.records.gate.paused_by_ancestor => {
+            vec![format!("`{name}` is ready, but a parent task is paused")]
+        }
+        (_, None) if let Some((why, _)) = budget_lines(facts, live) => vec![why],
         (Some(WaitingFor::NoWorker), None)
             if let Some(approver) = approving_worker(facts, live) =>
         {
@@ -190,7 +242,7 @@ fn not_starting_lines(
             if reason == WaitingFor::NoWorker && facts.unattended != Some(MissingProcess::Nobody) {
                 lines.push(match handler {
                     "exec" | "http" => format!("start one: standfast worker --queue {queue}"),
-                    own => format!("start the worker of yours that has `{own}`"),
+                    own => format!("start a worker with handler `{own}` on queue `{queue}`"),
                 });
             }
             if reason == WaitingFor::Unsubscribed {
@@ -237,6 +289,7 @@ fn hold_lines(facts: &ExplainContext<'_>, hold: &HoldView) -> Vec<String> {
         format!("  {}: {}", error.pointer, line(&error.message, 2 * MESSAGE_CHARS_MAX))
     }));
     let asked = facts.questions.iter().find(|asked| Some(&asked.step) == hold.step.as_ref());
+    let asked = asked.filter(|asked| asked.reason == hold.reason);
     lines.extend(asked.into_iter().flat_map(questions::lines));
     lines.push(format!("{} can end it.{until}", hold.ends_by.join(" or ")));
     let width = hold.answers.iter().map(|answer| answer.command.chars().count()).max().unwrap_or(0);

@@ -1,5 +1,7 @@
 //! The items of plans and settlements.
 
+use std::borrow::Cow;
+
 use standfast_domain::hold::{Answer, HoldReason};
 use standfast_domain::ids::StepId;
 use standfast_domain::plan::OnStop;
@@ -20,7 +22,7 @@ pub(super) fn item(base: &TaskRecords, item: &PlanItem) -> StopItem {
         && let StopSubject::Effect { step, name, .. } = &item.subject
     {
         shown.settled_by = hold::ends_by(base, HoldReason::UncertainEffect);
-        shown.answers = settling(base, step, name).into();
+        shown.answers = settling(&task_of(base, item), step, name).into();
     }
     shown
 }
@@ -50,6 +52,10 @@ pub(super) fn to_settle(
     base: &TaskRecords,
     settled: &SettledItem,
 ) -> (Vec<String>, Vec<AnswerView>) {
+    if !super::is_unresolved(settled) {
+        return (Vec::new(), Vec::new());
+    }
+    let base = &*task_of(base, &settled.item);
     if let Some((step, held)) = &settled.hold {
         return (hold::ends_by(base, held.reason), hold::answers(base, Some(step), held));
     }
@@ -93,8 +99,8 @@ fn common(item: &PlanItem) -> StopItem {
     };
     StopItem {
         kind: kind.to_owned(),
-        id,
-        step: item.step().map(StepId::to_string),
+        id: qualified(item, id),
+        step: item.step().map(|step| qualified(item, step.to_string())),
         now: item.state.as_str().to_owned(),
         fate: item.action.as_str().to_owned(),
         position: match item.action {
@@ -138,7 +144,27 @@ fn named(subject: &StopSubject) -> (&'static str, String) {
 }
 
 /// Names an item for people: an effect by its step, and by itself where a step may have several.
-pub(crate) fn label(subject: &StopSubject) -> String {
+pub(crate) fn label(item: &PlanItem) -> String {
+    qualified(item, subject_label(&item.subject))
+}
+
+/// Prefixes a name with the ID of the child task that an item belongs to.
+fn qualified(item: &PlanItem, name: String) -> String {
+    match &item.task {
+        Some(task) => format!("{task}/{name}"),
+        None => name,
+    }
+}
+
+/// Returns records under the ID of the item's task, so that suggested commands address that task.
+fn task_of<'a>(base: &'a TaskRecords, item: &PlanItem) -> Cow<'a, TaskRecords> {
+    match &item.task {
+        Some(task) => Cow::Owned(TaskRecords { task: task.clone(), ..base.clone() }),
+        None => Cow::Borrowed(base),
+    }
+}
+
+fn subject_label(subject: &StopSubject) -> String {
     match subject {
         StopSubject::Effect { step, name, generation } => {
             let named = match name.as_str() {

@@ -58,12 +58,14 @@ fn undo_order_labels(items: &[PlanItem]) -> Vec<String> {
     let mut undone: Vec<(u32, String)> = items
         .iter()
         .filter_map(|item| match item.action {
-            PlannedAction::Undone { position } => Some((position, label(&item.subject))),
+            PlannedAction::Undone { position } => Some((position, label(item))),
             _ => None,
         })
         .collect();
     undone.sort();
-    undone.into_iter().map(|(_, label)| label).collect()
+    let more = undone.len().saturating_sub(SHOWN_MAX);
+    let shown = undone.into_iter().take(SHOWN_MAX).map(|(_, label)| label);
+    shown.chain((more > 0).then(|| format!("{more} more"))).collect()
 }
 
 fn halt(plan: &domain::StopPlan) -> String {
@@ -100,7 +102,7 @@ fn none_if_empty(list: Vec<String>) -> Option<Vec<String>> {
 
 fn labels(plan: &domain::StopPlan, wanted: impl Fn(&PlanItem) -> bool) -> Vec<String> {
     let found = plan.items.iter().filter(|item| wanted(item));
-    found.map(|item| label(&item.subject)).collect()
+    found.map(label).collect()
 }
 
 /// Shows a plan: a head, what each item comes to, and the command.
@@ -195,7 +197,7 @@ fn planned_line(item: &PlanItem, now: Time) -> String {
 
 /// Names an item with what matters of it.
 fn item_text(item: &PlanItem, now: Time) -> String {
-    let label = label(&item.subject);
+    let label = label(item);
     let words: Vec<&str> = item.says.iter().chain(&item.target).map(String::as_str).collect();
     let words = match words.is_empty() {
         true => String::new(),
@@ -281,7 +283,12 @@ pub(crate) fn result_lines(
     if !shown.is_empty() {
         lines.push(shown.join(" · "));
     }
-    lines.extend(waits_for(base, settlement).into_iter().map(|wait| format!("waits for {wait}")));
+    lines.extend(
+        waits_for(base, settlement)
+            .into_iter()
+            .take(SHOWN_MAX)
+            .map(|wait| format!("waits for {wait}")),
+    );
     lines.extend(unresolved_lines(base, settlement));
     lines.push(format!("item by item: standfast stop {} --report", base.task));
     lines
@@ -307,7 +314,7 @@ pub(super) fn waits_for(base: &TaskRecords, settlement: &domain::Settlement) -> 
     let below = base.header.children_open;
     let below = (below > 0).then(|| format!("{} below", text::count(below.into(), "task")));
     let each = settlement.items.iter().filter_map(|settled| {
-        let label = label(&settled.item.subject);
+        let label = label(&settled.item);
         match (&settled.item.subject, settled.outcome) {
             (StopSubject::Attempt { attempt, .. }, ItemOutcome::Running) => {
                 let worker = settled.item.worker.as_ref().map(ToString::to_string);
@@ -342,11 +349,7 @@ fn unresolved_lines(base: &TaskRecords, settlement: &domain::Settlement) -> Vec<
     for settled in settlement.items.iter().filter(|settled| is_unresolved(settled)).take(SHOWN_MAX)
     {
         let (by, answers) = to_settle(base, settled);
-        lines.push(format!(
-            "{} is to be settled by {}:",
-            label(&settled.item.subject),
-            by.join(" or ")
-        ));
+        lines.push(format!("{} is to be settled by {}:", label(&settled.item), by.join(" or ")));
         let width = answers.iter().map(|answer| answer.command.chars().count()).max().unwrap_or(0);
         lines.extend(
             answers

@@ -2,12 +2,13 @@
 
 use serde_json::json;
 use standfast_domain::amounts::Amounts;
-use standfast_domain::decide::{ChildrenCommand, Command, EndedChild};
+use standfast_domain::decide::{ChildrenCommand, Command, EndedChild, TreeCommand};
 use standfast_domain::ids::StepId;
 use standfast_domain::outcome::Payload;
 use standfast_domain::record::{
     CHILDREN_CHUNK, ChildPosition, ChildrenState, JoinStatus, Key, Phase, Record, TaskOutcome,
 };
+use standfast_domain::time::Time;
 
 use super::harness::{CommandResult, DomainHarness};
 
@@ -26,6 +27,21 @@ impl DomainHarness {
     /// Tells a parent something of the tasks of a step.
     pub fn tell(&mut self, step: &StepId, command: ChildrenCommand) -> CommandResult {
         self.run(0, Command::Children { step: step.clone(), command })
+    }
+
+    /// Reports, as the engine does, that descendants have followed a cascade or are undone.
+    pub fn finish_tree_work(&mut self, process: usize) {
+        let header = self.store.header();
+        if let (Some(cascade), Some(Record::Owner(it))) =
+            (header.cascade, self.store.load(&Key::Owner).0)
+        {
+            let finish =
+                TreeCommand::FinishCascade { number: Some(cascade.number), owner: it.owner };
+            assert!(self.run(process, Command::Tree(finish)).is_ok());
+        }
+        if header.children > 0 && header.phase != Phase::Main {
+            assert!(self.run(process, Command::Tree(TreeCommand::ChildrenUndone(Time(0)))).is_ok());
+        }
     }
 
     /// Lists the steps that have run tasks.

@@ -233,6 +233,7 @@ impl DomainHarness {
 
     /// Goes on with what the header calls for.
     pub fn settle(&mut self, process: usize) {
+        self.finish_tree_work(process);
         let header = self.store.header();
         if header.state.is_final() {
             if header.has_stale_entries {
