@@ -251,6 +251,39 @@ async fn a_replica_that_could_take_over_is_a_risk() {
 }
 
 #[tokio::test]
+async fn a_disconnected_replica_is_a_risk_until_an_operator_removes_it() {
+    let (mut server, mut replica) = (FaultyRedisServer::start(), FaultyRedisServer::start());
+    let options = server.options();
+    let risks_of_new_process = async || {
+        RedisStore::connect(&options).await.unwrap().health().await.unwrap().durability_risks
+    };
+    server.run(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"]);
+    let mut backup = Command::new("redis-cli");
+    backup.args(["-p", &server.port.to_string(), "--rdb"]).arg(replica.directory.path().join("b"));
+    assert!(backup.output().unwrap().status.success());
+    assert!(risks_of_new_process().await.is_empty(), "a backup is not a replica");
+
+    replica.run(&["REPLICAOF", "127.0.0.1", &server.port.to_string()]);
+    let mut client = redis::Client::open(options.url.as_str()).unwrap();
+    wait::until("the replica to connect", async || {
+        let info: String = redis::cmd("INFO").query(&mut client).unwrap();
+        info.contains(&format!(",port={},", replica.port)).then_some(())
+    })
+    .await;
+    replica.kill();
+    server.run(&["CLIENT", "KILL", "TYPE", "replica"]);
+    let risks = risks_of_new_process().await;
+    assert!(risks[0].contains("`DEL {standfast:sys}:replicated`"), "{risks:?}");
+    server.kill();
+    server.restart();
+    assert_eq!(risks_of_new_process().await, risks);
+
+    server.run(&["CONFIG", "RESETSTAT"]);
+    server.run(&["DEL", "{standfast:sys}:replicated"]);
+    assert!(risks_of_new_process().await.is_empty());
+}
+
+#[tokio::test]
 async fn a_volatile_policy_finds_nothing_of_ours_to_remove() {
     let server = FaultyRedisServer::start();
     let store = RedisStore::connect(&server.options()).await.unwrap();

@@ -122,3 +122,18 @@ async fn two_people_agree_and_money_is_paid_once_though_the_answer_is_lost() {
     let letter = binary::run(directory, &["artifacts", &task, "LETTER.txt"]);
     assert!(String::from_utf8_lossy(&letter.stdout).contains("paid back 1300 cents"));
 }
+
+#[test]
+fn the_digest_script_writes_numbers_as_the_rfc_does() {
+    let numbers = "[1424953923781206.25, 0.00001, 1e-6, 1e-7, -0.0, 100.0, 1e21, -1.5e300, 5e-324,
+                    2.9514790517935283e20, 9007199254740993]";
+    let asked: serde_json::Value = serde_json::from_str(numbers).unwrap();
+    let digest = standfast_domain::canonical::approval_digest(&asked);
+    let question =
+        serde_json::json!({ "task": "t", "step": "s", "asked": asked, "digest": digest });
+    let inbox = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&inbox, format!(r#"{{"items": [{{"question": {question}}}]}}"#)).unwrap();
+    let mut script = Command::new("python3");
+    script.arg(support::examples().join("python/digest.py")).stdin(inbox.reopen().unwrap());
+    assert!(script.output().unwrap().stdout.starts_with(digest.as_bytes()));
+}

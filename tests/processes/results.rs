@@ -12,6 +12,8 @@ use standfast_tests::binary::{self, ChildProcess};
 use standfast_tests::namespace::amqp_url;
 use standfast_tests::processes::{ServiceInstallation, output_text};
 
+use crate::rust_sdk::rig::{Dev, signal_plan};
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_publisher_receives_its_literal_input_back_as_the_result() {
     let own = ServiceInstallation::start("5s").await;
@@ -70,4 +72,40 @@ fn plan_check_treats_args_as_final_and_analyzes_the_output() {
         assert_eq!(checked.status.success(), error.is_none(), "{text}");
         assert!(error.is_none_or(|pointer| text.contains(pointer)), "{text}");
     }
+}
+
+#[test]
+fn a_large_output_that_names_secrets_reaches_exec_as_text() {
+    let directory = tempfile::tempdir().unwrap();
+    let text = r"${{ secrets.KEY }} ${{\ secrets.KEY }} ${{ secrets.OTHER }}";
+    let plan = json!({ "kind": "k", "output": "${{ steps.b.output.stdout }}", "steps": [
+        { "id": "a", "uses": "exec", "args": { "command": ["printf", "%300000s", text] } },
+        { "id": "b", "needs": ["a"], "uses": "exec", "with": {
+            "command": ["sh", "-c", "echo $0; tr -s ' '",
+                        "${{ secrets.KEY }} ${{ steps.a.output.stdout.trim() }}"],
+            "stdin": "${{ steps.a.output.stdout }}",
+        } },
+    ]});
+    std::fs::write(directory.path().join("plan.json"), plan.to_string()).unwrap();
+    let mut command = binary::command(directory.path());
+    command.envs([("STANDFAST_SECRET_KEY", "hunter2"), ("STANDFAST_SECRET_OTHER", "swordfish")]);
+    let ran = command.args(["run", "plan.json", "--json"]).output().unwrap();
+    let task: Value = serde_json::from_slice(&ran.stdout).unwrap();
+    assert_eq!(task["result"]["output"], format!("*** {text}\n {text}"), "{}", output_text(&ran));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_search_finds_a_batch_of_one_behind_a_page_of_other_tasks() {
+    let dev = Dev::start().await;
+    let submit = |lines: String| {
+        std::fs::write(dev.path().join("plans.jsonl"), lines).unwrap();
+        output_text(&binary::run(dev.path(), &["submit", "plans.jsonl", "--batch", "--key", "k"]))
+    };
+    let mut wanted = signal_plan();
+    wanted["goal"] = json!("needle");
+    submit(wanted.to_string());
+    let report = submit(format!("{}\n", signal_plan()).repeat(2_001) + &wanted.to_string());
+    assert!(report.contains("2001 created, 1 already existed"));
+    let found = binary::run_json(dev.path(), &["list", "--text", "needle"], &[0]);
+    assert_eq!(found["tasks"][0]["goal"], "needle");
 }
