@@ -109,3 +109,21 @@ async fn a_search_finds_a_batch_of_one_behind_a_page_of_other_tasks() {
     let found = binary::run_json(dev.path(), &["list", "--text", "needle"], &[0]);
     assert_eq!(found["tasks"][0]["goal"], "needle");
 }
+
+#[test]
+fn a_string_input_stays_a_string_in_run_correct_and_fork() {
+    let directory = tempfile::tempdir().unwrap();
+    let run =
+        |line: &str| binary::run_json(directory.path(), &line.split(' ').collect::<Vec<_>>(), &[0]);
+    let plan = json!({ "kind": "k", "input": { "v": "1.0", "n": 1 }, "output": "${{ input }}",
+                       "steps": [{ "id": "a", "uses": "exec", "with": { "command": ["true"] } }] });
+    std::fs::write(directory.path().join("plan.json"), plan.to_string()).unwrap();
+    let ran = run("run plan.json --input v=1.10");
+    assert_eq!(ran["result"]["output"]["v"], "1.10");
+    let task = ran["id"].as_str().unwrap();
+    let output = |task: &str| run(&format!("run --resume {task}"))["result"]["output"].take();
+    run(&format!("correct {task} --input v=1.20 --yes"));
+    assert_eq!(output(task)["v"], "1.20");
+    let forked = run(&format!("fork {task} --input v=1.30 --input n=2"));
+    assert_eq!(output(forked["id"].as_str().unwrap()), json!({ "v": "1.30", "n": 2 }));
+}

@@ -48,6 +48,7 @@ routes! {
     paths::RESULT => get results::get,
     paths::RESULTS => post results::stream,
     paths::TASK => get tasks::get,
+    paths::TASK_INPUT => get tasks::input,
     paths::EXPLAIN => get explain::explain,
     paths::STEPS => get steps::list,
     paths::STEP => get steps::get,

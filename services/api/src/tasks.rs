@@ -10,7 +10,7 @@ use serde_json::Value;
 use standfast_domain::decide::Command;
 use standfast_domain::ids::TaskId;
 use standfast_domain::json::PLAN_BYTES_MAX;
-use standfast_domain::record::{Header, Key};
+use standfast_domain::record::{Header, Key, Record};
 use standfast_engine::submission::{self, prepare_authorized};
 use standfast_protocol::batches::BatchItem;
 use standfast_protocol::headers::{JSON, TRACEPARENT};
@@ -201,5 +201,24 @@ pub(crate) fn check_note(note: Option<&str>, pointer: &str) -> Result<(), ApiErr
             ))
         }
         Some(_) | None => Ok(()),
+    }
+}
+
+/// Returns a task's input, including corrections.
+#[utoipa::path(get, path = paths::TASK_INPUT, tag = "tasks",
+    params(("id" = String, Path, description = "The task ID")),
+    responses((status = 200, body = Value, description = "The input")))]
+pub(crate) async fn input(
+    State(api): State<Api>,
+    AuthorizedTask { records, .. }: AuthorizedTask<required::View>,
+) -> Result<Json<Value>, ApiError> {
+    let key = match records.header.input_round {
+        0 => Key::Meta,
+        round => Key::Input(round),
+    };
+    match api.engine().read(&records.task, &[key]).await?.into_values().flatten().next() {
+        Some(Record::Value(input)) => Ok(Json(input)),
+        Some(Record::Meta(meta)) => Ok(Json(meta.input)),
+        _ => Err(ApiError::not_found(format!("failed to find task {}", records.task))),
     }
 }

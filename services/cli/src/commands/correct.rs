@@ -4,6 +4,7 @@ use clap::{ArgGroup, Args};
 use standfast_protocol::rewinds::{CorrectedOutput, RewindRequest};
 
 use super::rewind_plan::{RewindPlanArgs, follow};
+use crate::connect::{IfMissing, connect};
 use crate::exit::Exit;
 use crate::failure::CliError;
 use crate::plan_file::inputs;
@@ -35,13 +36,12 @@ pub struct CorrectArgs {
 
 /// Corrects the value, and takes the task back to the steps that have used it.
 pub async fn execute(args: CorrectArgs) -> Result<Exit, CliError> {
-    let input: Result<_, _> =
-        args.input.iter().map(|text| inputs::assignment("input", text)).collect();
     let output = args.output.map(|text| inputs::assignment("output", &text)).transpose()?;
     let wanted = RewindRequest {
-        input: Some(input?).filter(|_| !args.input.is_empty()),
         output: output.map(|(step, value)| CorrectedOutput { step, value }),
         ..RewindRequest::default()
     };
-    follow(&args.task, wanted, args.plan).await
+    let connection = connect(&args.plan.server, IfMissing::Refuse).await?;
+    let input = inputs::for_task(&connection.client, &args.task, &args.input).await?;
+    follow(connection, &args.task, RewindRequest { input, ..wanted }, args.plan).await
 }

@@ -52,19 +52,13 @@ pub struct ForkArgs {
 /// Forks the task, or says what that would do.
 pub async fn execute(args: ForkArgs) -> Result<Exit, CliError> {
     let mut wanted = ForkRequest { from: args.from, ..ForkRequest::default() };
-    let file = match &args.plan {
-        Some(file) => Some(plan_file::read(file, &args.input.into())?),
-        None => {
-            let input = args.input.iter().map(|text| inputs::assignment("input", text));
-            wanted.input =
-                Some(input.collect::<Result<_, _>>()?).filter(|_| !args.input.is_empty());
-            None
-        }
-    };
+    let file = args.plan.map(|it| plan_file::read(&it, &args.input.clone().into())).transpose()?;
     let connection = connect(&args.server, IfMissing::Refuse).await?;
     if let Some(file) = file {
         wanted.plan_dir = (connection.loopback && file.names_its_folder()).then_some(file.dir);
         wanted.plan = Some(file.plan);
+    } else {
+        wanted.input = inputs::for_task(&connection.client, &args.task, &args.input).await?;
     }
     if args.preview {
         let plan = connection.client.fork_plan(&args.task, &wanted).await?;

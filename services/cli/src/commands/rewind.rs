@@ -10,6 +10,7 @@ use super::bulk;
 use super::list::FilterArgs;
 use super::rewind_many::{self, BulkRewindOptions};
 use super::rewind_plan::{RewindPlanArgs, follow};
+use crate::connect::{IfMissing, connect};
 use crate::exit::Exit;
 use crate::failure::CliError;
 
@@ -78,5 +79,6 @@ pub async fn execute(args: RewindArgs) -> Result<Exit, CliError> {
         return Err(CliError::usage("name the step once: TASK/STEP, or --to"));
     }
     let to = step.map(str::to_owned).or(args.to);
-    follow(task, RewindRequest { to, ..RewindRequest::default() }, args.plan).await
+    let connection = connect(&args.plan.server, IfMissing::Refuse).await?;
+    follow(connection, task, RewindRequest { to, ..RewindRequest::default() }, args.plan).await
 }

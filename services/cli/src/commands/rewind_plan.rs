@@ -5,7 +5,7 @@ use standfast_protocol::rewinds::{RewindPlan, RewindRequest, RewoundTasks, Tasks
 use standfast_sdk::Error;
 
 use crate::confirm;
-use crate::connect::{IfMissing, ServerArgs, connect};
+use crate::connect::{ApiConnection, ServerArgs};
 use crate::exit::Exit;
 use crate::failure::CliError;
 use crate::output;
@@ -79,11 +79,11 @@ fn tasks_choice(text: &str) -> Result<(Option<String>, TasksChoice), String> {
 
 /// Shows what a request would do, asks, and takes the task back.
 pub async fn follow(
+    connection: ApiConnection,
     task: &str,
     wanted: RewindRequest,
     args: RewindPlanArgs,
 ) -> Result<Exit, CliError> {
-    let connection = connect(&args.server, IfMissing::Refuse).await?;
     let (all, undo): (Vec<_>, Vec<_>) = args.undo.into_iter().partition(String::is_empty);
     let of_all = args.tasks.iter().rev().find(|(step, _)| step.is_none());
     let wanted = RewindRequest {

@@ -1,7 +1,10 @@
 //! `--input NAME=VALUE`: sets what the plan's `input` declares.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Map, Value};
 use standfast_domain::json::{self, JsonLimits};
+use standfast_sdk::Client;
 
 use crate::failure::CliError;
 
@@ -19,6 +22,19 @@ pub fn set(plan: &mut Value, inputs: &[String]) -> Result<(), CliError> {
         }
     }
     Ok(())
+}
+
+/// Reads new values for the input of an existing task; `None` if there are none.
+pub async fn for_task(
+    client: &Client,
+    task: &str,
+    inputs: &[String],
+) -> Result<Option<BTreeMap<String, Value>>, CliError> {
+    if inputs.is_empty() {
+        return Ok(None);
+    }
+    let current = client.input(task).await?;
+    inputs.iter().map(|text| input_assignment(text, &current)).collect::<Result<_, _>>().map(Some)
 }
 
 /// Reads `--input`. A field that is a string in `current` stays one, so `1.10` keeps its zero.
