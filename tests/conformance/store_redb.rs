@@ -98,3 +98,13 @@ async fn a_process_killed_amid_commits_loses_nothing_it_had_answered() {
         assert!(records.iter().all(Option::is_some), "records and events are of one moment");
     }
 }
+
+#[tokio::test]
+async fn an_interrupted_creation_starts_over() {
+    let directory = tempfile::tempdir().unwrap();
+    let partial = directory.path().join("standfast.redb.new");
+    std::fs::write(&partial, [0; 4096]).unwrap();
+    let store = RedbStore::open(directory.path()).unwrap();
+    assert!(applied(&store, &commit(&task()).put("a", "1")).await);
+    assert!(!partial.exists() && directory.path().join("standfast.redb").exists());
+}

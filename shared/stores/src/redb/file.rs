@@ -140,11 +140,19 @@ fn lock(directory: &Path) -> Result<std::fs::File, RedbOpenError> {
 fn open_database(path: &Path) -> Result<Database, RedbOpenError> {
     let mut builder = Database::builder();
     builder.set_cache_size(CACHE_BYTES);
+    let io = |source| RedbOpenError::Io { path: path.to_owned(), source };
+    if path.symlink_metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+        // redb cannot open a file whose creation was interrupted, so it gets its name afterwards.
+        let partial = path.with_extension("redb.new");
+        std::fs::File::create(&partial).map_err(io)?;
+        drop(open_prepared(&partial, || builder.create(&partial))?);
+        std::fs::rename(&partial, path).map_err(io)?;
+    }
     let database = open_prepared(path, || builder.create(path))?;
     // The file may be new: without its folder's sync a crash of the machine can lose it whole.
     let whole = path.canonicalize();
     let synced = whole.and_then(|path| sync_folder(path.parent().unwrap_or(&path)));
-    synced.map_err(|source| RedbOpenError::Io { path: path.to_owned(), source })?;
+    synced.map_err(io)?;
     Ok(database)
 }
 
