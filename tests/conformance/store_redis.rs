@@ -393,3 +393,16 @@ async fn options_that_cannot_work_are_refused_by_name() {
         assert!(matches!(refused, Some(RedisConnectError::Url(_))), "{url}: {refused:?}");
     }
 }
+
+#[tokio::test]
+async fn remains_are_erased_only_without_a_header_also_when_memory_is_full() {
+    let server = FaultyRedisServer::start();
+    let store = RedisStore::connect(&server.options()).await.unwrap();
+    assert!(applied(&store, &commit(&task()).put("header", "1").events(0, &["x"])).await);
+    server.run(&["CONFIG", "SET", "maxmemory", "1"]);
+    store.erase_remains(&task_id(1)).await.unwrap();
+    assert_eq!(bodies(&store, &task(), 0, 10).await, ["x"]);
+    assert!(applied(&store, &commit(&task()).remove("header")).await);
+    store.erase_remains(&task_id(1)).await.unwrap();
+    assert!(bodies(&store, &task(), 0, 10).await.is_empty());
+}

@@ -1,11 +1,22 @@
 //! After the retention nothing of a task is left: no record, no index entry, no blob.
 
-use serde_json::json;
-use standfast_domain::commit::IndexScope;
-use standfast_domain::ids::Partition;
-use standfast_domain::record::{Key, TaskState};
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use serde_json::{Value, json};
+use standfast_brokers::in_process::InProcessBroker;
+use standfast_domain::commit::{Commit, IndexChange, IndexScope, Scope};
+use standfast_domain::decide::TimerKind;
+use standfast_domain::ids::{Partition, TaskId};
+use standfast_domain::index::{TIMERS, TimerEntry};
+use standfast_domain::record::{Key, Record, TaskState};
+use standfast_domain::time::Time;
+use standfast_engine::ports::StoreError;
+use standfast_stores::redb::RedbStore;
 use standfast_tests::embedded::TestInstallation;
+use standfast_tests::hooked_store::{HookedStore, StoreHook};
 use standfast_tests::wait;
+use tokio::sync::Notify;
 
 /// Indexes that a task of this test can stand in.
 const INDEXES: [&str; 8] = [
@@ -54,5 +65,89 @@ async fn after_its_retention_nothing_of_a_task_is_left() {
     let records = world.engine.read(&task, &[Key::Header, Key::Meta, Key::Gate]).await.unwrap();
     assert!(records.values().all(Option::is_none), "{records:?}");
     assert_eq!(world.events(&task).await, []);
+    world.shut_down().await;
+}
+
+/// A keyed task with one child. Both complete without a worker.
+fn family(retention: &str) -> Value {
+    let skipped = json!({ "id": "a", "uses": "timer", "with": { "for": "1s" }, "if": "false" });
+    json!({ "kind": "kept", "idempotency_key": "k", "retention": retention, "steps": [
+        { "id": "run", "uses": "task", "with": { "plan": { "kind": "c", "steps": [skipped] } } },
+    ]})
+}
+
+async fn until_timers(world: &TestInstallation, task: &TaskId, count: u64) {
+    wait::until("the due timer to go", async || {
+        (world.index_entries(task, &[TIMERS]).await == count).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_interrupted_removal_is_finished_and_its_timer_spares_the_next_task() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut world = TestInstallation::open(directory.path()).await;
+    let task = world.submit(family("1s")).await.unwrap();
+    world.wait_for_state(&task, &[TaskState::Completed]).await;
+    let output = world.output(&task, "run").await.unwrap();
+    let child = TaskId::parse(output["results"][0]["task"].as_str().unwrap()).unwrap();
+    let scope = Scope::Task(task.clone());
+    let interrupted = world.engine.new_commit(scope.clone()).remove(Key::Header.field());
+    world.engine.commit_raw(interrupted).await.unwrap();
+    world.start_scheduler();
+    until_timers(&world, &task, 0).await;
+    assert!(world.header(&child).await.is_none() && world.events(&task).await.is_empty());
+
+    assert_eq!(world.submit_keyed(family("1h")).await.unwrap(), (task.clone(), true));
+    world.wait_for_state(&task, &[TaskState::Completed]).await;
+    let old = TimerEntry { due: Time(1), task: task.clone(), step: None, kind: TimerKind::Remove };
+    let old = vec![IndexChange::add((TIMERS, old.member().as_str()))];
+    world.engine.change_indexes(scope, old).await.unwrap();
+    until_timers(&world, &task, 1).await;
+    world.wait_verified(&task, TaskState::Completed).await;
+    world.shut_down().await;
+}
+
+/// Pauses the commit that removes a header.
+#[derive(Default)]
+struct PausedRemoval {
+    reached: Notify,
+    resume: Notify,
+}
+
+#[async_trait]
+impl StoreHook for PausedRemoval {
+    async fn before_commit(&self, commits: &[Commit]) -> Result<(), StoreError> {
+        if commits.iter().any(|commit| commit.writes.contains(&(Key::Header.field(), None))) {
+            self.reached.notify_one();
+            self.resume.notified().await;
+        }
+        Ok(())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_task_that_changes_during_its_removal_is_kept() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = Arc::new(RedbStore::open(directory.path()).unwrap());
+    let store = HookedStore::new(file, PausedRemoval::default());
+    let mut world = TestInstallation::open_with(
+        store.clone(),
+        Arc::new(InProcessBroker::new()),
+        directory.path(),
+    )
+    .await;
+    let task = world.submit(family("1s")).await.unwrap();
+    world.start_scheduler();
+    store.hook.reached.notified().await;
+    // This is what a rewind does to the header.
+    let mut header = world.header(&task).await.unwrap();
+    header.remove_at = None;
+    let commit = world.engine.new_commit(Scope::Task(task.clone()));
+    let commit = commit.put(Key::Header.field(), Record::Header(header).encode());
+    world.engine.commit_raw(commit).await.unwrap();
+    store.hook.resume.notify_one();
+    until_timers(&world, &task, 0).await;
+    assert!(world.header(&task).await.is_some() && world.output(&task, "run").await.is_some());
     world.shut_down().await;
 }

@@ -1,5 +1,8 @@
 //! Removes ended tasks after their retention: blobs, files for people, index entries, records,
 //! events; and what submissions that were given up have left.
+//!
+//! A task ceases to exist in one commit that guards and removes its header, so a rewind either wins
+//! or finds no task. Its events go last. Until then the store rejects a new task with the same ID.
 
 mod children;
 
@@ -8,11 +11,11 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use standfast_domain::commit::{IndexChange, Scope};
+use standfast_domain::commit::{CommitId, IndexChange, Scope};
 use standfast_domain::decide::TimerKind;
 use standfast_domain::ids::TaskId;
 use standfast_domain::index::{TIMERS, TimerEntry, entries, time_key};
-use standfast_domain::record::{Key, Record};
+use standfast_domain::record::{Header, Key, Record};
 use standfast_domain::time::Span;
 use standfast_engine::EngineError;
 use standfast_engine::blobs::BlobError;
@@ -51,7 +54,7 @@ impl PeriodicTask for Retention {
         for member in due {
             let Some(entry) = TimerEntry::parse(&member) else { continue };
             let removed = match entry.kind {
-                TimerKind::Remove => remove(shared, &entry.task, &member).await,
+                TimerKind::Remove => remove(shared, &entry, &member).await,
                 TimerKind::Creation => remove_failed_creation(shared, &entry.task, &member).await,
                 TimerKind::Retry
                 | TimerKind::Hold
@@ -75,27 +78,71 @@ impl PeriodicTask for Retention {
 
 /// Removes all about an ended task. The timer's entry goes last, so that a crash on the way
 /// leads back here.
-async fn remove(shared: &SchedulerContext, task: &TaskId, member: &str) -> Result<(), EngineError> {
-    let engine = &shared.engine;
-    let keys = [Key::Header, Key::Meta, Key::Listing, Key::Owner];
-    let mut records = engine.read(task, &keys).await?;
-    let mut stale = Vec::new();
-    for key in keys {
-        let Some(record) = records.remove(&key).flatten() else { continue };
-        if let Record::Header(header) = &record {
-            if !header.state.is_final() || header.has_stale_entries {
-                return Ok(()); // not ended, or the work sweep clears it first
-            }
-            children::remove_children(shared, task, header).await?;
+async fn remove(
+    shared: &SchedulerContext,
+    timer: &TimerEntry,
+    member: &str,
+) -> Result<(), EngineError> {
+    let task = &timer.task;
+    // Without a header, an earlier removal was interrupted.
+    let mut may_have_children = true;
+    if let Some((header, version)) = read_header(shared, task).await? {
+        if header.remove_at != Some(timer.due) {
+            return remove_timer(shared, task, member).await; // rewound, or a new task with this ID
         }
-        let own = (TIMERS.to_owned(), member.to_owned());
-        stale.extend(entries(task, &key, &record).into_iter().filter(|entry| *entry != own));
+        if header.has_stale_entries {
+            return Ok(()); // the work sweep clears it first
+        }
+        may_have_children = header.children > 0;
+        let listed = [Key::Meta, Key::Listing, Key::Owner];
+        if !remove_header(shared, task, (header, version), &listed).await? {
+            return Ok(());
+        }
     }
-    let scope = Scope::Task(task.clone());
-    engine.change_indexes(scope, stale.into_iter().map(IndexChange::remove).collect()).await?;
-    erase(shared, task, member).await?;
+    if may_have_children {
+        children::remove_children(shared, task, timer.due).await?;
+    }
+    erase_remains(shared, task).await?;
+    remove_timer(shared, task, member).await?;
     shared.gauges.removed.fetch_add(1, Ordering::Relaxed);
     Ok(())
+}
+
+async fn read_header(
+    shared: &SchedulerContext,
+    task: &TaskId,
+) -> Result<Option<(Header, CommitId)>, EngineError> {
+    let scope = Scope::Task(task.clone());
+    let [Some(stored)] = shared.engine.load_stored(scope, [Key::Header.field()]).await? else {
+        return Ok(None);
+    };
+    let decoded = Record::decode(&Key::Header, &stored.bytes);
+    Ok(match decoded.map_err(|error| StoreError::Corrupt(error.to_string()))? {
+        Record::Header(header) => Some((header, stored.version)),
+        _ => None,
+    })
+}
+
+/// Removes a header, its index entries except the timer, and those of the `listed` records.
+/// Returns false if the task has changed. It only deletes, so it also works on a full store.
+async fn remove_header(
+    shared: &SchedulerContext,
+    task: &TaskId,
+    (header, version): (Header, CommitId),
+    listed: &[Key],
+) -> Result<bool, EngineError> {
+    let mut stale =
+        entries(task, &Key::Header, &Record::Header(Header { remove_at: None, ..header }));
+    for (key, record) in shared.engine.read(task, listed).await? {
+        stale.extend(record.iter().flat_map(|record| entries(task, &key, record)));
+    }
+    let commit = shared
+        .engine
+        .new_commit(Scope::Task(task.clone()))
+        .guard(Key::Header.field(), Some(version))
+        .remove(Key::Header.field())
+        .change_indexes(stale.into_iter().map(IndexChange::remove));
+    shared.engine.commit_raw(commit).await
 }
 
 /// Removes what a submission wrote ahead if its task was never born.
@@ -104,12 +151,8 @@ async fn remove_failed_creation(
     task: &TaskId,
     member: &str,
 ) -> Result<(), EngineError> {
-    let records = shared.engine.read(task, &[Key::Header]).await?;
-    if records.into_values().flatten().next().is_none() {
-        return erase(shared, task, member).await;
-    }
-    let gone = IndexChange::remove((TIMERS, member));
-    shared.engine.change_indexes(Scope::Task(task.clone()), vec![gone]).await
+    erase_remains(shared, task).await?;
+    remove_timer(shared, task, member).await
 }
 
 /// Removes the folder of artifacts that people were given, if there is one.
@@ -121,18 +164,23 @@ async fn remove_files(shared: &SchedulerContext, task: &TaskId) -> io::Result<()
     }
 }
 
-async fn erase(shared: &SchedulerContext, task: &TaskId, member: &str) -> Result<(), EngineError> {
-    erase_records(shared, task).await?;
+async fn remove_timer(
+    shared: &SchedulerContext,
+    task: &TaskId,
+    member: &str,
+) -> Result<(), EngineError> {
     let gone = IndexChange::remove((TIMERS, member));
     shared.engine.change_indexes(Scope::Task(task.clone()), vec![gone]).await
 }
 
-/// Removes blobs, files for people, records and events.
-async fn erase_records(shared: &SchedulerContext, task: &TaskId) -> Result<(), EngineError> {
+/// Removes blobs, files for people, records and events, unless a task exists under this ID.
+async fn erase_remains(shared: &SchedulerContext, task: &TaskId) -> Result<(), EngineError> {
+    if read_header(shared, task).await?.is_some() {
+        return Ok(());
+    }
     let unavailable =
         |error: BlobError| EngineError::Store(StoreError::Unavailable(error.to_string()));
     shared.blobs.remove_task(task).await.map_err(unavailable)?;
     remove_files(shared, task).await.map_err(|error| unavailable(error.into()))?;
-    while shared.engine.store().erase(task, BATCH_MAX).await? {}
-    Ok(())
+    Ok(shared.engine.store().erase_remains(task).await?)
 }

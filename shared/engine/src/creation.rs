@@ -51,7 +51,7 @@ pub(crate) async fn prewrite_records(
                 if engine.now().await?.since(since) < RESERVATION_TTL {
                     return Err(CommandRejection::IdempotencyKeyReused(task.clone()).into());
                 }
-                while engine.store().erase(task, BATCH_MAX).await? {}
+                engine.store().erase_remains(task).await?;
                 Ok(None)
             }
         }
@@ -98,6 +98,7 @@ async fn reserve_task(
     let commit = engine
         .new_commit(scope.clone())
         .guard(Key::Header.field(), None)
+        .guard(Key::Meta.field(), None)
         .guard(Key::Prewrite.field(), None)
         .put(Key::Prewrite.field(), own.encode())
         .change_indexes(entries.into_iter().map(IndexChange::add));
@@ -105,10 +106,14 @@ async fn reserve_task(
     if engine.commit_raw(commit).await? {
         return Ok(TaskReservation::Own(id));
     }
-    let fields = [Key::Header.field(), Key::Prewrite.field()];
-    let [header, prewrite] = engine.load_stored(scope, fields).await?;
+    let fields = [Key::Header.field(), Key::Prewrite.field(), Key::Meta.field()];
+    let [header, prewrite, meta] = engine.load_stored(scope, fields).await?;
     if header.is_some() {
         return Ok(TaskReservation::Created);
+    }
+    if meta.is_some() {
+        let why = "an expired task with this idempotency key is being removed; try again";
+        return Err(StoreError::Unavailable(why.to_owned()).into());
     }
     let Some(stored) = prewrite else { return Ok(TaskReservation::Other(Time(0))) };
     let record = Record::decode(&Key::Prewrite, &stored.bytes)

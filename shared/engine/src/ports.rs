@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use standfast_domain::commit::{Commit, CommitResult, IndexScope, Scope, StoredRecord};
 use standfast_domain::ids::{Partition, Queue, TaskId};
+use standfast_domain::record::Key;
 use standfast_domain::time::Time;
 
 /// The most records, index entries or events that one call may name: a longer script
@@ -122,6 +123,17 @@ pub trait Store: Send + Sync {
     /// header goes first) and says whether anything is left; a crash leaves the rest for the
     /// next call.
     async fn erase(&self, task: &TaskId, limit: usize) -> Result<bool, StoreError>;
+
+    /// Removes all records and events under a task's ID, unless it has a header: an ID can be
+    /// reused. A store that several processes share must check and remove atomically.
+    async fn erase_remains(&self, task: &TaskId) -> Result<(), StoreError> {
+        let header =
+            [LoadRequest { scope: Scope::Task(task.clone()), fields: vec![Key::Header.field()] }];
+        while self.load(&header).await?.1.iter().flatten().all(Option::is_none)
+            && self.erase(task, BATCH_MAX).await?
+        {}
+        Ok(())
+    }
 
     /// Reads the store's time with a round trip that also proves that it answers.
     async fn now(&self) -> Result<Time, StoreError>;

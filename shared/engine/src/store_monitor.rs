@@ -217,6 +217,10 @@ impl Store for MonitoredStore {
         self.observe(self.store.erase(task, limit), proves_read).await
     }
 
+    async fn erase_remains(&self, task: &TaskId) -> Result<(), StoreError> {
+        self.observe(self.store.erase_remains(task), proves_read).await
+    }
+
     async fn now(&self) -> Result<Time, StoreError> {
         self.read(|| self.store.now()).await
     }

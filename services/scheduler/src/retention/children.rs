@@ -1,27 +1,35 @@
 //! Removes the tasks that steps of a task have run, before that task itself: it alone knows them.
 
 use futures::StreamExt;
-use standfast_domain::commit::{IndexChange, Scope};
 use standfast_domain::ids::{StepId, TaskId};
-use standfast_domain::index::entries;
-use standfast_domain::record::{Header, Key, Record};
+use standfast_domain::record::{Key, Record};
+use standfast_domain::time::Time;
 use standfast_engine::EngineError;
 use standfast_engine::ports::BATCH_MAX;
 
-use super::erase_records;
+use super::{erase_remains, read_header, remove_header};
 use crate::context::SchedulerContext;
 
 /// Tasks that are removed at the same time: each takes some round trips.
 const AT_ONCE: usize = 64;
 
-/// Removes all tasks below one that has ended, the deepest first.
+/// Removes all tasks below one that expired at `due`, the deepest first. Its header may be gone.
 pub(super) async fn remove_children(
     shared: &SchedulerContext,
     task: &TaskId,
-    header: &Header,
+    due: Time,
 ) -> Result<(), EngineError> {
-    for (step, total) in shared.engine.steps_that_ran_tasks(task, header).await? {
-        remove_all(shared, task, &step, total).await?;
+    for chunk in 0.. {
+        let order = shared.engine.read(task, &[Key::Order(chunk)]).await?;
+        let Some(Record::Names(names)) = order.into_values().flatten().next() else { break };
+        let keys: Vec<Key> = names.into_iter().map(Key::Step).collect();
+        for (key, record) in shared.engine.read(task, &keys).await? {
+            if let (Key::Step(step), Some(Record::Step(state))) = (key, record)
+                && let Some(children) = state.children
+            {
+                remove_all(shared, task, &step, children.places(), due).await?;
+            }
+        }
     }
     Ok(())
 }
@@ -31,12 +39,13 @@ async fn remove_all(
     parent: &TaskId,
     step: &StepId,
     total: u32,
+    due: Time,
 ) -> Result<(), EngineError> {
     let mut from = 0;
     while from < total {
         let to = total.min(from + BATCH_MAX as u32);
         let children = shared.engine.tasks_ever_started(parent, step, from..to).await?;
-        let removals = children.into_iter().map(|child| remove_child(shared, child));
+        let removals = children.into_iter().map(|child| remove_child(shared, child, due));
         let mut removed = futures::stream::iter(removals).buffer_unordered(AT_ONCE);
         while let Some(one) = removed.next().await {
             one?;
@@ -46,18 +55,21 @@ async fn remove_all(
     Ok(())
 }
 
-async fn remove_child(shared: &SchedulerContext, task: TaskId) -> Result<(), EngineError> {
-    let keys = [Key::Header, Key::Owner, Key::Notice];
-    let found = shared.engine.read(&task, &keys).await?;
-    let records = || found.iter().filter_map(|(key, record)| Some((key, record.as_ref()?)));
-    if let Some(Some(Record::Header(header))) = found.get(&Key::Header) {
-        if !header.is_child {
-            return Ok(()); // it has become a task of its own, and is kept as one
+async fn remove_child(
+    shared: &SchedulerContext,
+    task: TaskId,
+    due: Time,
+) -> Result<(), EngineError> {
+    while let Some((header, version)) = read_header(shared, &task).await? {
+        if !header.is_child || header.created_at > due {
+            return Ok(()); // detached, or the child of a new task with its parent's ID
         }
-        Box::pin(remove_children(shared, &task, header)).await?;
+        if header.children > 0 {
+            Box::pin(remove_children(shared, &task, due)).await?;
+        }
+        if remove_header(shared, &task, (header, version), &[Key::Owner, Key::Notice]).await? {
+            break;
+        }
     }
-    let stale = records().flat_map(|(key, record)| entries(&task, key, record));
-    let stale = stale.map(IndexChange::remove).collect();
-    shared.engine.change_indexes(Scope::Task(task.clone()), stale).await?;
-    erase_records(shared, &task).await
+    erase_remains(shared, &task).await
 }

@@ -155,6 +155,10 @@ impl Store for BlobBackedStore {
         self.store.erase(task, limit).await
     }
 
+    async fn erase_remains(&self, task: &TaskId) -> Result<(), StoreError> {
+        self.store.erase_remains(task).await
+    }
+
     async fn now(&self) -> Result<Time, StoreError> {
         self.store.now().await
     }

@@ -424,6 +424,16 @@ impl Store for RedisStore {
         Ok(false)
     }
 
+    async fn erase_remains(&self, task: &TaskId) -> Result<(), StoreError> {
+        const SCRIPT: &str = "if redis.call('HEXISTS', KEYS[1], 'header') == 0 then \
+                              redis.call('UNLINK', KEYS[1], KEYS[2]) end";
+        let scope = Scope::Task(task.clone());
+        let keys = [self.prefix.records(&scope), self.prefix.events(&scope)];
+        let mut pipe = Pipeline::with_capacity(1);
+        pipe.cmd("EVAL").arg(SCRIPT).arg(keys.len()).arg(&keys.map(|key| key.to_string()));
+        self.send_all(&pipe).await.map(drop)
+    }
+
     async fn now(&self) -> Result<Time, StoreError> {
         let mut pipe = Pipeline::with_capacity(2);
         push_time(&mut pipe, &self.prefix);
