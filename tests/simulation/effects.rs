@@ -225,7 +225,7 @@ impl NamedEffect<'_> {
     }
 
     /// Names the attempt, whose epoch only its claim knows.
-    async fn attempt(&self) -> Result<Attempt, HandlerFailure> {
+    pub async fn attempt(&self) -> Result<Attempt, HandlerFailure> {
         let step = StepId::new(self.job.step.clone()).unwrap();
         let key = Key::Claim(step.clone());
         loop {
@@ -356,11 +356,11 @@ impl NamedEffect<'_> {
         json!({ "to": self.name, "seen": self.job.input["seen"] })
     }
 
-    fn task(&self) -> TaskId {
+    pub fn task(&self) -> TaskId {
         TaskId::parse(&self.job.task).unwrap()
     }
 
-    fn actor(&self) -> Principal {
+    pub fn actor(&self) -> Principal {
         Principal::new(format!("worker:{}", self.process.name)).unwrap()
     }
 }

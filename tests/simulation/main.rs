@@ -20,6 +20,7 @@ mod effects;
 mod external_system;
 mod families;
 mod faults;
+mod guarantees;
 mod handlers;
 mod oracle;
 mod plans;
@@ -35,6 +36,7 @@ mod stops;
 mod store;
 mod supervisor;
 mod trace;
+mod workload;
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -188,14 +190,49 @@ fn record_panics() {
 
 #[test]
 fn every_simulation_keeps_its_promises() {
+    let (seeds, counts) = run_seeds("faults", SEEDS, run_seed, &[]);
+    if seeds >= SEEDS_FOR_COVERAGE {
+        let wanted = MUST_OCCUR.iter().map(|what| (*what).to_owned());
+        let wanted = wanted
+            .chain(InjectedFault::ALL.map(InjectedFault::name))
+            .chain(ResponseBehavior::ALL.map(ResponseBehavior::name));
+        assert_occurred(wanted, &counts);
+    }
+}
+
+#[test]
+fn guarantees_hold_when_features_are_combined() {
+    let required: Vec<String> = guarantees::coverage::commands_and_step_types().collect();
+    let (seeds, counts) =
+        run_seeds("guarantees", guarantees::SEEDS, guarantees::run_seed, &required);
+    if seeds >= guarantees::SEEDS.1 {
+        assert_occurred(guarantees::coverage::combinations(), &counts);
+    }
+}
+
+/// Runs the seeds that the environment selects. Returns their number and what occurred in them.
+///
+/// Everything in `required` must occur in a run of at least the daily length. A short run takes
+/// more seeds until it has, because any change to the product changes what each seed reaches.
+fn run_seeds(
+    name: &str,
+    (daily, long): (u64, u64),
+    run: fn(u64) -> SimulationResult,
+    required: &[String],
+) -> (u64, BTreeMap<String, u64>) {
     record_panics();
     let only = number("STANDFAST_TEST_SEED");
     let from = only.or(number("STANDFAST_TEST_SEED_FROM")).unwrap_or(1);
-    let usual = length::daily_or_long(SEEDS.0, SEEDS.1);
-    let seeds = only.map_or_else(|| number("STANDFAST_TEST_SEEDS").unwrap_or(usual), |_| 1);
+    let usual = length::daily_or_long(daily, long);
+    let wanted = only.map_or_else(|| number("STANDFAST_TEST_SEEDS").unwrap_or(usual), |_| 1);
     let (began, mut counts, mut broken) = (Instant::now(), BTreeMap::new(), Vec::new());
-    for seed in from..from + seeds {
-        let life = run_seed(seed);
+    let (required, mut seeds) = (if wanted >= daily { required } else { &[] }, 0);
+    while seeds < wanted
+        || (seeds < SEEDS_FOR_COVERAGE && !required.iter().all(|what| counts.contains_key(what)))
+    {
+        let seed = from + seeds;
+        seeds += 1;
+        let life = run(seed);
         for (what, count) in &life.counts {
             *counts.entry(what.clone()).or_insert(0) += count;
         }
@@ -203,34 +240,30 @@ fn every_simulation_keeps_its_promises() {
             life.lines.iter().for_each(|line| println!("{line}"));
         }
         if !life.faults.is_empty() {
-            report(seed, &life);
+            println!("seed {seed}:");
+            life.faults.iter().take(20).for_each(|fault| println!("    {fault}"));
+            println!("  for its trace, run: STANDFAST_TEST_SEED={seed} ./tests/simulate {name}");
             broken.push(seed);
         }
     }
-    println!("{seeds} worlds from seed {from} in {:.1} s", began.elapsed().as_secs_f64());
+    println!("{name}: {seeds} seeds from {from} in {:.1} s", began.elapsed().as_secs_f64());
     counts.iter().for_each(|(what, count)| println!("{count:>9} {what}"));
-    assert!(broken.is_empty(), "seeds {broken:?} did not keep what was promised");
-    if seeds >= SEEDS_FOR_COVERAGE {
-        let wanted = MUST_OCCUR.iter().map(|what| (*what).to_owned());
-        let wanted = wanted
-            .chain(InjectedFault::ALL.map(InjectedFault::name))
-            .chain(ResponseBehavior::ALL.map(ResponseBehavior::name));
-        let never: Vec<String> = wanted.filter(|what| !counts.contains_key(what)).collect();
-        assert!(never.is_empty(), "never occurred: {never:?}");
-    }
+    assert!(broken.is_empty(), "seeds {broken:?} failed");
+    assert_occurred(required.iter().cloned(), &counts);
+    (seeds, counts)
 }
 
-fn report(seed: u64, life: &SimulationResult) {
-    println!("seed {seed}:");
-    life.faults.iter().take(20).for_each(|fault| println!("    {fault}"));
-    println!("  repeat it, with its trace: STANDFAST_TEST_SEED={seed} ./tests/simulate");
+fn assert_occurred(wanted: impl Iterator<Item = String>, counts: &BTreeMap<String, u64>) {
+    let never: Vec<String> = wanted.filter(|what| !counts.contains_key(what)).collect();
+    assert!(never.is_empty(), "never occurred: {never:?}");
 }
 
 #[test]
 fn the_same_seed_gives_the_same_bytes() {
-    for seed in length::daily_or_long(&[1, 8][..], &[1, 2, 3, 5, 8, 13]) {
-        let seed = *seed;
-        let (first, second) = (run_seed(seed), run_seed(seed));
+    let seeds = length::daily_or_long(&[1, 8][..], &[1, 2, 3, 5, 8, 13]);
+    let runs = [run_seed, guarantees::run_seed];
+    for (seed, run) in seeds.iter().flat_map(|seed| runs.map(|run| (*seed, run))) {
+        let (first, second) = (run(seed), run(seed));
         for (n, (one, other)) in first.lines.iter().zip(&second.lines).enumerate() {
             assert_eq!(one, other, "seed {seed}, line {} of the trace", n + 1);
         }

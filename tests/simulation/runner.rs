@@ -125,7 +125,7 @@ pub fn start_services(world: &Arc<Simulation>) {
     start(world, SimulatedRole::Worker(vec!["default"]), "w2");
 }
 
-fn start(world: &Arc<Simulation>, role: SimulatedRole, name: &'static str) {
+pub fn start(world: &Arc<Simulation>, role: SimulatedRole, name: &'static str) {
     tokio::spawn(supervisor::supervise(world.clone(), role, name));
 }
 

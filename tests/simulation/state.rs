@@ -25,6 +25,7 @@ use crate::process::SimulatedProcess;
 use crate::random::SimulationRng;
 use crate::stops::StopRecorder;
 use crate::trace::Trace;
+use crate::workload::Workload;
 
 /// When every world begins: 2027-01-15, in milliseconds.
 const START_TIME_MS: i64 = 1_800_000_000_000;
@@ -98,6 +99,8 @@ type CommitFailureRule = fn(&Commit) -> bool;
 
 /// The world.
 pub struct Simulation {
+    /// Replaces the scripted handler and the commit history, if set.
+    pub workload: Option<Arc<dyn Workload>>,
     pub trace: Arc<Trace>,
     pub random: Mutex<SimulationRng>,
     pub faults: Arc<FaultInjection>,
@@ -138,7 +141,7 @@ impl Simulation {
         let faults = FaultInjection::generate(&mut random);
         let ledger = ExternalSystem::generate(&mut random);
         let claim_length = Span::from_secs(random.between(5, 30));
-        Self::with_parts(random, faults, ledger, claim_length)
+        Self::with_parts(random, faults, ledger, claim_length, None)
     }
 
     /// Makes a world where nothing goes wrong by itself, with claims of the usual length.
@@ -148,14 +151,16 @@ impl Simulation {
             FaultInjection::none(),
             ExternalSystem::failing(0),
             CLAIM_DURATION,
+            None,
         )
     }
 
-    fn with_parts(
+    pub fn with_parts(
         random: SimulationRng,
         faults: FaultInjection,
         ledger: ExternalSystem,
         claim_length: Span,
+        workload: Option<Arc<dyn Workload>>,
     ) -> Arc<Self> {
         let trace = Arc::new(Trace::new());
         let faults = Arc::new(faults);
@@ -165,6 +170,7 @@ impl Simulation {
             Time(START_TIME_MS + elapsed + jumps.clock_offset_ms())
         };
         Arc::new(Self {
+            workload,
             trace,
             random: Mutex::new(random),
             faults,

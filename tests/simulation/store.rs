@@ -141,6 +141,13 @@ impl Store for SimulatedStore {
         let work = move |process: &SimulatedProcess, store: &MemoryStore, half: bool| {
             let first = if half { commits.len() / 2 } else { commits.len() };
             let one = |commit: &Commit| {
+                if let Some(workload) = &process.world.workload {
+                    let applied = store.commit_now(std::slice::from_ref(commit)).remove(0);
+                    if applied.written {
+                        workload.committed(process, commit);
+                    }
+                    return applied.answer;
+                }
                 let before = process.world.before_stop(commit);
                 let applied = store.commit_now(std::slice::from_ref(commit)).remove(0);
                 process.world.record_commit(&process.name, commit, &applied);
@@ -185,9 +192,23 @@ impl Store for SimulatedStore {
         let work = move |process: &SimulatedProcess, store: &MemoryStore, _| {
             let left = store.erase_now(&task, limit);
             process.world.trace.record(&process.name, format_args!("erase {task}, left: {left}"));
+            if let Some(workload) = &process.world.workload {
+                workload.erased(process, &task);
+            }
             left
         };
         Ok(self.call(StoreCallKind::Write, work).await?.1)
+    }
+
+    async fn erase_remains(&self, task: &TaskId) -> Result<(), StoreError> {
+        let task = task.clone();
+        let work = move |process: &SimulatedProcess, store: &MemoryStore, _| {
+            if store.contents().record(&Scope::Task(task.clone()), "header").is_none() {
+                store.erase_now(&task, usize::MAX);
+                process.world.trace.record(&process.name, format_args!("erase {task}"));
+            }
+        };
+        self.call(StoreCallKind::Write, work).await.map(drop)
     }
 
     async fn now(&self) -> Result<Time, StoreError> {

@@ -1,7 +1,7 @@
 //! The processes of an installation and what befalls them: started, frozen, killed, told to end,
 //! started again under a new name.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use standfast_brokers::in_process::InProcessBroker;
@@ -44,25 +44,38 @@ struct RunningProcess {
 }
 
 /// What the roles are made of.
-struct SimulatedProcessParts {
-    process: Arc<SimulatedProcess>,
-    engine: Engine,
-    claims: Arc<ClaimService>,
-    registry: Arc<WorkerRegistry>,
-    handlers: BuiltinHandlers,
+pub struct SimulatedProcessParts {
+    pub process: Arc<SimulatedProcess>,
+    pub engine: Engine,
+    pub claims: Arc<ClaimService>,
+    pub registry: Arc<WorkerRegistry>,
+    pub handlers: BuiltinHandlers,
 }
 
 impl SimulatedProcessParts {
     fn new(process: &Arc<SimulatedProcess>, queues: InProcessBroker) -> Self {
         let engine = engine(process, queues);
         let play = Arc::new(ScriptedHandler::new(process));
-        let handlers = BuiltinHandlers::new([play.clone() as Arc<dyn Handler>]);
+        let claims_slot = Arc::new(OnceLock::new());
+        let handlers = match &process.world.workload {
+            Some(workload) => workload.handlers(process, &claims_slot),
+            None => BuiltinHandlers::new([play.clone() as Arc<dyn Handler>]),
+        };
         let registry = Arc::new(WorkerRegistry::new(engine.clone()));
         let blobs = process.world.blobs.clone();
         let known = Arc::new(handlers.clone());
         let claims = Arc::new(ClaimService::new(engine.clone(), blobs, known, registry.clone()));
         play.connect_claims(&claims);
+        claims_slot.get_or_init(|| Arc::downgrade(&claims));
         Self { process: process.clone(), engine, claims, registry, handlers }
+    }
+
+    /// Makes this process reachable for clients.
+    fn serve(&self) {
+        match &self.process.world.workload {
+            Some(workload) => workload.serve(self),
+            None => *self.process.world.api.lock().unwrap() = Some(self.engine.clone()),
+        }
     }
 
     fn id(&self) -> WorkerId {
@@ -142,7 +155,7 @@ fn start_process(world: &Arc<Simulation>, role: &SimulatedRole, name: String) ->
     tokio::spawn(async move {
         let why = match role {
             SimulatedRole::Api => {
-                *parts.process.world.api.lock().unwrap() = Some(parts.engine.clone());
+                parts.serve();
                 std::future::pending().await
             }
             SimulatedRole::Worker(queues) => {
@@ -179,7 +192,7 @@ async fn run_embedded(
     if let Err(error) = begun {
         return Some(error.to_string());
     }
-    *parts.process.world.api.lock().unwrap() = Some(parts.engine.clone());
+    parts.serve();
     let worker = parts.worker(&["default"]).following_queues();
     let work = async {
         let worked = worker.run(shutdown.clone(), hurry).await;

@@ -1,0 +1,143 @@
+//! Maps every command and step type to what generates it, and to the evidence that it took effect.
+//!
+//! The generators draw from these tables, and each table expands to an exhaustive `match`. A new
+//! variant therefore does not compile without a row, and fails the run until its evidence occurs.
+
+use standfast_domain::decide::Command;
+use standfast_domain::plan::Uses;
+
+use super::actions::Action;
+use super::journal::{Journal, text};
+use super::plans::{Block, role};
+use crate::trace::Trace;
+
+pub struct Row<T: 'static> {
+    /// What the generator draws; a repeated entry is more likely. Empty for commands that
+    /// sessions, workers, schedulers or the engine send as a consequence.
+    pub drawn: &'static [T],
+    /// The counter that proves it.
+    evidence: &'static str,
+}
+
+macro_rules! table {
+    ($name:ident: $covered:ident => $generator:ident;
+     $($variant:ident: [$($drawn:ident),*] $evidence:literal,)*) => {
+        pub const $name: &[Row<$generator>] =
+            &[$(Row { drawn: &[$($generator::$drawn),*], evidence: $evidence }),*];
+        const _: fn(&$covered) = |value| match value {
+            $($covered::$variant { .. } => {})*
+        };
+    };
+}
+
+table! {
+    COMMANDS: Command => Action;
+    Submit: [] "key reused",
+    OpenRoots: [] "event roots_opened",
+    ResumeTimers: [PauseTimer, PauseTimer, PauseTimer, PauseTimer] "event timers_resumed",
+    ReleaseStep: [] "event step_ready",
+    NotifyDependents: [] "event dependents_told",
+    VerifyCompletion: [] "task completed",
+    AdvanceEnding: [] "event epoch_raised",
+    Children: [] "event children_joined",
+    ClaimStep: [] "event claimed",
+    RenewClaim: [] "claim renewed",
+    Rewind: [
+        Rewind, Rewind, Rewind, Rewind, RewindToCheckpoint, RewindFailed,
+        CorrectInput, CorrectInput, CorrectOutput, CorrectOutput, CorrectOutput
+    ] "event task_rewound",
+    GoOnRewinding: [] "event steps_rewound",
+    ReserveCost: [] "cost reserved",
+    CompleteAttempt: [] "event steps_added",
+    RecordIntent: [] "event effect_intended",
+    ConfirmEffect: [] "receipt for charge",
+    RetractEffect: [] "effect retracted",
+    HandBack: [] "handed back",
+    ExpireClaim: [] "failure lost",
+    FireTimer: [] "event timer_fired",
+    Answer: [Answer] "answer retry",
+    AnswerAsk: [Answer] "answer approve",
+    Signal: [Signal, Signal] "event signal_received",
+    Stop: [Stop] "action Stop",
+    StopAsPlanned: [StopAsPreviewed] "action StopAsPreviewed",
+    StopAttempt: [StopAttempt, StopAttempt] "action StopAttempt",
+    TakeStep: [Take, Take] "hold taken",
+    Escalate: [Escalate, Escalate] "action Escalate",
+    Pause: [Pause] "action Pause",
+    Resume: [Resume] "action Resume",
+    HandOver: [HandOver] "event handed_over",
+    Amend: [AmendStep, AmendStep, AmendStep, AmendTask] "event task_amended",
+    ChangeLease: [NarrowLease, NarrowLease, RenewLease, RevokeLease] "event lease_changed",
+    RequestResult: [RequestResult] "event result_requested",
+    NoteFork: [Fork, ForkWithInput, ForkWithPlan] "event task_forked",
+    Detach: [DetachChildren, DetachChildren] "event detached",
+    Tree: [] "event tree_changed",
+    Restricted: [] "denied by ceiling",
+    IndexEntriesCleared: [] "event entries_cleared",
+}
+
+table! {
+    STEP_TYPES: Uses => Block;
+    Handler: [Work, Redo, Payment, Payment, Payment, ApprovalField, ApprovalField] "succeeded pay",
+    Timer: [Timer] "succeeded timer",
+    Task: [FanIn, ApprovalInChild] "succeeded tasks",
+    Approval: [ApprovalStep, ApprovalStep, ApprovalStep, ApprovalStep, ApprovalBranch]
+        "succeeded ask",
+    Input: [Input] "succeeded input",
+    Signal: [Signal] "succeeded signal",
+}
+
+/// Rarer cases that a long run must reach.
+const COMBINATIONS: &[&str] = &[
+    "answer reject",
+    "answer modify",
+    "answer skip",
+    "answer respond",
+    "answer keep",
+    "answer send_also",
+    "answer happened",
+    "answer not_happened",
+    "answer grant",
+    "skipped expired",
+    "succeeded fallback",
+    "hold limit",
+    "hold lease",
+    "hold lease_expired",
+    "event round_opened",
+    "event undo_added",
+    "shape LongChain",
+    "shape LargeData",
+];
+
+/// Returns the counters that every run must have.
+pub fn commands_and_step_types() -> impl Iterator<Item = String> {
+    let commands = COMMANDS.iter().map(|row| row.evidence);
+    commands.chain(STEP_TYPES.iter().map(|row| row.evidence)).map(str::to_owned)
+}
+
+/// Returns the counters that a long run must have, including one for each check of the oracle.
+pub fn combinations() -> impl Iterator<Item = String> {
+    let actions = COMMANDS.iter().flat_map(|row| row.drawn);
+    let checks = super::oracle::Check::ALL.iter().map(|check| format!("check {check:?}"));
+    let named = COMBINATIONS.iter().map(|name| (*name).to_owned());
+    actions.map(|action| format!("action {action:?}")).chain(checks).chain(named)
+}
+
+/// Counts what the histories contain.
+pub fn count(journal: &Journal, trace: &Trace) {
+    for event in journal.tasks.iter().flat_map(|task| &task.events) {
+        trace.count(&format!("event {}", event.kind));
+        let (name, detail) = match event.kind.as_str() {
+            "task_ended" => ("task", text(&event.data["ending"])),
+            "attempt_failed" => ("failure", text(&event.data["class"])),
+            "hold_answered" => ("answer", text(&event.data["answer"])),
+            "step_held" | "task_held" => ("hold", text(&event.data["hold"]["reason"])),
+            "step_skipped" => ("skipped", text(&event.data["reason"])),
+            "effect_landed" => ("receipt for", text(&event.data["name"])),
+            "effect_not_landed" if event.data["how"] != "answered" => ("effect", "retracted"),
+            _ if event.is_success() => ("succeeded", role(&event.step)),
+            _ => continue,
+        };
+        trace.count(&format!("{name} {detail}"));
+    }
+}

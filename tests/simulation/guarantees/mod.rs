@@ -1,0 +1,132 @@
+//! Combines every command and step type, and checks the product's guarantees.
+//!
+//! Users with their own tokens call the HTTP routers of the API processes. The [`journal`] records
+//! what they, the handlers and the external system observe, and the [`oracle`] checks it.
+
+mod actions;
+mod answers;
+mod client;
+pub mod coverage;
+mod handlers;
+mod journal;
+mod oracle;
+mod plans;
+mod sessions;
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use standfast_domain::commit::Commit;
+use standfast_domain::ids::TaskId;
+use standfast_domain::time::Span;
+use standfast_worker::BuiltinHandlers;
+
+use self::client::{Client, Endpoint};
+use self::journal::Journal;
+use crate::external_system::ExternalSystem;
+use crate::faults::FaultInjection;
+use crate::process::SimulatedProcess;
+use crate::random::SimulationRng;
+use crate::runner::{self, PANICS, SimulationResult};
+use crate::state::Simulation;
+use crate::supervisor::{self, SimulatedProcessParts, SimulatedRole};
+use crate::trace::pause;
+use crate::workload::{ClaimsSlot, Workload};
+
+/// Seeds of a daily run and of a long run.
+pub const SEEDS: (u64, u64) = (60, 2_000);
+/// Virtual time in which every task must end. It covers several rounds of republishing.
+const RUN_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+
+/// The state that processes share with the clients.
+#[derive(Default)]
+struct Installation {
+    journal: Arc<Mutex<Journal>>,
+    endpoints: Mutex<Vec<Endpoint>>,
+}
+
+impl Workload for Installation {
+    fn handlers(&self, process: &Arc<SimulatedProcess>, claims: &ClaimsSlot) -> BuiltinHandlers {
+        handlers::all(process, claims, &self.journal)
+    }
+
+    fn serve(&self, parts: &SimulatedProcessParts) {
+        self.endpoints.lock().unwrap().push(Endpoint::new(parts));
+    }
+
+    fn committed(&self, process: &SimulatedProcess, commit: &Commit) {
+        self.journal.lock().unwrap().record_commit(process, commit);
+    }
+
+    fn erased(&self, process: &SimulatedProcess, task: &TaskId) {
+        self.journal.lock().unwrap().record_erasure(process, task.as_str());
+    }
+}
+
+pub fn run_seed(seed: u64) -> SimulationResult {
+    let mut result = runner::runtime().block_on(run(seed));
+    result.faults.extend(PANICS.lock().unwrap().drain(..));
+    result
+}
+
+async fn run(seed: u64) -> SimulationResult {
+    let installation = Arc::new(Installation::default());
+    let world = new_simulation(seed, installation.clone());
+    let data = plans::sample_data(seed);
+    let client = Client::new(world.clone(), installation.clone(), data.clone()).await;
+    start_processes(&world);
+    let users = async {
+        tokio::select! {
+            biased;
+            () = sessions::run(&client, seed) => {}
+            _ = async { tokio::join!(biased; answers::run(&client), answers::run(&client)) } => {}
+        }
+    };
+    let timed_out = tokio::time::timeout(RUN_TIMEOUT, users).await.is_err();
+    let journal = std::mem::take(&mut *client.journal());
+    let mut faults = oracle::check(&journal, &world, &data);
+    if timed_out {
+        let open = journal.tasks.iter().filter(|task| task.is_open());
+        let open: Vec<&str> = open.map(|task| task.id.as_str()).collect();
+        faults.push(format!("progress: the run timed out with these tasks open: {open:?}"));
+    }
+    coverage::count(&journal, &world.trace);
+    // Both lists refer back to the simulation, which would otherwise never be freed.
+    installation.endpoints.lock().unwrap().clear();
+    world.processes.lock().unwrap().clear();
+    let (lines, counts) = world.trace.take();
+    let contents = std::mem::take(&mut *world.store.contents());
+    SimulationResult { lines, counts, contents, faults }
+}
+
+fn new_simulation(seed: u64, workload: Arc<dyn Workload>) -> Arc<Simulation> {
+    let mut random = SimulationRng::new(seed);
+    let faults = match random.chance(500) {
+        true => FaultInjection::generate(&mut random),
+        false => FaultInjection::none(),
+    };
+    let external = ExternalSystem::failing(*random.pick(&[0, 0, 150, 400]));
+    let claim_length = Span::from_secs(random.between(5, 10));
+    Simulation::with_parts(random, faults, external, claim_length, Some(workload))
+}
+
+fn start_processes(world: &Arc<Simulation>) {
+    if world.chance(100) {
+        runner::start_embedded(world);
+    } else {
+        runner::start_services(world);
+        if world.chance(500) {
+            runner::start(world, SimulatedRole::Api, "api2");
+        }
+        if world.chance(300) {
+            runner::start(world, SimulatedRole::Scheduler, "s2");
+        }
+    }
+    tokio::spawn(supervisor::inject_environment_faults(world.clone()));
+    let world = world.clone();
+    tokio::spawn(async move {
+        pause(world.random_duration(5_000, 40_000)).await;
+        world.faults.disable(world.trace.elapsed());
+        world.faults_ended.cancel();
+    });
+}

@@ -1,0 +1,168 @@
+//! Checks the guarantees against the journal, without any code of the product.
+//!
+//! Amounts, inputs and previews come from handlers, the external system and clients. Task histories
+//! are read as plain JSON, for the order in which calls, claims and outcomes took effect.
+
+mod added_steps;
+mod approvals;
+mod data;
+mod effects;
+mod guards;
+mod previews;
+
+use std::cell::RefCell;
+use std::fmt::Display;
+
+use serde_json::Value;
+
+use super::journal::{Call, Event, Journal, Run, Task};
+use super::plans::{role, stem};
+use crate::external_system::ReceivedRequest;
+use crate::state::Simulation;
+use crate::trace::Trace;
+
+macro_rules! checks {
+    ($($check:ident,)*) => {
+        /// The statements that the oracle checks. A long run must evaluate each of them.
+        #[derive(Clone, Copy, Debug)]
+        pub enum Check {
+            $($check,)*
+        }
+
+        impl Check {
+            pub const ALL: &[Self] = &[$(Self::$check),*];
+        }
+    };
+}
+
+checks! {
+    PaymentIsApproved,
+    ApprovalIsUsedOnce,
+    ApprovalSurfacesAtRoot,
+    ExpirySkipsDependents,
+    FallbackRuns,
+    RepeatedPaymentWasDecided,
+    RefundWasRequested,
+    RewindRerunsListedSteps,
+    RewindKeepsOtherSteps,
+    RewindListsPayments,
+    RewindUndoesAsPreviewed,
+    ForkKeepsListedSteps,
+    StopMatchesPreview,
+    ExplainPredictsAnswer,
+    RewindKeepsAdder,
+    ReplacedStepDoesNotRun,
+    AddedStepsAreAccepted,
+    ReaderHasLatestOutput,
+    DataIsUnchanged,
+    LargeDataArrives,
+    InputIsEvaluated,
+    PlanIsOwn,
+    LeaseAllowsPayment,
+    LeaseApprovalIsGiven,
+    LeaseHasNotEnded,
+    BudgetIsKept,
+    BudgetIsShared,
+    CeilingApplies,
+    PauseAndStopApply,
+    UndoReachesChildren,
+}
+
+struct Oracle<'a> {
+    journal: &'a Journal,
+    /// The requests that the external system received.
+    sent: Vec<ReceivedRequest>,
+    trace: &'a Trace,
+    violations: RefCell<Vec<String>>,
+}
+
+/// Returns all violations of a run in which every step passes on `data`.
+pub fn check(journal: &Journal, world: &Simulation, data: &Value) -> Vec<String> {
+    let violations = RefCell::new(journal.violations.clone());
+    let oracle = Oracle { journal, sent: world.external.sent(), trace: &world.trace, violations };
+    oracle.check_approvals();
+    oracle.check_effects();
+    oracle.check_previews();
+    oracle.check_added_steps();
+    oracle.check_data(data);
+    oracle.check_guards();
+    oracle.violations.into_inner()
+}
+
+impl Oracle<'_> {
+    fn require(&self, check: Check, holds: bool, task: &Task, moment: u64, detail: impl Display) {
+        self.trace.count(&format!("check {check:?}"));
+        if !holds {
+            let violation = format!("{check:?}: {} at trace line {moment}: {detail}", task.id);
+            self.violations.borrow_mut().push(violation);
+        }
+    }
+
+    fn require_of_run(&self, check: Check, holds: bool, run: &Run) {
+        let detail = format_args!("{} with {} cents", run.step, run.input["cents"]);
+        self.require(check, holds, self.task(run), run.moment, detail);
+    }
+
+    fn task(&self, run: &Run) -> &Task {
+        &self.journal.tasks[run.task]
+    }
+
+    fn call(&self, event: &Event) -> Option<&Call> {
+        Some(&self.journal.calls[event.call?])
+    }
+
+    /// Returns the events of one type in all tasks.
+    fn events(&self, kind: &'static str) -> impl Iterator<Item = (&Task, &Event)> {
+        let tasks = self.journal.tasks.iter();
+        tasks.flat_map(move |task| task.all(kind).map(move |event| (task, event)))
+    }
+
+    /// Returns all runs except those of checks, undos and `finally` steps.
+    fn main_runs(&self) -> impl Iterator<Item = &Run> {
+        let runs = self.journal.runs.iter();
+        runs.filter(|run| run.handler != "check" && !["", "finally"].contains(&role(&run.step)))
+    }
+
+    /// Returns the requests of one handler, each with the run that sent it.
+    fn requests(&self, handler: &'static str) -> impl Iterator<Item = (&ReceivedRequest, &Run)> {
+        let all = self.sent.iter().map(|sent| (sent, self.journal.sender(sent)));
+        all.filter(move |(_, run)| run.handler == handler)
+    }
+
+    /// Returns a step as its plan defines it.
+    fn definition(&self, task: &Task, step: &str) -> &Value {
+        self.journal.jobs[task.job].steps.get(stem(step)).unwrap_or(&Value::Null)
+    }
+
+    /// Returns a task and the ancestors that it belongs to at a moment.
+    fn attached(&self, task: &Task, moment: u64) -> impl Iterator<Item = &Task> {
+        std::iter::successors(Some(&self.journal.tasks[task.index]), move |task| {
+            let parent = task.parent.filter(|_| task.detached.is_none_or(|at| at > moment))?;
+            Some(&self.journal.tasks[parent])
+        })
+    }
+}
+
+/// Returns the event that last settled the step with this stem before a moment.
+fn last_outcome<'a>(task: &'a Task, step: &str, moment: u64) -> Option<&'a Event> {
+    let is_outcome = |event: &&Event| stem(&event.step) == stem(step) && event.settles();
+    task.between(0, moment).filter(is_outcome).rfind(|event| !event.step.contains("_link"))
+}
+
+/// Returns the moment of the next rewind or `redo`, which ends what a preview predicts.
+fn next_round(task: &Task, moment: u64) -> u64 {
+    let opens = |event: &&Event| ["task_rewound", "round_opened"].contains(&event.kind.as_str());
+    task.between(moment, u64::MAX).find(opens).map_or(u64::MAX, |event| event.commit)
+}
+
+/// Returns a step, the step that added it, and so on.
+fn with_adders<'a>(task: &'a Task, step: &'a str) -> impl Iterator<Item = &'a str> {
+    std::iter::successors(Some(step), |step| task.adder(step))
+}
+
+/// Returns the step from whose output a definition takes its amount.
+fn source(definition: &Value) -> Option<&str> {
+    let with = &definition["with"];
+    let template = with["cents"].as_str().or(with["input"]["cents"].as_str())?;
+    template.strip_prefix("${{ steps.")?.split('.').next()
+}

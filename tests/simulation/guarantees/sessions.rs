@@ -1,0 +1,103 @@
+//! Submits a plan, sends random commands until its tasks end, and sometimes reuses its key.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::actions;
+use super::client::{Client, UNAVAILABLE};
+use super::journal::{Journal, Task};
+use super::plans::{self, OWNER, Shape};
+use crate::trace::pause;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+pub async fn run(client: &Client, seed: u64) {
+    let shape = match seed {
+        _ if seed % 500 == 250 => Shape::LongChain,
+        _ if seed % 200 == 20 => Shape::Wide,
+        _ if seed % 100 == 40 => Shape::LargeData,
+        _ => Shape::Mixed,
+    };
+    let reuses_key = shape == Shape::Mixed && client.world.chance(300);
+    let first = run_job(client, "first", shape, reuses_key);
+    if reuses_key {
+        let Some(task) = first.await else { return };
+        wait_until(client, |journal| journal.tasks[task].erased.is_some()).await;
+        run_job(client, "first", Shape::Mixed, false).await;
+        client.world.trace.count("key reused");
+    } else if client.world.chance(200) {
+        tokio::join!(biased; first, run_job(client, "second", Shape::Mixed, false));
+    } else {
+        first.await;
+    }
+    wait_until(client, |journal| !journal.tasks.iter().any(Task::is_open)).await;
+}
+
+async fn wait_until(client: &Client, condition: impl Fn(&Journal) -> bool) {
+    while !condition(&client.journal()) {
+        pause(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns the submitted task once it, its child tasks and its forks have ended.
+async fn run_job(client: &Client, key: &str, shape: Shape, expires_soon: bool) -> Option<usize> {
+    let (world, job) = (&client.world, client.journal().jobs.len());
+    let random = world.random.lock().unwrap().fork();
+    let mut generated = plans::generate(random, job, shape, client.new_values());
+    if expires_soon {
+        generated.plan["retention"] = json!("3s");
+    }
+    let plan = generated.plan.clone();
+    client.journal().jobs.push(generated);
+    let root = submit(client, key, job, &plan).await?;
+    let has_ended =
+        |journal: &Journal| !journal.tasks.iter().any(|task| task.job == job && task.is_open());
+    if shape == Shape::Mixed {
+        for _ in 0..world.random_between(2, 8) {
+            match world.chance(150) {
+                true => wait_until(client, has_ended).await,
+                false => pause(world.random_duration(0, 1_200)).await,
+            }
+            actions::perform_any(client, job).await;
+        }
+    } else if shape == Shape::Wide {
+        wait_until(client, has_ended).await;
+        world.faults_ended.cancelled().await;
+        let body = json!({ "to": plan["steps"][0]["id"] });
+        actions::rewind(client, client.begin(root, "rewind", body)).await;
+    }
+    wait_until(client, has_ended).await;
+    world.trace.count(&format!("shape {shape:?}"));
+    let count = client.journal().tasks.len();
+    for task in (0..count).filter(|task| client.journal().tasks[*task].job == job) {
+        verify(client, task).await;
+    }
+    Some(root)
+}
+
+async fn submit(client: &Client, key: &str, job: usize, plan: &Value) -> Option<usize> {
+    loop {
+        let (status, response) = client.request(OWNER, "/v1/tasks", key, plan).await;
+        if status == UNAVAILABLE {
+            pause(POLL_INTERVAL).await;
+            continue;
+        }
+        let mut journal = client.journal();
+        let is_new = |task: &Task| task.job == job && response["id"] == task.id;
+        let task = journal.tasks.iter().rposition(is_new);
+        if task.is_none() {
+            journal.violations.push(format!("submission: job {job} has no task: {response}"));
+        }
+        return task;
+    }
+}
+
+async fn verify(client: &Client, task: usize) {
+    let Some(report) = client.read(task, "verify", &Value::Null).await else { return };
+    let mut journal = client.journal();
+    if report["ok"] != true && journal.tasks[task].erased.is_none() {
+        let violation = format!("verify: {}: {}", journal.tasks[task].id, report["fault"]);
+        journal.violations.push(violation);
+    }
+}

@@ -1,0 +1,28 @@
+//! Hooks for running other handlers and clients on the simulated processes.
+
+use std::sync::{Arc, OnceLock, Weak};
+
+use standfast_domain::commit::Commit;
+use standfast_domain::ids::TaskId;
+use standfast_engine::claims::ClaimService;
+use standfast_worker::BuiltinHandlers;
+
+use crate::process::SimulatedProcess;
+use crate::supervisor::SimulatedProcessParts;
+
+/// The claim service of a process. It is set later, because it is built from the handlers.
+pub type ClaimsSlot = Arc<OnceLock<Weak<ClaimService>>>;
+
+pub trait Workload: Send + Sync {
+    /// Returns the handlers of a new process.
+    fn handlers(&self, process: &Arc<SimulatedProcess>, claims: &ClaimsSlot) -> BuiltinHandlers;
+
+    /// Called when a process is ready for client requests.
+    fn serve(&self, parts: &SimulatedProcessParts);
+
+    /// Called right after the store has written a commit.
+    fn committed(&self, process: &SimulatedProcess, commit: &Commit);
+
+    /// Called right after the store has erased all or part of a task.
+    fn erased(&self, process: &SimulatedProcess, task: &TaskId);
+}
