@@ -41,7 +41,7 @@ pub(crate) async fn hand_over(
     }
     let (from, reason) = (records.meta.owner.clone(), request.reason);
     let command = Command::HandOver { from, to, reason };
-    let wants = vec![Key::Header, Key::Owner];
+    let wants = vec![Key::Header, Key::Owner, Key::Meta];
     let actor = caller.principal().clone();
     let done = api.engine().execute(&records.task, command, actor, wants).await?;
     let (header, owner) = (done.records.header(), done.records.owner());

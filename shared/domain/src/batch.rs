@@ -23,7 +23,7 @@ use crate::view::{FollowUp, Savepoint, View};
 
 pub use self::prefetch::claim_keys;
 pub use self::prefetch::input_keys;
-use self::prefetch::{dependent_keys, records_to_return};
+use self::prefetch::{dependent_keys, records_to_return, with_releases};
 
 /// Records that one batch may change before what follows waits for the next: with room for the
 /// last command, and mostly within what a commit may hold. Where it is not, since guards and index
@@ -269,7 +269,7 @@ fn decide_commands(
         }
     }
     view.follow_ups.extend(left.iter().cloned());
-    let left = follow_up(view, context, &mut events)?;
+    let left = follow_up(view, context, &mut events).map_err(|halt| with_releases(view, halt))?;
     // Whose result came too late has nothing to stay with.
     let ended = ended.iter().zip(batch).enumerate().filter(|(_, (ended, _))| **ended);
     let stays = ended.filter_map(|(place, (_, asked))| Some((place, asked.chained_claim?)));

@@ -87,7 +87,7 @@ pub enum CommandRejection {
     #[error("stop the task: its state has moved since the plan with this digest was made")]
     StopPlanOutdated,
     /// The task is on its way to its end.
-    #[error("pause or resume the task: it is ending ({0}), and nothing of its plan starts")]
+    #[error("change the task: it is ending ({0}), and nothing of its plan starts")]
     TaskEnding(TaskState),
     /// A task above it is ending, or held.
     #[error("start the task: task {0} above it is {1}")]

@@ -27,7 +27,7 @@ pub use parts::Rewinding;
 pub use parts::SetResult;
 pub use parts::SettledState;
 pub use parts::StepsRewound;
-pub use parts::{EffectsSuperseded, RepeatDecided, StepsRevised};
+pub use parts::{EffectsSuperseded, RepeatDecided, StepsRevised, TakenSignal};
 pub use tree::TreeChange;
 
 pub use crate::outcome::ArtifactSummary;

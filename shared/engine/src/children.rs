@@ -37,8 +37,15 @@ struct ChildrenStep {
     header: Header,
     gate: Gate,
     children: ChildrenState,
-    /// The round whose resolved input they have, if templates were resolved.
-    resolved: Option<u32>,
+    /// The round that planned them.
+    round: u32,
+}
+
+impl ChildrenStep {
+    /// Restricts a command to these child tasks, in case a rewind replaces them first.
+    fn fence(&self, command: ChildrenCommand) -> ChildrenCommand {
+        ChildrenCommand::InRound(self.round, Box::new(command))
+    }
 }
 
 impl Engine {
@@ -49,22 +56,22 @@ impl Engine {
         step: &StepId,
     ) -> Result<bool, EngineError> {
         let Some(_driver) = self.core.drivers.start(task, Some(step)) else { return Ok(true) };
-        let key = Key::Definition(step.clone());
-        let Some(Record::Definition(definition)) =
-            self.read(task, std::slice::from_ref(&key)).await?.remove(&key).flatten()
-        else {
-            return Ok(false);
-        };
-        // It may hold a long list: it is read once, however many rounds follow.
-        let (mut family, mut moved) = (None, false);
+        // The input may hold a long list, so it is read once for each round.
+        let (mut planned, mut family, mut moved) = (None, None, false);
         loop {
             let Some(own) = self.read_children_step(task, step).await? else { return Ok(moved) };
             if !own.children.needs_work() {
                 return Ok(moved);
             }
+            if planned.as_ref().is_none_or(|(round, _)| *round != own.round) {
+                let definition =
+                    self.query(task, |view| view.definition_at(step, own.round).cloned());
+                (planned, family) = (Some((own.round, definition.await?)), None);
+            }
+            let Some((_, definition)) = &planned else { return Ok(moved) };
             let goes_on = match (own.header.phase, own.children.join) {
                 (Phase::Main, JoinStatus::Waiting) => {
-                    self.start_children(task, &definition, &own, &mut family).await?
+                    self.start_children(task, definition, &own, &mut family).await?
                 }
                 (Phase::Main, JoinStatus::Reached) => self.join_children(task, step, &own).await?,
                 (Phase::Main, JoinStatus::Left | JoinStatus::Stopping | JoinStatus::Detaching)
@@ -72,7 +79,7 @@ impl Engine {
                 {
                     // Whoever was creating some may still be at it: they must exist to be stopped.
                     self.command_children(task, step, ChildrenCommand::Cut).await?
-                        || self.start_children(task, &definition, &own, &mut family).await?
+                        || self.start_children(task, definition, &own, &mut family).await?
                 }
                 (_, JoinStatus::Stopping | JoinStatus::Finishing | JoinStatus::Detaching) => {
                     self.part_with_children(task, step, &own).await?;
@@ -97,6 +104,16 @@ impl Engine {
         Ok(self.execute(task, command, Principal::system(), Vec::new()).await?.changed)
     }
 
+    /// Returns true if a rewind has replaced the child tasks since `own` was read.
+    async fn is_replaced(
+        &self,
+        task: &TaskId,
+        step: &StepId,
+        own: &ChildrenStep,
+    ) -> Result<bool, EngineError> {
+        Ok(self.read_children_step(task, step).await?.is_none_or(|now| now.round != own.round))
+    }
+
     async fn read_children_step(
         &self,
         task: &TaskId,
@@ -114,12 +131,12 @@ impl Engine {
             Some(Record::Gate(gate)) => gate,
             _ => Gate::default(),
         };
-        let resolved = state.resolved.then_some(state.round);
+        let round = state.children_round();
         let own = |children: Box<ChildrenState>| ChildrenStep {
             header,
             gate,
             children: *children,
-            resolved,
+            round,
         };
         Ok(state.children.map(own))
     }
@@ -132,7 +149,7 @@ impl Engine {
         own: &ChildrenStep,
     ) -> Result<bool, EngineError> {
         let output = self.joined_output(task, step, &own.children).await?;
-        self.command_children(task, step, ChildrenCommand::Join(output)).await
+        self.command_children(task, step, own.fence(ChildrenCommand::Join(output))).await
     }
 
     /// Lists the steps of a task of which a child is open.

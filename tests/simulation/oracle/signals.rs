@@ -1,7 +1,7 @@
 //! What was promised of signals: none that was acknowledged is lost, and none counts twice.
 
 use serde_json::Value;
-use standfast_domain::event::{Change, ReceivedSignal};
+use standfast_domain::event::{Change, ReceivedSignal, TakenSignal};
 use standfast_domain::hold::HoldReason;
 use standfast_domain::ids::StepId;
 use standfast_domain::record::{Key, Payload, Record};
@@ -30,7 +30,7 @@ impl TaskOracle<'_> {
                     kept.push((one.number, serde_json::from_str(&id).expect("ids are numbers")));
                     received.push(id);
                 }
-                Change::SignalTaken { step, number } => {
+                Change::SignalTaken(TakenSignal { step, number }) => {
                     let Some(place) = kept.iter().position(|(of, _)| *of == number) else {
                         self.fault(format!("`{step}` took signal {number}, which is not kept"));
                         continue;

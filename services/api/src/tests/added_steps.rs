@@ -93,3 +93,21 @@ async fn an_added_step_waits_for_a_rewound_need_in_another_branch() {
     task.run("a", json!({ "output": 2 })).await;
     assert_eq!(finish(&task, "x").await, json!({ "a": 2 }));
 }
+
+#[tokio::test]
+async fn a_redo_after_a_rewind_does_not_restart_other_branches() {
+    let check = with(step("check", &["b"]), json!({ "on_failure": { "redo": "b", "max": 1 } }));
+    let branches = [step("a", &["root"]), step("b", &["root"]), step("end", &["a", "check"])];
+    let task = Scenario::start(json!([&[step("root", &[]), check], &branches[..]].concat())).await;
+    for step in ["root", "a", "b", "check"] {
+        task.run(step, json!({})).await;
+    }
+    task.rewind(json!({ "to": "root" })).await;
+    task.run("root", json!({})).await;
+    let running = task.claim("a").await;
+    task.run("b", json!({})).await;
+    task.run("check", json!({ "status": "failed", "class": "permanent", "message": "no" })).await;
+    task.complete(&running, json!({})).await;
+    task.run("b", json!({})).await;
+    finish(&task, "check").await;
+}

@@ -250,3 +250,18 @@ async fn a_modified_approval_covers_only_steps_that_read_it() {
         assert_eq!(task.status("pay").await, status);
     }
 }
+
+#[tokio::test]
+async fn an_operator_cannot_send_a_second_payment_on_one_approval() {
+    let task = approved(&[step("prepare", &["ask"]), step("think", &["prepare"])]).await;
+    task.run("prepare", json!({})).await;
+    task.add("think", json!([step("pay1", &[])])).await;
+    task.pay("pay1", 10).await;
+    task.rewind(json!({ "to": "think" })).await;
+    task.add("think", json!([step("pay2", &[])])).await;
+    task.pay("pay2", 10).await;
+    task.answer("own", "pay2", "send_also").await;
+    task.answer("ana", "pay2", "approve").await;
+    assert_eq!(task.pay("pay2", 10).await["do"], "send");
+    task.assert_state("completed").await;
+}

@@ -142,3 +142,15 @@ async fn an_effect_is_undone_by_the_definition_that_sent_it() {
     assert_eq!(task.pay("rebook", 10).await["do"], "send");
     task.assert_state("completed").await;
 }
+
+#[tokio::test]
+async fn an_unused_permission_to_send_again_ends_with_its_round() {
+    let task = Scenario::start(only("pay")).await;
+    task.pay("pay", 10).await;
+    task.rewind(json!({ "to": "pay" })).await;
+    assert_held(&task, "pay", 20).await;
+    task.answer("own", "pay", "send_also").await;
+    assert_eq!(task.rewind(json!({ "to": "pay" })).await["effects"][0]["name"], "pay");
+    assert_keeps_receipt(&task, "pay").await;
+    task.assert_state("completed").await;
+}

@@ -2,11 +2,12 @@
 //! is a round trip.
 
 use crate::decide::Command;
+use crate::error::DecideError;
 use crate::event::{Change, Event};
 use crate::ids::StepId;
 use crate::outcome::Outcome;
 use crate::record::{Dependent, Key};
-use crate::view::View;
+use crate::view::{FollowUp, View};
 
 /// Dependents of a step that are read ahead: most have one or two, and one that has hundreds may
 /// release none of them.
@@ -104,6 +105,23 @@ fn keys_needed_after(view: &View, change: &Change) -> Vec<Key> {
         }
         _ => Vec::new(),
     }
+}
+
+/// Adds the records of the next steps to be released to a request for missing records. Otherwise
+/// the batch would be decided again for each of those steps.
+pub(super) fn with_releases(view: &View, halt: DecideError) -> DecideError {
+    let DecideError::MissingRecords(mut keys) = halt else { return halt };
+    for follow_up in view.follow_ups.iter().take(super::BATCH_CHANGES_MAX) {
+        if let FollowUp::Release(step) = follow_up {
+            let next = [
+                Key::Definition(step.clone()),
+                Key::Step(step.clone()),
+                Key::Needs(step.clone(), 0),
+            ];
+            keys.extend(next.into_iter().filter(|key| !view.knows(key)));
+        }
+    }
+    DecideError::MissingRecords(keys)
 }
 
 /// Names the records by which a step is released, and claimed for the first time.

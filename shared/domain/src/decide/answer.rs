@@ -2,11 +2,11 @@
 
 use super::release::ReadyReason;
 use super::{
-    Decision, DecisionContext, ask, children, digest, effect, lease, release, stop, superseded,
-    undo, verify,
+    Decision, DecisionContext, approval, ask, children, digest, effect, lease, release, stop,
+    superseded, undo, verify,
 };
 use crate::error::{CommandRejection, DecideError};
-use crate::event::Change;
+use crate::event::{Change, EffectsSuperseded};
 use crate::hold::{Answer, Hold, HoldReason};
 use crate::ids::StepId;
 use crate::outcome::truncate;
@@ -201,23 +201,38 @@ fn resolve_changed_request(
 ) -> Result<Decision, DecideError> {
     view.require([Key::Effects(step.clone())])?;
     let Some(held) = &hold.effect else { return Ok(changes.into()) };
-    let generation = view.effects(step)?.get(&held.name).map_or(1, |effect| effect.generation);
+    let own = view.effects(step)?.remove(&held.name);
+    let (definition, state) = (view.definition(step)?, view.step(step)?);
     let (step, name) = (step.clone(), held.name.clone());
-    let decided = match (&hold.repeats, answer) {
+    let mut decision = match (&hold.repeats, answer) {
         (Some(earlier), _) => superseded::decide(view, &step, (held, earlier), answer)?,
         (None, Answer::Keep) => {
             let request_sha256 = held.request_sha256.clone().unwrap_or_default();
-            Change::ReceiptReused { step: step.clone(), name, request_sha256 }.into()
+            Change::ReceiptReused { step, name, request_sha256 }.into()
         }
         (None, _) => {
-            let generation = generation + 1;
-            Change::EffectReopened { step: step.clone(), name, generation }.into()
+            // The ledger forgets the earlier generation, and the new one may never be sent.
+            let earlier = EffectsSuperseded { steps: vec![step.clone()], inherited_sha256: None };
+            let generation = own.as_ref().map_or(1, |effect| effect.generation) + 1;
+            let reopened = Change::EffectReopened { step, name, generation };
+            vec![Change::EffectsSuperseded(earlier), reopened].into()
         }
     };
-    let (definition, state) = (view.definition(&step)?, view.step(&step)?);
-    changes.extend(decided.changes);
-    changes.push(release::ready(view, definition, &state, given.now, ReadyReason::Restarted)?);
-    Ok(Decision { changes, payloads: decided.payloads })
+    changes.append(&mut decision.changes);
+    let sent_at = hold.repeats.as_ref().map(|it| it.at).or(own.map(|it| it.intended_at));
+    if let (Answer::SendAlso, Some(sent_at)) = (answer, sent_at)
+        && let Some(renewal) = approval::renewal_to_resend(view, (definition, &state), sent_at)?
+    {
+        let input = ask::current_input(view, definition, &state)?;
+        let input =
+            ask::ResolvedAsk { with: state.resolved.then_some(&input), check: None, card: None };
+        changes.extend(
+            ask::request(view, (definition, &state), Some(renewal), &input, given)?.changes,
+        );
+    } else {
+        changes.push(release::ready(view, definition, &state, given.now, ReadyReason::Restarted)?);
+    }
+    Ok(Decision { changes, ..decision })
 }
 
 /// Finds the hold that an answer is for.

@@ -8,7 +8,7 @@ mod guards;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(super) use self::coverage::renewal;
+pub(super) use self::coverage::{renewal, renewal_to_resend};
 pub use self::guards::child_guards;
 pub(super) use self::guards::{approvers, guards_of};
 use super::digest;
@@ -24,8 +24,8 @@ const ARTIFACTS_LISTED_MAX: usize = 20;
 /// The values that a step's expressions read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StepReads {
-    /// The steps whose status, output or artifacts are read.
-    pub steps: BTreeSet<StepId>,
+    /// The steps whose status, output or artifacts its templates read.
+    pub in_values: BTreeSet<StepId>,
     /// The steps that its `if` names.
     pub in_condition: BTreeSet<StepId>,
     /// The fields of the task's input that are read by name.
@@ -40,6 +40,14 @@ impl StepReads {
         let header = view.header()?;
         let is_eventful = header.round > 1 || header.skipped + header.failed > 0;
         Ok(definition.templated && (is_eventful || !definition.guards.is_empty()))
+    }
+
+    fn steps(&self) -> impl Iterator<Item = &StepId> {
+        self.in_values.union(&self.in_condition)
+    }
+
+    fn input(&self) -> bool {
+        self.whole_input || !self.input_fields.is_empty()
     }
 
     /// Returns true if a field of the task's input is read.

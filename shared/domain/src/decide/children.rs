@@ -63,6 +63,8 @@ pub enum ChildrenCommand {
     Blocked(ChildPosition),
     /// Enough have completed: the step succeeds with this output.
     Join(Payload),
+    /// A command that is ignored unless the child tasks are still those planned in this round.
+    InRound(u32, Box<Self>),
 }
 
 pub(super) fn decide(
@@ -73,6 +75,10 @@ pub(super) fn decide(
 ) -> Result<Decision, DecideError> {
     match command {
         ChildrenCommand::Start(through) => start(view, step, *through),
+        ChildrenCommand::InRound(round, command) => match view.step(step)?.children_round() {
+            current if current == *round => decide(view, step, command, given),
+            _ => Ok(Decision::unchanged()),
+        },
         ChildrenCommand::Cut => cut(view, step),
         ChildrenCommand::Leave => {
             let left = match view.header()?.phase {

@@ -50,7 +50,8 @@ fn steps(view: &View, definition: &Definition) -> Result<Vec<(StepId, u32)>, Dec
     let own = &definition.redo;
     let mut all: BTreeSet<StepId> = own.iter().map(|(step, _)| step.clone()).collect();
     add_open_steps(view, &mut all)?;
-    if all.len() == own.len() {
+    let is_waiting = |step| view.step(step).is_ok_and(|state| state.remaining > 0);
+    if all.len() == own.len() && !all.iter().any(is_waiting) {
         return Ok(own.clone()); // all needs outside are done, or the step would not have run
     }
     loop {
@@ -76,6 +77,9 @@ fn add_open_steps(view: &View, all: &mut BTreeSet<StepId>) -> Result<(), DecideE
     view.require(rounds.iter().map(|round| Key::Failure(*round)))?;
     for round in rounds {
         let Some(Record::Failure(earlier)) = view.get(&Key::Failure(round))? else { continue };
+        if earlier.notifies_all {
+            continue;
+        }
         view.require(earlier.steps.iter().cloned().map(Key::Step))?;
         for step in &earlier.steps {
             let state = view.step(step)?;

@@ -161,7 +161,7 @@ fn confirmed_effects(
     selection: &UndoSelection,
     scope: &RewindScope,
 ) -> Result<Vec<RewoundEffect>, DecideError> {
-    undo::require_confirmations(view)?;
+    let numbered = undo::progress_by_effect(view)?;
     let mut with_effects = Vec::new();
     for step in scope.affected() {
         if view.step(step)?.effects > 0 {
@@ -172,10 +172,13 @@ fn confirmed_effects(
     let mut effects = Vec::new();
     for step in with_effects {
         for (name, effect) in view.effects(step)? {
-            if !effect.is_confirmed() {
-                continue;
-            }
-            let undo = undo::progress(view, step, &effect)?;
+            let undo = match numbered.get(&(step, &name)) {
+                _ if effect.is_confirmed() => undo::progress(view, step, &effect)?,
+                // Earlier generations remain, although the latest one was not sent.
+                Some(Some(progress)) => *progress,
+                None if effect.generation > 1 => UndoProgress::Impossible,
+                Some(None) | None => continue,
+            };
             let can_undo = undo != UndoProgress::Impossible;
             // What an earlier rewind has begun to undo is undone, whatever this one says.
             let is_undone = undo == UndoProgress::Begun || selection.contains(step, &name);
@@ -294,6 +297,7 @@ fn open_round(
         waits: steps.iter().map(|(_, waits)| *waits).collect(),
         tasks: plan.tasks.iter().map(|tasks| (tasks.step.clone(), tasks.choice)).collect(),
         added: scope.added.clone(),
+        notifies_all: true,
         corrects_output: matches!(wanted.to, RewindTarget::Output(..)),
         ..RoundFailure::new(first, FailureClass::Cancelled, message, round)
     };

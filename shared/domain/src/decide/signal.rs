@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::ask::{self, is_asked, stands_for};
 use super::{Decision, DecisionContext, digest};
 use crate::error::{CommandRejection, DecideError};
-use crate::event::{Change, ReceivedSignal};
+use crate::event::{Change, ReceivedSignal, TakenSignal};
 use crate::hold::{Hold, SignalName};
 use crate::ids::Principal;
 use crate::outcome::Payload;
@@ -61,7 +61,8 @@ pub(super) fn take_kept(
         _ => Payload::Inline(Value::Null),
     };
     let mut decision = ask::succeeded(definition, state, output);
-    let taken = Change::SignalTaken { step: definition.plan.id.clone(), number: kept.number };
+    let taken =
+        Change::SignalTaken(TakenSignal { step: definition.plan.id.clone(), number: kept.number });
     decision.changes.insert(0, taken);
     Ok(Some(decision))
 }

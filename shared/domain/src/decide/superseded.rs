@@ -73,7 +73,10 @@ pub(super) fn hold_repeat(
     let listed = view.superseded()?.into_iter().flat_map(|list| &list.effects);
     let similar: Vec<&SupersededEffect> = listed
         .filter(|it| it.handler == definition.plan.uses.as_str())
-        .filter(|it| is_identical(it) || (by_name && !it.exact_only && it.name == name))
+        .filter(|it| {
+            is_identical(it)
+                || (it.name == name && (it.step == *step || (by_name && !it.exact_only)))
+        })
         .collect();
     view.require_steps(similar.iter().map(|earlier| &earlier.step))?;
     let similar = similar.into_iter().filter(|it| it.step == *step || !will_reuse(view, it));

@@ -194,8 +194,27 @@ pub(super) fn before_rewind(
     Ok(decision)
 }
 
+/// For each step and effect name, the progress of its latest generation that is not undone yet.
+type ProgressByEffect<'v> = BTreeMap<(&'v StepId, &'v String), Option<UndoProgress>>;
+
+/// Lists all effects that were confirmed while their step had an `undo`.
+pub(super) fn progress_by_effect(view: &View) -> Result<ProgressByEffect<'_>, DecideError> {
+    let mut effects = ProgressByEffect::new();
+    for number in 1..=require_confirmations(view)? {
+        let Confirmation { step, name, .. } = view.confirmation(number)?;
+        let progress = effects.entry((step, name)).or_default();
+        *progress = Some(match view.get(&Key::Step(step.undo_run(number)))? {
+            None => UndoProgress::Possible,
+            Some(Record::Step(run)) if !run.is_settled() => UndoProgress::Begun,
+            Some(Record::Step(run)) if run.status.skip_reason().is_none() => continue,
+            Some(_) => UndoProgress::Impossible,
+        });
+    }
+    Ok(effects)
+}
+
 /// Requests all confirmations and the states of their undo steps. Returns their number.
-pub(super) fn require_confirmations(view: &View) -> Result<u32, DecideError> {
+fn require_confirmations(view: &View) -> Result<u32, DecideError> {
     let last = view.header()?.confirmations;
     view.require((1..=last).map(Key::Confirmation))?;
     let run = |number| Ok(Key::Step(view.confirmation(number)?.step.undo_run(number)));

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     Amendment, ArtifactSummary, ClaimRenewal, EffectsSuperseded, EndedChildren, Forking, HandOver,
     Inheriting, IntentRecord, LateResult, LeaseChange, ReceivedSignal, RepeatDecided, Rewinding,
-    SetResult, StepsRevised, StepsRewound, TreeChange,
+    SetResult, StepsRevised, StepsRewound, TakenSignal, TreeChange,
 };
 use crate::amounts::Amounts;
 use crate::hold::{Answer, Hold, HoldReason};
@@ -440,12 +440,7 @@ pub enum Change {
     /// A signal has come.
     SignalReceived(ReceivedSignal),
     /// A step has taken a signal that came before.
-    SignalTaken {
-        /// The step.
-        step: StepId,
-        /// The signal's number.
-        number: u32,
-    },
+    SignalTaken(TakenSignal),
     /// The step is tried again later.
     RetryScheduled {
         /// The step.

@@ -331,3 +331,12 @@ pub struct RepeatDecided {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub receipt_sha256: Option<String>,
 }
+
+/// A stored signal that a step has consumed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TakenSignal {
+    /// The step.
+    pub step: StepId,
+    /// The signal's number.
+    pub number: u32,
+}

@@ -59,9 +59,9 @@ fn run_steps_again(
     steps: &[(StepId, u32)],
     adopted: &[StepId],
 ) -> Result<(), DecideError> {
-    let skipped = match view.get(&Key::Failure(round))? {
-        Some(Record::Failure(of)) => of.skipped.clone(),
-        _ => Vec::new(),
+    let (skipped, notifies_all) = match view.get(&Key::Failure(round))? {
+        Some(Record::Failure(of)) => (of.skipped.clone(), of.notifies_all),
+        _ => (Vec::new(), false),
     };
     view.require(steps.iter().map(|(step, _)| Key::Step(step.clone())))?;
     for (step, remaining) in steps {
@@ -70,6 +70,9 @@ fn run_steps_again(
         view.edit_step(step, |state| {
             state.need_skipped = skipped.contains(step);
             state.redo_count = 0;
+            if notifies_all {
+                state.notified_chunks = 0;
+            }
         })?;
     }
     Ok(())

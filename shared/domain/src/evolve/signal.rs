@@ -1,14 +1,14 @@
 //! Signals that a task keeps, and the steps that wait for some.
 
 use crate::error::DecideError;
-use crate::event::{Change, Event, ReceivedSignal};
+use crate::event::{Change, Event, ReceivedSignal, TakenSignal};
 use crate::ids::StepId;
 use crate::record::{Key, Record, SIGNAL_IDS_MAX, Signals, StepStatus};
 use crate::view::View;
 
 pub(super) fn changed(view: &mut View, event: &Event) -> Result<(), DecideError> {
     match event.change {
-        Change::SignalTaken { number, .. } => taken(view, number),
+        Change::SignalTaken(TakenSignal { number, .. }) => taken(view, number),
         _ => received(view, event),
     }
 }

@@ -78,7 +78,7 @@ impl Inheritance {
         }))?;
         let mut undone = BTreeSet::new();
         for (step, effects) in ledgers {
-            self.step(step, task.task());
+            self.step(step, task.task()).task.clone_from(task.task());
             for (name, effect) in effects {
                 if was_undone(task, step, &effect)? {
                     undone.insert(effect.key(task.task(), step, &name));

@@ -145,6 +145,10 @@ pub struct RoundFailure {
     /// Whether the round was opened by correcting the output of `step`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub corrects_output: bool,
+    /// Whether its steps notify all their dependents, as in the first round. Otherwise they notify
+    /// only those in this round.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub notifies_all: bool,
 }
 
 impl RoundFailure {
@@ -164,6 +168,7 @@ impl RoundFailure {
             tasks: BTreeMap::new(),
             added: super::AddedStepsReset::default(),
             corrects_output: false,
+            notifies_all: false,
         }
     }
 }

@@ -156,7 +156,7 @@ impl Record {
                 added.any(|added| definition_needs_guards_format(&added.definition))
             }
             Self::Confirmation(confirmation) => confirmation.revised > 0,
-            Self::Failure(round) => round.corrects_output || !round.added.is_empty(),
+            Self::Failure(round) => round.notifies_all,
             Self::Step(state) => {
                 let is_new = |status: &StepStatus| match status {
                     StepStatus::Held { hold } => hold.unapproved || hold.repeats.is_some(),

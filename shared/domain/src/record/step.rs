@@ -373,6 +373,12 @@ impl StepState {
         }
     }
 
+    /// Returns the round that planned its child tasks. After a rewind, that is an earlier round.
+    pub fn children_round(&self) -> u32 {
+        let rewound = self.children.as_ref().filter(|children| children.rewound.is_some());
+        rewound.map_or(self.round, |children| children.round_before)
+    }
+
     /// Returns true if a rewind withdrew the step and it was not added again.
     pub fn is_withdrawn(&self) -> bool {
         self.status.skip_reason() == Some(SkipReason::Withdrawn)

@@ -85,10 +85,14 @@ impl View {
         Ok(versions)
     }
 
-    /// Returns a step's definition as of a revision.
-    pub fn definition_at(&self, step: &StepId, revised: u32) -> Result<&Definition, DecideError> {
+    /// Returns a step's definition as of a round.
+    pub fn definition_at(&self, step: &StepId, round: u32) -> Result<&Definition, DecideError> {
+        let current = self.definition(step)?;
+        if current.revised <= round {
+            return Ok(current);
+        }
         let mut former = self.former_versions(step)?.into_iter().map(|it| &it.definition);
-        former.find(|it| it.revised == revised).map_or_else(|| self.definition(step), Ok)
+        Ok(former.find(|it| it.revised <= round).unwrap_or(current))
     }
 
     /// Returns the task's input as corrected in a round, or as submitted for round 0.

@@ -27,7 +27,7 @@ use crate::{Engine, EngineError};
 const COPIED_INPUT_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// What all children of a step have in common.
-pub(super) struct Family<'a> {
+pub(super) struct Family {
     meta: Meta,
     owner: Principal,
     former_owners: Vec<Principal>,
@@ -35,7 +35,7 @@ pub(super) struct Family<'a> {
     ancestors: Vec<TaskId>,
     /// The first of `ancestors` whose stop reaches their parent.
     stops_from: u32,
-    plan: &'a ChildrenPlan,
+    plan: ChildrenPlan,
     /// What each may do.
     lease: Lease,
     /// The first of `ancestors` whose lease applies to them.
@@ -49,12 +49,12 @@ pub(super) struct Family<'a> {
 impl Engine {
     /// Creates the next children of a step and notes that they exist. False if there is nothing to
     /// go on with: another process is ahead, or a task above forbids it.
-    pub(super) async fn start_children<'a>(
+    pub(super) async fn start_children(
         &self,
         task: &TaskId,
-        definition: &'a Definition,
+        definition: &Definition,
         own: &ChildrenStep,
-        cached: &mut Option<Family<'a>>,
+        cached: &mut Option<Family>,
     ) -> Result<bool, EngineError> {
         let step = &definition.plan.id;
         if cached.is_none() {
@@ -64,6 +64,9 @@ impl Engine {
         let from = own.children.started;
         let through = own.children.total.min(from + CHILDREN_STARTED_MAX);
         let places = self.open_children(task, step, from, CHILDREN_STARTED_MAX as usize).await?;
+        if places.iter().any(|it| it.start > 1) && self.is_replaced(task, step, own).await? {
+            return Ok(true);
+        }
         let places = places.into_iter().filter(|position| position.index < through);
         let births = places.map(|position| {
             let child = position.task(task);
@@ -90,19 +93,19 @@ impl Engine {
         if self.command_tree(task, created).await?.changed {
             *cached = None;
         }
-        self.command_children(task, step, ChildrenCommand::Start(through)).await
+        self.command_children(task, step, own.fence(ChildrenCommand::Start(through))).await
     }
 
-    async fn read_family<'a>(
+    async fn read_family(
         &self,
         task: &TaskId,
-        definition: &'a Definition,
+        definition: &Definition,
         own: &ChildrenStep,
-    ) -> Result<Option<Family<'a>>, EngineError> {
+    ) -> Result<Option<Family>, EngineError> {
         let step = &definition.plan.id;
         let Uses::Task(plan) = &definition.plan.uses else { return Ok(None) };
         self.register_queues_of(&plan.plan.steps).await?;
-        let resolution = own.resolved.map(|round| Key::Resolution(step.clone(), round));
+        let resolution = definition.templated.then(|| Key::Resolution(step.clone(), own.round));
         let keys = [Key::Meta, Key::Owner].into_iter().chain(resolution);
         let keys: Vec<Key> = keys.collect();
         let mut found = self.read(task, &keys).await?;
@@ -151,7 +154,7 @@ impl Engine {
             guards,
             ancestors,
             stops_from,
-            plan,
+            plan: ChildrenPlan::clone(plan),
             lease,
             leases_from,
             sha256,
@@ -161,7 +164,7 @@ impl Engine {
     }
 }
 
-impl Family<'_> {
+impl Family {
     fn link(&self, position: ChildPosition) -> ParentLink {
         let items = self.input.items.as_ref();
         let last_step = self.plan.plan.steps.last().expect("a plan has a step");

@@ -53,6 +53,9 @@ impl Engine {
         while from < own.children.total {
             let places = self.open_children(task, step, from, BATCH_MAX).await?;
             let Some(last) = places.last() else { break };
+            if self.is_replaced(task, step, own).await? {
+                return Ok(());
+            }
             from = last.index + 1;
             let told = places.into_iter().map(|position| {
                 let child = position.task(task);
@@ -76,10 +79,11 @@ impl Engine {
             JoinStatus::Finishing => {
                 let through = own.children.started + CHILDREN_STARTED_MAX;
                 let through = through.min(own.children.total);
-                self.command_children(task, step, ChildrenCommand::Start(through)).await?;
+                self.command_children(task, step, own.fence(ChildrenCommand::Start(through)))
+                    .await?;
             }
             JoinStatus::Detaching if !have_ended => {
-                self.command_children(task, step, ChildrenCommand::Detach).await?;
+                self.command_children(task, step, own.fence(ChildrenCommand::Detach)).await?;
             }
             _ => {}
         }

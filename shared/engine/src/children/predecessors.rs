@@ -60,33 +60,23 @@ impl Engine {
             candidates.push((&parent.task, next));
         }
         // Nearer tasks are added last, so that their effects take precedence.
-        let (mut inherited, mut seen) = (Inheritance::default(), None);
-        for candidate in candidates.into_iter().rev().chain([(task, position.clone())]) {
-            if let Some(before) = self.last_with_item(candidate, item).await?
-                && seen.replace(before.clone()).as_ref() != Some(&before)
-            {
-                inherited = self.with_effects_of(&before, inherited).await?;
+        // Every start counts: a task that was detached may have sent more since it was replaced.
+        let (mut inherited, mut seen) = (Inheritance::default(), BTreeSet::new());
+        for (parent, next) in candidates.into_iter().rev().chain([(task, position.clone())]) {
+            for start in 1..next.start {
+                let before = ChildPosition { start, ..next.clone() }.task(parent);
+                if seen.insert(before.clone()) && self.has_item(&before, item).await? {
+                    inherited = self.with_effects_of(&before, inherited).await?;
+                }
             }
         }
         Ok((!inherited.is_empty()).then(|| Box::new(inherited)))
     }
 
-    /// Finds the last task that was started in a place for this item, before a start there.
-    async fn last_with_item(
-        &self,
-        (parent, mut position): (&TaskId, ChildPosition),
-        item: Option<&Value>,
-    ) -> Result<Option<TaskId>, EngineError> {
-        while position.start > 1 {
-            position.start -= 1;
-            let task = position.task(parent);
-            let meta = self.read(&task, &[Key::Meta]).await?.into_values().flatten().next();
-            if let Some(Record::Meta(meta)) = meta
-                && meta.parent.is_some_and(|parent| parent.item.as_ref() == item)
-            {
-                return Ok(Some(task));
-            }
-        }
-        Ok(None)
+    /// Returns true if a child task exists and was started for this item.
+    async fn has_item(&self, task: &TaskId, item: Option<&Value>) -> Result<bool, EngineError> {
+        let meta = self.read(task, &[Key::Meta]).await?.into_values().flatten().next();
+        let Some(Record::Meta(meta)) = meta else { return Ok(false) };
+        Ok(meta.parent.is_some_and(|parent| parent.item.as_ref() == item))
     }
 }

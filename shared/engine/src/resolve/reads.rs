@@ -10,7 +10,7 @@ use standfast_expressions::{Expression, find_faults_and_references};
 pub(super) fn of(step: &StepPlan) -> StepReads {
     let condition = step.condition.as_deref().and_then(|text| Expression::parse(text).ok());
     let mut references = condition.map(|it| it.references().clone()).unwrap_or_default();
-    let in_condition = step_ids(references.steps.iter());
+    let in_condition = step_ids(std::mem::take(&mut references.steps).iter());
     let check = step.effect.as_ref().and_then(|effect| effect.check.as_ref());
     let templates = step.templates();
     let values = [Some(&*templates), check.map(|it| &it.with), step.ask().map(|it| &it.card)];
@@ -18,7 +18,7 @@ pub(super) fn of(step: &StepPlan) -> StepReads {
         references.merge(&find_faults_and_references(value, "").0);
     }
     StepReads {
-        steps: step_ids(references.steps.iter().chain(&references.artifacts)),
+        in_values: step_ids(references.steps.iter().chain(&references.artifacts)),
         in_condition,
         input_fields: references.input_fields,
         whole_input: references.whole_input,

@@ -37,8 +37,11 @@ impl Oracle<'_> {
     pub(super) fn is_approved(&self, run: &Run, terms: &Value) -> bool {
         self.decisions(run, terms).into_iter().any(|(task, question)| {
             let mut later = task.between(question.moment, run.claimed);
-            let is_asked_again =
-                later.any(|event| event.kind == "people_asked" && event.step == question.step && event.data["round"] != question.data["round"]);
+            let is_asked_again = later.any(|event| {
+                event.kind == "people_asked"
+                    && event.step == question.step
+                    && event.data["round"] != question.data["round"]
+            });
             // A child task may outlive the round of its parent that started it.
             task.index != run.task || !is_asked_again
         })
@@ -101,8 +104,12 @@ impl Oracle<'_> {
             return false;
         };
         // A request to renew an upstream approval states its reason and does not expire.
-if self.call(vote).is_some_and(|call| call.shown["expires_at"].is_null() && call.shown["asked"]["card"]["reason"].is_string()) { return false; }
-// A hold on the task may have stopped the clock.
+        if self.call(vote).is_some_and(|call| {
+            call.shown["expires_at"].is_null() && call.shown["asked"]["card"]["reason"].is_string()
+        }) {
+            return false;
+        }
+        // A hold on the task may have stopped the clock.
         let mut holds = self.journal.ancestry(task.index).flat_map(|task| task.all("task_held"));
         !holds.any(|hold| hold.moment < vote.moment) && vote.time() > asked.time() + expires_ms
     }

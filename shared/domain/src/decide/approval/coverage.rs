@@ -11,6 +11,7 @@ use crate::record::{
     ApprovalGuard, AskedAt, Definition, Key, Record, Renewal, RoundFailure, SkipReason, StepGroup,
     StepState, StepStatus,
 };
+use crate::time::Time;
 use crate::view::View;
 
 /// Returns the approval that a step must request because its guards do not cover it.
@@ -25,7 +26,7 @@ pub(in crate::decide) fn renewal(
     }
     let needs: BTreeSet<&StepId> = view.needs_of(definition)?.into_iter().collect();
     let upstream = definition.guards.iter().filter_map(|guard| guard.step.as_ref());
-    view.require_steps(needs.iter().copied().chain(&reads.steps).chain(upstream))?;
+    view.require_steps(needs.iter().copied().chain(reads.steps()).chain(upstream))?;
     // Definitions from before format 8 list no guards, but their direct needs are known.
     let direct = needs.iter().filter_map(|need| view.definition(need).ok());
     let direct = direct.flat_map(|need| imposed_by(&need.plan));
@@ -40,6 +41,25 @@ pub(in crate::decide) fn renewal(
         }
     }
     Ok(reason.map(|reason| Renewal { reason, guards, current: 0 }))
+}
+
+/// Returns the approval that a step must request before it sends an effect in addition to the one
+/// sent at `sent_at`, which has used up all approvals requested before.
+pub(in crate::decide) fn renewal_to_resend(
+    view: &View,
+    (definition, state): (&Definition, &StepState),
+    sent_at: Time,
+) -> Result<Option<Renewal>, DecideError> {
+    view.require_steps(definition.guards.iter().filter_map(|guard| guard.step.as_ref()))?;
+    let mut guards = Vec::new();
+    for guard in definition.guards.iter().filter(|_| state.ask.is_none()) {
+        if decision(view, guard)?.is_some_and(|(asked, granted)| !granted || asked.time <= sent_at)
+        {
+            guards.push(guard.clone());
+        }
+    }
+    let reason = "the approval was used for an effect that this step would send again".to_owned();
+    Ok((!guards.is_empty()).then_some(Renewal { reason, guards, current: 0 }))
 }
 
 /// Returns true for steps that need approval. The others only wait.
@@ -101,7 +121,7 @@ impl GuardedStep<'_> {
             format!("the task's input was corrected after {approval}")
         } else if let Some(source) = self.changed_source()? {
             format!("the output of `{source}` was replaced after {approval}")
-        } else if self.ignores_modification() {
+        } else if self.ignores_modification()? {
             format!("{approval} was given for modified values, which this step does not read")
         } else if !is_granted && self.relies_on_guard()? {
             format!("{approval} was not granted for this run")
@@ -125,14 +145,14 @@ impl GuardedStep<'_> {
     /// Finds a step whose output or artifacts this one receives, and that changed unapproved.
     fn changed_source(&self) -> Result<Option<&StepId>, DecideError> {
         let mut changed = Vec::new();
-        for source in self.needs.iter().copied().chain(&self.reads.steps) {
+        for source in self.needs.iter().copied().chain(self.reads.steps()) {
             if self.has_changed(source)? {
                 changed.push(source);
             }
         }
         self.view.require(changed.iter().map(|source| Key::Artifacts((*source).clone())))?;
         Ok(changed.into_iter().find(|source| {
-            self.reads.steps.contains(*source)
+            self.reads.steps().any(|read| read == *source)
                 || self.definition.added_by.as_ref() == Some(source)
                 || self.view.artifacts(source).is_ok_and(|artifacts| !artifacts.is_empty())
         }))
@@ -164,23 +184,28 @@ impl GuardedStep<'_> {
         Ok(is_later_round || (is_later && is_steered))
     }
 
-    /// Returns true if the approver replaced the values, and they cannot have reached this step.
-    fn ignores_modification(&self) -> bool {
-        let Some(guard) = &self.guard.step else { return false };
-        let mut sources = self.reads.steps.iter().chain(&self.definition.added_by);
-        let passes_them_on = |source: &StepId| {
-            let guards = self.view.definition(source).map_or(&[][..], |it| &it.guards);
-            source == guard || guards.contains(self.guard)
+    /// Returns true if the approved values were replaced, and the step may use the original ones.
+    fn ignores_modification(&self) -> Result<bool, DecideError> {
+        let Some(guard) = self.guard.step.as_ref() else { return Ok(false) };
+        let (Ok(state), reads) = (self.view.step(guard), &self.reads.in_values) else {
+            return Ok(false);
         };
-        self.view.step(guard).is_ok_and(|state| state.input_modified_by().is_some())
-            && self.consumes_approval()
-            && !sources.any(passes_them_on)
+        let is_modified = state.input_modified_by().is_some();
+        if reads.contains(guard) || !(is_modified || self.has_changed(guard)?) {
+            return Ok(false);
+        }
+        let is_guarded = |step: &StepId| {
+            self.view.definition(step).is_ok_and(|it| it.guards.contains(self.guard))
+        };
+        let is_literal = reads.is_empty() && !self.definition.added_by.iter().any(is_guarded);
+        Ok(self.reads.input()
+            || !reads.iter().all(is_guarded)
+            || (is_modified && is_literal && self.relies_on_guard()?))
     }
 
     /// Returns true if no step between the guard and this one can have been approved in its place.
     fn relies_on_guard(&self) -> Result<bool, DecideError> {
-        let reads_input = self.reads.whole_input || !self.reads.input_fields.is_empty();
-        if self.consumes_approval() || reads_input {
+        if self.consumes_approval() || self.reads.input() {
             return Ok(true);
         }
         for need in self.needs {
@@ -199,9 +224,8 @@ impl GuardedStep<'_> {
             return Ok(true);
         }
         let has_run = match state.last_settled().0 {
-            StepStatus::Skipped { reason: SkipReason::Withdrawn, .. } => {
-                state.attempts > 0 || state.children.is_some()
-            }
+            _ if state.children.as_ref().is_some_and(|it| it.rewound.is_some()) => true,
+            StepStatus::Skipped { reason: SkipReason::Withdrawn, .. } => state.attempts > 0,
             status => matches!(status, StepStatus::Succeeded { .. }),
         };
         let is_repeated = has_run && state.round > self.since.round && self.consumes_approval();
