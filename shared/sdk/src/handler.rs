@@ -9,9 +9,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use standfast_protocol::claims::{FailureClass, Outcome};
-use standfast_protocol::effects::EffectResult;
+use standfast_protocol::effects::{EffectResult, NotAppliedReason};
+use standfast_protocol::problem::ProblemKind;
 use standfast_protocol::results::ErrorDetails;
 
+use crate::error::Error;
 use crate::trace::{Trace, catch_panic, shorten};
 use crate::worker::Context;
 
@@ -31,6 +33,8 @@ pub struct HandlerError {
     // Apart, since an error is passed on by value.
     output: Box<Value>,
     effect: Option<Box<EffectResult>>,
+    /// True for invalid input and for a rejected reservation.
+    precedes_effect: bool,
     trace: Arc<Trace>,
 }
 
@@ -91,7 +95,15 @@ impl HandlerError {
 
     fn traced(class: FailureClass, message: String, trace: Trace) -> Self {
         let (output, trace) = (Box::default(), Arc::new(trace));
-        Self { class, message, retry_after: None, output, effect: None, trace }
+        Self {
+            class,
+            message,
+            retry_after: None,
+            output,
+            effect: None,
+            precedes_effect: false,
+            trace,
+        }
     }
 
     pub(crate) fn details(&self) -> ErrorDetails {
@@ -104,11 +116,18 @@ impl HandlerError {
         self
     }
 
-    /// Tells what became of the effect that the step declares in its plan, where its claim was
-    /// the intent. Otherwise nobody knows, and its class says what happens then.
+    /// Reports whether the effect that the step declares happened. Without this, the effect is
+    /// uncertain, and its class decides what follows.
     pub fn with_effect(mut self, end: EffectResult) -> Self {
         self.effect = Some(Box::new(end));
         self
+    }
+
+    /// Returns what this error says about the declared effect.
+    pub(crate) fn effect_result(&self) -> Option<EffectResult> {
+        let is_unsent = self.precedes_effect || self.class == FailureClass::RateLimited;
+        let not_sent = EffectResult::NotLanded(NotAppliedReason::NotSent);
+        self.effect.as_deref().cloned().or(is_unsent.then_some(not_sent))
     }
 
     /// Takes over what another error tells of the declared effect.
@@ -148,7 +167,10 @@ impl std::fmt::Display for HandlerError {
 impl<E: std::error::Error + 'static> From<E> for HandlerError {
     #[track_caller]
     fn from(error: E) -> Self {
-        Self::from_chain(Some(std::any::type_name::<E>()), &error)
+        let own = (&error as &dyn std::error::Error).downcast_ref::<Error>();
+        let precedes_effect =
+            matches!(own.and_then(Error::problem), Some(ProblemKind::LimitReached));
+        Self { precedes_effect, ..Self::from_chain(Some(std::any::type_name::<E>()), &error) }
     }
 }
 
@@ -169,7 +191,8 @@ where
         let handler = Arc::clone(&handler);
         let call = async move {
             let input = serde_path_to_error::deserialize(input).map_err(|error| {
-                HandlerError::permanent(format!("invalid input for the handler: {error}"))
+                let message = format!("invalid input for the handler: {error}");
+                HandlerError { precedes_effect: true, ..HandlerError::permanent(message) }
             })?;
             encode("output", handler(context, input).await?)
         };
@@ -200,7 +223,7 @@ mod tests {
     #[test]
     fn any_error_becomes_retryable_with_its_causes() {
         let inner = std::io::Error::other("disk on fire");
-        let error = crate::Error::File { path: "a.txt".to_owned(), source: inner };
+        let error = Error::File { path: "a.txt".to_owned(), source: inner };
         let error = HandlerError::from(error);
         assert_eq!(error.class(), FailureClass::Retryable);
         assert_eq!(error.message(), "read a.txt: disk on fire");

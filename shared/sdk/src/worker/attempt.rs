@@ -16,6 +16,7 @@ use tokio::task::{JoinError, JoinHandle};
 
 use super::RunningWorker;
 use super::context::{Context, ContextBackend};
+use super::declared_effect;
 use super::link::Slot;
 use super::report::AttemptReporter;
 use crate::handler::{ErasedHandler, HandlerError};
@@ -116,7 +117,8 @@ async fn run_or_abandon(
     slot: &mut Option<Slot>,
 ) -> Result<Value, HandlerError> {
     let input = context.claim().input.clone();
-    let mut running = tokio::spawn(handler(context.clone(), input));
+    let call = handler(context.clone(), input);
+    let mut running = tokio::spawn(declared_effect::run(context.clone(), call));
     let result = tokio::select! {
         biased;
         ended = &mut running => flatten_result(ended),

@@ -20,6 +20,7 @@ use standfast_protocol::paths::{self, fill};
 use tokio_util::sync::CancellationToken;
 
 use super::attempt::start_driver;
+use super::handler_intent::HandlerIntent;
 use super::log_buffer::LogBuffer;
 use crate::checked_bytes::{checked, sha256};
 use crate::client::query_pairs;
@@ -42,6 +43,7 @@ struct ContextInner {
     holder: AttemptQuery,
     backend: ContextBackend,
     attempt: AttemptDriver,
+    handler_intent: HandlerIntent,
     log: LogBuffer,
     cost_usd_micros: AtomicU64,
     progress: Mutex<HandlerProgress>,
@@ -88,6 +90,7 @@ impl Context {
             attempt: start_driver(&claim, requested_at),
             claim,
             backend,
+            handler_intent: HandlerIntent::default(),
             log: LogBuffer::default(),
             cost_usd_micros: AtomicU64::new(0),
             progress: Mutex::default(),
@@ -308,6 +311,10 @@ impl Context {
     /// Returns the machine that says what the attempt does next.
     pub(crate) fn driver(&self) -> &AttemptDriver {
         &self.inner.attempt
+    }
+
+    pub(super) fn handler_intent(&self) -> &HandlerIntent {
+        &self.inner.handler_intent
     }
 
     pub(crate) fn backend(&self) -> &ContextBackend {

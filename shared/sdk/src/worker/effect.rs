@@ -31,6 +31,7 @@ use standfast_protocol::limits::{SEND_TIMEOUT_MS_DEFAULT, SEND_WINDOW_MS_DEFAULT
 
 use super::context::Context;
 use super::effect_exchange::EffectExchange;
+use super::handler_intent::HANDLER_EFFECT;
 use crate::handler::HandlerError;
 
 /// Why an effect was not carried out, and what is known of it.
@@ -88,6 +89,19 @@ pub(super) struct EffectOptions {
     pub(super) request_timeout: Duration,
     pub(super) target: Option<String>,
     pub(super) description: Option<String>,
+}
+
+impl EffectOptions {
+    fn requested(&self) -> Input {
+        // Unlike a request in flight, a cancelled handler gets no extra time.
+        let is_handler = self.name == HANDLER_EFFECT;
+        Input::EffectRequested {
+            effect: self.name.clone(),
+            intent: true,
+            window: self.window,
+            request_timeout: if is_handler { Duration::ZERO } else { self.request_timeout },
+        }
+    }
 }
 
 /// A change to the outside world that is about to be made; awaiting it makes it. See
@@ -194,9 +208,15 @@ impl Context {
     }
 
     /// Returns the effect that the step declares in its plan. If it is idempotent the claim was
-    /// its intent, and an output is its receipt.
+    /// its intent, and an output is its receipt. Otherwise the worker records an intent around the
+    /// whole handler, and withdraws it if the handler calls [`Context::effect`].
     pub fn declared_effect(&self) -> Option<&DeclaredEffect> {
         self.claim().effect.as_ref()
+    }
+
+    /// Returns the idempotency key of the declared effect. It stays the same across rounds.
+    pub fn effect_key(&self) -> Option<&str> {
+        self.handler_intent().key().or(self.declared_effect().map(|effect| effect.key.as_str()))
     }
 }
 
@@ -251,13 +271,9 @@ impl<'a, Q, R, S> Effect<'a, Q, R, S> {
         if context.is_cancelled() {
             return Err(HandlerError::cancelled());
         }
+        context.handler_intent().withdraw().await;
         let (attempt, name) = (context.driver(), ask.name.clone());
-        attempt.handle(Input::EffectRequested {
-            effect: name.clone(),
-            intent: true,
-            window: ask.window,
-            request_timeout: ask.request_timeout,
-        });
+        attempt.handle(ask.requested());
         let handler_step = |action: &Action| match action {
             Action::CheckEffect { effect } if *effect == name => Some(HandlerStep::Check),
             Action::SendEffect { effect, before } if *effect == name => {

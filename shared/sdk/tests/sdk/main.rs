@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod client;
+mod declared_effects;
 mod effects;
 mod worker;
 

@@ -154,6 +154,7 @@ class Amqp(unittest.TestCase):
             with self.assertRaises(ApiError) as refused:
                 stranger.submit(waiting("bad"))
         self.assertEqual(refused.exception.type, "unauthorized")
+        self.assertIn("STANDFAST_TOKEN", str(refused.exception))
 
     def test_a_message_that_nobody_takes_is_an_error(self) -> None:
         for name, why in (("dead", "no scheduler"), ("none", "no exchange")):
@@ -190,6 +191,22 @@ class Amqp(unittest.TestCase):
             task = publisher.submit(waiting("lost"))
             self.assertFalse(task["created"])
         self.assertEqual([found["id"] for found in self.client.list(kind="lost")], [task["id"]])
+
+    def test_a_handle_follows_a_task_that_is_unblocked(self) -> None:
+        def second(_: Any, attempt: Any) -> str:
+            if attempt.number == 1:
+                raise Permanent("not yet")
+            return "done"
+
+        run_worker(self, Worker(self.services.url, self.services.token), self.client, second)
+        handle = self.publisher.start(second)
+        self.assertRaises(TaskBlocked, handle.result, PATIENCE_SECONDS)
+        self.client.task(handle.id).pause("to keep it pending")
+        self.client.answer(handle.id, "retry", "main")
+        self.assertRaises(ResultTimeout, handle.result, 0)
+        self.assertIn("paused", str(self.client.get(handle.id)["holds"]))
+        self.client.task(handle.id).resume()
+        self.assertEqual([handle.result(PATIENCE_SECONDS), handle.result(0)], ["done", "done"])
 
     def test_results_and_errors_arrive_through_the_broker(self) -> None:
         def halve(amount: Decimal) -> Decimal:

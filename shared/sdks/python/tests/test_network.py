@@ -62,6 +62,7 @@ class Network(ServerTest):
         with self.assertLogs("standfast") as logs:
             self.serve_two_queues_and_cancel(proxy)
         self.assertEqual(str(logs.output).count("polls over HTTP"), 1)
+        self.assertIn("allow WebSocket upgrades", str(logs.output))
         proxy.intercept = lambda _: None
         until(
             "the upgrade",

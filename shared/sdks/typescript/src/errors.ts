@@ -31,6 +31,9 @@ export class ApiError extends Error {
   ) {
     const errors = problem.errors ?? [];
     const lines = errors.map(({ pointer, message }) => `${pointer}: ${message}`);
+    if (problem.type?.endsWith("/unauthorized")) {
+      lines.push("pass a valid `token` or, for a client or worker, set STANDFAST_TOKEN");
+    }
     super([problem.detail ?? `status ${status}`, ...lines].join("\n  "));
     this.type = problem.type?.split("/").pop() ?? "";
     this.errors = errors;
@@ -63,7 +66,7 @@ export class TaskError extends Error {
   readonly remoteCause: string | undefined;
 
   constructor({ task, state, status, error }: Schemas["TaskResult"]) {
-    super(`task ${task} ${status}${error ? `: ${error.message}` : ""}`);
+    super(`task ${task} ${status}${error ? `: ${messageOf(error)}` : ""}`);
     this.task = task;
     this.state = state;
     this.reason = error?.reason ?? undefined;
@@ -75,6 +78,14 @@ export class TaskError extends Error {
     if (this.remoteStack) this.stack += `\nRemote stack:\n${this.remoteStack}`;
     Object.defineProperty(this, "remoteStack", { enumerable: false }); // printed once
   }
+}
+
+function messageOf({ message, reason, type, stack }: Schemas["TaskError"]): string {
+  if (reason !== "uncertain_effect" || !type) return message;
+  // The message describes the hold. The exception's own text is only in the stack.
+  const headings = stack?.match(/^[\w.<>]+( \[\w+\])?: .*/gm) ?? [];
+  const raised = headings.find((line) => line.includes(type)) ?? headings[0] ?? type;
+  return `${message}\n  the attempt failed with ${raised}`;
 }
 
 /** The task failed. */
@@ -142,8 +153,8 @@ export class RateLimited extends Error {
 }
 
 /**
- * Throw this from an effect's `send` when the effect certainly did not happen. Set `refused` if the
- * remote service received the request and rejected it.
+ * Throw this from an effect's `send`, or from a handler whose step declares an effect, when the
+ * effect certainly did not happen. Set `refused` if the remote service rejected the request.
  */
 export class NotSent extends Error {
   override name = "NotSent";

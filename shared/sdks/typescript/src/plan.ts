@@ -45,25 +45,30 @@ export interface StartOptions {
   /** The idempotency key. Repeating a call with the same key returns the same task. */
   key?: string;
   queue?: string;
-  retry?: {
-    max_attempts?: number;
-    backoff?: string;
-    factor?: number;
-    max_backoff?: string;
-    max_elapsed?: string;
-  };
-  timeout?: { attempt?: string; heartbeat?: string; queue?: string; total?: string };
+  /** A number is the maximum number of attempts. */
+  retry?:
+    | number
+    | {
+        max_attempts?: number;
+        backoff?: string;
+        factor?: number;
+        max_backoff?: string;
+        max_elapsed?: string;
+      };
+  /** A duration limits each attempt. */
+  timeout?: string | { attempt?: string; heartbeat?: string; queue?: string; total?: string };
   /** Requires approval before the handler runs. */
   approval?: boolean | Record<string, unknown>;
-  effect?: { class: Schemas["EffectClass"]; [field: string]: unknown };
+  effect?: Schemas["EffectClass"] | { class: Schemas["EffectClass"]; [field: string]: unknown };
   undo?: { uses: string; [field: string]: unknown };
   cost?: { estimate: Record<string, number> };
   goal?: string;
   labels?: Record<string, string>;
   lease?: LeaseTerms;
-  deadline?: { in?: string; at?: string | Date; then?: "pause" | "fail" | "stop" };
+  /** A duration or a `Date` fails the task when it passes. */
+  deadline?: string | Date | { in?: string; at?: string | Date; then?: "pause" | "fail" | "stop" };
   retention?: string;
-  approvers?: string[];
+  approvers?: string | string[];
   /** Accepts a handler that no worker has announced yet. The task waits for such a worker. */
   waitForHandlers?: boolean;
 }
@@ -90,13 +95,45 @@ export function callPlan(
   const step: Step = { id: "main", uses: name };
   const plan: Plan = { kind: name, steps: [step] };
   if (input !== undefined) step.args = new Snapshot(input, "input");
-  if (options.approval) step.approval = options.approval === true ? {} : options.approval;
+  if (options.approval) step.approval = expand("approval", options.approval);
   if (options.waitForHandlers) plan.wait_for_handlers = true;
   for (const [option, value] of Object.entries(options)) {
-    if (STEP_OPTIONS.includes(option)) step[option] = value;
-    if (PLAN_OPTIONS.includes(option)) plan[option] = value;
+    if (STEP_OPTIONS.includes(option)) step[option] = expand(option, value);
+    if (PLAN_OPTIONS.includes(option)) plan[option] = expand(option, value);
   }
   return plan;
+}
+
+/** Converts the short forms of a step's options to their plan fields. */
+export function expandStep(step: Step): Step {
+  let expanded = step;
+  for (const option of ["approval", ...STEP_OPTIONS]) {
+    const value = expand(option, step?.[option]);
+    if (value !== step?.[option]) expanded = { ...expanded, [option]: value };
+  }
+  return expanded;
+}
+
+function expand(option: string, value: unknown): unknown {
+  if (value === undefined || (typeof value === "object" && !(value instanceof Date))) return value;
+  switch (option) {
+    case "approval":
+      if (value === false) return undefined;
+      return value === true ? {} : value;
+    case "approvers":
+      return [value];
+    case "retry":
+      return { max_attempts: value };
+    case "timeout":
+      return { attempt: value };
+    case "effect":
+      return { class: value };
+    case "deadline":
+      // biome-ignore lint/suspicious/noThenProperty: the API's field name, and not a function
+      return { [value instanceof Date ? "at" : "in"]: value, then: "fail" };
+    default:
+      return value;
+  }
 }
 
 /** Rejects misspelled options, which JavaScript callers would otherwise not notice. */

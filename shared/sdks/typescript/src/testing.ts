@@ -1,8 +1,9 @@
 // Runs a handler in a unit test, without a server.
 
 import { createHash } from "node:crypto";
+import { isDeepStrictEqual } from "node:util";
 import { type Decoded, decode, encode } from "./codec.js";
-import { LimitReached } from "./errors.js";
+import { LimitReached, Permanent } from "./errors.js";
 import type { Handler, HandlerDefinition } from "./handler.js";
 import type { Step } from "./plan.js";
 import type { Schemas } from "./types.js";
@@ -22,6 +23,8 @@ export interface TestOptions {
   inputArtifacts?: Record<string, string | Uint8Array>;
   /** Receipts by effect name. These effects count as already performed and are not sent. */
   receipts?: Record<string, unknown>;
+  /** The requests of those effects, by name. They must not change. */
+  requests?: Record<string, unknown>;
   /** The limits beyond which `attempt.reserve` throws `LimitReached`. */
   limits?: Cost;
 }
@@ -50,7 +53,10 @@ export async function runHandler<Input, Output>(
   const run = typeof handler === "function" ? handler : handler.run;
   const backend = new MemoryBackend(options);
   const output = await run(copy(input === undefined ? {} : input, "input"), new Attempt(backend));
-  const { result, steps, checkpoint, costs } = backend.additions;
+  const { result, steps, checkpoint, costs, effectCalls } = backend.additions;
+  // Without a server's latency, an effect can finish in time although nothing awaits it.
+  const lost = effectCalls.find((call) => call.isLost || !call.promise.isObserved);
+  if (lost) throw lost.notAwaited();
   return {
     ...backend.recorded,
     output: copy(output, "output"),
@@ -72,6 +78,7 @@ class MemoryBackend implements AttemptBackend {
     artifacts: {},
     effects: [],
   };
+  private readonly requests: Map<string, unknown>;
   private readonly receipts: Map<string, unknown>;
 
   constructor(private readonly options: TestOptions) {
@@ -87,6 +94,7 @@ class MemoryBackend implements AttemptBackend {
       last_details: lastProgress,
     };
     this.signal = options.signal ?? new AbortController().signal;
+    this.requests = new Map(Object.entries(copy<object>(options.requests ?? {}, "requests")));
     this.receipts = new Map(Object.entries(options.receipts ?? {}));
   }
 
@@ -118,6 +126,13 @@ class MemoryBackend implements AttemptBackend {
   async effect(effect: Effect<unknown>): Promise<unknown> {
     const { name } = effect;
     const request = copy(effect.request, "request");
+    if (this.requests.has(name) && !isDeepStrictEqual(this.requests.get(name), request)) {
+      throw new Permanent(
+        `effect ${name} was recorded with a different request; ` +
+          "give each effect its own name, and keep its request the same across attempts",
+      );
+    }
+    this.requests.set(name, request);
     if (this.receipts.has(name)) return copy(this.receipts.get(name), "receipt");
     const value = await effect.send(`test/main/${name}/1`);
     const receipt = copy(value, "receipt");

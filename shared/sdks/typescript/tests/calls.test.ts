@@ -128,7 +128,7 @@ test("batch items are independent, and a lost response creates no duplicates", a
     { value: { created: false } },
     { value: { id } },
     { reason: { type: "invalid_plan" } },
-    { reason: { status: 413 } },
+    { reason: { status: 413, message: expect.stringContaining("too large for the proxy") } },
     { value: { created: true } },
   ]);
 });
@@ -161,4 +161,9 @@ test("waits that start one by one are merged, survive an outage and leave no req
     ResultTimeout,
   );
   await until(() => proxy.openRequests === 0);
+});
+
+test("a rejected token names its setting", async () => {
+  const client = new Client({ url: rig.server.url, token: "sf_unknown" });
+  await expect(client.workers()).rejects.toThrow(/STANDFAST_TOKEN/);
 });

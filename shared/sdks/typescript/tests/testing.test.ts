@@ -1,7 +1,7 @@
 // The helper with which users test handlers.
 
 import { expect, test } from "vitest";
-import { defineHandler, EncodingError, LimitReached } from "../src/index.js";
+import { type Attempt, defineHandler, EncodingError, LimitReached } from "../src/index.js";
 import { runHandler } from "../src/testing.js";
 
 const pay = defineHandler("pay", async (request: { cents: number }, attempt) => {
@@ -40,4 +40,23 @@ test("receipts, limits and the codec apply as on a worker", async () => {
     LimitReached,
   );
   await expect(runHandler(() => NaN)).rejects.toThrow(EncodingError);
+});
+
+const perform = (attempt: Attempt, name: string, request: unknown) =>
+  attempt.effect({ name, class: "irreversible", request, send: () => 1 });
+
+test("an effect has one request, and must be awaited", async () => {
+  const each = async (requests: number[], attempt: Attempt) => {
+    for (const request of requests) await perform(attempt, "pay", request);
+  };
+  expect((await runHandler(each, [1, 1])).effects).toHaveLength(1);
+  await expect(runHandler(each, [1, 2])).rejects.toThrow(/different request/);
+  await expect(runHandler(each, [2], { requests: { pay: 1 } })).rejects.toThrow(/different/);
+  const forgets = runHandler((_, attempt) => void perform(attempt, "pay", 1));
+  await expect(forgets).rejects.toThrow(/not awaited/);
+});
+
+test.each(["", "pay ana", "-a", "é", "a".repeat(65)])("%j is not a name", async (name) => {
+  await expect(runHandler((_, it) => perform(it, name, 1))).rejects.toThrow(/invalid effect name/);
+  await expect(runHandler((_, it) => it.checkpoint(name))).rejects.toThrow(/invalid checkpoint/);
 });

@@ -76,13 +76,14 @@ class Handler:
     def output_type(self) -> Any:
         return return_type(self._declared)
 
-    def call(self, value: Any, attempt: object) -> Any:
-        """Decodes the input and calls the function."""
+    def prepare(self, value: Any, attempt: object) -> Callable[[], Any]:
+        """Decodes the input and returns the call of the function."""
         if self._input and self._attempt and isinstance(value, dict):
             if self._input.name in value and self._attempt.name in value and self._is_suspect():
                 raise Permanent(self._usage())
         arguments = (decode(value, self.input_type, "input"), attempt)[: self._count]
-        return self.function(*arguments, **({self._keyword: attempt} if self._keyword else {}))
+        keywords = {self._keyword: attempt} if self._keyword else {}
+        return functools.partial(self.function, *arguments, **keywords)
 
     def explain(self, error: BaseException) -> BaseException:
         """Replaces the error that a function such as `add(x, y)` raises when `y` is the attempt."""

@@ -20,6 +20,7 @@ from ._machine import AttemptMachine, Settings
 from ._transport.loops import TaskSet
 from ._transport.retries import backoff
 from ._transport.session import RESPONSE_SECONDS, Call, path
+from ._worker.declared_effect import HANDLER_EFFECT, DeclaredEffect, needs_intent
 from ._worker.effects import LIMITS, EffectExchange
 from ._worker.invocation import Invocation
 from ._worker.link import Link
@@ -62,6 +63,7 @@ class RunningAttempt(AttemptState):
         self._timer_at = float("inf")
         self._tasks = TaskSet()
         self._effects: dict[str, EffectExchange] = {}
+        self._declared: DeclaredEffect | None = None
         self._log: LogWriter | None = None
         #: Set while the handler runs.
         self._invocation: Invocation | None = None
@@ -96,9 +98,10 @@ class RunningAttempt(AttemptState):
 
     def _execute(self, action: Json) -> None:
         match action["type"]:
+            case "start_handler" if needs_intent(self.claim):
+                self._start_as_effect()
             case "start_handler":
-                self._invocation = Invocation(self._link.executor, self._handler, self, self._done)
-                self._invocation.start()
+                self._start()
             case "complete":
                 self._report("complete", self._completion_body(action.get("failure")))
             case "end":
@@ -121,17 +124,34 @@ class RunningAttempt(AttemptState):
             case _:
                 self._tasks.spawn(self._advance(self._effects[action["effect"]], action))
 
+    def _start(self) -> None:
+        self._invocation = Invocation(self._link.executor, self._handler, self, self._done)
+        self._invocation.start()
+
+    def _start_as_effect(self) -> None:
+        self._declared = DeclaredEffect(self, self._post, self._start, self._handler_ended)
+        self._effects[HANDLER_EFFECT] = self._declared.exchange
+        # Unlike a request in flight, a cancelled handler gets no extra time.
+        terms = {**LIMITS, "intent": True, "request_timeout_ms": 0}
+        self.handle({"type": "effect_requested", "effect": HANDLER_EFFECT, **terms})
+
     def _done(self, returned: Returned) -> None:
         """Runs on the handler's thread, because formatting an exception calls user code."""
         if returned.error is None:
             outcome = {"status": "succeeded", "output": returned.value, **self.on_success}
-            self.mailbox.post(self._handler_ended, {"outcome": outcome, **self.task_result})
+            self.mailbox.post(self._returned, {"outcome": outcome, **self.task_result}, None)
             return
         completion = completion_of(returned.error)
         if not self.cancelled and completion["outcome"]["class"] != "rate_limited":
             with contextlib.suppress(Exception):
                 log.warning("%s failed", str(self), exc_info=returned.error)
-        self.mailbox.post(self._handler_ended, completion)
+        self.mailbox.post(self._returned, completion, returned.error)
+
+    def _returned(self, completion: Json, error: BaseException | None) -> None:
+        if self._declared:
+            self._declared.finish(completion, error)
+        else:
+            self._handler_ended(completion)
 
     def _handler_ended(self, completion: Json) -> None:
         self._invocation = None
@@ -142,7 +162,7 @@ class RunningAttempt(AttemptState):
 
     def _cancel_when_idle(self) -> None:
         """Cancels the handler unless an effect is in flight, whose receipt would be lost."""
-        if self.cancelled and self._invocation and not self._effects:
+        if self.cancelled and self._invocation and self._effects.keys() <= {HANDLER_EFFECT}:
             self._invocation.cancel()
 
     def _abandon(self) -> None:
@@ -326,7 +346,8 @@ class RunningAttempt(AttemptState):
         return content
 
     async def effect(self, name: str, intent: Json, perform: Perform) -> Returned:
-        path(name)  # Raises in the handler if the name cannot be sent.
+        if self._declared:
+            await self._declared.withdraw()
         if self._machine.is_over:
             raise AttemptEnded("the attempt has ended")
         if name in self._effects:

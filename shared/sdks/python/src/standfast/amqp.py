@@ -102,7 +102,7 @@ class AmqpPublisher:
         """Submits a plan and returns a handle that receives its result through the broker."""
         session, body = self._session(), {"plan": encode_plan(plan)}
         properties = self._properties(plan.get("idempotency_key") or key, True, session.queue)
-        result = session.results[properties.correlation_id] = background_loop().create_future()
+        result = session.results[properties.correlation_id] = _LatestResult()
         submission = self._send("submit", body, properties)
         return AmqpTaskHandle(
             self, submission, result_type or Any, functools.partial(session.result, result)
@@ -194,7 +194,11 @@ class AmqpTaskHandle(Generic[R]):
         self._publisher, self._result_type, self._receive = publisher, result_type, receive
 
     def result(self, timeout: float | timedelta | None = None) -> R:
-        """Waits for the task's first result. Raises like `TaskHandle.result`."""
+        """Waits for the task's result. Raises like `TaskHandle.result`.
+
+        `TaskBlocked` is raised once each time the task blocks. The next call waits for the result
+        that follows an operator's decision.
+        """
         message = block_on(self._receive(seconds(timeout)))
         if message is None:
             raise timed_out(self.id, seconds(timeout))
@@ -214,6 +218,29 @@ class AmqpTaskHandle(Generic[R]):
         return self._publisher.signal(name, self.id, payload=payload, key=key, id=id)
 
 
+class _LatestResult:
+    """A task's newest result message. A retry or a rewind publishes another."""
+
+    def __init__(self) -> None:
+        self.future: asyncio.Future[bytes] = background_loop().create_future()
+        self._seen: set[str] = set()
+
+    def receive(self, message_id: str, body: bytes) -> None:
+        if message_id in self._seen:
+            return
+        self._seen.add(message_id)
+        if self.future.done():
+            self.future = background_loop().create_future()
+        settle(self.future, body)
+
+    def read(self, future: asyncio.Future[bytes]) -> bytes:
+        """Forgets that the task is blocked, since no message says when it continues."""
+        body = future.result()
+        if future is self.future and json.loads(body).get("result", {}).get("status") == "blocked":
+            self.future = background_loop().create_future()
+        return body
+
+
 class _Session:
     """A publisher's state in one process. Its result queue outlives each connection."""
 
@@ -221,7 +248,7 @@ class _Session:
         self._parameters, self._exchange, self._patience = parameters, exchange, patience
         self.queue = f"{exchange}.results.{uuid.uuid4().hex}"
         #: By correlation ID, for as long as the handle exists.
-        self.results: WeakValueDictionary[str, asyncio.Future[bytes]] = WeakValueDictionary()
+        self.results: WeakValueDictionary[str, _LatestResult] = WeakValueDictionary()
         self._connection: BrokerConnection | None = None
         self._listener: asyncio.Task[StandfastError] | None = None
         self._is_closed = False
@@ -254,15 +281,16 @@ class _Session:
                     Unreachable(f"{unknown}: {error}") if is_transient(error) else error
                 )
 
-    async def result(self, future: asyncio.Future[bytes], timeout: float | None) -> bytes | None:
+    async def result(self, latest: _LatestResult, timeout: float | None) -> bytes | None:
         """Returns a result message, or `None` after the timeout."""
+        future = latest.future
         if not future.done():
             listener = self._listening()
             either: list[asyncio.Future[Any]] = [future, listener]
             await asyncio.wait(either, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
             if listener.done() and not future.done():
                 raise listener.result()
-        return future.result() if future.done() else None
+        return latest.read(future) if future.done() else None
 
     def _connect(self) -> BrokerConnection:
         if self._is_closed:
@@ -291,6 +319,6 @@ class _Session:
         except StandfastError as error:
             return error
 
-    def _receive(self, correlation_id: str, body: bytes) -> None:
-        if future := self.results.get(correlation_id):
-            settle(future, body)
+    def _receive(self, properties: Any, body: bytes) -> None:
+        if latest := self.results.get(properties.correlation_id):
+            latest.receive(properties.message_id, body)

@@ -8,12 +8,13 @@ import contextvars
 import hashlib
 import inspect
 import os
+import re
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Any, TypeVar, cast
 
-from ._client.plans import step_target
+from ._client.plans import expand_step, step_target
 from ._codec import clip, decode, encode
 from ._handlers import return_type
 from ._transport.loops import settle
@@ -54,6 +55,8 @@ class _BaseAttempt:
         #: A key for requests to other systems, shared by this step's attempts in this round.
         #: The key of an `effect` also stays the same across rounds.
         self.idempotency_key = f"{self.task}/{self.step}/{self.round}"
+        #: The key of the effect that the step declares, if any. It stays the same across rounds.
+        self.effect_key = state.effect_key
 
     @property
     def cancelled(self) -> bool:
@@ -85,20 +88,21 @@ class _BaseAttempt:
 
     def checkpoint(self, name: str) -> None:
         """Names the checkpoint that the task reaches if this attempt succeeds."""
-        self._state.on_success["checkpoint"] = encode(str(name), "checkpoint")
+        self._state.on_success["checkpoint"] = _name("checkpoint", name)
 
     def add_step(self, step: Mapping[str, Any]) -> None:
         """Adds a step to the task if this attempt succeeds.
 
         The step has the same form as in a plan, and `uses` may be a handler function. Put data in
-        `args`, which is literal. Templates in `with` are evaluated.
+        `args`, which is literal. Templates in `with` are evaluated. `approval`, `effect`, `retry`
+        and `timeout` also take the short forms of `Client.start`.
         """
         if not isinstance(step, Mapping):
             raise Permanent('add_step takes a mapping such as {"id": …, "uses": …, "args": …}')
         if callable(step.get("uses")):
             target = step_target(step["uses"])
             step = {**target, **step, "uses": target["uses"]}
-        self._state.on_success.setdefault("then", []).append(encode(step, "step"))
+        self._state.on_success.setdefault("then", []).append(encode(expand_step(step), "step"))
 
     def set_result(self, value: Any) -> None:
         """Sets the task's result if this attempt succeeds. A plan's `output` takes precedence."""
@@ -173,7 +177,7 @@ class Attempt(_BaseAttempt):
         `send(key)` must send exactly `request`. `kind` is `idempotent`, `irreversible`, or
         `checkable`, which needs `check(key)`. `target` and `says` describe the effect to operators.
         Later attempts get the stored receipt, decoded as `receipt_type` or the return annotation
-        of `send`.
+        of `send`. It is `None` if an operator confirmed the effect without a receipt.
         """
         intent = self._intent(kind, request, check, target=target, says=says)
         functions: Json = {"send": send, "check": check}
@@ -185,7 +189,7 @@ class Attempt(_BaseAttempt):
             calls.put((function, key, reply))
             return reply
 
-        future = self._submit(self._state.effect(name, intent, perform))
+        future = self._submit(self._state.effect(_name("effect", name), intent, perform))
         future.add_done_callback(lambda _: calls.put(None))
         # The functions run on the handler's thread, where its thread-local state is.
         for function, key, reply in iter(calls.get, None):
@@ -222,7 +226,7 @@ class AsyncAttempt(_BaseAttempt):
         content = await self.input_artifact(step, name)
         await asyncio.to_thread(Path(path).write_bytes, content)
 
-    async def effect(
+    def effect(
         self,
         name: str,
         kind: str,
@@ -233,10 +237,22 @@ class AsyncAttempt(_BaseAttempt):
         target: str | None = None,
         says: str | None = None,
         receipt_type: type[T] | None = None,
-    ) -> T:
-        """Performs a side effect once across attempts. See `Attempt.effect`."""
-        intent = self._intent(kind, request, check, target=target, says=says)
-        functions: Json = {"send": send, "check": check}
+    ) -> Coroutine[Any, Any, T]:
+        """Performs a side effect once across attempts. See `Attempt.effect`.
+
+        The step fails permanently if the handler returns without awaiting it.
+        """
+
+        async def effect() -> T:
+            intent = self._intent(kind, request, check, target=target, says=says)
+            returned = await self._perform(name, intent, {"send": send, "check": check})
+            return cast(T, _receipt(returned, receipt_type, send))
+
+        call = effect()
+        self._state.effect_calls.append((name, call))
+        return call
+
+    async def _perform(self, name: str, intent: Json, functions: Json) -> Returned:
         loop, context = asyncio.get_running_loop(), contextvars.copy_context()
 
         async def call(function: str, key: str) -> Returned:
@@ -250,8 +266,17 @@ class AsyncAttempt(_BaseAttempt):
             calling = context.run(asyncio.run_coroutine_threadsafe, call(function, key), loop)
             return asyncio.wrap_future(calling)
 
-        returned = await self._wait(self._state.effect(name, intent, perform))
-        return cast(T, _receipt(returned, receipt_type, send))
+        return await self._wait(self._state.effect(_name("effect", name), intent, perform))
+
+
+def _name(kind: str, name: object) -> str:
+    text = str(name)
+    if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}", text):
+        raise Permanent(
+            f"invalid {kind} name {text[:80]!r}: "
+            "expected a letter or digit, then up to 63 letters, digits, `.`, `_` or `-`"
+        )
+    return text
 
 
 def _receipt(returned: Returned, receipt_type: Any, send: Callable[..., Any]) -> Any:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 from .types import TaskResult
@@ -36,6 +37,8 @@ class ApiError(StandfastError):
         if (milliseconds := problem.get("retry_after_ms")) is not None:
             self.retry_after = milliseconds / 1000
         fields = [f"{error['pointer']}: {error['message']}" for error in self.errors]
+        if self.type == "unauthorized":
+            fields.append("pass a valid `token` or, for a client or worker, set STANDFAST_TOKEN")
         super().__init__("\n  ".join([self.detail, *fields]))
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -94,7 +97,12 @@ class TaskError(StandfastError):
         where = f" at step {self.step}" if self.step else ""
         if self.failed_task != self.task:
             where += f" in child task {self.failed_task}"
-        super().__init__(f"task {self.task} {result['status']}{where}: {self.message}")
+        text = f"task {self.task} {result['status']}{where}: {self.message}"
+        if self.reason == "uncertain_effect" and self.type:
+            # The message describes the hold. The exception's own text is only in the traceback.
+            lines = re.findall(rf"(?m)^\S*{re.escape(self.type)}: .*", self.traceback or "")
+            text += f"\n  the attempt failed with {lines[-1] if lines else self.type}"
+        super().__init__(text)
         if self.traceback:
             self.__cause__ = RemoteTraceback(f"\n{self.traceback.rstrip()}")
 
@@ -107,7 +115,7 @@ class TaskFailed(TaskError):
 
 
 class TaskBlocked(TaskFailed):
-    """A step failed permanently, exhausted its retries or was rejected.
+    """A step failed permanently or too often, was rejected, or has an uncertain effect.
 
     The task waits for an operator. If they retry the step, `result()` can be called again.
     """
@@ -139,6 +147,8 @@ class RateLimited(StandfastError):
 
 class NotSent(StandfastError):
     """Raise this in an effect's `send` function if the effect certainly did not happen.
+
+    A handler whose step declares an effect can raise it too.
 
     Set `refused` if the other system rejected the request. Otherwise it never left this process.
     """

@@ -56,6 +56,14 @@ class TaskHandle(_Handle, Generic[R]):
         """Sends a signal to the task. `id` deduplicates it."""
         return block_on(self._operations.signal(name, self.id, payload=payload, key=key, id=id))
 
+    def pause(self, reason: str | None = None) -> TaskChange:
+        """Pauses the task: running attempts finish, and no new ones start."""
+        return block_on(self._operations.pause(self.id, reason=reason))
+
+    def resume(self, reason: str | None = None) -> TaskChange:
+        """Resumes a paused task."""
+        return block_on(self._operations.resume(self.id, reason=reason))
+
 
 class AsyncTaskHandle(_Handle, Generic[R]):
     """The asyncio version of `TaskHandle`."""
@@ -78,3 +86,11 @@ class AsyncTaskHandle(_Handle, Generic[R]):
     ) -> Signaled:
         """Sends a signal to the task. `id` deduplicates it."""
         return await self._operations.signal(name, self.id, payload=payload, key=key, id=id)
+
+    async def pause(self, reason: str | None = None) -> TaskChange:
+        """Pauses the task: running attempts finish, and no new ones start."""
+        return await self._operations.pause(self.id, reason=reason)
+
+    async def resume(self, reason: str | None = None) -> TaskChange:
+        """Resumes a paused task."""
+        return await self._operations.resume(self.id, reason=reason)

@@ -17,7 +17,7 @@ from ._handlers import Handler
 from ._transport.loops import Mailbox, background_loop, settle
 from ._worker.invocation import Executor, Invocation
 from ._worker.state import AttemptState, Perform, Returned
-from .errors import AttemptEnded, LimitReached
+from .errors import AttemptEnded, LimitReached, Permanent
 from .types import Json
 
 __all__ = ["HandlerRun", "RunOptions", "run_handler", "run_handler_async"]
@@ -35,6 +35,8 @@ class RunOptions(TypedDict, total=False):
     cancelled: bool
     #: Receipts of effects that have already happened, by name. They are not sent again.
     receipts: Mapping[str, Any]
+    #: The requests of those effects, such as an earlier run's `effects`. They must not change.
+    requests: Mapping[str, Any]
     #: Artifacts of earlier steps, by step and name.
     input_artifacts: Mapping[tuple[str, str], bytes]
     #: The budget that `attempt.reserve` checks, such as `{"usd": 1}`.
@@ -116,6 +118,7 @@ class _LocalAttempt(AttemptState):
     def __init__(self, value: Any, options: RunOptions) -> None:
         self._artifacts = options.get("input_artifacts", {})
         self._limits = options.get("limits", {})
+        self._requests: Json = encode(options.get("requests", {}), "requests")
         claim = {
             "task": "test",
             "step": "main",
@@ -153,6 +156,11 @@ class _LocalAttempt(AttemptState):
         return self._artifacts[artifact["step"], artifact["name"]]
 
     async def effect(self, name: str, intent: Json, perform: Perform) -> Returned:
+        if self._requests.setdefault(name, intent["request"]) != intent["request"]:
+            raise Permanent(
+                f"effect {name} was recorded with a different request; "
+                "give each effect its own name, and keep its request the same across attempts"
+            )
         if name in self.run.receipts:
             return Returned(self.run.receipts[name], stored=True)
         self.run.effects[name] = intent["request"]

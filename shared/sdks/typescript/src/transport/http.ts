@@ -114,6 +114,10 @@ export class Http {
     const problem = objectOf(response) as Schemas["Problem"] | undefined;
     const isOurs = typeof problem?.type === "string" && /\/[a-z_]+$/.test(problem.type);
     if (isOurs) return new ApiError(status, problem);
+    if (status === 413) {
+      const detail = `the request is too large for the proxy at ${origin.origin}; raise its limit`;
+      return new ApiError(status, { detail });
+    }
     this.locator.invalidate();
     const detail = location
       ? `${origin.origin} redirects to ${location.split("?")[0]}; set \`url\` to the API's address`

@@ -2,10 +2,11 @@
 
 import { Snapshot } from "../codec.js";
 import { Permanent } from "../errors.js";
-import type { Step } from "../plan.js";
+import { expandStep, type Step } from "../plan.js";
 import type { Schemas } from "../types.js";
 import { type Cost, Costs } from "./costs.js";
 import { diagnostic } from "./diagnostics.js";
+import { EffectCall } from "./effect-call.js";
 
 /** The API's limit on progress details. */
 const PROGRESS_BYTES_MAX = 4096;
@@ -21,9 +22,9 @@ export interface Effect<T> {
    * Sends the request with this idempotency key and returns a receipt. Throw `NotSent` if the effect
    * certainly did not happen.
    */
-  send: (key: string) => Promise<T>;
+  send: (key: string) => T | PromiseLike<T>;
   /** For `checkable`: returns the receipt if the effect happened, and otherwise `undefined`. */
-  check?: (key: string) => Promise<T | undefined>;
+  check?: (key: string) => T | undefined | PromiseLike<T | undefined>;
   /** Who or what is affected. Shown to operators. */
   target?: string;
   /** A description. Shown to operators. */
@@ -34,6 +35,7 @@ export interface Effect<T> {
 export class Additions {
   readonly costs = new Costs();
   readonly steps: Snapshot[] = [];
+  readonly effectCalls: EffectCall[] = [];
   checkpoint: Snapshot | undefined;
   result: Snapshot | undefined;
 }
@@ -76,7 +78,11 @@ export class Attempt {
    */
   readonly idempotencyKey: string;
 
-  constructor(private readonly backend: AttemptBackend) {
+  constructor(
+    private readonly backend: AttemptBackend,
+    /** The key of the effect that the step declares, if any. It stays the same across rounds. */
+    readonly effectKey: string | undefined = undefined,
+  ) {
     const { claim } = backend;
     this.task = claim.task;
     this.step = claim.step;
@@ -142,15 +148,17 @@ export class Attempt {
 
   /** Records a named checkpoint if the attempt succeeds. */
   checkpoint(name: string): void {
+    checkName("checkpoint", name);
     this.backend.additions.checkpoint = new Snapshot(name, "checkpoint");
   }
 
   /**
    * Adds a step to the task if the attempt succeeds. Pass data in `args`, which is literal; templates
-   * in `with` are evaluated.
+   * in `with` are evaluated. `approval`, `effect`, `retry` and `timeout` also take the short forms
+   * of `Client.start`.
    */
   addStep(step: Step): void {
-    this.backend.additions.steps.push(new Snapshot(step, "step"));
+    this.backend.additions.steps.push(new Snapshot(expandStep(step), "step"));
   }
 
   /** Sets the task's result if the attempt succeeds. A plan's `output` takes precedence. */
@@ -160,16 +168,28 @@ export class Attempt {
 
   /**
    * Performs a side effect once and returns its receipt. If an earlier attempt performed it, returns
-   * the stored receipt, decoded from JSON.
+   * the stored receipt, decoded from JSON, or `null` if an operator confirmed it without one. The
+   * step fails permanently if the handler returns without awaiting it.
    */
   effect<T>(effect: Effect<T>): Promise<T> {
-    return optional(async () => {
+    const call = new EffectCall(effect?.name, async () => {
+      if (typeof effect?.send !== "function") {
+        throw new Permanent("effect: expected { name, class, request, send }");
+      }
+      checkName("effect", effect.name);
+      if (!["idempotent", "checkable", "irreversible"].includes(effect.class)) {
+        throw new Permanent(
+          `effect ${effect.name}: \`class\` must be idempotent, checkable or irreversible`,
+        );
+      }
       if (effect.class === "checkable" && !effect.check) {
         throw new Permanent(`effect ${effect.name} is checkable and needs a \`check\` function`);
       }
       this.signal.throwIfAborted();
       return (await this.backend.effect(effect)) as T;
     });
+    this.backend.additions.effectCalls.push(call);
+    return call.promise;
   }
 
   /** Explains the mistake in `(x, y) => x + y`, which would otherwise succeed with nonsense. */
@@ -179,6 +199,14 @@ export class Attempt {
         "to receive several values, write ({ x, y }) => …",
     );
   }
+}
+
+function checkName(kind: string, name: string): void {
+  if (typeof name === "string" && /^[A-Za-z0-9][\w.-]{0,63}$/.test(name)) return;
+  throw new Permanent(
+    `invalid ${kind} name "${diagnostic(name, 80)}": ` +
+      "expected a letter or digit, then up to 63 letters, digits, `.`, `_` or `-`",
+  );
 }
 
 /** Starts an operation that the handler need not await: its failure is no unhandled rejection. */

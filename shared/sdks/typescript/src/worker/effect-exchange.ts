@@ -46,19 +46,19 @@ export class EffectExchange {
   constructor(
     private readonly attempt: RunningAttempt,
     private readonly effect: Effect<unknown>,
+    /** If `send` runs the whole handler: its time limit, which the attempt enforces. */
+    private readonly handlerMs?: number,
   ) {
-    const { name, send: _send, check: _check, request, target, says, ...more } = effect;
-    if (typeof name !== "string" || !name.isWellFormed() || typeof effect.send !== "function") {
-      throw new Permanent("effect: expected { name, class, request, send }");
-    }
-    const { window_ms, request_timeout_ms } = this.terms;
+    const { name: _name, send: _send, check: _check, request, target, says, ...more } = effect;
+    // Unlike a request in flight, a cancelled handler gets no extra time.
+    if (handlerMs) this.terms.request_timeout_ms = 0;
     this.intent = {
       ...more,
       request: new Snapshot(request, "request"),
       target: target && diagnostic(target, DESCRIPTION_BYTES_MAX),
       says: says && diagnostic(says, DESCRIPTION_BYTES_MAX),
-      window_ms,
-      request_timeout_ms,
+      window_ms: WINDOW_MS,
+      request_timeout_ms: handlerMs ?? REQUEST_MS,
     };
     this.result = new Promise((resolve, reject) => {
       this.settle = (error) => (error === undefined ? resolve(this.value) : reject(error));
@@ -137,6 +137,7 @@ export class EffectExchange {
   private async send(): Promise<SendResult> {
     let timer: NodeJS.Timeout | undefined;
     const late = new Promise<never>((_, reject) => {
+      if (this.handlerMs) return;
       const why = `effect ${this.effect.name} timed out after ${REQUEST_MS / 1000} s`;
       timer = setTimeout(() => reject(new DOMException(why, "TimeoutError")), REQUEST_MS);
     });

@@ -17,6 +17,8 @@ export interface Failure {
   message: string;
   retry_after_ms?: number;
   error?: Schemas["ErrorDetails"];
+  /** Set if the error says that nothing was sent. Not part of the report. */
+  notSent?: NotSent | undefined;
 }
 
 export type Outcome = { status: "succeeded"; output: Snapshot } | Failure;
@@ -44,10 +46,15 @@ export function thrown(value: unknown): Failure {
     const text = isImplied || message === "" ? message || type : `${type}: ${message}`;
     const delay = value instanceof RateLimited ? Math.ceil(Number(value.retryAfterMs)) : NaN;
     const retry = delay >= 0 && { retry_after_ms: Math.min(delay, RETRY_AFTER_MS_MAX) };
-    return { ...failed(classOf(value, type), text), ...retry, error };
+    return { ...failed(classOf(value, type), text), ...retry, error, notSent: asNotSent(value) };
   } catch {
     return failed("retryable", "the handler threw a value that cannot be inspected");
   }
+}
+
+function asNotSent(value: unknown): NotSent | undefined {
+  if (value instanceof RateLimited || value instanceof LimitReached) return new NotSent();
+  return value instanceof NotSent ? value : undefined;
 }
 
 function classOf(value: unknown, type: string): Schemas["FailureClass"] {

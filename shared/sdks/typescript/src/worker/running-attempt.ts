@@ -20,9 +20,10 @@ import { isFenced, reportAnswer } from "./answers.js";
 import { Additions, Attempt, type AttemptBackend, type Effect } from "./attempt.js";
 import { AttemptLog } from "./attempt-log.js";
 import type { Cost } from "./costs.js";
+import { DeclaredEffect, HANDLER_EFFECT } from "./declared-effect.js";
 import { EffectExchange } from "./effect-exchange.js";
 import { type CallListener, HandlerCall } from "./handler-call.js";
-import { failed, type Outcome } from "./outcome.js";
+import { failed, type Outcome, thrown } from "./outcome.js";
 import { runInScope } from "./process-guard.js";
 
 /** The timeout of a heartbeat. The next one is due by then. */
@@ -63,6 +64,7 @@ export class RunningAttempt implements AttemptBackend, CallListener {
   /** The effects in progress, by name. */
   private readonly effects = new Map<string, EffectExchange>();
   private readonly artifacts = new Set<string>();
+  private declared: DeclaredEffect | undefined;
   private attemptLog: AttemptLog | undefined;
   private details: string | undefined;
   private outcome: Outcome | undefined;
@@ -117,7 +119,19 @@ export class RunningAttempt implements AttemptBackend, CallListener {
     }, delay);
   }
 
+  startHandler(effectKey: string | undefined): void {
+    const { handler, claim } = this;
+    this.call.start(() => handler?.(claim.input as never, new Attempt(this, effectKey)), this);
+  }
+
   onOutcome(outcome: Outcome, isStray: boolean): void {
+    const lost = this.additions.effectCalls.find((call) => call.isLost);
+    if (lost && outcome.status === "succeeded") this.onOutcome(thrown(lost.notAwaited()), true);
+    else if (!this.declared) this.endHandler(outcome, isStray);
+    else void this.declared.finish(outcome, isStray).then((it) => this.endHandler(it, isStray));
+  }
+
+  private endHandler(outcome: Outcome, awaitsEffects: boolean): void {
     this.outcome = outcome;
     if (outcome.status === "failed" && outcome.class !== "cancelled") {
       const text = outcome.error?.stack ?? outcome.message;
@@ -125,7 +139,7 @@ export class RunningAttempt implements AttemptBackend, CallListener {
     }
     const end = () => this.handle({ type: "handler_ended", result: outcome });
     // An unrelated error must not lose the receipt of an effect that is in flight.
-    if (isStray)
+    if (awaitsEffects)
       void Promise.allSettled([...this.effects.values()].map(({ result }) => result)).then(end);
     else end();
   }
@@ -161,7 +175,10 @@ export class RunningAttempt implements AttemptBackend, CallListener {
     }
     const exchange = new EffectExchange(this, effect);
     this.effects.set(name, exchange);
-    this.handle({ type: "effect_requested", effect: name, ...exchange.terms });
+    const request = () =>
+      this.handle({ type: "effect_requested", effect: name, ...exchange.terms });
+    if (this.declared) void this.declared.withdraw().then(request);
+    else request();
     return exchange.result.finally(() => this.effects.delete(name));
   }
 
@@ -256,11 +273,9 @@ export class RunningAttempt implements AttemptBackend, CallListener {
 
   private perform(action: Action): void {
     switch (action.type) {
-      case "start_handler": {
-        const { handler } = this;
-        this.call.start(() => handler?.(this.claim.input as never, new Attempt(this)), this);
+      case "start_handler":
+        this.start();
         break;
-      }
       case "cancel_handler":
         this.call.cancel("the attempt was cancelled");
         break;
@@ -283,6 +298,19 @@ export class RunningAttempt implements AttemptBackend, CallListener {
       default:
         void this.effects.get(action.effect)?.perform(action);
     }
+  }
+
+  private start(): void {
+    const { effect } = this.claim;
+    // For an idempotent effect, the claim itself is the intent.
+    if (!effect || effect.class === "idempotent") {
+      this.startHandler(effect?.key);
+      return;
+    }
+    this.declared = new DeclaredEffect(this, effect);
+    const { exchange } = this.declared;
+    this.effects.set(HANDLER_EFFECT, exchange);
+    this.handle({ type: "effect_requested", effect: HANDLER_EFFECT, ...exchange.terms });
   }
 
   private end(): void {
@@ -348,7 +376,7 @@ export class RunningAttempt implements AttemptBackend, CallListener {
     const cost_usd_micros = Math.round(usd * 1_000_000);
     const { worker, attempt, epoch } = this.holder;
     if (ending.status === "failed") {
-      const outcome = { ...ending, error: undefined, cost_usd_micros };
+      const outcome = { ...ending, error: undefined, notSent: undefined, cost_usd_micros };
       const error = this.host.isOldServer ? undefined : ending.error;
       return { worker, attempt, epoch, outcome, cost, error };
     }

@@ -41,7 +41,7 @@ class HandlerCall:
                     f"unknown option {name!r}; pass the handler's input as the second argument. "
                     f"The options are key, result_type, {known}"
                 )
-            if value is not None and not (name == "approval" and value is False):
+            if _is_set(name, value):
                 fields = self._step if name in _STEP_OPTIONS else self._plan
                 fields[name] = encode(_expand(name, value), name)
 
@@ -55,6 +55,15 @@ def step_target(handler: str | Callable[..., Any]) -> Json:
         return {"uses": handler}
     found = Handler.of(handler)
     return {"uses": found.name, **({"queue": found.queue} if found.queue else {})}
+
+
+def expand_step(step: Mapping[str, Any]) -> Json:
+    """Converts the short forms of a step's options to their plan fields."""
+    return {
+        name: _expand(name, value) if name in _STEP_OPTIONS else value
+        for name, value in step.items()
+        if name not in _STEP_OPTIONS or _is_set(name, value)
+    }
 
 
 def encode_plan(plan: Mapping[str, Any]) -> Json:
@@ -84,6 +93,10 @@ def task_id(task: object) -> str:
     if not task.isprintable() or len(task) > KEY_BYTES_MAX:
         raise ApiError(404, {"type": "not_found", "detail": f"{task[:40]!r} is not a task ID"})
     return task
+
+
+def _is_set(name: str, value: Any) -> bool:
+    return value is not None and not (name == "approval" and value is False)
 
 
 def _expand(name: str, value: Any) -> Any:

@@ -239,10 +239,24 @@ def _record(value: Any, cls: Any, arguments: tuple[Any, ...]) -> Any:
     try:
         record = cls(**fields)
     except (TypeError, ValueError) as error:
-        raise Invalid(str(error)) from None
+        raise _field_error(cls, fields) or Invalid(str(error)) from None
     for name, item in late.items():
         object.__setattr__(record, name, item)
     return record
+
+
+def _field_error(cls: Any, fields: dict[str, Any]) -> Invalid | None:
+    """Names an unknown or missing field, if that is why a constructor failed."""
+    known = inspect.signature(cls).parameters
+    if any(p.kind in (p.VAR_KEYWORD, p.VAR_POSITIONAL) for p in known.values()):
+        return None
+    if unknown := fields.keys() - known.keys():
+        names = ", ".join(known) or "no fields"
+        return Invalid(f"unknown field; {cls.__name__} has {names}").within(min(unknown))
+    for name, parameter in known.items():
+        if name not in fields and parameter.default is parameter.empty:
+            return Invalid(f"missing field `{name}`, which {cls.__name__} requires")
+    return None
 
 
 def _substitute(annotation: Any, bound: dict[Any, Any]) -> Any:

@@ -68,11 +68,11 @@ class BrokerConnection:
             future.cancel()
             self._calls.pop(properties.correlation_id, None)
 
-    async def consume(self, queue: str, receive: Callable[[str, bytes], None]) -> None:
+    async def consume(self, queue: str, receive: Callable[[Any, bytes], None]) -> None:
         """Declares and consumes the publisher's result queue, once per connection."""
 
         def on_message(channel: Any, method: Any, properties: Any, body: bytes) -> None:
-            receive(properties.correlation_id, body)
+            receive(properties, body)
             channel.basic_ack(method.delivery_tag)
 
         await self.wait(self._ready)

@@ -24,11 +24,16 @@ class EffectExchange:
     """An effect, from its intent to its receipt."""
 
     def __init__(
-        self, name: str, intent: Json, perform: Perform, post: Callable[..., Awaitable[Any]]
+        self,
+        name: str,
+        intent: Json,
+        perform: Perform,
+        post: Callable[..., Awaitable[Any]],
+        timeout: float | None = LIMITS["request_timeout_ms"] / 1000,
     ) -> None:
         self.result: asyncio.Future[Returned] = asyncio.get_running_loop().create_future()
         self._name, self._intent, self._perform, self._post = name, intent, perform, post
-        self._key = ""
+        self._key, self._timeout = "", timeout
         self._returned = Returned()
 
     async def execute(self, action: Json) -> Json:
@@ -59,7 +64,7 @@ class EffectExchange:
 
     async def _intend(self) -> str:
         try:
-            response = await self._post({**self._intent, **LIMITS}, "effects", self._name)
+            response = await self._post({**LIMITS, **self._intent}, "effects", self._name)
         except StandfastError as error:
             answer = report_answer(error)
             if answer in ("fenced", "unreachable"):
@@ -85,7 +90,7 @@ class EffectExchange:
         return "not_happened" if self._returned.value is None else "happened"
 
     async def _send(self) -> str:
-        await self._call("send", LIMITS["request_timeout_ms"] / 1000)
+        await self._call("send", self._timeout)
         error = self._returned.error
         if isinstance(error, NotSent):
             return "refused" if error.refused else "not_sent"

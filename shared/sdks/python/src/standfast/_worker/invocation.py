@@ -17,6 +17,7 @@ from .._codec import encode
 from .._handlers import Handler
 from .._transport.loops import Mailbox
 from ..attempt import AsyncAttempt, Attempt
+from ..errors import Permanent
 from .state import AttemptState, Returned
 
 
@@ -99,13 +100,21 @@ class Invocation:
                 if self._attempt is not None:
                     self._attempt.__class__ = AsyncAttempt
                 return lambda: self._schedule(lambda: value)
-            returned = Returned(encode(value, "output"))
+            returned = self._output(value)
         except BaseException as error:
             returned = Returned(error=self._handler.explain(error))
         return lambda: self._finish(returned)
 
     def _call(self) -> Any:
-        return self._handler.call(self._state.claim.get("input"), self._attempt)
+        call = self._handler.prepare(self._state.claim.get("input"), self._attempt)
+        self._state.was_called = True
+        return call()
+
+    def _output(self, value: Any) -> Returned:
+        for name, call in self._state.effect_calls:
+            if inspect.getcoroutinestate(call) != inspect.CORO_CLOSED:
+                raise Permanent(f"effect {name} was not awaited; write `await attempt.effect(…)`")
+        return Returned(encode(value, "output"))
 
     def _schedule(self, call: Callable[[], Any]) -> None:
         self._executor.mailbox.post(self._context.run, self._spawn, call)
@@ -132,7 +141,7 @@ class Invocation:
             value = call()
             while inspect.isawaitable(value):
                 value = await value
-            returned = Returned(encode(value, "output"))
+            returned = self._output(value)
         except BaseException as error:
             returned = Returned(error=self._handler.explain(error))
         self._finish(returned)

@@ -109,9 +109,16 @@ class Runner:
             if upgrade_error or self._link.is_legacy:
                 if not self._has_warned:
                     self._has_warned = True
-                    cause = upgrade_error or "the server needs an upgrade"
+                    remedy = "Upgrade the server to a version with WebSocket support"
+                    if upgrade_error:
+                        remedy = (
+                            "If a proxy is in front of the API, allow WebSocket upgrades for "
+                            f"/v1/workers/connect. The upgrade failed with: {upgrade_error}"
+                        )
                     log.warning(
-                        "WebSocket is unavailable, so the worker polls over HTTP: %s", cause
+                        "WebSocket is unavailable, so the worker polls over HTTP: "
+                        "steps still run, but more slowly. %s",
+                        remedy,
                     )
                 await self._poll_for(period, announced["again_ms"] / 1000)
                 upgrade_error, period = None, min(period * 2, POLLING_SECONDS[1])

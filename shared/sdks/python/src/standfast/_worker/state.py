@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass
 from fractions import Fraction
 from typing import Any
@@ -38,6 +38,11 @@ class AttemptState(ABC):
         self.claim, self.mailbox = claim, mailbox
         self.pid = os.getpid()
         self.cancelled = False
+        #: False until the input is decoded and the handler's own code runs.
+        self.was_called = False
+        self.effect_key: str | None = (claim.get("effect") or {}).get("key")
+        #: The effects that an `async` handler has to await, with their names.
+        self.effect_calls: list[tuple[str, Coroutine[Any, Any, Any]]] = []
         self.costs = Costs()
         #: Fields of a successful outcome: `artifacts`, `checkpoint` and `then`.
         self.on_success: Json = {}

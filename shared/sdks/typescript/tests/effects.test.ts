@@ -1,0 +1,107 @@
+// Declared effects, and effects that a handler forgets to await, against a real server.
+
+import { once } from "node:events";
+import { expect, test, vi } from "vitest";
+import { NotSent, RateLimited, TaskCancelled, type TaskHandle } from "../src/index.js";
+import { gate, Rig } from "./rig.js";
+
+const rig = new Rig();
+const DECLARED = { effect: "irreversible", retry: { backoff: "0s", max_attempts: 5 } } as const;
+
+async function rewound(task: TaskHandle): Promise<unknown> {
+  const { digest } = await rig.client.rewindPlan(task.id, "main");
+  await rig.client.rewind(task.id, { to: "main", digest });
+  return task.result();
+}
+
+test.each(["irreversible", "checkable"] as const)(
+  "an error leaves %s uncertain",
+  async (effect) => {
+    const pay = vi.fn(() => Promise.reject(new RangeError("the bank hung up")));
+    await rig.work({ [effect]: pay });
+    const task = await rig.client.start(effect, {}, { effect });
+    await expect(task.result()).rejects.toMatchObject({
+      reason: "uncertain_effect",
+      message: expect.stringContaining("RangeError: the bank hung up"),
+    });
+    await rig.client.answer({ task: task.id, step: "main" }, "happened", { receipt: { id: 7 } });
+    expect(await task.result()).toEqual({ id: 7 });
+    expect(pay).toHaveBeenCalledOnce();
+  },
+);
+
+test("a rewind replays the outcome without the handler", async () => {
+  const keys: unknown[] = [];
+  const short = { effect: "irreversible", retry: 2, timeout: "50s", approval: false } as const;
+  await rig.work({
+    pay: (input, attempt) => {
+      keys.push(attempt.effectKey);
+      if (input !== "add") return input;
+      attempt.addStep({ id: "fee", uses: "pay", args: 1, ...short });
+      attempt.setResult("added");
+      return "paid";
+    },
+  });
+  const task = await rig.client.start("pay", "add", { ...short, deadline: "1h" });
+  expect([await task.result(), await rewound(task)]).toEqual(["added", "added"]);
+  expect((await rig.client.step(task.id, "main")).output).toBe("paid");
+  expect((await rig.client.step(task.id, "fee")).output).toBe(1);
+  expect(keys).toEqual(["main", "fee"].map((step) => `${task.id}/${step}/main.handler/1`));
+  const data = { $standfast: { output: "other" } };
+  const deadline = new Date(Date.now() + 3_600_000);
+  const echoed = await rig.client.start("pay", data, { ...short, deadline });
+  expect([await echoed.result(), await rewound(echoed)]).toEqual([data, data]);
+});
+
+test("a handler that sent nothing is retried", async () => {
+  const errors = [new NotSent(), new RateLimited("later", 0)];
+  await rig.work({
+    refused: (_, attempt) => (errors.length > 0 ? Promise.reject(errors.pop()) : attempt.number),
+  });
+  expect(await rig.client.start("refused", {}, DECLARED).result()).toBe(3);
+});
+
+test("a handler that records its own effects runs again", async () => {
+  const send = vi.fn((key: string) => key);
+  await rig.work({
+    own: async (request, attempt) => {
+      const pay = (name: string) => attempt.effect({ name, class: "irreversible", request, send });
+      await Promise.all(["main", "fee"].map(pay));
+      if (attempt.number === 1) throw new Error("after the payment");
+      return attempt.round;
+    },
+  });
+  const task = await rig.client.start("own", {}, DECLARED);
+  expect([await task.result(), await rewound(task)]).toEqual([1, 2]);
+  expect(send).toHaveBeenCalledTimes(2);
+});
+
+test("a cancelled handler frees its slot", async () => {
+  let started = gate();
+  const hang = async (_: unknown, { signal }: { signal: AbortSignal }) => {
+    started.open();
+    await once(signal, "abort");
+    signal.throwIfAborted();
+  };
+  await rig.work({ hang }, { concurrency: 1 });
+  for (const input of [1, 2]) {
+    started = gate();
+    const task = await rig.client.start("hang", input, DECLARED);
+    await started.opened;
+    await task.cancel();
+    await expect(task.result()).rejects.toThrow(TaskCancelled);
+  }
+});
+
+test("an effect that is not awaited fails the step, and is not left uncertain", async () => {
+  await rig.work({
+    forgets: (request, attempt) =>
+      void attempt.effect({ name: "pay", class: "irreversible", request, send: () => 1 }),
+  });
+  for (const options of [{}, DECLARED]) {
+    await expect(rig.client.start("forgets", {}, options).result()).rejects.toMatchObject({
+      reason: "permanent",
+      message: expect.stringContaining("effect pay was not awaited"),
+    });
+  }
+});
