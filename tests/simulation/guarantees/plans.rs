@@ -176,6 +176,7 @@ impl Generator {
             0..=2 => plan["lease"] = json!({ "limits": { "usd": self.random.between(2, 12) } }),
             3 => plan["lease"] = json!({ "for": "6s" }),
             4 => plan["lease"] = narrow_lease(&mut self.random),
+            5 => plan["lease"] = json!({ "approve": ["irreversible"] }),
             _ => {}
         }
         if self.random.chance(80) {

@@ -67,7 +67,10 @@ impl Oracle<'_> {
         }
         for effect in items(&preview["effects"]) {
             let undo = format!("{}~", text(&effect["step"]));
-            let mut undos = task.all("undo_added").filter(|event| event.commit == rewind.commit);
+            // An earlier rewind may have started the undo already.
+            let mut undos = task.all("undo_added").filter(|undo| {
+                undo.commit <= rewind.commit && !settled.contains(undo.step.as_str())
+            });
             let holds = effect["undone"] == undos.any(|event| event.step.starts_with(&undo));
             self.require(Check::RewindUndoesAsPreviewed, holds, task, rewind.moment, effect);
         }
