@@ -49,9 +49,10 @@ async fn resolve(client: &Client, task: usize, step: &str, hold: &Value) -> Opti
         }
         "failures" | "worker_died" | "taken" => &["retry", "retry", "skip", "respond"],
         "paused" => &["retry"],
+        "verification" if client.world.chance(500) => return resolve_effect(client, task).await,
         "verification" | "undo_failed" => &["retry", "skip"],
         "effect_changed" => &["keep", "send_also"],
-        "uncertain_effect" if was_executed(client, task, hold) => &["happened"],
+        "uncertain_effect" if was_executed(client, task, &hold["effect"]) => &["happened"],
         "uncertain_effect" => &["not_happened"],
         "lease" if client.world.chance(500) => return widen_leases(client, task).await,
         "lease" => &["grant", "grant", "grant", "skip"],
@@ -79,11 +80,19 @@ async fn widen_leases(client: &Client, task: usize) -> Option<()> {
     Some(())
 }
 
-fn was_executed(client: &Client, task: usize, hold: &Value) -> bool {
+/// Answers an uncertain effect whose step is no longer held, which keeps its task from completing.
+async fn resolve_effect(client: &Client, task: usize) -> Option<()> {
+    let page = client.read(task, "effects", &Value::Null).await?;
+    let effect = items(&page["effects"]).find(|effect| effect["standing"] == "uncertain")?;
+    let truth = if was_executed(client, task, effect) { "happened" } else { "not_happened" };
+    answer(client, ADMIN, task, text(&effect["step"]), truth).await
+}
+
+fn was_executed(client: &Client, task: usize, effect: &Value) -> bool {
     let journal = client.journal();
     client.world.external.sent().iter().any(|sent| {
         sent.acted.is_some()
-            && hold["effect"]["key"] == sent.request.key
+            && effect["key"] == sent.request.key
             && journal.tasks[journal.sender(sent).task].job == journal.tasks[task].job
     })
 }

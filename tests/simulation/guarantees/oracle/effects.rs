@@ -12,6 +12,12 @@ impl Oracle<'_> {
             if payment.acted.is_none() || payment.request.unaware {
                 continue;
             }
+            // All requests with one idempotency key are one payment, made by their first sender.
+            let first = self.journal.payments_for(run.task, &run.step, &self.sent).find(|other| {
+                other.request.class.as_str() == "idempotent"
+                    && other.request.key == payment.request.key
+            });
+            let run = first.map_or(run, |first| self.journal.sender(first));
             let mut earlier = self.journal.payments_for(run.task, &run.step, &self.sent);
             let Some(earlier) = earlier.rfind(|earlier| self.precedes(earlier, run)) else {
                 continue;
