@@ -28,6 +28,8 @@ pub const ROUND: &str = "ROUND";
 pub const LARGE_BYTES: usize = 270_000;
 /// More steps than one commit can notify or rewind.
 const WIDE_STEPS: usize = 201;
+/// More steps without needs than one commit releases.
+const WIDE_ROOTS: usize = 51;
 /// More steps than one commit can write.
 const LONG_CHAIN_STEPS: u64 = 510;
 
@@ -391,9 +393,10 @@ impl Generator {
 
     fn wide(&mut self) -> Vec<Value> {
         let mut steps = vec![self.work("work", &Position::default())];
-        let at = Position::default().after(&steps[0]);
-        for _ in 0..WIDE_STEPS {
-            let mut step = self.timer(&at);
+        let root = Position::default();
+        let dependent = root.after(&steps[0]);
+        for at in [&dependent; WIDE_STEPS].into_iter().chain([&root; WIDE_ROOTS]) {
+            let mut step = self.timer(at);
             step["if"] = json!("false");
             steps.push(step);
         }
