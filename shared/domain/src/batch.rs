@@ -310,6 +310,9 @@ fn reevaluate(
             add_input_readers(view, &mut request.to, context.evaluator)?;
             return Ok(Some(Command::Rewind(request)));
         }
+        Command::Restricted { ceiling, command } => {
+            return Ok(reevaluate(view, command, context)?.map(|command| command.within(ceiling)));
+        }
         _ => return Ok(None),
     };
     command_for(view, &todo, context.now, context.evaluator).map(Some)

@@ -97,3 +97,10 @@ async fn a_low_ceiling_still_allows_deciding_and_holding_back() {
         assert_eq!(response.status, 200, "{path}: {}", response.json());
     }
 }
+
+#[tokio::test]
+async fn a_correction_within_the_ceiling_reruns_the_steps_that_read_it() {
+    let fixture = Fixture::start().await;
+    let preview = fixture.send(1, "POST", "/rewind/plan", &json!({"input": {"n": 2}})).await;
+    assert_eq!(preview.json()["steps"], json!(["done", "failed", "next"]));
+}
