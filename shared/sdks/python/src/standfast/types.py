@@ -322,6 +322,7 @@ class RewindPlan(TypedDict):
 
     digest: str
     steps: list[str]
+    withdrawn: NotRequired[list[str]]
     kept: int
     effects: list[Json]
     reopens: bool
