@@ -166,6 +166,33 @@ fn unblock_results(run: impl Fn(&[&str]) -> String) -> Vec<(String, Value)> {
     tasks
 }
 
+/// Answers the holds of guarded and rewound steps, and resumes a paused tree. Returns all tasks.
+fn unblock_guards(run: impl Fn(&[&str]) -> String) -> Vec<String> {
+    let json = |arguments: &[&str]| serde_json::from_str::<Value>(&run(arguments)).unwrap();
+    let mut ids = Vec::new();
+    for task in json(&["list", "--json"])["tasks"].as_array().unwrap() {
+        let id = task["id"].as_str().unwrap();
+        assert!(run(&["verify", id]).contains("the chain is whole"));
+        match task["kind"].as_str().unwrap() {
+            "agent" => {
+                let held = task["holds"][0]["step"].as_str().unwrap();
+                run(&["answer", &format!("{id}/{held}"), "keep"])
+            }
+            "family" => run(&["resume", id]),
+            _ => {
+                let inbox = json(&["inbox", "--json"]);
+                let item = inbox["items"].as_array().unwrap().iter().find(|it| it["task"] == id);
+                let digest = item.unwrap()["question"]["digest"].as_str().unwrap();
+                run(&["answer", &format!("{id}/pay"), "approve", "--digest", digest])
+            }
+        };
+        ids.push(id.to_owned());
+    }
+    assert_eq!(ids.len(), 5, "four plans and a fork");
+    run(&["signal", "go"]);
+    ids
+}
+
 /// Runs a command on a copy of a stored folder and gives what it printed; it must end with 0.
 fn runner(name: &str) -> impl Fn(&[&str]) -> String {
     let place = tempfile::tempdir().unwrap();
@@ -327,4 +354,21 @@ async fn a_redis_of_format_7_opens_intact_and_its_tasks_have_their_results() {
     })
     .await;
     assert_eq!(results, expected);
+}
+
+#[test]
+fn a_folder_of_format_8_opens_intact_and_its_tasks_complete() {
+    let run = runner("format-8/embedded");
+    for id in unblock_guards(&run) {
+        run(&["run", "--resume", &id]);
+        assert!(run(&["verify", &id]).contains("the chain is whole"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_redis_of_format_8_opens_intact_and_its_tasks_complete() {
+    let results = check_redis("format-8", |run| unblock_guards(run)).await;
+    for expected in ["9000", "270001"] {
+        assert!(results.iter().any(|result| result["stdout"] == expected), "{results:?}");
+    }
 }
