@@ -103,7 +103,7 @@ export function Task() {
         <Hold
           key={`${hold.step} ${hold.reason} ${hold.since}`}
           {...{ task: id, hold }}
-          question={questions.get(hold.step ?? "")}
+          question={hold.reason === "task" ? undefined : questions.get(hold.step ?? "")}
           onAnswered={reload}
         />
       ))}

@@ -702,6 +702,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/tasks/{id}/input": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns a task's input, including corrections. */
+        get: operations["tasks_input"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/tasks/{id}/lease": {
         parameters: {
             query?: never;
@@ -1325,6 +1342,8 @@ export interface components {
             /**
              * @description In the plan's words: `says`, `scope`, `evidence`, `uncertain`, `consequences`; and
              *     `modified_by` if a person has changed the input. What the plan does not say is absent.
+             *     `artifacts` has the digests of the files that the step receives. `reason` explains why an
+             *     approval upstream does not cover the step.
              */
             card: unknown;
             /** @description The effect that the step declares: its `class`, and its `target` if the plan names one. */
@@ -2772,7 +2791,7 @@ export interface components {
         RewindPlan: {
             /** @description Names all this; to be sent along. */
             digest: string;
-            /** @description Effects of `steps` that have happened, and what becomes of each. */
+            /** @description Effects of `steps` and `withdrawn` that have happened, and what becomes of each. */
             effects: components["schemas"]["RewoundEffect"][];
             /**
              * Format: int32
@@ -2785,6 +2804,8 @@ export interface components {
             steps: string[];
             /** @description The tasks that `steps` have run, and what becomes of them. */
             tasks?: components["schemas"]["RewoundTasks"][];
+            /** @description Added steps that are withdrawn, because the step that added them runs again. */
+            withdrawn?: string[];
         };
         /**
          * @description Takes a task back. By default what has failed runs again; or one of `to`, `input` and `output`
@@ -3120,6 +3141,8 @@ export interface components {
             round: number;
             /** @description When it came into its state; for a pending step, when the task was accepted. */
             since: string;
+            /** @description Why it was skipped: `condition`, `need`, `answer`, `expired` or `withdrawn`. */
+            skip_reason?: string | null;
             /**
              * @description Whether a heartbeat is overdue: its worker's by an interval and a half, or its handler's
              *     by `timeout.heartbeat`.
@@ -5257,6 +5280,38 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["HandedOver"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    tasks_input: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The task ID */
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The input */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": unknown;
                 };
             };
             /** @description An error */
