@@ -120,7 +120,7 @@ async fn waiting_commands_show_an_approval_in_a_child_task() {
     let dev = Dev::start().await;
     let step = |plan: Value| json!({ "id": "f", "uses": "task", "with": { "plan": plan } });
     let parent = |plan| json!({ "kind": "p", "steps": [step(plan)] });
-    let ask = json!({ "id": "ask", "uses": "approval" });
+    let ask = json!({ "id": "ask", "uses": "approval", "with": { "says": "Go?" } });
     let root = parent(parent(json!({ "kind": "c", "steps": [ask] })));
     for line in ["run - --data other", "submit - --wait --key k"] {
         let (stdout, stderr) = cli(&dev, line, &[&root], 4);

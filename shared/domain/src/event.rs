@@ -33,6 +33,19 @@ pub use tree::TreeChange;
 pub use crate::outcome::ArtifactSummary;
 pub use codec::{StoredEvent, decode_event, encode_event, verify_event};
 
+/// A pattern for the events that record what became of an effect.
+macro_rules! effect_outcome {
+    () => {
+        Change::EffectUncertain { .. }
+            | Change::EffectConfirmed { .. }
+            | Change::EffectNotApplied { .. }
+            | Change::ReceiptReused { .. }
+            | Change::EffectReopened { .. }
+            | Change::RepeatDecided { .. }
+    };
+}
+pub(crate) use effect_outcome;
+
 impl Change {
     /// True if the change goes into the log and so moves the header.
     pub fn is_logged(&self) -> bool {

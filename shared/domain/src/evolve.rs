@@ -22,7 +22,7 @@ mod timers;
 mod tree;
 
 use crate::error::DecideError;
-use crate::event::{Change, Event};
+use crate::event::{Change, Event, effect_outcome};
 use crate::hold::{Hold, HoldClass};
 use crate::ids::StepId;
 use crate::plan::TimeSpec;
@@ -77,7 +77,6 @@ pub fn header_follow_up(header: &Header) -> Option<FollowUp> {
 
 /// Gives every event the function that carries it out. Neither this match nor those functions
 /// have a `_`: a new event does not compile until somebody has decided what it changes.
-#[expect(clippy::too_many_lines, reason = "one exhaustive match over all events")]
 fn apply_change(view: &mut View, event: &Event, at: Time) -> Result<(), DecideError> {
     match &event.change {
         Change::TaskSubmitted { steps, .. } => task_submitted(view, at, *steps),
@@ -98,18 +97,13 @@ fn apply_change(view: &mut View, event: &Event, at: Time) -> Result<(), DecideEr
         Change::StepsRepeated { round, steps, .. } => added::repeated(view, *round, steps),
         Change::StepsRevised(revised) => added::revised(view, at, revised.round),
         Change::EffectsSuperseded(work) => superseded::listed(view, work),
-        Change::RepeatDecided(decided) => superseded::decided(view, at, decided),
         Change::AttemptFailed { .. } => attempts::attempt_failed(view, event),
         Change::LateResultRefused { .. } => attempts::late_result_refused(view, event),
         Change::ResultSet(set) => results::set(view, set),
         Change::ResultRequested(queue) => results::requested(view, queue),
         Change::ChildBlocked(child) => children::blocked(view, child),
+        effect_outcome!() => effects::outcome(view, event),
         Change::EffectIntended { .. } => effects::effect_intended(view, event),
-        Change::EffectUncertain { .. } => effects::effect_uncertain(view, event),
-        Change::EffectConfirmed { .. } => effects::effect_confirmed(view, event),
-        Change::EffectNotApplied { .. } => effects::effect_not_applied(view, event),
-        Change::ReceiptReused { .. } => effects::receipt_reused(view, event),
-        Change::EffectReopened { .. } => effects::effect_reopened(view, event),
         Change::ChildrenPlanned { .. } => children::planned(view, event),
         Change::ChildrenRestarted { .. } => children::restarted(view, event),
         Change::ChildrenStarted { .. } => children::started(view, event),

@@ -5,13 +5,15 @@ use serde_json::json;
 
 use crate::commit::{Commit, CommitId, Guard, IndexChange, Scope};
 use crate::error::DecideError;
-use crate::event::{Change, Event, Rewinding, StepsRewound, encode_event};
+use crate::event::{Change, Event, effect_outcome, encode_event};
 use crate::ids::{Queue, StepId, TaskId};
 use crate::index::{
     IndexEntry, entries, entries_beside_claim, has_same_entries, startable_entries,
 };
 use crate::notification::notifications;
-use crate::record::{Key, Outgoing, Phase, Record, StepGroup, StepState, StepStatus};
+use crate::record::{
+    AddedStepsReset, Key, Outgoing, Phase, Record, StepGroup, StepState, StepStatus,
+};
 use crate::results::queue_deliveries;
 use crate::view::View;
 
@@ -143,7 +145,6 @@ fn replacement(view: &View, key: &Key) -> Option<Vec<u8>> {
 
 /// Names what the commit of a change guards besides the header. Of a submission, what was written
 /// ahead must still be its body's; of a renewal the gate, so that the answer tells of a stop.
-#[expect(clippy::too_many_lines, reason = "one exhaustive match over all events")]
 fn add_guarded_keys(view: &View, change: &Change, keys: &mut Vec<Key>) {
     match change {
         Change::StepClaimed { step, .. } => keys.extend(claim_guards(view, step)),
@@ -161,11 +162,8 @@ fn add_guarded_keys(view: &View, change: &Change, keys: &mut Vec<Key>) {
         Change::RoundOpened { steps, .. } | Change::StepsRepeated { steps, .. } => {
             keys.extend(known_claims(view, steps))
         }
-        Change::StepsRewound(StepsRewound { steps, added, .. })
-        | Change::TaskRewound(Rewinding { steps, added, .. }) => {
-            keys.extend(known_claims(view, steps));
-            keys.extend(added.withdrawn.iter().filter_map(|step| known_claim(view, step)));
-        }
+        Change::TaskRewound(part) => keys.extend(rewound_claims(view, &part.steps, &part.added)),
+        Change::StepsRewound(part) => keys.extend(rewound_claims(view, &part.steps, &part.added)),
         Change::StepReady { .. }
         | Change::TaskStarted { .. }
         | Change::RootsOpened { .. }
@@ -175,7 +173,6 @@ fn add_guarded_keys(view: &View, change: &Change, keys: &mut Vec<Key>) {
         | Change::StepsAdded { .. }
         | Change::StepsRevised(_)
         | Change::EffectsSuperseded(_)
-        | Change::RepeatDecided(_)
         | Change::LateResultRefused { .. }
         | Change::ResultSet(_)
         | Change::ResultRequested(_)
@@ -198,11 +195,7 @@ fn add_guarded_keys(view: &View, change: &Change, keys: &mut Vec<Key>) {
         | Change::SignalTaken { .. }
         | Change::Detached { .. }
         | Change::ChildrenJoined { .. }
-        | Change::EffectUncertain { .. }
-        | Change::EffectConfirmed { .. }
-        | Change::EffectNotApplied { .. }
-        | Change::ReceiptReused { .. }
-        | Change::EffectReopened { .. }
+        | effect_outcome!()
         | Change::RetryScheduled { .. }
         | Change::DependentsNotified { .. }
         | Change::TaskHeld { .. }
@@ -239,6 +232,11 @@ fn task_guards(view: &View) -> impl Iterator<Item = Key> {
 
 fn known_claim(view: &View, step: &StepId) -> Option<Key> {
     Some(Key::Claim(step.clone())).filter(|claim| view.knows(claim))
+}
+
+fn rewound_claims(view: &View, steps: &[(StepId, u32)], added: &AddedStepsReset) -> Vec<Key> {
+    let withdrawn = added.withdrawn.iter().filter_map(|step| known_claim(view, step));
+    known_claims(view, steps).chain(withdrawn).collect()
 }
 
 fn known_claims<'v>(view: &'v View, steps: &'v [(StepId, u32)]) -> impl Iterator<Item = Key> {

@@ -97,10 +97,7 @@ async fn of_two_people_one_is_refused_with_what_is_now_true() {
     let refused = world.post(&path, &first).await;
     assert_eq!((refused.status.as_u16(), refused.problem().as_str()), (409, "plan_moved"));
     let now = &refused.json()["rewind_plan"];
-    assert_eq!(
-        (&now["steps"], &now["reopens"]),
-        (&json!(["greet", "find", "mail"]), &json!(false))
-    );
+    assert_eq!((&now["steps"], &now["reopens"]), (&json!(["greet", "mail"]), &json!(false)));
     assert_ne!(now["digest"], first["digest"]);
 }
 

@@ -64,6 +64,7 @@ async fn a_page_reads_the_undos_of_its_own_effects_alone() {
     let (task, running) = confirmed(&world).await;
     let first = format!("/v1/tasks/{task}/effects?limit=1");
     let read = async || {
+        world.api.engine().finish_follow_ups(std::time::Duration::from_secs(60)).await;
         let before = world.store.records();
         let page = world.get(&first).await.json();
         (page["effects"][0]["undone_at"].is_string(), world.store.records() - before)

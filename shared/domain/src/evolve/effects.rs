@@ -26,6 +26,19 @@ pub(super) fn effect_intended(view: &mut View, event: &Event) -> Result<(), Deci
     put(view, step, name, Effect { repeated, intended_after_stop, ..effect })
 }
 
+/// Applies an event that records what became of an effect.
+pub(super) fn outcome(view: &mut View, event: &Event) -> Result<(), DecideError> {
+    match &event.change {
+        Change::RepeatDecided(decided) => superseded::decided(view, event.at, decided),
+        Change::EffectUncertain { .. } => effect_uncertain(view, event),
+        Change::EffectConfirmed { .. } => effect_confirmed(view, event),
+        Change::EffectNotApplied { .. } => effect_not_applied(view, event),
+        Change::ReceiptReused { .. } => receipt_reused(view, event),
+        Change::EffectReopened { .. } => effect_reopened(view, event),
+        _ => Ok(()),
+    }
+}
+
 /// The attempt whose claim was the intent has ended without a word about the effect.
 pub(super) fn effect_uncertain(view: &mut View, event: &Event) -> Result<(), DecideError> {
     let Change::EffectUncertain { step, generation, intent } = &event.change else {
@@ -110,7 +123,7 @@ pub(super) fn effect_undone(view: &mut View, of: &UndoOf, at: Time) -> Result<()
     })
 }
 
-/// Starts a new generation of a step's confirmed effects, because its ID now names a call to another
+/// Starts a new generation of a step's confirmed effects, because its ID now calls another
 /// handler, which must not get their receipts. They remain listed as superseded.
 pub(super) fn retire(view: &mut View, step: &StepId, at: Time) -> Result<(), DecideError> {
     update(view, step, |effects| {

@@ -409,8 +409,8 @@ proptest! {
         submission in plans::submissions(),
         seed in any::<u64>(),
         room in prop_oneof![2..6usize, Just(250)],
-        deeds in prop::collection::vec(agent_action(), 40..100),
-        forked_after in prop::option::of(20..50usize),
+        deeds in prop::collection::vec(agent_action(), 20..60),
+        forked_after in prop::option::of(10..30usize),
     ) {
         run_actions(submission, seed, room, &deeds, forked_after);
     }

@@ -37,7 +37,7 @@ async fn what_cannot_be_accepted_is_kept_with_its_problem_and_the_intake_goes_on
             ProblemKind::InvalidJson,
         ),
         (plan("idempotency_key", &long), ProblemKind::InvalidPlan),
-        (plan("idempotency_key", "é"), ProblemKind::InvalidPlan),
+        (plan("idempotency_key", "a\nb"), ProblemKind::InvalidPlan),
         (plan("kind", &long), ProblemKind::InvalidPlan),
         (plan("owner", &long), ProblemKind::InvalidPlan),
     ] {

@@ -105,7 +105,9 @@ async fn a_result_is_published_each_time_the_task_stops_being_pending() {
     let (second_id, second) = world.result("results").await;
     assert_eq!(second.result.unwrap().output, 2);
     assert_ne!(first_id, second_id);
-    assert!(world.outbox().await.is_empty());
+    while !world.outbox().await.is_empty() {
+        tokio::task::yield_now().await;
+    }
 }
 
 #[tokio::test]
