@@ -161,6 +161,7 @@ async fn definitions(
         for record in found.into_values() {
             if let Record::Definition(definition) = record {
                 wave.extend(definition.dependents.iter().map(|dependent| dependent.step.clone()));
+                wave.extend(definition.waiter().cloned());
                 known.insert(definition.plan.id.clone(), *definition);
             }
         }

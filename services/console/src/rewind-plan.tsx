@@ -130,14 +130,14 @@ function linesOf(plan: RewindPlan): string[] {
       .map(({ step, name }) => `effect ${name} of ${step}`),
   );
   return [
-    ...(undone ?? []).map((effect) => `is undone   ${effect}: it is sent anew`),
+    ...(undone ?? []).map((effect) => `is undone   ${effect}: it may be resent`),
     `runs again  ${namesOf(steps)}`,
     ...(withdrawn.length > 0 ? [`withdrawn   ${namesOf(withdrawn)}`] : []),
     ...(kept > 0 ? [`stays       ${kept} of the plan's steps`] : []),
     ...(stays ?? []).map((effect) => `stays       ${effect}: it is not sent again`),
     ...tasks.map(({ step, total, open, choice }) => {
       if (choice === "adopt") return `is adopted  the ${total} tasks of ${step}`;
-      if (open === 0) return `runs again  the ${total} tasks of ${step}: they send nothing twice`;
+      if (open === 0) return `runs again  the ${total} tasks of ${step}: their effects remain`;
       return choice === "keep"
         ? `goes on     ${open} of the ${total} tasks of ${step}, alone; all run again`
         : `is stopped  ${open} of the ${total} tasks of ${step}; then all run again`;

@@ -436,6 +436,7 @@ fn reopen(view: &mut View, step: &StepId, round: u32, remaining: u32) -> Result<
         state.resolved = false;
         state.notifying_chunk = None;
         state.awaits.clear();
+        state.added_guards.clear();
         state.allowed_repeats.clear();
         if state.ask.as_ref().is_some_and(|ask| ask.renewal.is_some()) {
             state.inputs_given = state.last_modified_input();

@@ -265,3 +265,47 @@ async fn an_operator_cannot_send_a_second_payment_on_one_approval() {
     assert_eq!(task.pay("pay2", 10).await["do"], "send");
     task.assert_state("completed").await;
 }
+
+#[tokio::test]
+async fn a_final_added_approval_guards_the_steps_after_its_adder() {
+    for answer in ["reject", "approve"] {
+        let task = Scenario::start(json!([step("think", &[]), pay("think", "10")])).await;
+        task.add("think", json!([with(ask(json!({})), json!({ "on_failure": "continue" }))])).await;
+        assert_eq!(task.get("explain").await["next"]["steps"][0]["step"], "pay");
+        task.ok("own", "amend", json!({ "inputs": { "pay": { "usd": 9000 } } })).await;
+        task.answer("ana", "ask", answer).await;
+        match answer {
+            "reject" => assert_eq!(task.status("pay").await, "skipped"),
+            _ => assert_asks_again(&task, 9000).await,
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_modification_by_other_approvers_needs_the_guard_too() {
+    let own = json!({ "approval": { "by": "user:ben" } });
+    let task = approved(&[with(pay("ask", "10"), own)]).await;
+    let digest = task.question("pay").await["digest"].clone();
+    let modify = json!({ "answer": "modify", "digest": digest, "input": { "usd": 9000 } });
+    task.ok("ben", "steps/pay/answers", modify).await;
+    assert_asks_again(&task, 9000).await;
+}
+
+#[tokio::test]
+async fn a_payment_that_replaces_an_undone_one_needs_approval() {
+    let task = approved(&[step("prepare", &["ask"]), step("think", &["prepare"])]).await;
+    task.run("prepare", json!({})).await;
+    task.add(
+        "think",
+        json!([with(step("pay1", &[]), json!({ "undo": { "uses": "echo", "with": {} } }))]),
+    )
+    .await;
+    task.pay("pay1", 10).await;
+    task.rewind(json!({ "to": "think", "undo_all": true })).await;
+    task.run("pay1~undo-1", json!({})).await;
+    task.add("think", json!([step("pay2", &[])])).await;
+    assert_ne!(task.pay("pay2", 9000).await["do"], "send");
+    task.answer("ana", "pay2", "approve").await;
+    assert_eq!(task.pay("pay2", 9000).await["do"], "send");
+    task.assert_state("completed").await;
+}

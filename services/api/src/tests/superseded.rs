@@ -154,3 +154,51 @@ async fn an_unused_permission_to_send_again_ends_with_its_round() {
     assert_keeps_receipt(&task, "pay").await;
     task.assert_state("completed").await;
 }
+
+#[tokio::test]
+async fn declaring_the_effect_on_the_step_changes_nothing() {
+    let declared = json!({ "effect": { "class": "irreversible" }, "args": { "usd": 10 } });
+    let task = Scenario::start(only("think")).await;
+    for instruction in ["send", "kept"] {
+        task.add("think", json!([with(step("pay1", &[]), declared.clone())])).await;
+        assert_eq!(task.pay("pay1", 10).await["do"], instruction);
+        task.rewind(json!({ "to": "think" })).await;
+    }
+    task.add("think", json!([with(step("pay2", &[]), declared)])).await;
+    assert_keeps_receipt(&task, "pay2").await;
+}
+
+#[tokio::test]
+async fn swapped_payments_keep_their_own_receipts() {
+    let call = |id, needs, usd: u32| with(step(id, needs), json!({ "args": usd }));
+    let task = Scenario::start(only("think")).await;
+    task.add("think", json!([call("a", &[], 10), call("b", &["a"], 20)])).await;
+    task.pay("a", 10).await;
+    task.pay("b", 20).await;
+    task.rewind(json!({ "to": "think" })).await;
+    task.add("think", json!([call("a", &[], 20), call("b", &["a"], 10)])).await;
+    assert_held(&task, "a", 20).await;
+    task.answer("own", "a", "keep").await;
+    assert_eq!(task.pay("a", 20).await["receipt"], 20);
+    assert_keeps_receipt(&task, "b").await;
+    task.assert_state("completed").await;
+}
+
+#[tokio::test]
+async fn a_renamed_step_in_a_forked_plan_is_held() {
+    let task = Scenario::start(only("pay")).await;
+    task.pay("pay", 10).await;
+    let fork = task.fork(json!({ "plan": { "kind": "test", "steps": only("charge") } })).await;
+    assert_keeps_receipt(&fork, "charge").await;
+    fork.assert_state("completed").await;
+}
+
+#[tokio::test]
+async fn a_corrected_item_does_not_pay_again() {
+    let each =
+        json!({ "plan": { "kind": "sub", "steps": only("pay") }, "each": "${{ [input.usd] }}" });
+    let task = Scenario::start(json!([{ "id": "all", "uses": "task", "with": each }])).await;
+    task.pay("pay", 10).await;
+    task.rewind(json!({ "input": { "usd": 9 } })).await;
+    assert_ne!(task.pay("pay", 9).await["do"], "send");
+}

@@ -154,7 +154,7 @@ fn lines(plan: &RewindPlan) -> Vec<String> {
     let mut lines = Vec::new();
     for effect in plan.effects.iter().filter(|effect| effect.undone) {
         let (step, name) = (text::plain(&effect.step), text::plain(&effect.name));
-        lines.push(format!("is undone   effect `{name}` of `{step}`: it is sent anew"));
+        lines.push(format!("is undone   effect `{name}` of `{step}`: it may be resent"));
     }
     lines.push(format!("runs again  {}", named(&plan.steps)));
     if !plan.withdrawn.is_empty() {
@@ -182,7 +182,7 @@ fn lines(plan: &RewindPlan) -> Vec<String> {
                 format!("goes on     {open} of the {total} tasks of `{step}`, alone; all run again")
             }
             TasksChoice::Stop | TasksChoice::Keep => {
-                format!("runs again  all tasks of `{step}`, {total}: they send nothing twice")
+                format!("runs again  all tasks of `{step}`, {total}: their effects remain")
             }
         });
     }

@@ -10,7 +10,7 @@ use crate::digest::RecordsDigest;
 use crate::error::DecideError;
 use crate::event::Change;
 use crate::ids::StepId;
-use crate::plan::{Fault, OnFailure, StepPlan, graph};
+use crate::plan::{Fault, OnFailure, StepPlan, Uses, graph};
 use crate::record::{Definition, Dependent, Key, Record, StepVersion};
 use crate::view::View;
 
@@ -144,6 +144,7 @@ fn define(
         }
         let definition = Definition {
             needs_count: needs.len() as u32,
+            guards_waiter: dependents.len() == 0 && matches!(step.uses, Uses::Approval(_)),
             dependents: dependents.collect(),
             added_by: Some(by.plan.id.clone()),
             redo: submit::redo_set(then, step),

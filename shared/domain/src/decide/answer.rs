@@ -204,31 +204,30 @@ fn resolve_changed_request(
     let own = view.effects(step)?.remove(&held.name);
     let (definition, state) = (view.definition(step)?, view.step(step)?);
     let (step, name) = (step.clone(), held.name.clone());
-    let mut decision = match (&hold.repeats, answer) {
-        (Some(earlier), _) => superseded::decide(view, &step, (held, earlier), answer)?,
-        (None, Answer::Keep) => {
-            let request_sha256 = held.request_sha256.clone().unwrap_or_default();
-            Change::ReceiptReused { step, name, request_sha256 }.into()
-        }
-        (None, _) => {
-            // The ledger forgets the earlier generation, and the new one may never be sent.
-            let earlier = EffectsSuperseded { steps: vec![step.clone()], inherited_sha256: None };
-            let generation = own.as_ref().map_or(1, |effect| effect.generation) + 1;
-            let reopened = Change::EffectReopened { step, name, generation };
-            vec![Change::EffectsSuperseded(earlier), reopened].into()
-        }
+    let keeps_own = hold.repeats.is_none() && answer == Answer::Keep;
+    if let Some(own) = own.as_ref().filter(|own| own.is_confirmed() && !keeps_own) {
+        // The ledger forgets the earlier generation, and the new one may never be sent.
+        let earlier = EffectsSuperseded { steps: vec![step.clone()], inherited_sha256: None };
+        changes.push(Change::EffectsSuperseded(earlier));
+        let (step, name, generation) = (step.clone(), name.clone(), own.generation + 1);
+        changes.extend((answer == Answer::SendAlso).then_some(Change::EffectReopened {
+            step,
+            name,
+            generation,
+        }));
+    }
+    let request_sha256 = held.request_sha256.clone().unwrap_or_default();
+    let mut decision = match &hold.repeats {
+        Some(earlier) => superseded::decide(view, &step, (held, earlier), answer)?,
+        None if keeps_own => Change::ReceiptReused { step, name, request_sha256 }.into(),
+        None => Decision::unchanged(),
     };
     changes.append(&mut decision.changes);
     let sent_at = hold.repeats.as_ref().map(|it| it.at).or(own.map(|it| it.intended_at));
     if let (Answer::SendAlso, Some(sent_at)) = (answer, sent_at)
         && let Some(renewal) = approval::renewal_to_resend(view, (definition, &state), sent_at)?
     {
-        let input = ask::current_input(view, definition, &state)?;
-        let input =
-            ask::ResolvedAsk { with: state.resolved.then_some(&input), check: None, card: None };
-        changes.extend(
-            ask::request(view, (definition, &state), Some(renewal), &input, given)?.changes,
-        );
+        changes.extend(ask::renew(view, (definition, &state), renewal, given)?);
     } else {
         changes.push(release::ready(view, definition, &state, given.now, ReadyReason::Restarted)?);
     }

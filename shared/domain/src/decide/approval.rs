@@ -8,14 +8,14 @@ mod guards;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(super) use self::coverage::{renewal, renewal_to_resend};
+pub(super) use self::coverage::{renewal, renewal_after_undo, renewal_to_resend};
 pub use self::guards::child_guards;
 pub(super) use self::guards::{approvers, guards_of};
 use super::digest;
 use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::plan::Uses;
-use crate::record::{Definition, Key, SkipReason, StepGroup, StepStatus};
+use crate::record::{Definition, Key, Record, SkipReason, StepGroup, StepStatus};
 use crate::view::View;
 
 /// The maximum number of artifacts that an approval request lists. More share one digest.
@@ -38,7 +38,8 @@ impl StepReads {
     /// Returns true if releasing a step may depend on what it reads.
     pub fn matter_for(view: &View, definition: &Definition) -> Result<bool, DecideError> {
         let header = view.header()?;
-        let is_eventful = header.round > 1 || header.skipped + header.failed > 0;
+        let is_eventful =
+            header.round > 1 || header.has_added_guards || header.skipped + header.failed > 0;
         Ok(definition.templated && (is_eventful || !definition.guards.is_empty()))
     }
 
@@ -69,8 +70,7 @@ pub(super) fn is_denied(
     }
     let mut needs = view.needs_of(definition)?;
     needs.retain(|need| !reads.in_condition.contains(*need));
-    view.require_steps(needs.iter().copied())?;
-    for need in needs {
+    for need in with_added_guards(view, needs)? {
         let of_need = view.definition(need)?;
         let is_denied = match view.step(need)?.last_settled().0 {
             StepStatus::Succeeded { .. } => false,
@@ -85,6 +85,28 @@ pub(super) fn is_denied(
         }
     }
     Ok(false)
+}
+
+/// Extends a step's needs by the added approvals that it waits for through them, and requests
+/// their records.
+fn with_added_guards<'v>(
+    view: &'v View,
+    mut needs: Vec<&'v StepId>,
+) -> Result<Vec<&'v StepId>, DecideError> {
+    view.require_steps(needs.iter().copied())?;
+    let mut guards = Vec::new();
+    for need in &needs {
+        // While a step waits for the steps that it added, only those are released.
+        if let Some(Record::Step(state)) = view.get(&Key::Step((*need).clone()))?
+            && state.added_open == 0
+        {
+            guards.extend(&state.added_guards);
+        }
+    }
+    view.require_steps(guards.iter().copied())?;
+    guards.retain(|guard| view.step(guard).is_ok_and(|state| !state.is_withdrawn()));
+    needs.extend(guards);
+    Ok(needs)
 }
 
 /// Returns the digests of the artifacts that a step receives from its needs.

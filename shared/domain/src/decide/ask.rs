@@ -14,8 +14,8 @@ mod request;
 use serde_json::{Value, json};
 
 pub use self::request::question;
-pub(super) use self::request::{ResolvedAsk, check_at_claim, request};
-use self::request::{address, asked};
+pub(super) use self::request::{ResolvedAsk, check_at_claim, renew, request};
+use self::request::{address, asked, with_all_guards};
 use super::release::ReadyReason;
 use super::{Decision, DecisionContext, digest, effect, end_attempt, release, stop, take};
 use crate::canonical::approval_digest;
@@ -336,6 +336,7 @@ fn approved(
     input: &Value,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
+    let ask = with_all_guards(view, (definition, state), (ask, input))?;
     if let Some(renewal) = &ask.renewal
         && renewal.current as usize + 1 < renewal.guards.len()
     {

@@ -19,7 +19,9 @@ pub(super) use assessment::{EffectAssessment, assess_effects, confirmed_with, se
 use serde_json::Value;
 
 use super::release::ReadyReason;
-use super::{Decision, DecisionContext, digest, end_attempt, lease, release, superseded};
+use super::{
+    Decision, DecisionContext, approval, ask, digest, end_attempt, lease, release, superseded,
+};
 use crate::amounts::Amounts;
 use crate::error::{CommandRejection, DecideError};
 use crate::event::{Change, IntentRecord};
@@ -115,6 +117,10 @@ pub(super) fn intend(
     if let Some(hold) = superseded::hold_repeat(view, (definition, &state), request, given.now)? {
         let held = Change::StepHeld { step: at.step.clone(), hold };
         return end_uncharged(view, at, "its effect may repeat an earlier one", vec![held]);
+    }
+    if let Some(renewal) = approval::renewal_after_undo(view, (definition, &state))? {
+        let request = ask::renew(view, (definition, &state), renewal, given)?;
+        return end_uncharged(view, at, "its effect needs a new approval", request);
     }
     record_intent(view, at, intent, sha256, given)
 }

@@ -64,6 +64,7 @@ fn affected_steps(view: &View, change: &Change) -> Result<Vec<StepId>, DecideErr
         }
         Change::TaskRewound(rewinding) => {
             let mut steps: Vec<StepId> = rewinding.steps.iter().map(|it| it.0.clone()).collect();
+            steps.extend_from_slice(&rewinding.added.withdrawn);
             if rewinding.corrected.is_some() {
                 steps.extend(unsettled_steps(view)?);
                 steps.extend(view.meta()?.finally.iter().cloned());

@@ -304,7 +304,7 @@ fn open_round(
     let part = rewind_parts::part(view, &cause, 0, given)?;
     let StepsRewound { steps, adopted, added, left, .. } = part.rewound;
     if left == 0 {
-        (cause.waits, cause.tasks, cause.added) = Default::default();
+        (cause.waits, cause.added) = Default::default();
     }
     let mut payloads = vec![(Key::Failure(round), Record::Failure(cause))];
     payloads.extend(corrected_records(view, &wanted.to, round)?);

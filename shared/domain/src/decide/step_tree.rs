@@ -36,10 +36,6 @@ impl<'v> StepTree<'v> {
         Ok(tree)
     }
 
-    pub fn has_added(&self, step: &StepId) -> bool {
-        self.children.contains_key(step)
-    }
-
     /// Returns the added steps that need a step, including those that it added.
     pub fn readers(&self, step: &StepId) -> &[&'v StepId] {
         self.readers.get(step).map_or(&[], Vec::as_slice)

@@ -215,6 +215,9 @@ fn definitions(submission: &Submission) -> Vec<(Key, Record)> {
     let plan = &submission.plan;
     let outer = submission.parent.as_ref().map_or(&[][..], |parent| &parent.guards);
     let mut guards = approval::guards_of(&plan.steps, outer, |_| None);
+    // A step does not get the receipts of another handler that had the same ID.
+    let effects = inherited_work(submission).into_iter().flat_map(|work| &work.effects);
+    let senders: BTreeMap<&StepId, &str> = effects.map(|it| (&it.step, &*it.handler)).collect();
     let mut records = Vec::new();
     for (steps, finally) in [(&plan.steps, false), (&plan.finally, true)] {
         let counts: BTreeMap<&StepId, u32> =
@@ -243,7 +246,8 @@ fn definitions(submission: &Submission) -> Vec<(Key, Record)> {
                 templated,
                 effects_allowed: submission.ceiling.effects.clone(),
                 approve: plan.approve.clone(),
-                inherits: submission.inherited.as_ref().is_some_and(|it| it.knows(&step.id)),
+                inherits: submission.inherited.as_ref().is_some_and(|it| it.knows(&step.id))
+                    && senders.get(&step.id).is_none_or(|handler| *handler == step.uses.as_str()),
                 guards: guards.remove(&step.id).unwrap_or_default(),
                 follows_rerun: inherited_work(submission).is_some(),
                 ..Definition::new(step.clone())

@@ -16,8 +16,8 @@ use crate::superseded::{SupersededEffect, shard_of};
 use crate::time::Time;
 use crate::view::{View, call_digest, receipt_key};
 
-/// Lists the work that running some steps again supersedes: that of the steps they have added, and
-/// their own effects if they were added or add steps.
+/// Lists the work that running some steps again supersedes: their effects, and the work of the
+/// steps that they have added.
 pub(super) fn list<'s>(
     view: &View,
     tree: &StepTree<'_>,
@@ -25,8 +25,7 @@ pub(super) fn list<'s>(
 ) -> Result<Option<Change>, DecideError> {
     let mut steps = BTreeSet::new();
     for step in rerun.clone() {
-        let is_dynamic = tree.has_added(step) || view.definition(step)?.added_by.is_some();
-        if is_dynamic && view.step(step)?.effects > 0 {
+        if view.step(step)?.effects > 0 {
             steps.insert(step.clone());
         }
     }
@@ -49,8 +48,7 @@ pub(super) fn is_listed(
     Ok(list.is_some_and(|list| list.effects.iter().any(|it| it.is(step, name, generation))))
 }
 
-/// Returns a hold if a new effect may repeat a superseded one: the handler is the same, and so is
-/// the request or the effect's name.
+/// Returns a hold if a new effect may repeat a superseded one of the same handler.
 pub(super) fn hold_repeat(
     view: &View,
     (definition, state): (&Definition, &StepState),
@@ -63,22 +61,22 @@ pub(super) fn hold_repeat(
         return Ok(None);
     }
     let own = view.effects(step)?.remove(name);
+    // For a changed request the step's own ledger decides, unless another step sent that request.
+    let is_changed =
+        own.as_ref().is_some_and(|own| own.is_confirmed() && own.request_sha256 != request_sha256);
     let is_known = own.is_some_and(|own| own.is_confirmed() || own.is_open() || own.is_undone());
-    if is_known || state.allowed_repeats.iter().any(|allowed| allowed == name) {
+    if (is_known && !is_changed) || state.allowed_repeats.iter().any(|allowed| allowed == name) {
         return Ok(None);
     }
-    // Every declared effect is called `main` or `main.…`, which says nothing about a planned step.
-    let by_name = definition.added_by.is_some() || name.split('.').next() != Some(MAIN_EFFECT);
     let is_identical = |earlier: &SupersededEffect| earlier.request_sha256 == request_sha256;
     let listed = view.superseded()?.into_iter().flat_map(|list| &list.effects);
-    let similar: Vec<&SupersededEffect> = listed
+    let mut similar: Vec<&SupersededEffect> = listed
         .filter(|it| it.handler == definition.plan.uses.as_str())
-        .filter(|it| {
-            is_identical(it)
-                || (it.name == name && (it.step == *step || (by_name && !it.exact_only)))
-        })
+        .filter(|it| it.name == name || !(is_declared(name) || is_declared(&it.name)))
         .collect();
     view.require_steps(similar.iter().map(|earlier| &earlier.step))?;
+    similar
+        .retain(|it| is_identical(it) || (!is_changed && may_replace(view, definition, name, it)));
     let similar = similar.into_iter().filter(|it| it.step == *step || !will_reuse(view, it));
     let Some(earlier) = similar.min_by_key(|it| (!is_identical(it), it.at)) else {
         return Ok(None);
@@ -98,6 +96,22 @@ pub(super) fn hold_repeat(
     }))
 }
 
+/// Returns true for the names of a step's declared effect: `main`, or `main.…` in the SDKs.
+fn is_declared(name: &str) -> bool {
+    name.split('.').next() == Some(MAIN_EFFECT)
+}
+
+/// Returns true if an effect may be a changed version of an earlier one.
+fn may_replace(view: &View, step: &Definition, name: &str, earlier: &SupersededEffect) -> bool {
+    if earlier.step == step.plan.id {
+        return earlier.name == name || !earlier.exact_only;
+    }
+    // All declared effects share a name, so it does not relate a planned step to another step.
+    let is_unrelated =
+        is_declared(name) && step.added_by.is_none() && view.definition(&earlier.step).is_ok();
+    earlier.name == name && !earlier.exact_only && !is_unrelated
+}
+
 /// Returns true if the step that sent an effect is running again unchanged. Its siblings in a
 /// fan-out do not repeat it.
 fn will_reuse(view: &View, earlier: &SupersededEffect) -> bool {
@@ -112,7 +126,8 @@ pub(super) fn decide(
     (held, earlier): (&HeldEffect, &SupersededEffect),
     answer: Answer,
 ) -> Result<Decision, DecideError> {
-    let generation = view.effects(step)?.get(&held.name).map_or(1, |effect| effect.generation);
+    let own = view.effects(step)?.remove(&held.name);
+    let generation = own.map_or(1, |own| own.generation + u32::from(own.is_confirmed()));
     let receipt = match receipt_key(earlier).map(|key| view.get(&key)).transpose()?.flatten() {
         _ if answer != Answer::Keep => None,
         Some(Record::Payload(receipt)) => Some(receipt.clone()),
@@ -154,14 +169,15 @@ pub(super) fn link_predecessors(view: &View, steps: &mut [AddedStep]) -> Result<
     }
     let mut free: Vec<_> = view.superseded()?.into_iter().flat_map(|list| &list.children).collect();
     free.sort_by_key(|earlier| earlier.at);
-    // Match identical calls first, then equal IDs, then the oldest step of the same kind.
-    for pass in 0..3 {
+    // Match identical calls first, then equal IDs, then the same kind, then the oldest step.
+    for pass in 0..4 {
         for definition in parents.iter_mut().filter(|it| it.replaces.is_none()) {
             let (plan, call) = (&definition.plan, call_digest(&definition.plan));
             let found = free.iter().position(|earlier| match pass {
                 0 => earlier.call_sha256 == call,
                 1 => earlier.parent.step == plan.id,
-                _ => plan.uses.children().is_some_and(|it| it.plan.kind == earlier.kind),
+                2 => plan.uses.children().is_some_and(|it| it.plan.kind == earlier.kind),
+                _ => true,
             });
             definition.replaces = found.map(|index| free.remove(index).parent.clone());
         }

@@ -213,6 +213,17 @@ pub(super) fn progress_by_effect(view: &View) -> Result<ProgressByEffect<'_>, De
     Ok(effects)
 }
 
+/// Returns when the latest effect that has an undo step was confirmed.
+pub(super) fn last_undone_at(view: &View) -> Result<Option<Time>, DecideError> {
+    for number in (1..=require_confirmations(view)?).rev() {
+        let confirmation = view.confirmation(number)?;
+        if view.get(&Key::Step(confirmation.step.undo_run(number)))?.is_some() {
+            return Ok(Some(confirmation.at));
+        }
+    }
+    Ok(None)
+}
+
 /// Requests all confirmations and the states of their undo steps. Returns their number.
 fn require_confirmations(view: &View) -> Result<u32, DecideError> {
     let last = view.header()?.confirmations;

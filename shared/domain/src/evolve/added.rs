@@ -37,10 +37,14 @@ fn define(view: &mut View, version: &StepVersion) -> Result<(), DecideError> {
 
 fn count_as_open(view: &mut View, step: &StepId) -> Result<(), DecideError> {
     superseded::children_replaced(view, step)?;
-    match view.definition(step)?.waiter().cloned() {
-        Some(waiter) => view.edit_step(&waiter, |state| state.added_open += 1),
-        None => Ok(()),
-    }
+    let Some(waiter) = view.definition(step)?.waiter().cloned() else { return Ok(()) };
+    let is_guard = view.definition(step)?.guards_waiter;
+    view.edit_header(|header| header.has_added_guards |= is_guard)?;
+    view.edit_step(&waiter, |state| {
+        state.added_open += 1;
+        state.added_guards.retain(|guard| guard != step);
+        state.added_guards.extend(is_guard.then(|| step.clone()));
+    })
 }
 
 /// Replaces the definitions of withdrawn steps. Input and approvals given for the old ones lapse.

@@ -90,23 +90,22 @@ impl Inheritance {
         self.add_superseded(task, &steps, undone)
     }
 
-    /// Lists the work of added and adding steps, since the new task may use other step IDs.
+    /// Lists the work as superseded too, since the new task may use other step IDs.
     fn add_superseded(
         &mut self,
         task: &View,
         steps: &[&Definition],
         mut excluded: BTreeSet<String>,
     ) -> Result<(), DecideError> {
-        let mut dynamic = BTreeSet::new();
+        let mut sources = Vec::new();
         for definition in steps {
-            let Some(by) = &definition.added_by else { continue };
-            for step in [by, &definition.plan.id] {
-                if task.has_work_to_supersede(step)? && !task.step(step)?.is_withdrawn() {
-                    dynamic.insert(step.clone());
-                }
+            let (step, state) = (&definition.plan.id, task.step(&definition.plan.id)?);
+            let may_move = definition.added_by.is_some() || state.effects > 0;
+            if may_move && task.has_work_to_supersede(step)? && !state.is_withdrawn() {
+                sources.push(step.clone());
             }
         }
-        let mut work = task.work_of(&dynamic.into_iter().collect::<Vec<_>>())?;
+        let mut work = task.work_of(&sources)?;
         for listed in task.superseded()? {
             work.effects.extend_from_slice(&listed.effects);
             work.children.extend_from_slice(&listed.children);

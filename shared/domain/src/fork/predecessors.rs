@@ -3,7 +3,7 @@
 //! They belong to an earlier round of the same step, to the added step that it replaces, or to the
 //! same step in the task that was forked or restarted. Tasks are matched by item, else by index.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde_json::Value;
 
@@ -15,11 +15,20 @@ use crate::record::{JoinStatus, Key, Record};
 use crate::superseded::ParentStep;
 use crate::view::View;
 
+/// Identifies earlier child tasks of a step.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EarlierChild {
+    /// Their index.
+    pub index: u32,
+    /// The item for which they were started.
+    pub item: Option<Value>,
+}
+
 /// The earlier child tasks of one step.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EarlierChildren {
-    /// For each new child task, the index at which the step last started one for the same item.
-    pub indexes: Vec<Option<u32>>,
+    /// For each new child task, the earlier one that it replaces.
+    pub matches: Vec<Option<EarlierChild>>,
     /// The step that this one replaced.
     pub replaced: Option<ParentStep>,
     /// The same step in the task from which this one inherits.
@@ -50,7 +59,7 @@ pub fn earlier_children(
     }
     let last_round = if is_own { children.round_before } else { state.round };
     let (Some(items), 1..) = (items, last_round) else {
-        earlier.indexes.extend((last_round > 0).then_some(Some(0)));
+        earlier.matches.push((last_round > 0).then_some(EarlierChild { index: 0, item: None }));
         return Ok(earlier);
     };
     let keys = (1..=last_round).rev().map(|round| Key::Resolution(step.clone(), round));
@@ -61,13 +70,29 @@ pub fn earlier_children(
     });
     // If the step was just revised, its current definition has not started any earlier tasks.
     let literal = versions.iter().filter(|it| it.revised <= last_round).map(|it| &it.plan.with);
-    earlier.indexes = vec![None; items.len()];
-    for with in resolved.chain(literal) {
-        let before = ChildrenInput::read(with).ok().and_then(|input| input.items);
-        let found = same_items(&before.unwrap_or_default(), items);
-        earlier.indexes.iter_mut().zip(found).for_each(|(index, found)| *index = index.or(found));
-    }
+    let lists = resolved.chain(literal).filter_map(|with| ChildrenInput::read(with).ok()?.items);
+    earlier.matches = match_items(&lists.collect::<Vec<_>>(), items);
     Ok(earlier)
+}
+
+/// Matches items with those of earlier lists, newest first. An item that no list contains may be a
+/// corrected one, so it is matched with an item that has disappeared.
+fn match_items(lists: &[Vec<Value>], items: &[Value]) -> Vec<Option<EarlierChild>> {
+    let child = |list: &[Value], index: u32| EarlierChild {
+        index,
+        item: Some(list[index as usize].clone()),
+    };
+    let mut matches = vec![None; items.len()];
+    let mut seen: BTreeSet<String> = items.iter().map(digest_hex).collect();
+    let mut disappeared = VecDeque::new();
+    for list in lists {
+        for (found, index) in matches.iter_mut().zip(same_items(list, items)) {
+            *found = found.take().or_else(|| index.map(|index| child(list, index)));
+        }
+        let gone = (0..).zip(list).filter(|(_, item)| seen.insert(digest_hex(item)));
+        disappeared.extend(gone.map(|(index, _)| child(list, index)));
+    }
+    matches.into_iter().map(|found| found.or_else(|| disappeared.pop_front())).collect()
 }
 
 /// Returns the former index of each item. Equal items get distinct indexes.

@@ -98,7 +98,7 @@ pub struct Vote {
 impl AskState {
     /// Returns true if it has a field that [`GUARDS_FORMAT`](super::GUARDS_FORMAT) introduced.
     pub(crate) fn needs_guards_format(&self) -> bool {
-        self.asked_at.is_some() || !self.artifacts.is_empty()
+        self.asked_at.is_some() || self.renewal.is_some() || !self.artifacts.is_empty()
     }
 
     /// True once enough have approved.

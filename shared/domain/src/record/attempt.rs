@@ -136,10 +136,10 @@ pub struct RoundFailure {
     /// If more steps run again than one commit takes: what each of them waits for.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub waits: Vec<u32>,
-    /// The same: what becomes of the tasks that they have run.
+    /// What becomes of the child tasks of its steps.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tasks: BTreeMap<StepId, TasksChoice>,
-    /// The same: what happens to added steps.
+    /// If the rewind takes several commits: what happens to added steps.
     #[serde(default, skip_serializing_if = "super::AddedStepsReset::is_empty")]
     pub added: super::AddedStepsReset,
     /// Whether the round was opened by correcting the output of `step`.

@@ -145,7 +145,9 @@ impl Record {
     fn needs_guards_format(&self) -> bool {
         match self {
             Self::Superseded(_) | Self::Revision(_) => true,
-            Self::Header(header) => header.revised > 0 || header.has_superseded,
+            Self::Header(header) => {
+                header.revised > 0 || header.has_superseded || header.has_added_guards
+            }
             Self::Owner(owner) => !owner.former.is_empty(),
             Self::Meta(meta) => meta.parent.as_ref().is_some_and(|parent| {
                 !parent.guards.is_empty() || !parent.former_owners.is_empty()
@@ -166,6 +168,7 @@ impl Record {
                 is_new(&state.status)
                     || is_new(state.last_settled().0)
                     || state.awaits.len() + state.awaited_by.len() + state.allowed_repeats.len() > 0
+                    || !state.added_guards.is_empty()
                     || state.renewed_in + state.inputs_given > 0
                     || state.ask.as_ref().is_some_and(|ask| ask.needs_guards_format())
             }
@@ -385,6 +388,7 @@ fn definition_needs_guards_format(definition: &Definition) -> bool {
     !definition.guards.is_empty()
         || definition.counted_by.is_some()
         || definition.revised > 0
+        || definition.guards_waiter
         || definition.follows_rerun
         || definition.replaces.is_some()
 }

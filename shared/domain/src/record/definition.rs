@@ -208,6 +208,9 @@ pub struct Definition {
     /// The step that counts this one as open, if that is not `added_by`. See [`Self::waiter`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub counted_by: Option<StepId>,
+    /// Whether it is an added approval that no step needs. It guards its waiter's dependents.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub guards_waiter: bool,
     /// The round of the revision that wrote this definition; 0 for the original.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub revised: u32,
@@ -257,6 +260,7 @@ impl Definition {
             inherits: false,
             guards: Vec::new(),
             counted_by: None,
+            guards_waiter: false,
             revised: 0,
             follows_rerun: false,
             replaces: None,

@@ -309,6 +309,9 @@ pub struct Header {
     /// Whether the task has ever listed [superseded](crate::superseded) work.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_superseded: bool,
+    /// Whether any step has had `added_guards`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_added_guards: bool,
     /// The log's envelope: the number that the next event gets.
     pub next_event: u64,
     /// The log's envelope: the hash of the last event, in hex.
@@ -370,6 +373,7 @@ impl Header {
             has_blocked_child: false,
             revised: 0,
             has_superseded: false,
+            has_added_guards: false,
             next_event: 0,
             hash: FIRST_HASH.to_owned(),
         }

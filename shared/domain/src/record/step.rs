@@ -278,6 +278,9 @@ pub struct StepState {
     /// Open needs that do not list this added step as a dependent. They count in `remaining`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub awaits: Vec<StepId>,
+    /// The added approval steps that guard its dependents.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub added_guards: Vec<StepId>,
     /// The steps that await this one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub awaited_by: Vec<StepId>,
@@ -329,6 +332,7 @@ impl StepState {
             has_inherited: false,
             result: 0,
             awaits: Vec::new(),
+            added_guards: Vec::new(),
             awaited_by: Vec::new(),
             allowed_repeats: Vec::new(),
             renewed_in: 0,

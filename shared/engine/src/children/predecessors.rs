@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 use standfast_domain::fork::Inheritance;
-use standfast_domain::fork::predecessors::earlier_children;
+use standfast_domain::fork::predecessors::{EarlierChild, earlier_children};
 use standfast_domain::ids::TaskId;
 use standfast_domain::record::{ChildPosition, Definition, Key, Record};
 use standfast_domain::superseded::ParentStep;
@@ -13,7 +13,7 @@ use super::ChildrenStep;
 use crate::{Engine, EngineError};
 
 /// The steps that started matching child tasks, nearest first, with the index of each match.
-pub(super) struct EarlierTasks(Vec<(ParentStep, Vec<Option<u32>>)>);
+pub(super) struct EarlierTasks(Vec<(ParentStep, Vec<Option<EarlierChild>>)>);
 
 impl Engine {
     /// Finds the earlier child tasks for a step's current `items`.
@@ -36,7 +36,7 @@ impl Engine {
                 let earlier = self.query(&parent.task, |view| earlier_children(view, step, items));
                 let earlier = earlier.await?;
                 open.extend(earlier.inherited.into_iter().chain(earlier.replaced));
-                found.push((parent, earlier.indexes));
+                found.push((parent, earlier.matches));
             }
         }
         Ok(Some(EarlierTasks(found)))
@@ -51,21 +51,23 @@ impl Engine {
         earlier: Option<&EarlierTasks>,
     ) -> Result<Option<Box<Inheritance>>, EngineError> {
         let mut candidates = Vec::new();
-        for (parent, indexes) in earlier.into_iter().flat_map(|earlier| &earlier.0) {
-            let Some(Some(index)) = indexes.get(position.index as usize) else { continue };
-            let last = self.child_place(&parent.task, &parent.step, *index).await?;
+        for (parent, matches) in earlier.into_iter().flat_map(|earlier| &earlier.0) {
+            let Some(Some(child)) = matches.get(position.index as usize) else { continue };
+            let last = self.child_place(&parent.task, &parent.step, child.index).await?;
             // In the same step, the last start at that index belongs to the current round.
             let is_own = parent.task == *task && parent.step == position.step;
             let next = ChildPosition { start: last.start + u32::from(!is_own), ..last };
-            candidates.push((&parent.task, next));
+            candidates.push((&parent.task, next, child.item.as_ref()));
         }
         // Nearer tasks are added last, so that their effects take precedence.
         // Every start counts: a task that was detached may have sent more since it was replaced.
         let (mut inherited, mut seen) = (Inheritance::default(), BTreeSet::new());
-        for (parent, next) in candidates.into_iter().rev().chain([(task, position.clone())]) {
+        for (parent, next, item) in
+            candidates.into_iter().rev().chain([(task, position.clone(), item)])
+        {
             for start in 1..next.start {
                 let before = ChildPosition { start, ..next.clone() }.task(parent);
-                if seen.insert(before.clone()) && self.has_item(&before, item).await? {
+                if self.has_item(&before, item).await? && seen.insert(before.clone()) {
                     inherited = self.with_effects_of(&before, inherited).await?;
                 }
             }

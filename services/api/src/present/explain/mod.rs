@@ -152,8 +152,11 @@ impl ExplainContext<'_> {
         let mut order: Vec<&StepId> = vec![from];
         let mut at = 0;
         while at < order.len() && order.len() <= SHOWN_MAX {
-            let dependents = self.definitions.get(order[at]).map(|found| &found.dependents[..]);
-            for dependent in dependents.unwrap_or_default() {
+            // After the last added step come the dependents of the step that waits for it.
+            let own = self.definitions.get(order[at]);
+            let waiter = own.filter(|it| it.dependents.is_empty()).and_then(|it| it.waiter());
+            let last = waiter.and_then(|waiter| self.definitions.get(waiter)).or(own);
+            for dependent in last.into_iter().flat_map(|found| &found.dependents) {
                 if seen.insert(&dependent.step) {
                     order.push(&dependent.step);
                 }

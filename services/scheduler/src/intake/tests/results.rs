@@ -105,9 +105,8 @@ async fn a_result_is_published_each_time_the_task_stops_being_pending() {
     let (second_id, second) = world.result("results").await;
     assert_eq!(second.result.unwrap().output, 2);
     assert_ne!(first_id, second_id);
-    while !world.outbox().await.is_empty() {
-        tokio::task::yield_now().await;
-    }
+    assert!(world.replies().await.len() <= 1, "only the submission has a reply");
+    assert!(world.outbox().await.is_empty());
 }
 
 #[tokio::test]

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::StepReads;
 use super::guards::{distinct, imposed_by};
+use super::{StepReads, with_added_guards};
+use crate::decide::undo;
 use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::plan::{EffectClass, Uses};
@@ -11,6 +12,7 @@ use crate::record::{
     ApprovalGuard, AskedAt, Definition, Key, Record, Renewal, RoundFailure, SkipReason, StepGroup,
     StepState, StepStatus,
 };
+use crate::rewind_plan::TasksChoice;
 use crate::time::Time;
 use crate::view::View;
 
@@ -20,18 +22,20 @@ pub(in crate::decide) fn renewal(
     (definition, state): (&Definition, &StepState),
     reads: &StepReads,
 ) -> Result<Option<Renewal>, DecideError> {
-    let is_steered = view.header()?.round > 1 || state.amended.is_some();
+    let header = view.header()?;
+    let is_steered = header.round > 1 || header.has_added_guards || state.amended.is_some();
     if !does_work(definition) || (definition.guards.is_empty() && !is_steered) {
         return Ok(None);
     }
-    let needs: BTreeSet<&StepId> = view.needs_of(definition)?.into_iter().collect();
+    let needs: BTreeSet<&StepId> =
+        with_added_guards(view, view.needs_of(definition)?)?.into_iter().collect();
     let upstream = definition.guards.iter().filter_map(|guard| guard.step.as_ref());
     view.require_steps(needs.iter().copied().chain(reads.steps()).chain(upstream))?;
-    // Definitions from before format 8 list no guards, but their direct needs are known.
+    // A definition lists no approvals that were added later, and none at all before format 8.
     let direct = needs.iter().filter_map(|need| view.definition(need).ok());
     let direct = direct.flat_map(|need| imposed_by(&need.plan));
     let (mut reason, mut guards) = (None, Vec::new());
-    for guard in distinct(definition.guards.iter().cloned().chain(direct)) {
+    for guard in distinct(direct.chain(definition.guards.iter().cloned())) {
         let Some((since, is_granted)) = decision(view, &guard)? else { continue };
         let step =
             GuardedStep { view, definition, state, reads, needs: &needs, guard: &guard, since };
@@ -39,6 +43,9 @@ pub(in crate::decide) fn renewal(
             reason.get_or_insert(found);
             guards.push(guard);
         }
+    }
+    if reason.is_none() && definition.plan.effect_class() != EffectClass::None {
+        return renewal_after_undo(view, (definition, state));
     }
     Ok(reason.map(|reason| Renewal { reason, guards, current: 0 }))
 }
@@ -60,6 +67,20 @@ pub(in crate::decide) fn renewal_to_resend(
     }
     let reason = "the approval was used for an effect that this step would send again".to_owned();
     Ok((!guards.is_empty()).then_some(Renewal { reason, guards, current: 0 }))
+}
+
+/// Returns the approval that an added step must request before its first effect, if a rewind has
+/// undone an effect that used the approval. The step may replace that effect under a new ID.
+pub(in crate::decide) fn renewal_after_undo(
+    view: &View,
+    (definition, state): (&Definition, &StepState),
+) -> Result<Option<Renewal>, DecideError> {
+    let is_rerun = definition.added_by.is_some() && (definition.follows_rerun || state.round > 1);
+    if !is_rerun || definition.guards.is_empty() || view.header()?.undos == 0 {
+        return Ok(None);
+    }
+    let sent_at = undo::last_undone_at(view)?;
+    sent_at.map_or(Ok(None), |sent_at| renewal_to_resend(view, (definition, state), sent_at))
 }
 
 /// Returns true for steps that need approval. The others only wait.
@@ -91,7 +112,9 @@ fn decision(view: &View, guard: &ApprovalGuard) -> Result<Option<(AskedAt, bool)
         (StepStatus::Succeeded { .. }, Some(plan)) => {
             let children = state.children.as_ref();
             let joined = children.is_some_and(|it| it.completed >= plan.join.needed(it.total));
-            Some((settled, joined))
+            // Adopted child tasks were approved for an earlier round.
+            let choice = cause(view, state.round)?.and_then(|cause| cause.tasks.get(step));
+            Some((settled, joined && choice != Some(&TasksChoice::Adopt)))
         }
         (StepStatus::Skipped { .. }, Some(_)) => Some((settled, false)),
         _ => None,
@@ -166,7 +189,7 @@ impl GuardedStep<'_> {
         let (StepStatus::Succeeded { at }, round) = state.last_settled() else { return Ok(false) };
         let is_guard = self.guard.step.as_ref() == Some(source);
         let is_later_round = round > self.since.round;
-        let cause = if is_guard || is_later_round { self.cause(round)? } else { None };
+        let cause = if is_guard || is_later_round { cause(self.view, round)? } else { None };
         if cause.is_some_and(|cause| cause.corrects_output && cause.step == *source) {
             return Ok(true);
         }
@@ -229,7 +252,8 @@ impl GuardedStep<'_> {
             status => matches!(status, StepStatus::Succeeded { .. }),
         };
         let is_repeated = has_run && state.round > self.since.round && self.consumes_approval();
-        Ok(is_repeated && self.cause(state.round)?.is_some_and(|it| it.rewind_sha256.is_some()))
+        Ok(is_repeated
+            && cause(self.view, state.round)?.is_some_and(|it| it.rewind_sha256.is_some()))
     }
 
     /// Returns true if the step directly needs the approval, or can have side effects.
@@ -244,13 +268,14 @@ impl GuardedStep<'_> {
     fn guards(&self, other: &Definition) -> bool {
         other.guards.iter().any(|guard| guard.has_same_approvers(self.guard))
     }
+}
 
-    fn cause(&self, round: u32) -> Result<Option<&RoundFailure>, DecideError> {
-        Ok(match (round > 1).then(|| self.view.get(&Key::Failure(round))).transpose()?.flatten() {
-            Some(Record::Failure(cause)) => Some(cause),
-            _ => None,
-        })
-    }
+/// Returns why a round was opened.
+fn cause(view: &View, round: u32) -> Result<Option<&RoundFailure>, DecideError> {
+    Ok(match (round > 1).then(|| view.get(&Key::Failure(round))).transpose()?.flatten() {
+        Some(Record::Failure(cause)) => Some(cause),
+        _ => None,
+    })
 }
 
 /// Returns true if a handler step succeeded without a successful attempt.

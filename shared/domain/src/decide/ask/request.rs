@@ -115,6 +115,50 @@ pub(in crate::decide) fn request(
     Ok(Decision { changes, payloads })
 }
 
+/// Requests approval for a step that was already released.
+pub(in crate::decide) fn renew(
+    view: &View,
+    (definition, state): (&Definition, &StepState),
+    renewal: Renewal,
+    given: &DecisionContext,
+) -> Result<Vec<Change>, DecideError> {
+    let input = current_input(view, definition, state)?;
+    let stored = ResolvedAsk { with: state.resolved.then_some(&input), check: None, card: None };
+    Ok(request(view, (definition, state), Some(renewal), &stored, given)?.changes)
+}
+
+/// Extends a request to all guards of a step whose input an approver has modified.
+pub(super) fn with_all_guards(
+    view: &View,
+    (definition, state): (&Definition, &StepState),
+    (ask, input): (&AskState, &Value),
+) -> Result<AskState, DecideError> {
+    let mut ask = ask.clone();
+    if ask.modified_by.is_none() || !matches!(definition.plan.uses, Uses::Handler(_)) {
+        return Ok(ask);
+    }
+    let mut renewal = ask.renewal.clone().unwrap_or_else(|| Renewal {
+        reason: "another approver modified the input".to_owned(),
+        guards: definition
+            .plan
+            .ask()
+            .map(|own| approval::approvers(own, &[]))
+            .into_iter()
+            .collect(),
+        current: 0,
+    });
+    let mut missing = definition.guards.clone();
+    missing.retain(|guard| !renewal.guards.iter().any(|it| it.has_same_approvers(guard)));
+    if !missing.is_empty() {
+        renewal.guards.extend(missing);
+        ask.renewal = Some(renewal);
+        let card = card(view, definition, state)?;
+        ask.digest =
+            approval_digest(&question((definition, &ask), input, &card, ask.modified_by.as_ref()));
+    }
+    Ok(ask)
+}
+
 fn hold_reason(definition: &Definition) -> HoldReason {
     match definition.plan.uses {
         Uses::Input(_) => HoldReason::Input,
