@@ -26,8 +26,8 @@ use standfast_protocol::effects::{
     NotAppliedRequest, ReceiptRequest,
 };
 use standfast_protocol::limits::{
-    EFFECT_BYTES_MAX, REQUEST_BYTES_MAX, SEND_TIMEOUT_MS_DEFAULT, SEND_TIMEOUT_MS_MAX,
-    SEND_WINDOW_MS_DEFAULT, SEND_WINDOW_MS_MAX, WORDS_BYTES_MAX,
+    COMPLETE_BYTES_MAX, EFFECT_BYTES_MAX, REQUEST_BYTES_MAX, SEND_TIMEOUT_MS_DEFAULT,
+    SEND_TIMEOUT_MS_MAX, SEND_WINDOW_MS_DEFAULT, SEND_WINDOW_MS_MAX, WORDS_BYTES_MAX,
 };
 use standfast_protocol::paths;
 
@@ -90,7 +90,7 @@ pub(crate) async fn receipt(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<EndAttemptResponse>, ApiError> {
-    let request: ReceiptRequest = extract::json(&headers, body, EFFECT_BYTES_MAX).await?;
+    let request: ReceiptRequest = extract::json(&headers, body, COMPLETE_BYTES_MAX).await?;
     extract::check_depth(&request.receipt, "/receipt")?;
     let holder = (request.worker.as_str(), request.attempt, request.epoch);
     let (task, by) = speaker(&api, &caller, &place, holder).await?;

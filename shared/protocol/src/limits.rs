@@ -7,7 +7,7 @@ pub const REQUEST_BYTES_MAX: usize = 64 << 10;
 /// Bytes of a completion: an output of 16 MiB and the steps that it adds. Larger data belongs in
 /// an artifact.
 pub const COMPLETE_BYTES_MAX: usize = 18 << 20;
-/// Bytes of an intent or a receipt over HTTP: a request or an answer of the outside world.
+/// Bytes of an effect's intent over HTTP. A receipt may be as large as a completion.
 pub const EFFECT_BYTES_MAX: usize = 2 << 20;
 /// How long after its intent an effect may be sent unless its worker says otherwise, in
 /// milliseconds: enough for the intent's answer on a slow day, short enough that a repeat need

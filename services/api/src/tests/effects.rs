@@ -259,3 +259,13 @@ async fn what_an_intent_may_hold_is_limited() {
     let done = world.complete(&claim, json!({"status": "succeeded"})).await;
     assert_eq!(done.status, 200, "{}", done.json());
 }
+
+#[tokio::test]
+async fn a_receipt_can_hold_a_large_output() {
+    let world = TestApi::open().await;
+    world.submit(&patient()).await;
+    let (claim, output) = (world.claim().await, json!("x".repeat(EFFECT_BYTES_MAX + 1)));
+    intend(&world, &claim, "irreversible").await;
+    assert!(receipt(&world, &claim, output.clone()).await.status.is_success());
+    assert!(intend(&world, &claim, "irreversible").await.json()["receipt"] == output);
+}
