@@ -1,6 +1,6 @@
 //! Added steps are ordinary steps for rewinds, corrections and forks.
 
-use super::{Check, Oracle, last_outcome, next_round, source, with_adders};
+use super::{Check, Oracle, last_outcome, next_round, source, was_added, with_adders};
 use crate::guarantees::journal::{Event, Task, items, text};
 use crate::guarantees::plans::{RESTRICTED, stem};
 
@@ -22,11 +22,7 @@ impl Oracle<'_> {
             }
             for claim in task.all("claimed").filter(|claim| claim.moment > rewind.moment) {
                 if with_adders(task, &claim.step).skip(1).any(listed) {
-                    let mut since = task.between(rewind.moment, claim.moment);
-                    let holds = since.any(|event| {
-                        ["steps_added", "steps_repeated"].contains(&event.kind.as_str())
-                            && event.steps().any(|step| step == claim.step)
-                    });
+                    let holds = was_added(task, &claim.step, rewind.moment, claim.moment);
                     let check = Check::ReplacedStepDoesNotRun;
                     self.require(check, holds, task, claim.moment, &claim.step);
                 }

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{Check, Oracle};
+use super::{Check, Oracle, was_added};
 use crate::guarantees::journal::{Event, Run, Task, items, text};
 use crate::guarantees::plans::{ATTEMPT_COST, RESTRICTED};
 
@@ -200,8 +200,15 @@ impl Oracle<'_> {
             let corrected = [&call.body["input"], &call.body["output"]["value"]];
             let supplied = amended.map(|(_, input)| input).chain(corrected);
             for run in self.main_runs().filter(|run| run.handler == "pay") {
+                // Only the submitter's ceiling applies to steps that are added after the call.
+                let mut step = &run.step;
+                let is_added_later = self.journal.ancestry(run.task).any(|task| {
+                    let own = std::mem::replace(&mut step, &task.parent_step);
+                    was_added(task, own, call.began, run.claimed)
+                });
                 let holds = self.journal.root(run.task).fork_call != Some(number)
-                    && supplied.clone().all(|input| input["cents"] != run.input["cents"]);
+                    && (is_added_later
+                        || supplied.clone().all(|input| input["cents"] != run.input["cents"]));
                 self.require_of_run(Check::CeilingApplies, holds, run);
             }
         }

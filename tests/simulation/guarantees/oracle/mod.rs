@@ -160,6 +160,14 @@ fn with_adders<'a>(task: &'a Task, step: &'a str) -> impl Iterator<Item = &'a st
     std::iter::successors(Some(step), |step| task.adder(step))
 }
 
+/// Returns true if a step was added, or added again, between two moments.
+fn was_added(task: &Task, step: &str, from: u64, to: u64) -> bool {
+    task.between(from, to).any(|event| {
+        ["steps_added", "steps_repeated"].contains(&event.kind.as_str())
+            && event.steps().any(|added| added == step)
+    })
+}
+
 /// Returns the step from whose output a definition takes its amount.
 fn source(definition: &Value) -> Option<&str> {
     let with = &definition["with"];

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::{Check, Oracle, next_round, with_adders};
+use super::{Check, Oracle, next_round, was_added, with_adders};
 use crate::guarantees::journal::{Call, Event, Task, items, text};
 use crate::guarantees::plans::role;
 
@@ -20,7 +20,7 @@ impl Oracle<'_> {
                 };
                 match event.kind.as_str() {
                     "task_rewound" => {
-                        self.check_rewound_steps(task, event, &call.shown);
+                        self.check_rewound_steps(task, event, call);
                         self.check_rewound_effects(task, event, &call.shown);
                     }
                     "stop_requested" => self.check_stop(task, event, &call.shown),
@@ -33,7 +33,8 @@ impl Oracle<'_> {
         }
     }
 
-    fn check_rewound_steps(&self, task: &Task, rewind: &Event, preview: &Value) {
+    fn check_rewound_steps(&self, task: &Task, rewind: &Event, call: &Call) {
+        let preview = &call.shown;
         let (listed, withdrawn) = (names(&preview["steps"]), names(&preview["withdrawn"]));
         let after = task.between(rewind.moment, next_round(task, rewind.moment));
         let settled_again: BTreeSet<&str> =
@@ -45,7 +46,11 @@ impl Oracle<'_> {
             }
         }
         for step in settled_steps(task, rewind.moment) {
-            if !listed.contains(step) && !withdrawn.contains(step) && role(step) != "finally" {
+            // What a listed step adds after the preview is withdrawn too.
+            let is_withdrawn = withdrawn.contains(step)
+                || (was_added(task, step, call.began, rewind.moment)
+                    && with_adders(task, step).any(|adder| listed.contains(adder)));
+            if !listed.contains(step) && !is_withdrawn && role(step) != "finally" {
                 let holds = !settled_again.contains(step)
                     && !after.clone().any(|event| event.kind == "claimed" && event.step == step);
                 self.require(Check::RewindKeepsOtherSteps, holds, task, rewind.moment, step);
