@@ -139,12 +139,15 @@ struct Generator {
     number: usize,
     block: String,
     steps: usize,
+    /// Whether the approval step of the current block shows a step's output.
+    asks_about_output: bool,
     job: Job,
 }
 
 pub fn generate(random: SimulationRng, number: usize, shape: Shape, input: Value) -> Job {
     let (block, job) = ("b0".to_owned(), Job::default());
-    let mut generator = Generator { random, number, block, steps: 0, job };
+    let mut generator =
+        Generator { random, number, block, steps: 0, asks_about_output: false, job };
     let steps = match shape {
         Shape::Mixed => generator.mixed(),
         Shape::Wide => generator.wide(),
@@ -194,7 +197,7 @@ impl Generator {
         let blocks: Vec<Block> = STEP_TYPES.iter().flat_map(|kind| kind.drawn).copied().collect();
         let mut steps = Vec::new();
         for number in 0..self.random.between(1, 2) {
-            self.block = format!("b{number}");
+            (self.block, self.asks_about_output) = (format!("b{number}"), false);
             let mut at = Position::default();
             if let Some(last) = steps.last().filter(|_| self.random.chance(500)) {
                 at = at.after(last);
@@ -212,7 +215,11 @@ impl Generator {
             _ if at.depth == 2 => self.steps_of(block, at),
             0 | 1 => {
                 let mut adder = self.work("add", at);
-                let links = *self.random.pick(&[0, 0, 0, 1, 3]);
+                let mut links = *self.random.pick(&[0, 0, 0, 1, 3]);
+                // The end of a chain reads the task's input, so the approver must have seen that.
+                if self.asks_about_output {
+                    links = 0;
+                }
                 let mut inner = Position { needs: None, ..deeper.reading(&adder) };
                 if links > 0 {
                     inner.source = None;
@@ -382,6 +389,7 @@ impl Generator {
     fn ask(&mut self, at: &Position) -> Value {
         let mut with = self.approval();
         with["input"] = at.values();
+        self.asks_about_output = at.source.is_some();
         self.step("ask", "approval", with, at)
     }
 
