@@ -65,7 +65,12 @@ fn what_was_sent_is_known_by_its_key_and_undone_only_by_its_own_task() {
     assert_eq!((fork.header().confirmations, fork.status_name("mail")), (0, "ready"));
     assert_eq!(fork.claim(0, "mail", "w1"), Ok(true));
     let at = fork.attempt_of("mail");
-    assert_eq!(fork.intend(0, &at, MAIN_EFFECT, EffectClass::Irreversible), Ok(false), "as before");
+    assert_eq!(
+        fork.intend(0, &at, MAIN_EFFECT, EffectClass::Irreversible),
+        Ok(true),
+        "the receipt is reused"
+    );
+    assert!(fork.effect("mail", MAIN_EFFECT).is_some_and(|effect| effect.is_confirmed()));
     assert_eq!(fork.complete(0, at, done()), Ok(true));
     fork.settle(0);
     fork.work("end", done());

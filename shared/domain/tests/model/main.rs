@@ -145,27 +145,27 @@ fn a_failure_that_pauses_its_task_keeps_the_rules() {
 
 #[test]
 fn a_redo_keeps_the_rules() {
-    check(scenarios::redo_once(), 3464);
+    check(scenarios::redo_once(), 3468);
 }
 
 #[test]
 fn two_redos_of_one_draft_keep_the_rules() {
-    check(scenarios::redo_overlapping(), 12_943);
+    check(scenarios::redo_overlapping(), 13_383);
 }
 
 #[test]
 fn a_task_that_is_taken_back_keeps_the_rules() {
-    check(scenarios::rewound(), 231_700);
+    check(scenarios::rewound(), 219_283);
 }
 
 #[test]
 fn a_task_that_is_taken_back_and_stopped_stays_stopped() {
-    check(scenarios::rewound_stopped(), 132_746);
+    check(scenarios::rewound_stopped(), 133_393);
 }
 
 #[test]
 fn a_step_that_is_taken_back_while_a_task_ends_keeps_the_rules() {
-    check(scenarios::rewound_family(), 53_320);
+    check(scenarios::rewound_family(), 81_146);
 }
 
 #[test]
@@ -240,7 +240,7 @@ fn an_idempotent_effect_keeps_the_rules() {
 
 #[test]
 fn an_effect_whose_request_has_changed_is_sent_only_as_bidden() {
-    check(scenarios::changed(), 2482);
+    check(scenarios::changed(), 2510);
 }
 
 #[test]
