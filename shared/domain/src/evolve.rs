@@ -361,6 +361,8 @@ fn notify_each(
     view.require(dependents.iter().map(|dependent| Key::Step(dependent.step.clone())))?;
     let state = view.step(step)?;
     let (round, told_lists) = (state.round, state.notified_chunks);
+    let guards: Vec<_> =
+        state.added_guards.iter().rev().chain(&state.upstream_guards).cloned().collect();
     let skipped = matches!(
         state.status,
         StepStatus::Skipped { reason: SkipReason::Condition | SkipReason::Need, .. }
@@ -376,6 +378,7 @@ fn notify_each(
             continue;
         }
         decrement(&mut waiting.remaining);
+        waiting.add_upstream_guards(&guards);
         waiting.need_skipped |= skipped && !dependent.tolerant;
         if waiting.remaining == 0 {
             view.follow_ups.push_back(FollowUp::Release(dependent.step.clone()));

@@ -114,6 +114,8 @@ pub const RESULTS_FORMAT: u32 = 7;
 /// The format of approval guards, withdrawn steps, superseded effects and shared budgets. An older
 /// program would run steps without approval, repeat effects and exceed limits.
 pub const GUARDS_FORMAT: u32 = 8;
+/// The maximum number of guards that a step stores. The nearest ones are kept.
+pub const GUARDS_MAX: usize = 16;
 /// Dependents kept within a step's definition; more stand in chunks of this size, so that no
 /// commit over them grows beyond a batch.
 pub const DEPENDENTS_CHUNK: usize = 200;

@@ -309,3 +309,16 @@ async fn a_payment_that_replaces_an_undone_one_needs_approval() {
     assert_eq!(task.pay("pay2", 9000).await["do"], "send");
     task.assert_state("completed").await;
 }
+
+#[tokio::test]
+async fn an_added_approval_does_not_cover_a_later_step_in_a_fork() {
+    let wait =
+        json!({ "id": "wait", "uses": "input", "needs": ["think"], "with": { "says": "Go?" } });
+    let task = Scenario::start(json!([step("think", &[]), wait, pay("wait", "input.usd")])).await;
+    task.add("think", json!([ask(json!({}))])).await;
+    task.answer("ana", "ask", "approve").await;
+    task.answer("own", "wait", "skip").await;
+    task.run("pay", json!({})).await;
+    let fork = task.fork(json!({ "from": "wait", "input": { "usd": 9000 } })).await;
+    assert_asks_again(&fork, 9000).await;
+}

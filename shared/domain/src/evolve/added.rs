@@ -21,9 +21,9 @@ pub(super) fn steps_added(view: &mut View, steps: &[(StepId, u32)]) -> Result<()
         if let Some(original) = view.former_versions(step)?.pop().cloned() {
             define(view, &original)?;
         }
-        count_as_open(view, step)?;
         let state = StepState { after_stop, ..StepState::pending(*remaining) };
         view.put(Key::Step(step.clone()), Some(Record::Step(state)))?;
+        count_as_open(view, step)?;
         if *remaining == 0 {
             view.follow_ups.push_back(FollowUp::Release(step.clone()));
         }
@@ -38,6 +38,10 @@ fn define(view: &mut View, version: &StepVersion) -> Result<(), DecideError> {
 fn count_as_open(view: &mut View, step: &StepId) -> Result<(), DecideError> {
     superseded::children_replaced(view, step)?;
     let Some(waiter) = view.definition(step)?.waiter().cloned() else { return Ok(()) };
+    if let Some(by) = &view.definition(step)?.added_by {
+        let guards = view.step(by)?.upstream_guards.clone();
+        view.edit_step(step, |state| state.add_upstream_guards(&guards))?;
+    }
     let is_guard = view.definition(step)?.guards_waiter;
     view.edit_header(|header| header.has_added_guards |= is_guard)?;
     view.edit_step(&waiter, |state| {

@@ -84,7 +84,7 @@ fn match_items(lists: &[Vec<Value>], items: &[Value]) -> Vec<Option<EarlierChild
     };
     let mut matches = vec![None; items.len()];
     let mut seen: BTreeSet<String> = items.iter().map(digest_hex).collect();
-    let mut disappeared = VecDeque::new();
+    let mut disappeared = Vec::new();
     for list in lists {
         for (found, index) in matches.iter_mut().zip(same_items(list, items)) {
             *found = found.take().or_else(|| index.map(|index| child(list, index)));
@@ -92,7 +92,9 @@ fn match_items(lists: &[Vec<Value>], items: &[Value]) -> Vec<Option<EarlierChild
         let gone = (0..).zip(list).filter(|(_, item)| seen.insert(digest_hex(item)));
         disappeared.extend(gone.map(|(index, _)| child(list, index)));
     }
-    matches.into_iter().map(|found| found.or_else(|| disappeared.pop_front())).collect()
+    // Any of the new items may be the corrected one, so none is left without a match.
+    let mut disappeared = disappeared.into_iter().cycle();
+    matches.into_iter().map(|found| found.or_else(|| disappeared.next())).collect()
 }
 
 /// Returns the former index of each item. Equal items get distinct indexes.
@@ -109,6 +111,17 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn new_items_have_a_predecessor_only_if_an_item_has_disappeared() {
+        for (items, expected) in [
+            (["x", "a", "b"], [None, Some(0), Some(1)]),
+            (["x", "y", "a"], [Some(1), Some(1), Some(0)]),
+        ] {
+            let matches = match_items(&[vec![json!("a"), json!("b")]], &items.map(Value::from));
+            assert!(matches.into_iter().map(|it| it.map(|it| it.index)).eq(expected), "{items:?}");
+        }
+    }
 
     #[test]
     fn each_item_finds_the_place_that_it_had() {

@@ -168,7 +168,7 @@ impl Record {
                 is_new(&state.status)
                     || is_new(state.last_settled().0)
                     || state.awaits.len() + state.awaited_by.len() + state.allowed_repeats.len() > 0
-                    || !state.added_guards.is_empty()
+                    || state.added_guards.len() + state.upstream_guards.len() > 0
                     || state.renewed_in + state.inputs_given > 0
                     || state.ask.as_ref().is_some_and(|ask| ask.needs_guards_format())
             }

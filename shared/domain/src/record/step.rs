@@ -281,6 +281,9 @@ pub struct StepState {
     /// The added approval steps that guard its dependents.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub added_guards: Vec<StepId>,
+    /// The `added_guards` of the steps upstream, newest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub upstream_guards: Vec<StepId>,
     /// The steps that await this one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub awaited_by: Vec<StepId>,
@@ -332,6 +335,7 @@ impl StepState {
             has_inherited: false,
             result: 0,
             awaits: Vec::new(),
+            upstream_guards: Vec::new(),
             added_guards: Vec::new(),
             awaited_by: Vec::new(),
             allowed_repeats: Vec::new(),
@@ -381,6 +385,13 @@ impl StepState {
     pub fn children_round(&self) -> u32 {
         let rewound = self.children.as_ref().filter(|children| children.rewound.is_some());
         rewound.map_or(self.round, |children| children.round_before)
+    }
+
+    /// Records added approvals that guard this step.
+    pub(crate) fn add_upstream_guards(&mut self, guards: &[StepId]) {
+        self.upstream_guards.retain(|guard| !guards.contains(guard));
+        self.upstream_guards.splice(0..0, guards.iter().cloned());
+        self.upstream_guards.truncate(super::GUARDS_MAX);
     }
 
     /// Returns true if a rewind withdrew the step and it was not added again.

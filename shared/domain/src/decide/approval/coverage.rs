@@ -29,13 +29,13 @@ pub(in crate::decide) fn renewal(
     }
     let needs: BTreeSet<&StepId> =
         with_added_guards(view, view.needs_of(definition)?)?.into_iter().collect();
-    let upstream = definition.guards.iter().filter_map(|guard| guard.step.as_ref());
-    view.require_steps(needs.iter().copied().chain(reads.steps()).chain(upstream))?;
-    // A definition lists no approvals that were added later, and none at all before format 8.
+    let upstream = all_guards(view, definition, state)?;
+    view.require_steps(needs.iter().copied().chain(reads.steps()))?;
+    // Definitions from before format 8 list no guards, but their direct needs are known.
     let direct = needs.iter().filter_map(|need| view.definition(need).ok());
     let direct = direct.flat_map(|need| imposed_by(&need.plan));
     let (mut reason, mut guards) = (None, Vec::new());
-    for guard in distinct(direct.chain(definition.guards.iter().cloned())) {
+    for guard in distinct(direct.chain(upstream)) {
         let Some((since, is_granted)) = decision(view, &guard)? else { continue };
         let step =
             GuardedStep { view, definition, state, reads, needs: &needs, guard: &guard, since };
@@ -57,9 +57,8 @@ pub(in crate::decide) fn renewal_to_resend(
     (definition, state): (&Definition, &StepState),
     sent_at: Time,
 ) -> Result<Option<Renewal>, DecideError> {
-    view.require_steps(definition.guards.iter().filter_map(|guard| guard.step.as_ref()))?;
     let mut guards = Vec::new();
-    for guard in definition.guards.iter().filter(|_| state.ask.is_none()) {
+    for guard in all_guards(view, definition, state)?.iter().filter(|_| state.ask.is_none()) {
         if decision(view, guard)?.is_some_and(|(asked, granted)| !granted || asked.time <= sent_at)
         {
             guards.push(guard.clone());
@@ -76,11 +75,29 @@ pub(in crate::decide) fn renewal_after_undo(
     (definition, state): (&Definition, &StepState),
 ) -> Result<Option<Renewal>, DecideError> {
     let is_rerun = definition.added_by.is_some() && (definition.follows_rerun || state.round > 1);
-    if !is_rerun || definition.guards.is_empty() || view.header()?.undos == 0 {
+    let is_guarded = definition.guards.len() + state.upstream_guards.len() > 0;
+    if !is_rerun || !is_guarded || view.header()?.undos == 0 {
         return Ok(None);
     }
     let sent_at = undo::last_undone_at(view)?;
     sent_at.map_or(Ok(None), |sent_at| renewal_to_resend(view, (definition, state), sent_at))
+}
+
+/// Returns the guards in a step's definition and those added later, and requests their records.
+fn all_guards(
+    view: &View,
+    definition: &Definition,
+    state: &StepState,
+) -> Result<Vec<ApprovalGuard>, DecideError> {
+    let defined = definition.guards.iter().filter_map(|guard| guard.step.as_ref());
+    view.require_steps(defined.chain(&state.upstream_guards))?;
+    let mut added = Vec::new();
+    for guard in &state.upstream_guards {
+        if !view.step(guard)?.is_withdrawn() {
+            added.extend(imposed_by(&view.definition(guard)?.plan));
+        }
+    }
+    Ok(distinct(definition.guards.iter().cloned().chain(added)))
 }
 
 /// Returns true for steps that need approval. The others only wait.
@@ -219,6 +236,7 @@ impl GuardedStep<'_> {
         }
         let is_guarded = |step: &StepId| {
             self.view.definition(step).is_ok_and(|it| it.guards.contains(self.guard))
+                || self.was_added_before(step)
         };
         let is_literal = reads.is_empty() && !self.definition.added_by.iter().any(is_guarded);
         Ok(self.reads.input()
@@ -267,6 +285,13 @@ impl GuardedStep<'_> {
 
     fn guards(&self, other: &Definition) -> bool {
         other.guards.iter().any(|guard| guard.has_same_approvers(self.guard))
+            || self.was_added_before(&other.plan.id)
+    }
+
+    fn was_added_before(&self, other: &StepId) -> bool {
+        let guards =
+            |state: &StepState| self.guard.step.iter().any(|it| state.upstream_guards.contains(it));
+        self.view.step(other).is_ok_and(|state| guards(&state))
     }
 }
 

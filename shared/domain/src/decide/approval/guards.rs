@@ -4,10 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use crate::ids::{Principal, StepId};
 use crate::plan::{AskPlan, StepPlan, Uses, graph};
-use crate::record::{ApprovalGuard, Definition};
-
-/// The maximum number of guards that a definition stores. The nearest ones are kept.
-const GUARDS_MAX: usize = 16;
+use crate::record::{ApprovalGuard, Definition, GUARDS_MAX};
 
 /// Returns a guard with the approvers of a request. `default` applies if it names none.
 pub(in crate::decide) fn approvers(ask: &AskPlan, default: &[Principal]) -> ApprovalGuard {
