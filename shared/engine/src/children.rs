@@ -104,14 +104,15 @@ impl Engine {
         Ok(self.execute(task, command, Principal::system(), Vec::new()).await?.changed)
     }
 
-    /// Returns true if a rewind has replaced the child tasks since `own` was read.
+    /// Returns true if a rewind or retry may have replaced the child tasks since `own` was read.
     async fn is_replaced(
         &self,
         task: &TaskId,
         step: &StepId,
         own: &ChildrenStep,
     ) -> Result<bool, EngineError> {
-        Ok(self.read_children_step(task, step).await?.is_none_or(|now| now.round != own.round))
+        let now = self.read_children_step(task, step).await?;
+        Ok(now.is_none_or(|now| (now.round, now.children.join) != (own.round, own.children.join)))
     }
 
     async fn read_children_step(

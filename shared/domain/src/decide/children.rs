@@ -51,6 +51,9 @@ pub struct EndedChild {
 pub enum ChildrenCommand {
     /// So many exist by now.
     Start(u32),
+    /// Like `Start`, but ignored unless the list has every open child task that it would count.
+    /// A retry may have replaced some while the listed ones were being created.
+    Created(u32, Vec<ChildPosition>),
     /// Those that were not created are given up.
     Cut,
     /// The task is ending: those that are open are stopped, or what else its plan says.
@@ -75,6 +78,7 @@ pub(super) fn decide(
 ) -> Result<Decision, DecideError> {
     match command {
         ChildrenCommand::Start(through) => start(view, step, *through),
+        ChildrenCommand::Created(through, tasks) => created(view, step, *through, tasks),
         ChildrenCommand::InRound(round, command) => match view.step(step)?.children_round() {
             current if current == *round => decide(view, step, command, given),
             _ => Ok(Decision::unchanged()),
@@ -227,6 +231,24 @@ fn excess(
         return Ok(Some(format!("expected at least {needed} tasks for its quorum, found {count}")));
     }
     Ok(None)
+}
+
+fn created(
+    view: &View,
+    step: &StepId,
+    through: u32,
+    tasks: &[ChildPosition],
+) -> Result<Decision, DecideError> {
+    let Some(children) = children(view, step)? else { return Ok(Decision::unchanged()) };
+    for index in children.started..through.min(children.total) {
+        let (outcomes, place) = (view.child_outcomes(step, index)?, index % CHILDREN_CHUNK);
+        let current = (index, outcomes.start(place));
+        if outcomes.get(place).is_none() && !tasks.iter().any(|it| (it.index, it.start) == current)
+        {
+            return Ok(Decision::unchanged());
+        }
+    }
+    start(view, step, through)
 }
 
 /// Notes that more tasks exist.

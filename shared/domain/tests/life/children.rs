@@ -107,6 +107,23 @@ fn a_retry_opens_the_places_of_those_that_did_not_complete() {
 }
 
 #[test]
+fn a_late_creation_report_does_not_count_for_a_retried_child() {
+    let created = |starts: [u32; 2]| {
+        let position = |(index, start)| ended(&id("all"), index, start, COMPLETED).position;
+        ChildrenCommand::Created(2, (0..).zip(starts).map(position).collect())
+    };
+    let mut world = start_task(vec![tasks("all", 2, Join::All, OnChildFailure::Continue)]);
+    assert!(end(&mut world, 0, COMPLETED));
+    assert!(end(&mut world, 1, FAILED));
+    assert_eq!(world.answer(Some("all"), Answer::Retry), Ok(true));
+    world.sweep_all();
+    assert_eq!(world.tell(&id("all"), created([1, 1])), Ok(false));
+    assert!(world.children_of(&id("all")).needs_work());
+    assert_eq!(world.tell(&id("all"), created([1, 2])), Ok(true));
+    assert_eq!(world.children_of(&id("all")).started, 2);
+}
+
+#[test]
 fn a_skip_that_comes_before_the_join_stays() {
     let mut world = family(1, Join::All, OnChildFailure::Fail);
     assert!(end(&mut world, 0, COMPLETED));

@@ -67,8 +67,9 @@ impl Engine {
         if places.iter().any(|it| it.start > 1) && self.is_replaced(task, step, own).await? {
             return Ok(true);
         }
-        let places = places.into_iter().filter(|position| position.index < through);
-        let births = places.map(|position| {
+        let places: Vec<_> = places.into_iter().filter(|it| it.index < through).collect();
+        let command = own.fence(ChildrenCommand::Created(through, places.clone()));
+        let births = places.into_iter().map(|position| {
             let child = position.task(task);
             let submission = family.submission(position.clone());
             async move {
@@ -93,7 +94,7 @@ impl Engine {
         if self.command_tree(task, created).await?.changed {
             *cached = None;
         }
-        self.command_children(task, step, own.fence(ChildrenCommand::Start(through))).await
+        self.command_children(task, step, command).await
     }
 
     async fn read_family(
