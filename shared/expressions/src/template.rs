@@ -70,7 +70,7 @@ impl Template {
     ///
     /// # Errors
     ///
-    /// As [`Expression::evaluate`]; also over `null` inside a text.
+    /// Fails like [`Expression::evaluate`], or if `null` is interpolated into a string.
     pub fn evaluate(&self, context: &EvaluationContext) -> Result<Value, ExpressionError> {
         self.evaluate_within(context, &mut CostMeter::full(), &self.references.secrets)
     }

@@ -13,7 +13,8 @@ use crate::context::SchedulerContext;
 /// Tasks that are removed at the same time: each takes some round trips.
 const AT_ONCE: usize = 64;
 
-/// Removes all tasks below one that expired at `due`, the deepest first. Its header may be gone.
+/// Deletes the descendants of a task that expired at `due`, deepest first. The task's own header
+/// may already be deleted.
 pub(super) async fn remove_children(
     shared: &SchedulerContext,
     task: &TaskId,

@@ -13,7 +13,7 @@ pub enum FollowUp {
     Rewind,
     /// The next chunk of steps without needs must be released.
     OpenRoots,
-    /// A pause is over: set anew the timers that came due in it.
+    /// The task has resumed: reschedule the timers that expired while it was paused.
     ResumeTimers,
     /// No step is open: check completion.
     VerifyCompletion,
