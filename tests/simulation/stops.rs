@@ -200,7 +200,8 @@ pub fn compare(
         faults.push(format!("the plan names an item twice: {planned:#?}"));
     }
     let mut found = BTreeSet::new();
-    for settled in settlement.items.iter().filter(|settled| !settled.since_stop) {
+    // The recorded plan has only the task's own items.
+    for settled in settlement.items.iter().filter(|it| !it.since_stop && it.item.task.is_none()) {
         let subject = &settled.item.subject;
         if !found.insert(subject) {
             faults.push(format!("is settled twice: {subject:?}"));

@@ -120,13 +120,20 @@ impl TaskOracle<'_> {
         let mut faults = Vec::new();
         compare(planned, settlement, &drained(&self.events), &mut faults);
         faults.into_iter().for_each(|fault| self.fault(fault));
-        let landed: Vec<(StepId, String, u32)> = self.confirmed_at().into_keys().collect();
         for settled in &settlement.items {
-            self.settlement_matches_events(settled);
+            let events = match &settled.item.task {
+                Some(child) => self.world.history.lock().unwrap().events[child].clone(),
+                None => self.events.clone(),
+            };
+            self.settlement_matches_events(settled, &events);
             let StopSubject::Effect { step, name, generation } = &settled.item.subject else {
                 continue;
             };
-            let known = landed.contains(&(step.clone(), name.clone(), *generation));
+            let known = events.iter().any(|seen| {
+                matches!(&seen.event.change,
+                    Change::EffectConfirmed { step: s, name: n, generation: g, .. }
+                        if (s, n, g) == (step, name, generation))
+            });
             let stands = matches!(
                 settled.outcome,
                 ItemOutcome::Stays
@@ -145,9 +152,8 @@ impl TaskOracle<'_> {
 
     /// What the report says of an attempt, of a `finally` step, and of an effect that did not
     /// happen is what the log says.
-    fn settlement_matches_events(&mut self, settled: &SettledItem) {
-        let logged = self
-            .events
+    fn settlement_matches_events(&mut self, settled: &SettledItem, events: &[RecordedEvent]) {
+        let logged = events
             .iter()
             .rev()
             .find_map(|seen| item_outcome(&settled.item.subject, &seen.event.change));
