@@ -70,13 +70,12 @@ async fn ten_thousand_waits_are_all_notified() {
     let path = format!("/v1/tasks/{task}/result?wait_ms=");
     assert_eq!(world.get(&format!("{path}1")).await.json()["status"], "pending");
     let (path, claim) = (format!("{path}30000"), world.claim().await);
-    // On a busy machine a request can time out first, and is repeated as a client would.
-    let wait = async || loop {
-        let result = world.get(&path).await.json();
-        if result["status"] != "pending" {
-            return result;
-        }
-    };
+    // With the clock stopped, no timeout or periodic recheck can stand in for the notification.
+    // Tokio does not advance a paused clock while a blocking task runs.
+    let (_running, finished) = std::sync::mpsc::channel::<()>();
+    tokio::task::spawn_blocking(move || finished.recv());
+    tokio::time::pause();
+    let wait = async || world.get(&path).await.json();
     let waits = futures::future::join_all((0..10_000).map(|_| wait()));
     let complete = async {
         while world.api.result_waits.available_permits() > crate::RESULT_WAITS_MAX - 10_000 {
