@@ -3,7 +3,7 @@ import { defineConfig } from "vitest/config";
 const api = process.env.STANDFAST_URL ?? "http://127.0.0.1:8080";
 
 export default defineConfig({
-  // The api carries these files under these names: services/api/src/console.rs.
+  // The api carries these files under these names: services/api/src/routes/admin/console.rs.
   build: {
     modulePreload: false,
     cssCodeSplit: false,

@@ -3,12 +3,12 @@
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use standfast_domain::decide::Command;
-use standfast_domain::event::{Change, LateResult};
-use standfast_domain::hold::HoldReason;
 use standfast_domain::ids::{StepId, TaskId};
-use standfast_domain::outcome::FailureClass;
-use standfast_domain::record::{Key, Record, StepStatus, TaskState};
+use standfast_domain::rules::Command;
+use standfast_domain::state::event::{Change, LateResult};
+use standfast_domain::state::hold::HoldReason;
+use standfast_domain::state::outcome::FailureClass;
+use standfast_domain::state::record::{Key, Record, StepStatus, TaskState};
 use standfast_tests::embedded::TestInstallation;
 use standfast_tests::wait;
 

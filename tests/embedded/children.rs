@@ -1,10 +1,10 @@
 //! Tasks that steps of other tasks run.
 
 use serde_json::{Value, json};
-use standfast_domain::decide::Command;
 use standfast_domain::ids::{StepId, TaskId};
-use standfast_domain::lease::WAITING_MAX;
-use standfast_domain::record::{Header, Key, StepStatus, StopMode, TaskState};
+use standfast_domain::rules::Command;
+use standfast_domain::state::lease::WAITING_MAX;
+use standfast_domain::state::record::{Header, Key, StepStatus, StopMode, TaskState};
 use standfast_tests::embedded::TestInstallation;
 use standfast_tests::wait;
 
@@ -125,7 +125,7 @@ async fn an_answer_runs_only_those_again_that_did_not_complete() {
     std::fs::write(directory.path().join("mended"), "").unwrap();
     let answer = Command::Answer {
         step: Some(StepId::new("all").unwrap()),
-        answer: standfast_domain::hold::Answer::Retry,
+        answer: standfast_domain::state::hold::Answer::Retry,
         note: None,
         effect: None,
         receipt: None,

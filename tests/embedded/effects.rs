@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use serde_json::{Value, json};
-use standfast_domain::decide::Command;
-use standfast_domain::event::Change;
-use standfast_domain::hold::{Answer, HoldReason};
 use standfast_domain::ids::{StepId, TaskId};
-use standfast_domain::record::{
+use standfast_domain::rules::Command;
+use standfast_domain::state::event::Change;
+use standfast_domain::state::hold::{Answer, HoldReason};
+use standfast_domain::state::record::{
     Effect, EffectClass, EffectStatus, Key, MAIN_EFFECT, Payload, Record, StepStatus, TaskState,
 };
 use standfast_tests::embedded::TestInstallation;

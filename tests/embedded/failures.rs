@@ -1,10 +1,10 @@
 //! What follows failures, and how people answer.
 
 use serde_json::{Value, json};
-use standfast_domain::decide::Command;
-use standfast_domain::hold::{Answer, HoldReason};
 use standfast_domain::ids::StepId;
-use standfast_domain::record::{StepStatus, StopMode, TaskState};
+use standfast_domain::rules::Command;
+use standfast_domain::state::hold::{Answer, HoldReason};
+use standfast_domain::state::record::{StepStatus, StopMode, TaskState};
 use standfast_tests::embedded::TestInstallation;
 
 async fn world() -> (tempfile::TempDir, TestInstallation) {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use standfast_brokers::in_process::InProcessBroker;
-use standfast_domain::record::{SkipReason, StepStatus, TaskState};
+use standfast_domain::state::record::{SkipReason, StepStatus, TaskState};
 use standfast_stores::redb::RedbStore;
 use standfast_tests::embedded::TestInstallation;
 
@@ -151,7 +151,9 @@ async fn an_outcome_adds_steps_and_what_needs_it_waits_for_them() {
         .await
         .iter()
         .filter_map(|event| match &event.change {
-            standfast_domain::event::Change::StepSucceeded { step, .. } => Some(step.to_string()),
+            standfast_domain::state::event::Change::StepSucceeded { step, .. } => {
+                Some(step.to_string())
+            }
             _ => None,
         })
         .collect();

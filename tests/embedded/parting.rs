@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use serde_json::{Value, json};
-use standfast_domain::decide::Command;
 use standfast_domain::ids::TaskId;
-use standfast_domain::record::{StopMode, TaskState};
+use standfast_domain::rules::Command;
+use standfast_domain::state::record::{StopMode, TaskState};
 use standfast_tests::embedded::TestInstallation;
 use standfast_tests::wait;
 

@@ -1,10 +1,10 @@
 //! Tasks that ask for more than one commit of a store holds: it is cut, and the task goes on.
 
 use serde_json::{Value, json};
-use standfast_domain::decide::Command;
 use standfast_domain::ids::TaskId;
-use standfast_domain::record::{StepStatus, StopMode, TaskState};
-use standfast_engine::stopping::{PlannedStop, PlannedStopResult};
+use standfast_domain::rules::Command;
+use standfast_domain::state::record::{StepStatus, StopMode, TaskState};
+use standfast_engine::commands::stopping::{PlannedStop, PlannedStopResult};
 use standfast_tests::embedded::TestInstallation;
 use standfast_tests::wait;
 

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use standfast_brokers::in_process::InProcessBroker;
-use standfast_domain::decide::Command;
-use standfast_domain::event::Change;
-use standfast_domain::hold::{Answer, HoldReason};
 use standfast_domain::ids::{StepId, TaskId};
-use standfast_domain::record::{StepStatus, StopMode, TaskState};
+use standfast_domain::rules::Command;
+use standfast_domain::state::event::Change;
+use standfast_domain::state::hold::{Answer, HoldReason};
+use standfast_domain::state::record::{StepStatus, StopMode, TaskState};
 use standfast_engine::ports::Store;
 use standfast_stores::redb::RedbStore;
 use standfast_tests::embedded::TestInstallation;

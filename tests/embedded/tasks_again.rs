@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use serde_json::{Value, json};
-use standfast_domain::decide::{Command, RewindRequest, RewindTarget};
 use standfast_domain::error::CommandRejection;
-use standfast_domain::hold::Answer;
 use standfast_domain::ids::{Principal, StepId, TaskId};
-use standfast_domain::record::TaskState;
+use standfast_domain::rules::{Command, RewindRequest, RewindTarget};
+use standfast_domain::state::hold::Answer;
+use standfast_domain::state::record::TaskState;
 use standfast_engine::EngineError;
 use standfast_tests::embedded::TestInstallation;
 

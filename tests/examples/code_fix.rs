@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use standfast_domain::event::Change;
-use standfast_domain::record::TaskState;
+use standfast_domain::state::event::Change;
+use standfast_domain::state::record::TaskState;
 
 use crate::support;
 

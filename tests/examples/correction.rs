@@ -2,10 +2,10 @@
 //! sent twice.
 
 use serde_json::json;
-use standfast_domain::decide::{Command, RewindRequest, RewindTarget};
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{Principal, StepId};
-use standfast_domain::record::{Payload, TaskState};
+use standfast_domain::rules::{Command, RewindRequest, RewindTarget};
+use standfast_domain::state::record::{Payload, TaskState};
 use standfast_engine::EngineError;
 
 use crate::support;

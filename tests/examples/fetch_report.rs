@@ -6,8 +6,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::{Child, Command, Stdio};
 
 use serde_json::json;
-use standfast_domain::event::Change;
-use standfast_domain::record::TaskState;
+use standfast_domain::state::event::Change;
+use standfast_domain::state::record::TaskState;
 
 use crate::support;
 

@@ -5,7 +5,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use standfast_domain::ids::Principal;
-use standfast_engine::submission::{RETENTION_DEFAULT, SubmissionInput, prepare_submission};
+use standfast_engine::commands::submission::{
+    RETENTION_DEFAULT, SubmissionInput, prepare_submission,
+};
 use standfast_tests::embedded::TestInstallation;
 
 use crate::support;

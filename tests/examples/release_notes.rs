@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
-use standfast_domain::record::TaskState;
+use standfast_domain::state::record::TaskState;
 use standfast_tests::embedded::TestInstallation;
 
 use crate::support;

@@ -1,7 +1,7 @@
 //! `research`: a task for each competitor, one of which fails, and a report all the same.
 
 use standfast_domain::ids::StepId;
-use standfast_domain::record::TaskState;
+use standfast_domain::state::record::TaskState;
 
 use crate::support;
 

@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command as Process, Output};
 
 use serde_json::Value;
-use standfast_domain::decide::{AskAnswer, Command, Verdict};
 use standfast_domain::ids::{StepId, TaskId};
-use standfast_domain::permissions::Groups;
-use standfast_domain::record::{Header, Key, Record, TaskState};
+use standfast_domain::rules::permissions::Groups;
+use standfast_domain::rules::{AskAnswer, Command, Verdict};
+use standfast_domain::state::record::{Header, Key, Record, TaskState};
 use standfast_tests::embedded::TestInstallation;
 use standfast_tests::wait;
 

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use standfast_brokers::in_process::InProcessBroker;
 use standfast_domain::commit::Commit;
 use standfast_domain::ids::{Queue, StepId};
-use standfast_domain::record::{Key, Record, StepStatus};
+use standfast_domain::state::record::{Key, Record, StepStatus};
 use standfast_engine::ports::{Broker, StoreError};
 use standfast_stores::redb::RedbStore;
 use standfast_tests::binary::TestRng;

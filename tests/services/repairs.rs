@@ -8,15 +8,15 @@ use serde_json::{Value, json};
 use standfast_brokers::in_process::InProcessBroker;
 use standfast_domain::amounts::Amounts;
 use standfast_domain::commit::{IndexChange, IndexScope, Scope};
-use standfast_domain::decide::Command;
-use standfast_domain::hold::HoldReason;
 use standfast_domain::ids::{Principal, StepId, TaskId, WorkerId};
-use standfast_domain::record::{Key, Record, StepStatus, StopMode, TaskState};
+use standfast_domain::rules::Command;
+use standfast_domain::state::hold::HoldReason;
+use standfast_domain::state::record::{Key, Record, StepStatus, StopMode, TaskState};
 use standfast_domain::time::Span;
-use standfast_engine::claims::{OutcomeReport, StepClaimRequest};
+use standfast_engine::commands::repair::{RepairRequest, TaskRepair, repair};
+use standfast_engine::dispatch::claims::{OutcomeReport, StepClaimRequest};
 use standfast_engine::ports::{IndexRange, Store};
-use standfast_engine::repair::{RepairRequest, TaskRepair, repair};
-use standfast_engine::verify::{TaskFault, verify};
+use standfast_engine::queries::verify::{TaskFault, verify};
 use standfast_stores::redb::RedbStore;
 use standfast_stores::redis::{RedisOptions, RedisStore};
 use standfast_tests::embedded::TestInstallation;
@@ -175,7 +175,8 @@ impl DamagedInstallation {
         let state = self.world.step(task, step).await.unwrap();
         let epoch = self.world.gate(task).await.epoch;
         let step = StepId::new(step).unwrap();
-        let at = standfast_domain::view::Attempt { step, attempt: state.attempt, epoch, worker };
+        let at =
+            standfast_domain::state::view::Attempt { step, attempt: state.attempt, epoch, worker };
         let outcome = OutcomeReport::Succeeded {
             result: None,
             output: json!({ "n": 1 }),

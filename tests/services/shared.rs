@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use standfast_domain::ids::{Queue, TaskId};
-use standfast_domain::record::TaskState;
+use standfast_domain::state::record::TaskState;
 use standfast_engine::ports::Broker;
 use standfast_tests::embedded::TestInstallation;
 use standfast_tests::namespace::TestNamespace;

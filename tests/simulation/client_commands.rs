@@ -1,11 +1,11 @@
 //! What clients ask of a task: to stop it in all ways, to stop one attempt, to pause it and let it
 //! go on, to take a signal, to go back.
 
-use standfast_domain::decide::Command;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{Principal, StepId, TaskId};
-use standfast_domain::record::{Key, Record, StopMode};
-use standfast_engine::stopping::{PlannedStop, PlannedStopResult, StopPlanSnapshot};
+use standfast_domain::rules::Command;
+use standfast_domain::state::record::{Key, Record, StopMode};
+use standfast_engine::commands::stopping::{PlannedStop, PlannedStopResult, StopPlanSnapshot};
 use standfast_engine::{Engine, EngineError};
 
 use crate::clients::{call_until_answered, describe_answer, execute};

@@ -6,14 +6,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
-use standfast_domain::decide::{AskAnswer, Command, Submission, Verdict};
 use standfast_domain::error::CommandRejection;
-use standfast_domain::hold::{Answer, HeldEffect, Hold, HoldReason};
 use standfast_domain::ids::{Principal, StepId, TaskId};
-use standfast_domain::permissions::Groups;
-use standfast_domain::record::{Key, Payload, Record, StepStatus, effect_key};
+use standfast_domain::rules::permissions::Groups;
+use standfast_domain::rules::{AskAnswer, Command, Submission, Verdict};
+use standfast_domain::state::hold::{Answer, HeldEffect, Hold, HoldReason};
+use standfast_domain::state::record::{Key, Payload, Record, StepStatus, effect_key};
 use standfast_domain::time::Time;
-use standfast_engine::submission::{RETENTION_DEFAULT, SubmissionInput, prepare_submission};
+use standfast_engine::commands::submission::{
+    RETENTION_DEFAULT, SubmissionInput, prepare_submission,
+};
 use standfast_engine::{Engine, EngineError, ExecutionResult};
 use tokio::time::timeout;
 

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use standfast_domain::decide::EffectReporter;
 use standfast_domain::ids::{Principal, StepId, TaskId, WorkerId};
-use standfast_domain::record::{EffectClass, Key, MAIN_EFFECT, NotAppliedReason, Record};
+use standfast_domain::rules::EffectReporter;
+use standfast_domain::state::record::{EffectClass, Key, MAIN_EFFECT, NotAppliedReason, Record};
+use standfast_domain::state::view::Attempt;
 use standfast_domain::time::Span;
-use standfast_domain::view::Attempt;
 use standfast_engine::EngineError;
-use standfast_engine::claims::{ClaimRenewal, ClaimService, ProgressUpdate};
+use standfast_engine::dispatch::claims::{ClaimRenewal, ClaimService, ProgressUpdate};
 use standfast_engine::effects::{EffectInstruction, EffectIntentRequest, SEND_WINDOW};
 use standfast_worker::handlers::{
     HandlerEffect, HandlerFailure, HandlerFailureClass, HandlerJob, HandlerReport, HandlerSuccess,

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use standfast_domain::record::EffectClass;
+use standfast_domain::state::record::EffectClass;
 
 use crate::process::SimulatedProcess;
 use crate::random::SimulationRng;

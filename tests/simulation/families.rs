@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 use standfast_domain::commit::Scope;
-use standfast_domain::event::Change;
 use standfast_domain::ids::TaskId;
-use standfast_domain::invariants::Records;
-use standfast_domain::record::{Header, Key, Record, StepGroup};
+use standfast_domain::state::event::Change;
+use standfast_domain::state::invariants::Records;
+use standfast_domain::state::record::{Header, Key, Record, StepGroup};
 use standfast_engine::Engine;
-use standfast_engine::verify::verify;
+use standfast_engine::queries::verify::verify;
 
 use crate::handlers::{SCRIPTED_HANDLER, ScriptedAction, ScriptedOutcome};
 use crate::plans::{effects, generate_actions};

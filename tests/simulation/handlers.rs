@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use standfast_domain::amounts::{Amounts, USD};
 use standfast_domain::ids::{StepId, TaskId};
-use standfast_domain::outcome::Artifact;
-use standfast_domain::record::EffectClass;
+use standfast_domain::state::outcome::Artifact;
+use standfast_domain::state::record::EffectClass;
 use standfast_engine::blobs::BlobStore;
-use standfast_engine::claims::ClaimService;
+use standfast_engine::dispatch::claims::ClaimService;
 use standfast_worker::handlers::{
     Handler, HandlerFailure, HandlerFailureClass, HandlerJob, HandlerReport, HandlerSuccess,
     InputFault, LogSource, SendOutcome,

@@ -15,11 +15,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde_json::Value;
-use standfast_domain::event::Change;
 use standfast_domain::ids::{StepId, TaskId};
-use standfast_domain::invariants::Records;
-use standfast_domain::record::TaskOutcome;
-use standfast_domain::record::{Key, Payload, Phase, Record};
+use standfast_domain::state::event::Change;
+use standfast_domain::state::invariants::Records;
+use standfast_domain::state::record::TaskOutcome;
+use standfast_domain::state::record::{Key, Payload, Phase, Record};
 
 use crate::external_system::{EffectCheckRecord, ExternalSystem, ReceivedRequest};
 use crate::handlers::HandlerStart;

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use standfast_domain::lease::Lease;
 use standfast_domain::plan::read::read_lease;
-use standfast_domain::record::StopMode;
+use standfast_domain::state::lease::Lease;
+use standfast_domain::state::record::StopMode;
 
 use crate::families::family_plan;
 use crate::handlers::{SCRIPTED_HANDLER, ScriptedAction, ScriptedOutcome};

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use standfast_domain::commit::{IndexScope, Scope};
 use standfast_domain::ids::{StepId, TaskId};
-use standfast_domain::index;
-use standfast_domain::invariants::{self, Records};
-use standfast_domain::record::{Header, Key, Record};
+use standfast_domain::state::index;
+use standfast_domain::state::invariants::{self, Records};
+use standfast_domain::state::record::{Header, Key, Record};
 use standfast_tests::memory_store::MemoryStoreContents;
 
 /// Reads a field's name.
@@ -125,7 +125,7 @@ pub fn index_faults(
 pub fn has_only_ended_tasks(contents: &MemoryStoreContents) -> bool {
     let kind = |member: &String| index::TimerEntry::parse(member).map(|entry| entry.kind);
     let removal =
-        |member: &String| matches!(kind(member), Some(standfast_domain::decide::TimerKind::Remove));
+        |member: &String| matches!(kind(member), Some(standfast_domain::rules::TimerKind::Remove));
     contents
         .indexes
         .iter()

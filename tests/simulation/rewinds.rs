@@ -1,11 +1,11 @@
 //! Takes tasks back at any moment, and undoes some of what has happened.
 
-use standfast_domain::decide::{
-    Command, RewindRequest, RewindTarget, TasksSelection, UndoSelection,
-};
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{StepId, TaskId};
-use standfast_domain::rewind_plan::{RewindPlan, TasksChoice};
+use standfast_domain::queries::rewind_plan::{RewindPlan, TasksChoice};
+use standfast_domain::rules::{
+    Command, RewindRequest, RewindTarget, TasksSelection, UndoSelection,
+};
 
 use crate::clients::{call_until_answered, execute};
 use crate::state::Simulation;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use standfast_domain::commit::{IndexScope, Scope};
 use standfast_domain::ids::TaskId;
-use standfast_domain::invariants::Records;
-use standfast_engine::verify::verify;
+use standfast_domain::state::invariants::Records;
+use standfast_engine::queries::verify::verify;
 use standfast_tests::memory_store::MemoryStoreContents;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;

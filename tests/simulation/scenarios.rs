@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use standfast_domain::commit::Commit;
-use standfast_domain::event::Change;
 use standfast_domain::ids::TaskId;
-use standfast_domain::record::StopMode;
+use standfast_domain::state::event::Change;
+use standfast_domain::state::record::StopMode;
 
 use crate::client_commands::issue;
 use crate::clients;

@@ -1,11 +1,11 @@
 //! Signals at any moment around the hold that waits for one, its deadline and the task's end.
 
 use serde_json::{Value, json};
-use standfast_domain::hold::SignalName;
 use standfast_domain::ids::TaskId;
-use standfast_domain::permissions::Identity;
+use standfast_domain::rules::permissions::Identity;
+use standfast_domain::state::hold::SignalName;
 use standfast_engine::Engine;
-use standfast_engine::signals::{NewSignal, SignalResult};
+use standfast_engine::commands::signals::{NewSignal, SignalResult};
 
 use crate::clients::call_until_answered;
 use crate::random::SimulationRng;

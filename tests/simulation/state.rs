@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use standfast_brokers::in_process::InProcessBroker;
 use standfast_domain::commit::{Commit, Scope};
-use standfast_domain::event::{Change, Event, decode_event};
-use standfast_domain::hold::Answer;
 use standfast_domain::ids::{StepId, TaskId};
-use standfast_domain::record::{EffectStatus, Key, Record};
+use standfast_domain::state::event::{Change, Event, decode_event};
+use standfast_domain::state::hold::Answer;
+use standfast_domain::state::record::{EffectStatus, Key, Record};
 use standfast_domain::time::{Span, Time};
 use standfast_engine::Engine;
 use standfast_engine::blobs::BlobStore;
-use standfast_engine::claims::CLAIM_DURATION;
+use standfast_engine::dispatch::claims::CLAIM_DURATION;
 use standfast_tests::memory_store::{AppliedCommit, MemoryStore, MemoryStoreContents};
 use tokio_util::sync::CancellationToken;
 

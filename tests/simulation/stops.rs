@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use standfast_domain::commit::{Commit, Scope};
 use standfast_domain::error::{CommandRejection, DecideError};
-use standfast_domain::event::{Change, Event, decode_event};
-use standfast_domain::evolve::evolve;
 use standfast_domain::ids::{StepId, TaskId};
-use standfast_domain::invariants::Records;
-use standfast_domain::record::{Key, Record, StopMode};
-use standfast_domain::stop_plan::{
+use standfast_domain::queries::stop_plan::{
     self, ItemOutcome, ItemState, PlanItem, PlannedAction, SettledItem, Settlement, StopSubject,
 };
-use standfast_domain::view::View;
+use standfast_domain::state::event::{Change, Event, decode_event};
+use standfast_domain::state::evolve::evolve;
+use standfast_domain::state::invariants::Records;
+use standfast_domain::state::record::{Key, Record, StopMode};
+use standfast_domain::state::view::View;
 
 use crate::records::{header, key_of, records};
 use crate::state::{RecordedEvent, Simulation};

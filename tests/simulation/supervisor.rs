@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use standfast_brokers::in_process::InProcessBroker;
 use standfast_domain::ids::{Queue, WorkerId};
-use standfast_engine::claims::ClaimService;
-use standfast_engine::registry::WorkerRegistry;
+use standfast_engine::dispatch::claims::ClaimService;
+use standfast_engine::dispatch::registry::WorkerRegistry;
 use standfast_engine::{Engine, EngineError};
 use standfast_scheduler::{Scheduler, end_all_claims, forget_schedulers, publish_ready};
 use standfast_worker::handlers::Handler;

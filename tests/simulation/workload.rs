@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use standfast_domain::commit::Commit;
 use standfast_domain::ids::TaskId;
-use standfast_engine::claims::ClaimService;
+use standfast_engine::dispatch::claims::ClaimService;
 use standfast_worker::BuiltinHandlers;
 
 use crate::process::SimulatedProcess;

@@ -9,19 +9,21 @@ use std::time::Duration;
 use serde_json::Value;
 use standfast_brokers::in_process::InProcessBroker;
 use standfast_domain::commit::{IndexScope, Scope};
-use standfast_domain::decide::Submission;
-use standfast_domain::event::{Event, decode_event};
 use standfast_domain::ids::{Principal, Queue, StepId, TaskId, WorkerId};
 use standfast_domain::plan::Fault;
-use standfast_domain::record::{Gate, Header, Key, Payload, Record, StepState, TaskState};
+use standfast_domain::rules::Submission;
+use standfast_domain::state::event::{Event, decode_event};
+use standfast_domain::state::record::{Gate, Header, Key, Payload, Record, StepState, TaskState};
 use standfast_domain::time::Span;
 use standfast_engine::blobs::BlobStore;
-use standfast_engine::claims::{CLAIM_DURATION, ClaimService};
+use standfast_engine::commands::submission::{
+    RETENTION_DEFAULT, SubmissionInput, prepare_submission,
+};
+use standfast_engine::dispatch::claims::{CLAIM_DURATION, ClaimService};
+use standfast_engine::dispatch::registry::WorkerRegistry;
 use standfast_engine::installation::Installation;
 use standfast_engine::ports::{Broker, Store};
-use standfast_engine::registry::WorkerRegistry;
-use standfast_engine::submission::{RETENTION_DEFAULT, SubmissionInput, prepare_submission};
-use standfast_engine::time::{SystemClock, SystemRandom};
+use standfast_engine::runtime::time::{SystemClock, SystemRandom};
 use standfast_engine::{Engine, EngineError};
 use standfast_scheduler::{Scheduler, SchedulerSettings};
 use standfast_stores::redb::RedbStore;
@@ -240,7 +242,7 @@ impl TestInstallation {
     /// Waits for the end and checks that the log gives the records.
     pub async fn wait_verified(&self, task: &TaskId, state: TaskState) -> Header {
         let header = self.wait_for_state(task, &[state]).await;
-        let verified = standfast_engine::verify::verify(&self.engine, task).await.unwrap();
+        let verified = standfast_engine::queries::verify::verify(&self.engine, task).await.unwrap();
         assert_eq!(verified.faults, []);
         header
     }
@@ -249,7 +251,7 @@ impl TestInstallation {
     pub async fn execute(
         &self,
         task: &TaskId,
-        command: standfast_domain::decide::Command,
+        command: standfast_domain::rules::Command,
     ) -> Result<bool, EngineError> {
         let done = self.engine.execute(task, command, Principal::local(), vec![]).await?;
         Ok(done.changed)

@@ -2,69 +2,12 @@
 //! shows records as the protocol's types.
 //!
 //! No rule about tasks lives here: what may change is decided by the engine's domain, and what
-//! is shown follows from stored records alone (`present`, which is pure). Nothing is kept
+//! is shown follows from stored records alone (`views`, which is pure). Nothing is kept
 //! between requests but caches of seconds, so any number of processes serve side by side.
 
-pub mod admin;
-mod amend;
-pub mod auth;
-
-mod answers;
-mod artifacts;
-mod attempts;
-mod batches;
-mod bulk;
-mod bulk_rewinds;
-mod bulk_stops;
-mod change_listener;
-mod checkpoints;
-mod children;
-mod claims;
-mod connection;
-mod console;
-mod control;
-mod cookies;
-mod cursor;
-mod effects;
-mod events;
-mod explain;
-mod extract;
-mod fence;
-mod forks;
-mod guard;
-mod hand_over;
-mod held_tasks;
-mod leases;
-mod list;
-mod logs;
-mod openapi;
-mod outcomes;
-mod polls;
-mod present;
-mod problems;
-mod questions;
-mod queues;
-mod repairs;
-mod reports;
-mod results;
-mod rewind;
-mod rewind_request;
+mod middleware;
 mod routes;
-mod session;
-mod signals;
-mod steps;
-mod stops;
-mod taking;
-mod task_effects;
-mod task_filter;
-mod task_records;
-mod task_summary;
-mod tasks;
-mod text;
-mod undone_effects;
-mod uploads;
-mod webhooks;
-mod workers;
+mod views;
 
 #[cfg(test)]
 mod tests;
@@ -78,20 +21,22 @@ use axum::serve::ListenerExt;
 use standfast_domain::ids::WorkerId;
 use standfast_domain::time::Span;
 use standfast_engine::blobs::BlobStore;
-use standfast_engine::claims::ClaimService;
+use standfast_engine::commands::submission::HandlerCatalog;
 use standfast_engine::dispatch::Dispatcher;
-use standfast_engine::registry::{WorkerInfo, WorkerRegistry};
-use standfast_engine::submission::HandlerCatalog;
-use standfast_engine::tokens::TokenService;
+use standfast_engine::dispatch::claims::ClaimService;
+use standfast_engine::dispatch::registry::{WorkerInfo, WorkerRegistry};
+use standfast_engine::installation::tokens::TokenService;
 use standfast_engine::{Engine, EngineError};
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, broadcast};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::admin::AdminEndpoints;
-use crate::auth::AuthMode;
+use crate::middleware::auth::AuthMode;
+use crate::routes::admin::health::AdminEndpoints;
 
+pub use crate::middleware::auth;
+pub use crate::routes::admin::health as admin;
 pub use crate::routes::document;
 
 /// Requests that may wait at once (streams and long polls): each costs a look at the store a
@@ -175,7 +120,7 @@ impl Api {
             dependencies: Arc::new(parts),
             shutdown,
             waits: Arc::new(Semaphore::new(WAITS_MAX)),
-            control_waits: Arc::new(Semaphore::new(control::WAITING_MAX)),
+            control_waits: Arc::new(Semaphore::new(routes::workers::control::WAITING_MAX)),
             result_waits: Arc::new(Semaphore::new(RESULT_WAITS_MAX)),
             dispatcher: Arc::new(dispatcher),
             connections: TaskTracker::new(),

@@ -9,16 +9,18 @@ use async_trait::async_trait;
 use serde_json::Value;
 use standfast_domain::ids::{Principal, Queue, TaskId, WorkerId};
 use standfast_domain::plan::Fault;
-use standfast_domain::record::{Key, Record, TaskState};
+use standfast_domain::state::record::{Key, Record, TaskState};
 use standfast_domain::time::Time;
 use standfast_engine::Engine;
 use standfast_engine::blobs::BlobStore;
-use standfast_engine::claims::{CLAIM_DURATION, ClaimService};
+use standfast_engine::commands::submission::{
+    RETENTION_DEFAULT, SubmissionInput, prepare_submission,
+};
+use standfast_engine::dispatch::claims::{CLAIM_DURATION, ClaimService};
+use standfast_engine::dispatch::registry::WorkerRegistry;
 use standfast_engine::installation::Installation;
 use standfast_engine::ports::{Broker, RandomSource, Store};
-use standfast_engine::registry::WorkerRegistry;
-use standfast_engine::submission::{RETENTION_DEFAULT, SubmissionInput, prepare_submission};
-use standfast_engine::time::{SystemClock, SystemRandom};
+use standfast_engine::runtime::time::{SystemClock, SystemRandom};
 use standfast_scheduler::Scheduler;
 use standfast_worker::handlers::Handler;
 use standfast_worker::{

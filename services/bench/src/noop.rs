@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use serde_json::Value;
-use standfast_domain::record::EffectClass;
+use standfast_domain::state::record::EffectClass;
 use standfast_worker::handlers::{Handler, HandlerJob, HandlerReport, HandlerSuccess, InputFault};
 
 /// Succeeds at once.

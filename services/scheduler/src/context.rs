@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use standfast_domain::ids::{Partition, WorkerId};
 use standfast_domain::time::Span;
 use standfast_engine::blobs::BlobStore;
-use standfast_engine::labeled_counter::LabeledCounter;
-use standfast_engine::registry::WorkerRegistry;
+use standfast_engine::dispatch::registry::WorkerRegistry;
+use standfast_engine::runtime::labeled_counter::LabeledCounter;
 use standfast_engine::{Engine, EngineError};
 
 use crate::intake::IntakeGauges;
@@ -38,7 +38,7 @@ impl SchedulerSettings {
     pub fn new(id: WorkerId) -> Self {
         Self {
             id,
-            claim_length: standfast_engine::claims::CLAIM_DURATION,
+            claim_length: standfast_engine::dispatch::claims::CLAIM_DURATION,
             timers_every: Duration::from_millis(200),
             sweeps_every: Duration::from_secs(5),
             artifacts: None,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use standfast_domain::commit::Scope;
 use standfast_domain::ids::{Partition, WorkerId};
 use standfast_domain::time::Span;
-use standfast_engine::schedulers::{change, entries, entry, parse};
+use standfast_engine::installation::schedulers::{change, entries, entry, parse};
 use standfast_engine::{Engine, EngineError};
 
 /// How long a scheduler counts as living after it last said so: so much later, at most, timers

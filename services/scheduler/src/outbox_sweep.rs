@@ -3,10 +3,10 @@
 
 use std::sync::atomic::Ordering;
 
-use standfast_domain::index::{OUTBOX, time_key};
+use standfast_domain::state::index::{OUTBOX, time_key};
 use standfast_domain::time::Time;
 use standfast_engine::EngineError;
-use standfast_engine::outbox::RESEND_AFTER;
+use standfast_engine::runtime::outbox::RESEND_AFTER;
 
 use crate::context::{PeriodicTask, SchedulerContext};
 use crate::index_scan;

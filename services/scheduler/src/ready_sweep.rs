@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use standfast_domain::commit::stage::Wake;
 use standfast_domain::commit::{IndexChange, IndexScope, Scope};
 use standfast_domain::ids::{Partition, Queue};
-use standfast_domain::index::{entries, parse_ready_member, ready_index, time_key};
-use standfast_domain::record::{Gate, Key, Record, StepStatus};
-use standfast_domain::stage::Wake;
+use standfast_domain::state::index::{entries, parse_ready_member, ready_index, time_key};
+use standfast_domain::state::record::{Gate, Key, Record, StepStatus};
 use standfast_domain::time::{Span, Time};
 use standfast_engine::{Engine, EngineError};
 
@@ -228,11 +228,11 @@ mod tests {
 
     use standfast_brokers::in_process::InProcessBroker;
     use standfast_domain::ids::{StepId, TaskId, WorkerId};
-    use standfast_domain::record::{Header, StepState};
+    use standfast_domain::state::record::{Header, StepState};
     use standfast_engine::blobs::BlobStore;
     use standfast_engine::installation::Installation;
     use standfast_engine::ports::{Broker, MessageSource};
-    use standfast_engine::time::{SystemClock, SystemRandom};
+    use standfast_engine::runtime::time::{SystemClock, SystemRandom};
     use standfast_stores::redb::RedbStore;
     use tokio_util::sync::CancellationToken;
 

@@ -12,10 +12,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use standfast_domain::commit::{CommitId, IndexChange, Scope};
-use standfast_domain::decide::TimerKind;
 use standfast_domain::ids::TaskId;
-use standfast_domain::index::{TIMERS, TimerEntry, entries, time_key};
-use standfast_domain::record::{Header, Key, Record};
+use standfast_domain::rules::TimerKind;
+use standfast_domain::state::index::{TIMERS, TimerEntry, entries, time_key};
+use standfast_domain::state::record::{Header, Key, Record};
 use standfast_domain::time::Span;
 use standfast_engine::EngineError;
 use standfast_engine::blobs::BlobError;

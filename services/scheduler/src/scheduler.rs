@@ -6,7 +6,7 @@ use std::time::Duration;
 use standfast_engine::Engine;
 use standfast_engine::EngineError;
 use standfast_engine::blobs::BlobStore;
-use standfast_engine::registry::WorkerRegistry;
+use standfast_engine::dispatch::registry::WorkerRegistry;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 

@@ -1,12 +1,12 @@
 //! Says why no worker has started a step, for the failure that its queue time ends in: what
 //! workers have announced is known here, and not to the rules.
 
-use standfast_domain::decide::TimerKind;
-use standfast_domain::index::TimerEntry;
 use standfast_domain::plan::Uses;
-use standfast_domain::record::{Key, Record};
+use standfast_domain::rules::TimerKind;
+use standfast_domain::state::index::TimerEntry;
+use standfast_domain::state::record::{Key, Record};
 use standfast_engine::EngineError;
-use standfast_engine::registry::wait_reason;
+use standfast_engine::dispatch::registry::wait_reason;
 use standfast_protocol::steps::WaitingFor;
 
 use crate::context::SchedulerContext;

@@ -10,10 +10,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use standfast_domain::commit::{IndexChange, IndexScope, Scope};
-use standfast_domain::decide::Command;
 use standfast_domain::ids::{Partition, Principal};
-use standfast_domain::index::{CLAIMS, ClaimEntry};
-use standfast_domain::record::{Claim, Key, Record};
+use standfast_domain::rules::Command;
+use standfast_domain::state::index::{CLAIMS, ClaimEntry};
+use standfast_domain::state::record::{Claim, Key, Record};
 use standfast_engine::ports::{BATCH_MAX, IndexRange};
 use standfast_engine::{Engine, EngineError};
 

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use standfast_domain::commit::{IndexChange, Scope};
-use standfast_domain::decide::{Command, TimerKind};
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::Principal;
-use standfast_domain::index::{TIMERS, TimerEntry, entries, time_key};
-use standfast_domain::record::Key;
+use standfast_domain::rules::{Command, TimerKind};
+use standfast_domain::state::index::{TIMERS, TimerEntry, entries, time_key};
+use standfast_domain::state::record::Key;
 use standfast_domain::time::Span;
 use standfast_engine::EngineError;
 

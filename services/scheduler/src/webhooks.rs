@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use reqwest::header::CONTENT_TYPE;
 use reqwest::{Client, StatusCode, Url};
-use standfast_domain::index::{DELIVERIES, time_key};
+use standfast_domain::state::index::{DELIVERIES, time_key};
 use standfast_domain::time::Span;
 use standfast_engine::{DeliveryOutcome, DueDelivery, Engine, EngineError};
 use standfast_tls::addresses::{check_literal_host, guarded_client};

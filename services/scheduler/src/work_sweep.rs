@@ -6,8 +6,10 @@ use std::collections::BTreeSet;
 use standfast_domain::commit::{IndexChange, IndexScope, Scope};
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::TaskId;
-use standfast_domain::index::{INBOX, WORK, entries, parse_notice_member, parse_step_member};
-use standfast_domain::record::Key;
+use standfast_domain::state::index::{
+    INBOX, WORK, entries, parse_notice_member, parse_step_member,
+};
+use standfast_domain::state::record::Key;
 use standfast_engine::EngineError;
 use standfast_engine::ports::IndexRange;
 

@@ -17,9 +17,11 @@ use serde_json::Value;
 use standfast_attempt::{AttemptSettings, HandlerResult, Input};
 use standfast_attempt_driver::AttemptStep;
 use standfast_domain::ids::{Principal, WorkerId};
-use standfast_domain::record::NotAppliedReason;
+use standfast_domain::state::record::NotAppliedReason;
 use standfast_domain::time::Span;
-use standfast_engine::claims::{ChainedClaim, ClaimService, ClaimedAttempt, OutcomeReport};
+use standfast_engine::dispatch::claims::{
+    ChainedClaim, ClaimService, ClaimedAttempt, OutcomeReport,
+};
 use standfast_engine::effects::{ClaimedEffect, ReportedEffect};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;

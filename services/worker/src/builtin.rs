@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::Value;
-use standfast_domain::record::EffectClass;
-use standfast_engine::submission::HandlerCatalog;
+use standfast_domain::state::record::EffectClass;
+use standfast_engine::commands::submission::HandlerCatalog;
 
 use crate::handlers::Handler;
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
 use standfast_domain::ids::{StepId, TaskId};
-use standfast_domain::outcome::Artifact;
+use standfast_domain::state::outcome::Artifact;
 use standfast_engine::blobs::BlobStore;
 
 use crate::files::{self, FilesError};

@@ -6,7 +6,7 @@ use std::path::{Component, Path, PathBuf};
 
 use futures::StreamExt;
 use standfast_domain::ids::{StepId, TaskId};
-use standfast_domain::outcome::Artifact;
+use standfast_domain::state::outcome::Artifact;
 use standfast_engine::blobs::{BlobError, BlobStore};
 use tokio::io::AsyncWriteExt;
 

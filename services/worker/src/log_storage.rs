@@ -4,10 +4,10 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use standfast_domain::ids::TaskId;
-use standfast_domain::record::AttemptLog;
-use standfast_domain::view::Attempt;
+use standfast_domain::state::record::AttemptLog;
+use standfast_domain::state::view::Attempt;
 use standfast_engine::EngineError;
-use standfast_engine::claims::ClaimService;
+use standfast_engine::dispatch::claims::ClaimService;
 use tokio::sync::watch;
 
 use crate::handlers::{LogSink, LogSnapshot};

@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use standfast_domain::ids::{HandlerName, Principal, Queue, WorkerId};
 use standfast_domain::time::Span;
-use standfast_engine::claims::ClaimService;
+use standfast_engine::dispatch::claims::ClaimService;
+use standfast_engine::dispatch::registry::WorkerRegistry;
 use standfast_engine::dispatch::{Claimant, Dispatcher, Feed, FeedSettings};
 use standfast_engine::ports::BrokerError;
-use standfast_engine::registry::WorkerRegistry;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 

@@ -3,7 +3,7 @@
 use sha2::{Digest, Sha256};
 
 use crate::canonical::{digest_of, hex};
-use crate::record::{Key, Record};
+use crate::state::record::{Key, Record};
 
 /// Takes records in, in an order that their reader can repeat, and gives one digest.
 #[derive(Clone, Debug, Default)]

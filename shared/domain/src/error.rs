@@ -1,11 +1,11 @@
 //! Why a command is not carried out. A refusal changes nothing and names what to do.
 
-use crate::hold::{Answer, HoldReason};
 use crate::ids::{Principal, StepId, TaskId};
-use crate::lease::Shortfall;
 use crate::plan::Fault;
-use crate::record::{TaskOutcome, TaskState};
-use crate::rewind_plan::RewindPlan;
+use crate::queries::rewind_plan::RewindPlan;
+use crate::state::hold::{Answer, HoldReason};
+use crate::state::lease::Shortfall;
+use crate::state::record::{TaskOutcome, TaskState};
 
 /// A command was understood and refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -143,7 +143,7 @@ impl CommandRejection {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DecideError {
     /// These records must be loaded first.
-    MissingRecords(Vec<crate::record::Key>),
+    MissingRecords(Vec<crate::state::record::Key>),
     /// The command is refused.
     Rejected(CommandRejection),
 }

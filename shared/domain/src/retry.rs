@@ -7,9 +7,9 @@
 use sha2::{Digest, Sha256};
 
 use crate::ids::TaskId;
-use crate::outcome::{Failure, FailureClass};
 use crate::plan::Retry;
-use crate::record::{Definition, StepState};
+use crate::state::outcome::{Failure, FailureClass};
+use crate::state::record::{Definition, StepState};
 use crate::time::{Span, Time};
 
 /// The most that jitter adds to a wait, in thousandths of it.

@@ -1,8 +1,15 @@
 //! What belongs to the installation as a whole: its identity and format.
 
+pub(crate) mod hmac;
+pub mod refusals;
+pub mod schedulers;
+pub mod signatures;
+pub mod tokens;
+pub mod webhooks;
+
 use serde::{Deserialize, Serialize};
 use standfast_domain::ids::PARTITIONS;
-use standfast_domain::record::{FIRST_FORMAT, FORMAT};
+use standfast_domain::state::record::{FIRST_FORMAT, FORMAT};
 
 use crate::ports::StoreError;
 use crate::{Engine, EngineError};

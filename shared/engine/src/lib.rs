@@ -1,56 +1,23 @@
 //! Loads what a command needs, lets the domain decide, commits atomically, sends what follows.
 //! Holds no rule of its own and names no product: stores and brokers are ports.
 
-pub mod answer_schema;
 pub mod blobs;
-mod broadcasts;
-pub mod cancel_notices;
-pub mod children;
-pub mod claims;
-mod conflict;
-mod core;
-pub mod crash;
-mod creation;
-pub mod disk;
+pub mod commands;
 pub mod dispatch;
-mod engine;
-pub mod fork;
-mod hmac;
 pub mod installation;
-pub mod labeled_counter;
-mod lane;
-mod notifications;
-pub mod outbox;
-pub mod plan_analysis;
 pub mod ports;
-pub mod refusals;
-pub mod registry;
-pub mod repair;
-pub mod resolve;
-pub mod result_notices;
-pub mod results;
-pub mod schedulers;
-pub mod signals;
-pub mod signatures;
-pub mod statistics;
-pub mod stopping;
-mod store_monitor;
-pub mod submission;
-pub mod time;
-pub mod tokens;
-mod trace_context;
-pub mod verify;
-pub mod webhooks;
+pub mod queries;
+pub mod runtime;
 
 use standfast_domain::error::CommandRejection;
 
-pub use crate::claims::effects;
-pub use crate::conflict::retry_on_conflict;
-pub use crate::core::EngineCounters;
-pub use crate::engine::{DeliveryOutcome, DueDelivery, Engine, ReadySteps};
-pub use crate::lane::ExecutionResult;
+pub use crate::dispatch::claims::effects;
 use crate::ports::StoreError;
-pub use crate::store_monitor::StoreMonitor;
+pub use crate::runtime::conflict::retry_on_conflict;
+pub use crate::runtime::core::EngineCounters;
+pub use crate::runtime::engine::{DeliveryOutcome, DueDelivery, Engine, ReadySteps};
+pub use crate::runtime::lane::ExecutionResult;
+pub use crate::runtime::store_monitor::StoreMonitor;
 
 /// Why a command was not carried out.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use standfast_domain::commit::{Commit, CommitResult, IndexScope, Scope, StoredRecord};
 use standfast_domain::ids::{Partition, Queue, TaskId};
-use standfast_domain::record::Key;
+use standfast_domain::state::record::Key;
 use standfast_domain::time::Time;
 
 /// The most records, index entries or events that one call may name: a longer script

@@ -1,9 +1,9 @@
 //! The commands that users send at random times, whether or not they are allowed.
 
 use serde_json::{Value, json};
-use standfast_domain::decide::Command;
 use standfast_domain::ids::{Principal, TaskId};
-use standfast_domain::record::ResultQueue;
+use standfast_domain::rules::Command;
+use standfast_domain::state::record::ResultQueue;
 
 use super::answers;
 use super::client::{Client, REQUEST_TIMEOUT};

@@ -17,8 +17,8 @@ use standfast_api::{Api, ApiDependencies, ApiSettings, DeploymentMode};
 use standfast_brokers::in_process::InProcessBroker;
 use standfast_domain::ids::Principal;
 use standfast_engine::Engine;
-use standfast_engine::submission::RETENTION_DEFAULT;
-use standfast_engine::tokens::{Role, TokenGrant, TokenService};
+use standfast_engine::commands::submission::RETENTION_DEFAULT;
+use standfast_engine::installation::tokens::{Role, TokenGrant, TokenService};
 use tokio_util::sync::CancellationToken;
 
 use super::Installation;

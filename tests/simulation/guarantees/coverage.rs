@@ -3,8 +3,8 @@
 //! The generators draw from these tables, and each table expands to an exhaustive `match`. A new
 //! variant therefore does not compile without a row, and fails the run until its evidence occurs.
 
-use standfast_domain::decide::Command;
 use standfast_domain::plan::Uses;
+use standfast_domain::rules::Command;
 
 use super::actions::Action;
 use super::journal::{Journal, text};

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use async_trait::async_trait;
 use serde_json::{Value, json};
 use standfast_domain::amounts::{Amounts, USD};
-use standfast_domain::record::EffectClass;
+use standfast_domain::state::record::EffectClass;
 use standfast_worker::BuiltinHandlers;
 use standfast_worker::handlers::{
     Handler, HandlerFailure, HandlerFailureClass, HandlerJob, HandlerReport, HandlerSuccess,

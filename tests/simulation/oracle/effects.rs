@@ -6,10 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use standfast_domain::event::Change;
-use standfast_domain::hold::{Answer, HoldReason};
 use standfast_domain::ids::StepId;
-use standfast_domain::record::{
+use standfast_domain::state::event::Change;
+use standfast_domain::state::hold::{Answer, HoldReason};
+use standfast_domain::state::record::{
     Effect, EffectClass, EffectStatus, Effects, Key, MAIN_EFFECT, NotAppliedReason, Phase, Record,
     StopMode, TaskOutcome, effect_key,
 };

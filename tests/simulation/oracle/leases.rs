@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use standfast_domain::amounts::{ATTEMPTS, ONE, USD};
-use standfast_domain::event::{Change, LateResult};
 use standfast_domain::ids::StepId;
-use standfast_domain::lease::Lease;
-use standfast_domain::record::{Key, Record, StepGroup};
+use standfast_domain::state::event::{Change, LateResult};
+use standfast_domain::state::lease::Lease;
+use standfast_domain::state::record::{Key, Record, StepGroup};
 
 use super::TaskOracle;
 use crate::state::RecordedEvent;

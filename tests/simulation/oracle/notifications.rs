@@ -1,7 +1,7 @@
 //! Whoever listens has heard of the task's end, and of each step that needed a person.
 
-use standfast_domain::event::Change;
-use standfast_domain::hold::{HoldClass, HoldReason};
+use standfast_domain::state::event::Change;
+use standfast_domain::state::hold::{HoldClass, HoldReason};
 
 use super::TaskOracle;
 

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use standfast_domain::event::Change;
-use standfast_domain::hold::HoldReason;
 use standfast_domain::ids::StepId;
+use standfast_domain::state::event::Change;
+use standfast_domain::state::hold::HoldReason;
 use standfast_domain::time::{Span, Time};
 
 use super::TaskOracle;

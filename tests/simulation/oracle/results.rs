@@ -1,11 +1,11 @@
 //! A completed task's result follows from its plan and from what its handlers returned.
 
 use serde_json::{Value, json};
-use standfast_domain::event::Change;
 use standfast_domain::ids::StepId;
-use standfast_domain::record::{Key, Payload, Record, TaskState};
-use standfast_domain::results::ResultStatus;
-use standfast_engine::results::TaskResult;
+use standfast_domain::queries::results::ResultStatus;
+use standfast_domain::state::event::Change;
+use standfast_domain::state::record::{Key, Payload, Record, TaskState};
+use standfast_engine::queries::results::TaskResult;
 
 use super::TaskOracle;
 use crate::handlers::RESULT_EVERY;

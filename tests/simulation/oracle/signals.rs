@@ -1,10 +1,10 @@
 //! What was promised of signals: none that was acknowledged is lost, and none counts twice.
 
 use serde_json::Value;
-use standfast_domain::event::{Change, ReceivedSignal, TakenSignal};
-use standfast_domain::hold::HoldReason;
 use standfast_domain::ids::StepId;
-use standfast_domain::record::{Key, Payload, Record};
+use standfast_domain::state::event::{Change, ReceivedSignal, TakenSignal};
+use standfast_domain::state::hold::HoldReason;
+use standfast_domain::state::record::{Key, Payload, Record};
 
 use super::TaskOracle;
 

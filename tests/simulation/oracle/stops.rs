@@ -3,11 +3,13 @@
 
 use std::collections::BTreeSet;
 
-use standfast_domain::event::Change;
 use standfast_domain::ids::StepId;
-use standfast_domain::outcome::FailureClass;
-use standfast_domain::record::{MAIN_EFFECT, NotAppliedReason, StopMode};
-use standfast_domain::stop_plan::{ItemOutcome, PlanItem, SettledItem, Settlement, StopSubject};
+use standfast_domain::queries::stop_plan::{
+    ItemOutcome, PlanItem, SettledItem, Settlement, StopSubject,
+};
+use standfast_domain::state::event::Change;
+use standfast_domain::state::outcome::FailureClass;
+use standfast_domain::state::record::{MAIN_EFFECT, NotAppliedReason, StopMode};
 
 use super::TaskOracle;
 use crate::state::RecordedEvent;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use standfast_domain::event::Change;
-use standfast_domain::outcome::FailureClass;
+use standfast_domain::state::event::Change;
+use standfast_domain::state::outcome::FailureClass;
 
 use super::TaskOracle;
 use crate::faults::InjectedFault;

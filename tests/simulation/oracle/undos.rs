@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use standfast_domain::event::Change;
-use standfast_domain::hold::{Answer, HoldReason};
 use standfast_domain::ids::StepId;
-use standfast_domain::record::{SkipReason, StopMode, effect_key};
+use standfast_domain::state::event::Change;
+use standfast_domain::state::hold::{Answer, HoldReason};
+use standfast_domain::state::record::{SkipReason, StopMode, effect_key};
 
 use super::TaskOracle;
 use crate::external_system::ExternalSystem;

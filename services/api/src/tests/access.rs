@@ -2,11 +2,11 @@
 
 use serde_json::json;
 use standfast_domain::ids::Principal;
-use standfast_engine::tokens::{Identity, Role, sha256_hex};
+use standfast_engine::installation::tokens::{Identity, Role, sha256_hex};
 
 use super::{JSON, TestApi, chain, request};
-use crate::admin::AdminEndpoints;
-use crate::auth::AuthMode;
+use crate::middleware::auth::AuthMode;
+use crate::routes::admin::health::AdminEndpoints;
 
 fn bearer(secret: &str) -> String {
     format!("Bearer {secret}")

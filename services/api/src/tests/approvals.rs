@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 use standfast_domain::canonical::digest_hex;
-use standfast_domain::decide::{Command, TimerKind};
 use standfast_domain::ids::{Principal, StepId};
-use standfast_domain::record::ChildPosition;
+use standfast_domain::rules::{Command, TimerKind};
+use standfast_domain::state::record::ChildPosition;
 
 use super::scenario::{Scenario, step, with};
 

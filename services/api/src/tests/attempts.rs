@@ -3,8 +3,8 @@
 
 use serde_json::{Value, json};
 use standfast_domain::ids::{HandlerName, Principal, Queue, WorkerId};
-use standfast_engine::registry::{WorkerAnnouncement, WorkerLoad};
-use standfast_engine::tokens::Role;
+use standfast_engine::dispatch::registry::{WorkerAnnouncement, WorkerLoad};
+use standfast_engine::installation::tokens::Role;
 
 use super::{JSON, TestApi, chain, claim_path, request};
 

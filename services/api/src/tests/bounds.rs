@@ -3,12 +3,12 @@
 
 use serde_json::{Value, json};
 use standfast_domain::commit::{Commit, CommitId, IndexChange, Scope};
-use standfast_domain::hold::HoldReason;
 use standfast_domain::ids::{Principal, TaskId};
-use standfast_domain::index::{TASKS, held_index, held_member, task_member};
+use standfast_domain::state::hold::HoldReason;
+use standfast_domain::state::index::{TASKS, held_index, held_member, task_member};
 use standfast_domain::time::Time;
+use standfast_engine::installation::tokens::Role;
 use standfast_engine::ports::{BATCH_MAX, Store};
-use standfast_engine::tokens::Role;
 
 use super::{TestApi, chain, request};
 

@@ -1,7 +1,7 @@
 //! Taking back many tasks in which something has failed, by a filter.
 
 use serde_json::{Value, json};
-use standfast_engine::tokens::Role;
+use standfast_engine::installation::tokens::Role;
 
 use super::{JSON, TestApi, chain, request};
 

@@ -1,7 +1,7 @@
 //! Stopping many tasks by a filter, and one attempt alone.
 
 use serde_json::{Value, json};
-use standfast_engine::tokens::Role;
+use standfast_engine::installation::tokens::Role;
 
 use super::{JSON, TestApi, TestResponse, chain, request};
 

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use standfast_domain::ids::Principal;
-use standfast_engine::tokens::{Role, TokenGrant};
+use standfast_engine::installation::tokens::{Role, TokenGrant};
 
 use super::{JSON, TestApi, TestResponse, request};
 

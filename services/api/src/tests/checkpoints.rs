@@ -4,8 +4,10 @@ use serde_json::{Value, json};
 use standfast_domain::ids::TaskId;
 
 use super::{TestApi, chain};
-use crate::checkpoints;
-use crate::task_records::{TASK_RECORD_KEYS, read_task_records, take_task_records};
+use crate::routes::tasks::queries::checkpoints;
+use crate::routes::tasks::queries::task_records::{
+    TASK_RECORD_KEYS, read_task_records, take_task_records,
+};
 
 /// Runs the next step to its end; its handler may name a checkpoint.
 async fn succeed(world: &TestApi, checkpoint: Option<&str>) {

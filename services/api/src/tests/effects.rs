@@ -1,10 +1,10 @@
 //! Effects of workers outside: sent once, whoever dies in between.
 
 use serde_json::{Value, json};
-use standfast_domain::decide::Command;
 use standfast_domain::ids::{Principal, StepId, TaskId};
+use standfast_domain::rules::Command;
 use standfast_domain::time::Span;
-use standfast_engine::tokens::Role;
+use standfast_engine::installation::tokens::Role;
 use standfast_protocol::limits::{EFFECT_BYTES_MAX, SEND_WINDOW_MS_MAX, WORDS_BYTES_MAX};
 
 use super::{JSON, TestApi, TestResponse, chain, request};

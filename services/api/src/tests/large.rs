@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use serde_json::{Value, json};
 use standfast_domain::ids::TaskId;
-use standfast_engine::verify::verify;
+use standfast_engine::queries::verify::verify;
 
 use super::{TestApi, request};
 

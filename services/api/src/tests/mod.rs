@@ -48,22 +48,22 @@ use axum::http::{HeaderMap, Request, StatusCode};
 use serde_json::{Value, json};
 use standfast_brokers::in_process::InProcessBroker;
 use standfast_domain::ids::Principal;
-use standfast_domain::record::EffectClass;
+use standfast_domain::state::record::EffectClass;
 use standfast_engine::Engine;
 use standfast_engine::blobs::BlobStore;
-use standfast_engine::claims::ClaimService;
-use standfast_engine::registry::WorkerRegistry;
-use standfast_engine::submission::{HandlerCatalog, RETENTION_DEFAULT};
-use standfast_engine::time::{SystemClock, SystemRandom};
-use standfast_engine::tokens::{Role, TokenService};
+use standfast_engine::commands::submission::{HandlerCatalog, RETENTION_DEFAULT};
+use standfast_engine::dispatch::claims::ClaimService;
+use standfast_engine::dispatch::registry::WorkerRegistry;
+use standfast_engine::installation::tokens::{Role, TokenService};
+use standfast_engine::runtime::time::{SystemClock, SystemRandom};
 use standfast_stores::redb::RedbStore;
 use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
 use self::counted::CountingStore;
-use crate::admin::AdminEndpoints;
-use crate::auth::AuthMode;
+use crate::middleware::auth::AuthMode;
+use crate::routes::admin::health::AdminEndpoints;
 use crate::{Api, ApiDependencies, ApiSettings, DeploymentMode};
 
 /// Knows one handler, `echo`, that takes anything.
@@ -136,7 +136,7 @@ impl TestApi {
             plan_dir_allowed: true,
             public_hosts,
             retention: RETENTION_DEFAULT,
-            claim_length: standfast_engine::claims::CLAIM_DURATION,
+            claim_length: standfast_engine::dispatch::claims::CLAIM_DURATION,
         };
         let parts = ApiDependencies {
             claims: Arc::new(claims),

@@ -4,8 +4,8 @@
 use serde_json::{Value, json};
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::json::OUTPUT_INLINE_BYTES_MAX;
-use standfast_domain::outcome::MESSAGE_BYTES_MAX;
-use standfast_domain::record::{Key, Payload, Record};
+use standfast_domain::state::outcome::MESSAGE_BYTES_MAX;
+use standfast_domain::state::record::{Key, Payload, Record};
 use standfast_domain::time::Time;
 
 use super::{JSON, TestApi, chain, request};

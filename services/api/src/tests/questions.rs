@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use standfast_domain::canonical::digest_hex;
 use standfast_domain::ids::Principal;
-use standfast_engine::tokens::{Role, TokenGrant};
+use standfast_engine::installation::tokens::{Role, TokenGrant};
 
 use super::{JSON, TestApi, TestResponse, request};
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use serde_json::{Value, json};
-use standfast_engine::tokens::Role;
+use standfast_engine::installation::tokens::Role;
 
 use super::{JSON, TestApi, chain, request};
 
@@ -93,7 +93,7 @@ async fn a_result_is_announced_to_other_processes() {
     let task = world.submit(&chain(&["a"])).await;
     let claim = world.claim().await;
     let pending = world.submit(&chain(&["a"])).await;
-    let ids = [&task, &pending].map(|id| crate::extract::task_id(id).unwrap());
+    let ids = [&task, &pending].map(|id| crate::middleware::extract::task_id(id).unwrap());
     let other = world.second_engine();
     let mut watch = other.watch_results(ids.clone().into());
     watch.changed().await; // the subscription has started

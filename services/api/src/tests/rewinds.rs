@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use standfast_domain::ids::TaskId;
-use standfast_engine::verify::verify;
+use standfast_engine::queries::verify::verify;
 
 use super::TestApi;
 

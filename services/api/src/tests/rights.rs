@@ -7,14 +7,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use standfast_domain::ceiling::Ceiling;
 use standfast_domain::ids::{HandlerName, Principal, TaskId};
+use standfast_domain::rules::leases::ceiling::Ceiling;
 use standfast_domain::time::Span;
-use standfast_engine::tokens::{Identity, Role, TokenGrant, sha256_hex};
+use standfast_engine::installation::tokens::{Identity, Role, TokenGrant, sha256_hex};
 
 use super::{JSON, TestApi, TestResponse, chain, request};
-use crate::admin::AdminEndpoints;
-use crate::auth::{AuthMode, Caller, can_still_see};
+use crate::middleware::auth::{AuthMode, Caller, can_still_see};
+use crate::routes::admin::health::AdminEndpoints;
 
 /// What everyone gets. `ok`: the right is there, whatever else the request lacks; `403`: the
 /// right is missing and is named; `404`: as if there were no such task; `-`: the part means
@@ -504,7 +504,7 @@ async fn what_goes_on_for_long_ends_with_its_token_and_with_its_right() {
     let tokens = cast.world.api.tokens();
     let task = TaskId::parse(&cast.tasks[0]).unwrap();
     let issued = tokens.issue(TokenGrant::new(who("user:viewer"), Role::Publisher)).await.unwrap();
-    let standfast_engine::tokens::TokenStatus::Valid(credential) =
+    let standfast_engine::installation::tokens::TokenStatus::Valid(credential) =
         tokens.token_status(&issued.secret).await.unwrap()
     else {
         panic!("it was just made");

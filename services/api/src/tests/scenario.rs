@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use standfast_domain::ids::TaskId;
-use standfast_engine::tokens::Role;
-use standfast_engine::verify::verify;
+use standfast_engine::installation::tokens::Role;
+use standfast_engine::queries::verify::verify;
 
 use super::{JSON, TestApi, TestResponse, claim_path, holder, request};
 

@@ -1,7 +1,7 @@
 //! Stops in their modes, pauses, and who may ask for them from where.
 
 use serde_json::json;
-use standfast_engine::tokens::Role;
+use standfast_engine::installation::tokens::Role;
 
 use super::{JSON, TestApi, chain, request};
 

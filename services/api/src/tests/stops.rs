@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use standfast_domain::ids::TaskId;
-use standfast_engine::tokens::Role;
+use standfast_engine::installation::tokens::Role;
 
 use super::{TestApi, chain, request};
 

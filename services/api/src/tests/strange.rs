@@ -8,8 +8,8 @@ use serde_json::json;
 use tower::ServiceExt;
 
 use super::{JSON, TestApi, chain, request};
-use crate::admin::{AdminEndpoints, GaugeSample, GaugeSource, ReadinessCheck};
-use crate::auth::AuthMode;
+use crate::middleware::auth::AuthMode;
+use crate::routes::admin::health::{AdminEndpoints, GaugeSample, GaugeSource, ReadinessCheck};
 
 #[tokio::test]
 async fn strange_ids_name_nothing() {
@@ -115,9 +115,9 @@ async fn broken() -> &'static str {
 #[tokio::test]
 async fn a_panic_is_an_answer_and_too_many_waits_are_refused() {
     let world = TestApi::open().await;
-    let guarded = axum::Router::new()
-        .route("/broken", axum::routing::get(broken))
-        .layer(axum::middleware::from_fn_with_state(world.api.clone(), crate::guard::guard));
+    let guarded = axum::Router::new().route("/broken", axum::routing::get(broken)).layer(
+        axum::middleware::from_fn_with_state(world.api.clone(), crate::middleware::guard::guard),
+    );
     let answer = guarded.oneshot(request("GET", "/broken", &[], "")).await.unwrap();
     assert_eq!(answer.status(), 500);
     let all = world.api.waits.available_permits() as u32;

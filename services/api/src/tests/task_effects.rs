@@ -1,13 +1,13 @@
 //! Effects as readers see them: recorded by workers, listed, explained, settled by people.
 
 use serde_json::{Value, json};
-use standfast_domain::decide::EffectReporter;
 use standfast_domain::ids::{Principal, StepId, TaskId, WorkerId};
-use standfast_domain::record::{EffectClass, NotAppliedReason};
+use standfast_domain::rules::EffectReporter;
+use standfast_domain::state::record::{EffectClass, NotAppliedReason};
+use standfast_domain::state::view::Attempt;
 use standfast_domain::time::Span;
-use standfast_domain::view::Attempt;
 use standfast_engine::effects::{EffectInstruction, EffectIntentRequest};
-use standfast_engine::tokens::Role;
+use standfast_engine::installation::tokens::Role;
 
 use super::{JSON, TestApi, chain, request};
 

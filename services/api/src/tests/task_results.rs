@@ -7,13 +7,13 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use standfast_domain::ids::TaskId;
 use standfast_domain::json::OUTPUT_INLINE_BYTES_MAX;
-use standfast_domain::outcome::STACK_BYTES_MAX;
-use standfast_domain::results::may_have_result;
-use standfast_engine::verify::verify;
+use standfast_domain::queries::results::may_have_result;
+use standfast_domain::state::outcome::STACK_BYTES_MAX;
+use standfast_engine::queries::verify::verify;
 
 use super::{TestApi, chain, claim_path};
-use crate::present::result::task_result;
-use crate::task_records::find_task;
+use crate::routes::tasks::queries::task_records::find_task;
+use crate::views::result::task_result;
 
 /// Bounds a wait, so that a broken test fails instead of hanging.
 const PATIENCE: Duration = Duration::from_secs(60);

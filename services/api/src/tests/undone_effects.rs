@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 use standfast_domain::commit::Scope;
 use standfast_domain::ids::{StepId, TaskId};
-use standfast_domain::record::{EffectStatus, Key, Record};
-use standfast_engine::verify::verify;
+use standfast_domain::state::record::{EffectStatus, Key, Record};
+use standfast_engine::queries::verify::verify;
 
 use super::{TestApi, chain};
 

@@ -3,7 +3,7 @@
 use axum::http::Request;
 use serde_json::{Value, json};
 use standfast_domain::ids::Principal;
-use standfast_engine::tokens::Role;
+use standfast_engine::installation::tokens::Role;
 
 use super::history::SseTestReader;
 use super::{JSON, TestApi, TestResponse, chain, request};

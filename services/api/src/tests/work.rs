@@ -3,10 +3,10 @@
 use serde_json::{Value, json};
 use standfast_domain::commit::Scope;
 use standfast_domain::ids::{StepId, TaskId, WorkerId};
-use standfast_domain::record::AttemptLog;
-use standfast_domain::view::Attempt;
+use standfast_domain::state::record::AttemptLog;
+use standfast_domain::state::view::Attempt;
+use standfast_engine::installation::tokens::Role;
 use standfast_engine::ports::BATCH_MAX;
-use standfast_engine::tokens::Role;
 use standfast_protocol::limits::NOTE_BYTES_MAX;
 
 use super::{JSON, TestApi, chain, claim_path, holder, request};
@@ -183,8 +183,9 @@ async fn words_for_the_history_are_kept_whole_or_refused() {
 
 #[test]
 fn the_limits_of_the_wire_are_those_behind_it() {
-    use standfast_domain::{json, outcome};
-    use standfast_engine::claims;
+    use standfast_domain::json;
+    use standfast_domain::state::outcome;
+    use standfast_engine::dispatch::claims;
     use standfast_protocol::limits;
     assert_eq!(limits::MESSAGE_BYTES_MAX, outcome::MESSAGE_BYTES_MAX);
     assert_eq!(limits::ARTIFACTS_MAX, outcome::ARTIFACTS_MAX);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use clap::Args;
-use standfast_domain::hold::HoldReason;
+use standfast_domain::state::hold::HoldReason;
 use standfast_protocol::children::ChildQuery;
 use standfast_protocol::limits::PAGE_LIMIT_MAX;
 use standfast_protocol::questions::{AnswerBody, Question};

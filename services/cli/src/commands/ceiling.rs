@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use standfast_domain::ceiling::{Ceiling, PrincipalPattern};
 use standfast_domain::ids::{HandlerName, Queue};
-use standfast_domain::record::EffectClass;
+use standfast_domain::rules::leases::ceiling::{Ceiling, PrincipalPattern};
+use standfast_domain::state::record::EffectClass;
 use standfast_domain::time::Span;
 
 use crate::failure::CliError;

@@ -8,9 +8,9 @@ use standfast_domain::ids::Principal;
 use standfast_domain::plan::faults::sort;
 use standfast_domain::plan::schema::plan_schema;
 use standfast_domain::plan::{Fault, Plan, read};
-use standfast_domain::record::EffectClass;
-use standfast_engine::plan_analysis::analyze_plan;
-use standfast_engine::submission::{
+use standfast_domain::state::record::EffectClass;
+use standfast_engine::commands::plan_analysis::analyze_plan;
+use standfast_engine::commands::submission::{
     HandlerCatalog, RETENTION_DEFAULT, SubmissionInput, prepare_submission,
 };
 

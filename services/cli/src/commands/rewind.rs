@@ -2,7 +2,7 @@
 
 use clap::Args;
 use clap::builder::PossibleValuesParser;
-use standfast_domain::outcome::FailureClass;
+use standfast_domain::state::outcome::FailureClass;
 use standfast_protocol::rewinds::RewindRequest;
 
 use super::answer::split;

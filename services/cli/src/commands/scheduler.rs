@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::Args;
-use standfast_domain::ceiling::Ceiling;
+use standfast_domain::rules::leases::ceiling::Ceiling;
 use standfast_domain::time::Span;
 use standfast_scheduler::{Intake, Scheduler, SchedulerSettings};
 

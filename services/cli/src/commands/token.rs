@@ -4,7 +4,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Value, json};
 use standfast_domain::ids::Principal;
 use standfast_domain::time::Span;
-use standfast_engine::tokens::{AccessToken, Role, TokenGrant, TokenService};
+use standfast_engine::installation::tokens::{AccessToken, Role, TokenGrant, TokenService};
 
 use crate::commands::ceiling::CeilingArgs;
 use crate::connect::{principal, require_state};

@@ -1,6 +1,6 @@
 //! Whether only a person or a signal can move a task.
 
-use standfast_domain::hold::HoldReason;
+use standfast_domain::state::hold::HoldReason;
 use standfast_protocol::holds::{HoldClass, HoldView};
 use standfast_protocol::tasks::{TaskState, TaskView};
 

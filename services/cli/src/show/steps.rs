@@ -1,7 +1,7 @@
 //! Steps, one a line: mark, name, handler, seconds, and what counts.
 
 use serde_json::{Map, Value};
-use standfast_domain::outcome::FailureClass;
+use standfast_domain::state::outcome::FailureClass;
 use standfast_protocol::holds::HoldView;
 use standfast_protocol::steps::{StepState, StepView};
 

@@ -8,13 +8,13 @@ use standfast_api::{Api, ApiSettings, DeploymentMode};
 use standfast_domain::time::Span;
 use standfast_engine::Engine;
 use standfast_engine::blobs::{BlobError, BlobStore};
-use standfast_engine::claims::{CLAIM_DURATION, ClaimService};
+use standfast_engine::commands::submission::RETENTION_DEFAULT;
+use standfast_engine::dispatch::claims::{CLAIM_DURATION, ClaimService};
+use standfast_engine::dispatch::registry::WorkerRegistry;
 use standfast_engine::installation::Installation;
+use standfast_engine::installation::tokens::TokenService;
 use standfast_engine::ports::{Broker, Store};
-use standfast_engine::registry::WorkerRegistry;
-use standfast_engine::submission::RETENTION_DEFAULT;
-use standfast_engine::time::{SystemClock, SystemRandom};
-use standfast_engine::tokens::TokenService;
+use standfast_engine::runtime::time::{SystemClock, SystemRandom};
 use standfast_worker::BuiltinHandlers;
 use tokio_util::sync::CancellationToken;
 

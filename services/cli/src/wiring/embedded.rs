@@ -18,10 +18,10 @@ use standfast_api::{DeploymentMode, serve};
 use standfast_brokers::in_process::InProcessBroker;
 use standfast_domain::ids::{Queue, WorkerId};
 use standfast_engine::Engine;
-use standfast_engine::claims::CLAIM_DURATION;
+use standfast_engine::dispatch::claims::CLAIM_DURATION;
+use standfast_engine::installation::tokens::{Identity, sha256_hex};
 use standfast_engine::ports::RandomSource;
-use standfast_engine::time::SystemRandom;
-use standfast_engine::tokens::{Identity, sha256_hex};
+use standfast_engine::runtime::time::SystemRandom;
 use standfast_scheduler::{Scheduler, end_all_claims, forget_schedulers, publish_ready};
 use standfast_stores::redb::{RedbOpenError, RedbStore};
 use standfast_worker::handlers::exec::reap_orphans;
@@ -313,7 +313,7 @@ fn secret() -> String {
 mod tests {
     use serde_json::json;
     use standfast_domain::time::Span;
-    use standfast_engine::submission::RETENTION_DEFAULT;
+    use standfast_engine::commands::submission::RETENTION_DEFAULT;
     use standfast_protocol::tasks::SubmitRequest;
 
     use super::*;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use serde_json::Value;
-use standfast_domain::record::EffectClass;
-use standfast_engine::submission::HandlerCatalog;
+use standfast_domain::state::record::EffectClass;
+use standfast_engine::commands::submission::HandlerCatalog;
 use standfast_worker::BuiltinHandlers;
 use standfast_worker::handlers::Handler;
 use standfast_worker::handlers::exec::{ExecHandler, ExecSettings};

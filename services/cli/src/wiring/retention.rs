@@ -18,7 +18,7 @@ fn retain(text: &str) -> Result<Span, String> {
 
 #[cfg(test)]
 mod tests {
-    use standfast_engine::submission::RETENTION_DEFAULT;
+    use standfast_engine::commands::submission::RETENTION_DEFAULT;
 
     use super::*;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use clap::Args;
 use standfast_brokers::in_process::InProcessBroker;
 use standfast_engine::ports::Store;
-use standfast_engine::time::{SystemClock, SystemRandom};
+use standfast_engine::runtime::time::{SystemClock, SystemRandom};
 use standfast_engine::{Engine, EngineError};
 use standfast_stores::redb::{RedbOpenError, RedbStore};
 use standfast_stores::redis::{RedisOptions, RedisStore};

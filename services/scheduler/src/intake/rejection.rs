@@ -1,8 +1,8 @@
 //! The copy that is kept of what cannot be accepted.
 
 use standfast_domain::time::Time;
+use standfast_engine::installation::signatures::SignedMessage;
 use standfast_engine::ports::{BrokerMessage, Delivery, MessageDestination};
-use standfast_engine::signatures::SignedMessage;
 use standfast_protocol::amqp::{
     PROBLEM_HEADER, REJECTED_AT_HEADER, ROUTING_KEY_HEADER, SENDER_HEADER, TOKEN_HEADER,
 };

@@ -1,10 +1,10 @@
 //! What a publisher is answered.
 
 use serde::Serialize;
-use standfast_domain::outcome::truncate;
-use standfast_domain::record::TaskState as Stored;
-use standfast_engine::outbox::{OutgoingMessage, Recipient};
+use standfast_domain::state::outcome::truncate;
+use standfast_domain::state::record::TaskState as Stored;
 use standfast_engine::ports::Delivery;
+use standfast_engine::runtime::outbox::{OutgoingMessage, Recipient};
 use standfast_protocol::tasks::TaskState;
 
 /// Bytes of a request's id in its reply's: a message id has at most 255.

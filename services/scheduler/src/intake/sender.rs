@@ -1,9 +1,9 @@
 //! Who has published a message.
 
 use standfast_domain::ids::Principal;
+use standfast_engine::installation::signatures::MessageSender;
+use standfast_engine::installation::tokens::{Identity, Role, TokenStatus};
 use standfast_engine::ports::Delivery;
-use standfast_engine::signatures::MessageSender;
-use standfast_engine::tokens::{Identity, Role, TokenStatus};
 use standfast_protocol::amqp::{SENDER_HEADER, TOKEN_HEADER};
 use standfast_protocol::problem::ProblemKind;
 

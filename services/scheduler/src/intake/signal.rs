@@ -1,10 +1,10 @@
 //! Takes a `signal` message: to the task that it names, or to all that wait for it.
 
-use standfast_domain::hold::SignalName;
 use standfast_domain::ids::TaskId;
+use standfast_domain::state::hold::SignalName;
 use standfast_engine::EngineError;
+use standfast_engine::commands::signals::{NewSignal, SignalResult};
 use standfast_engine::ports::Delivery;
-use standfast_engine::signals::{NewSignal, SignalResult};
 use standfast_protocol::amqp::SignalMessage;
 use standfast_protocol::problem::ProblemKind;
 use standfast_protocol::signals::SignalResponse;

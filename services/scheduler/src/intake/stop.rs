@@ -1,10 +1,10 @@
 //! Takes a `stop` message. It is answered once the stop is stored; one that comes again is
 //! answered like the first, since twice is once.
 
-use standfast_domain::decide::Command;
 use standfast_domain::ids::TaskId;
-use standfast_domain::permissions::{Identity, Permission, TaskPrincipals};
-use standfast_domain::record::{Gate, Header, Key, Record, StopMode as Mode};
+use standfast_domain::rules::Command;
+use standfast_domain::rules::permissions::{Identity, Permission, TaskPrincipals};
+use standfast_domain::state::record::{Gate, Header, Key, Record, StopMode as Mode};
 use standfast_engine::EngineError;
 use standfast_engine::ports::Delivery;
 use standfast_protocol::amqp::{StopMessage, SubmitReply};

@@ -1,16 +1,16 @@
 //! Takes a `submit` message: its plan becomes a task, its reply is promised with it.
 
 use serde_json::Value;
-use standfast_domain::decide::{Command, Submission};
 use standfast_domain::ids::TaskId;
-use standfast_domain::permissions::Permission;
 use standfast_domain::plan::Fault;
-use standfast_domain::record::{Key, Record, ResultQueue};
+use standfast_domain::rules::permissions::Permission;
+use standfast_domain::rules::{Command, Submission};
+use standfast_domain::state::record::{Key, Record, ResultQueue};
 use standfast_engine::EngineError;
-use standfast_engine::outbox::OutgoingMessage;
+use standfast_engine::commands::submission::{PlanRejection, SubmissionInput, prepare_authorized};
+use standfast_engine::installation::tokens::Identity;
 use standfast_engine::ports::Delivery;
-use standfast_engine::submission::{PlanRejection, SubmissionInput, prepare_authorized};
-use standfast_engine::tokens::Identity;
+use standfast_engine::runtime::outbox::OutgoingMessage;
 use standfast_protocol::amqp::{RESULT_TO_HEADER, SubmitReply, TRACEPARENT_HEADER};
 use standfast_protocol::paths::{self, fill};
 use standfast_protocol::problem::ProblemKind;

@@ -12,22 +12,22 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use serde_json::json;
 use standfast_brokers::in_process::InProcessBroker;
-use standfast_domain::ceiling::Ceiling;
 use standfast_domain::commit::{IndexChange, IndexScope, Scope};
 use standfast_domain::ids::{Partition, Principal, Queue, TaskId, WorkerId};
-use standfast_domain::index::{OUTBOX, entries, outbox_member};
-use standfast_domain::record::{EffectClass, Key, Outgoing, Record};
+use standfast_domain::rules::leases::ceiling::Ceiling;
+use standfast_domain::state::index::{OUTBOX, entries, outbox_member};
+use standfast_domain::state::record::{EffectClass, Key, Outgoing, Record};
 use standfast_domain::time::Time;
 use standfast_engine::blobs::BlobStore;
+use standfast_engine::commands::submission::RETENTION_DEFAULT;
 use standfast_engine::installation::Installation;
-use standfast_engine::outbox::{OUTBOX_MAX, OutboxSummary};
+use standfast_engine::installation::tokens::TokenGrant;
 use standfast_engine::ports::{
     Acker, BATCH_MAX, Broker, BrokerHealth, Clock, IndexRange, QueueDepth, StoreError,
     Subscription, Topic,
 };
-use standfast_engine::submission::RETENTION_DEFAULT;
-use standfast_engine::time::SystemRandom;
-use standfast_engine::tokens::TokenGrant;
+use standfast_engine::runtime::outbox::{OUTBOX_MAX, OutboxSummary};
+use standfast_engine::runtime::time::SystemRandom;
 use standfast_protocol::amqp::{PROBLEM_HEADER, REJECTED_AT_HEADER, ROUTING_KEY_HEADER};
 use standfast_stores::redb::RedbStore;
 use tokio::sync::Notify;
@@ -35,8 +35,8 @@ use tokio::sync::Notify;
 use super::submit::accepted;
 use super::*;
 use crate::{Scheduler, SchedulerSettings};
-use standfast_engine::outbox::{OutgoingMessage, Recipient};
-use standfast_engine::tokens::Role;
+use standfast_engine::installation::tokens::Role;
+use standfast_engine::runtime::outbox::{OutgoingMessage, Recipient};
 use standfast_protocol::amqp::TOKEN_HEADER;
 use standfast_protocol::tasks::TaskState;
 
@@ -259,9 +259,9 @@ async fn a_repeated_submission_hears_where_its_task_stands() {
     let [(id, SubmitReply::Submitted(first))] = &replies[..] else { panic!("{replies:?}") };
     assert_eq!((id.as_str(), first.created, first.state), ("reply/m1", true, TaskState::Queued));
     let task = TaskId::parse(&first.id).unwrap();
-    let stop = standfast_domain::decide::Command::Stop {
+    let stop = standfast_domain::rules::Command::Stop {
         reason: None,
-        mode: standfast_domain::record::StopMode::Halt,
+        mode: standfast_domain::state::record::StopMode::Halt,
     };
     engine.execute(&task, stop, Principal::system(), Vec::new()).await.unwrap();
     let again = direct(world.intake.accept(&asking()).await.unwrap());

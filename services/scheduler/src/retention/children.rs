@@ -2,7 +2,7 @@
 
 use futures::StreamExt;
 use standfast_domain::ids::{StepId, TaskId};
-use standfast_domain::record::{Key, Record};
+use standfast_domain::state::record::{Key, Record};
 use standfast_domain::time::Time;
 use standfast_engine::EngineError;
 use standfast_engine::ports::BATCH_MAX;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use standfast_attempt::{Action, HeartbeatAnswer, Input, ProgressNews};
 use standfast_engine::EngineError;
-use standfast_engine::claims::ProgressUpdate;
+use standfast_engine::dispatch::claims::ProgressUpdate;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 use standfast_attempt::{AttemptSettings, ClaimTerms};
 use standfast_attempt_driver::AttemptDriver;
 use standfast_domain::ids::{Principal, TaskId};
-use standfast_domain::view::Attempt;
-use standfast_engine::claims::{ClaimService, ClaimedAttempt};
+use standfast_domain::state::view::Attempt;
+use standfast_engine::dispatch::claims::{ClaimService, ClaimedAttempt};
 
 /// How long after its deadline a handler is told to end: it knows the deadline, and what it says
 /// at it by itself is more than that it was told to end.

@@ -9,11 +9,11 @@ use serde_json::Value;
 use standfast_attempt::{
     Action, CheckResult, EffectEnd, EffectFact, Input, IntentAnswer, ReportAnswer,
 };
-use standfast_domain::decide::EffectReporter;
 use standfast_domain::error::CommandRejection;
-use standfast_domain::record::{MAIN_EFFECT, NotAppliedReason};
+use standfast_domain::rules::EffectReporter;
+use standfast_domain::state::record::{MAIN_EFFECT, NotAppliedReason};
+use standfast_domain::state::view::Attempt;
 use standfast_domain::time::Span;
-use standfast_domain::view::Attempt;
 use standfast_engine::EngineError;
 use standfast_engine::effects::{
     ClaimedEffect, EffectInstruction, EffectIntentRequest, ReportedEffect, SEND_WINDOW,

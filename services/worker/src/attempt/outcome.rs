@@ -7,10 +7,10 @@ use standfast_attempt::{
     FailureCause, FailureClass as ReportedClass, HandlerResult, ReportedFailure,
 };
 use standfast_domain::amounts::Amounts;
-use standfast_domain::outcome::FailureClass;
-use standfast_domain::record::NotAppliedReason;
+use standfast_domain::state::outcome::FailureClass;
+use standfast_domain::state::record::NotAppliedReason;
 use standfast_domain::time::Span;
-use standfast_engine::claims::OutcomeReport;
+use standfast_engine::dispatch::claims::OutcomeReport;
 use standfast_engine::effects::ReportedEffect;
 
 use crate::files::FilesError;

@@ -2,7 +2,7 @@
 
 use standfast_attempt::{Input, ReportAnswer, ReportedFailure};
 use standfast_engine::EngineError;
-use standfast_engine::claims::{ChainedClaim, ClaimedAttempt, OutcomeReport};
+use standfast_engine::dispatch::claims::{ChainedClaim, ClaimedAttempt, OutcomeReport};
 use standfast_engine::ports::StoreError;
 
 use super::held_claim::HeldClaim;

@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 
 use async_trait::async_trait;
 use serde_json::Value;
-use standfast_domain::record::EffectClass;
+use standfast_domain::state::record::EffectClass;
 
 use super::*;
 use crate::handlers::testing::job;

@@ -25,7 +25,7 @@ use async_trait::async_trait;
 use serde_json::Value;
 use standfast_domain::amounts::Amounts;
 use standfast_domain::plan::LiteralInput;
-use standfast_domain::record::EffectClass;
+use standfast_domain::state::record::EffectClass;
 use tokio_util::sync::CancellationToken;
 
 /// Bytes of what one attempt may produce and of what it may be told in its outcome file:

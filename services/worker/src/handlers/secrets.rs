@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use standfast_domain::plan::LiteralInput;
-use standfast_engine::resolve::{secret_names, secret_references};
+use standfast_engine::runtime::resolve::{secret_names, secret_references};
 
 /// Bytes below which a secret is not masked: shorter ones occur in ordinary text by chance,
 /// and masking every `1` or `no` would make logs unreadable without hiding anything.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use serde_json::Value;
 use standfast_domain::plan::LiteralInput;
-use standfast_domain::record::EffectClass;
+use standfast_domain::state::record::EffectClass;
 use tokio_util::sync::CancellationToken;
 
 use super::{

@@ -5,7 +5,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use standfast_domain::ids::{HandlerName, Queue};
-use standfast_engine::registry::{ANNOUNCEMENT_TTL, WorkerAnnouncement, WorkerLoad, WorkerProcess};
+use standfast_engine::dispatch::registry::{
+    ANNOUNCEMENT_TTL, WorkerAnnouncement, WorkerLoad, WorkerProcess,
+};
 
 use super::runtime::WorkerRuntime;
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use standfast_domain::ids::Queue;
-use standfast_domain::record::ClaimRequestId;
+use standfast_domain::state::record::ClaimRequestId;
 use standfast_engine::dispatch::{Assignment, Finished, Worker};
 use tokio::sync::Notify;
 

@@ -11,8 +11,8 @@ use super::grammar::{COST, LEASE, LIMIT};
 use super::values;
 use crate::amounts::{ATTEMPTS, FAILURES, is_counted, misspelled_meter, parse_amount};
 use crate::ids::Meter;
-use crate::lease::{Lease, Limit, LimitAction, ToolPattern, estimate_advice};
 use crate::plan::{ChildrenPlan, Fault, Join, OnStop, Plan, StepPlan, Uses};
+use crate::state::lease::{Lease, Limit, LimitAction, ToolPattern, estimate_advice};
 
 /// Meters of a lease or an estimate: each is looked at for each attempt.
 pub const METERS_MAX: usize = 16;

@@ -22,7 +22,7 @@ use super::grammar::{DEADLINE, PLAN};
 use super::steps::ParsedStep;
 use super::{Deadline, DeadlineAction, Fault, Plan, StepPlan, TimeSpec, rules, steps, values};
 use crate::ids::{Principal, TaskKind, check_name};
-use crate::lease::Lease;
+use crate::state::lease::Lease;
 
 /// Steps of a task, those of `finally` included.
 pub const STEPS_MAX: usize = 10_000;

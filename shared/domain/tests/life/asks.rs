@@ -6,13 +6,13 @@ use crate::model::harness::{CommandResult, DomainHarness};
 use crate::model::plans::{id, step};
 use crate::scenarios::{done, start_task, with};
 use serde_json::json;
-use standfast_domain::decide::{TimerKind, Verdict};
 use standfast_domain::error::CommandRejection;
-use standfast_domain::hold::{Answer, HoldReason};
 use standfast_domain::ids::Principal;
-use standfast_domain::outcome::FailureClass;
 use standfast_domain::plan::{AskPlan, OnExpiry, OnFailure, StepPlan, Uses};
-use standfast_domain::record::TaskState;
+use standfast_domain::rules::{TimerKind, Verdict};
+use standfast_domain::state::hold::{Answer, HoldReason};
+use standfast_domain::state::outcome::FailureClass;
+use standfast_domain::state::record::TaskState;
 use standfast_domain::time::Span;
 
 fn asking(plan: AskPlan) -> StepPlan {

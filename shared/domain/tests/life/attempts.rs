@@ -1,17 +1,19 @@
 //! Attempts: how long a step may wait for one, how long its handler may be silent, what the
 //! next one is told, and what follows each class of failure.
 
-use standfast_domain::decide::{Command, TimerKind};
 use standfast_domain::error::CommandRejection;
-use standfast_domain::event::Change;
-use standfast_domain::hold::{Answer, HoldReason};
 use standfast_domain::ids::StepId;
-use standfast_domain::index::{CLAIMS, TIMERS, TimerEntry};
-use standfast_domain::outcome::{Failure, FailureClass, Outcome};
 use standfast_domain::plan::{
     Deadline, DeadlineAction, OnFailure, Retry, StepPlan, TimeSpec, Timeouts,
 };
-use standfast_domain::record::{Claim, Key, OVERRUN, Record, StepState, StepStatus, TaskState};
+use standfast_domain::rules::{Command, TimerKind};
+use standfast_domain::state::event::Change;
+use standfast_domain::state::hold::{Answer, HoldReason};
+use standfast_domain::state::index::{CLAIMS, TIMERS, TimerEntry};
+use standfast_domain::state::outcome::{Failure, FailureClass, Outcome};
+use standfast_domain::state::record::{
+    Claim, Key, OVERRUN, Record, StepState, StepStatus, TaskState,
+};
 use standfast_domain::time::{Span, Time};
 
 use crate::model::drive::{failure, success};

@@ -5,16 +5,16 @@ use crate::model::harness::DomainHarness;
 use crate::model::plans::{id, plan, step, submission, tasks, tasks_with};
 use crate::scenarios::{ROOM, broken, done, start_task, with};
 use serde_json::json;
-use standfast_domain::decide::{ChildrenCommand, Command, TimerKind, TreeCommand};
 use standfast_domain::error::CommandRejection;
-use standfast_domain::hold::{Answer, Hold, HoldReason};
 use standfast_domain::ids::TaskId;
-use standfast_domain::index::{INBOX, TASKS, WORK};
-use standfast_domain::outcome::Payload;
 use standfast_domain::plan::{
     Deadline, DeadlineAction, Join, OnChildFailure, OnFailure, OnStop, TimeSpec,
 };
-use standfast_domain::record::{
+use standfast_domain::rules::{ChildrenCommand, Command, TimerKind, TreeCommand};
+use standfast_domain::state::hold::{Answer, Hold, HoldReason};
+use standfast_domain::state::index::{INBOX, TASKS, WORK};
+use standfast_domain::state::outcome::Payload;
+use standfast_domain::state::record::{
     CHILDREN_STARTED_MAX, ChildPosition, EffectClass, Gate, JoinStatus, MAIN_EFFECT, ParentLink,
     TaskOutcome, TaskState,
 };

@@ -3,15 +3,17 @@
 use crate::model::drive::{failure, speaker, success};
 use crate::model::harness::{DomainHarness, seeded_number};
 use crate::model::plans::{effect, id, plan, redo, step, submission};
-use standfast_domain::decide::{Command, TimerKind};
 use standfast_domain::error::CommandRejection;
-use standfast_domain::event::Change;
-use standfast_domain::hold::{Answer, HoldReason};
-use standfast_domain::outcome::{EffectResult, Failure, FailureClass, Outcome};
 use standfast_domain::plan::{Retry, StepPlan};
-use standfast_domain::record::{EffectClass, EffectStatus, NotAppliedReason, StopMode, TaskState};
+use standfast_domain::rules::{Command, TimerKind};
+use standfast_domain::state::event::Change;
+use standfast_domain::state::hold::{Answer, HoldReason};
+use standfast_domain::state::outcome::{EffectResult, Failure, FailureClass, Outcome};
+use standfast_domain::state::record::{
+    EffectClass, EffectStatus, NotAppliedReason, StopMode, TaskState,
+};
+use standfast_domain::state::view::Attempt;
 use standfast_domain::time::Span;
-use standfast_domain::view::Attempt;
 
 pub const MAIN: &str = "main";
 

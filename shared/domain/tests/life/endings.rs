@@ -3,12 +3,12 @@
 use crate::model::harness::DomainHarness;
 use crate::model::plans::{id, plan, step, submission};
 use crate::scenarios::{ROOM, broken, done, expire, start_task, with};
-use standfast_domain::decide::{Command, TimerKind};
 use standfast_domain::error::CommandRejection;
-use standfast_domain::hold::Answer;
-use standfast_domain::index::TIMERS;
 use standfast_domain::plan::{Deadline, DeadlineAction, OnFailure, TimeSpec};
-use standfast_domain::record::{Key, Record, TaskOutcome, TaskState};
+use standfast_domain::rules::{Command, TimerKind};
+use standfast_domain::state::hold::Answer;
+use standfast_domain::state::index::TIMERS;
+use standfast_domain::state::record::{Key, Record, TaskOutcome, TaskState};
 use standfast_domain::time::Span;
 
 #[test]

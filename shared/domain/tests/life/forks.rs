@@ -1,9 +1,9 @@
 //! Tasks that begin where another one stood: what was done is done, and what was sent is known.
 
 use standfast_domain::error::CommandRejection;
-use standfast_domain::hold::{Answer, HoldReason};
 use standfast_domain::plan::{EffectClass, OnFailure};
-use standfast_domain::record::{MAIN_EFFECT, TaskState};
+use standfast_domain::state::hold::{Answer, HoldReason};
+use standfast_domain::state::record::{MAIN_EFFECT, TaskState};
 
 use crate::model::drive::success;
 use crate::model::plans::{effect, id, step, undo};

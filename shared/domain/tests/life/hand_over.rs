@@ -3,13 +3,13 @@
 use crate::model::harness::DomainHarness;
 use crate::model::plans::{effect, id, plan, step, submission};
 use crate::scenarios::{ROOM, done, start_task};
-use standfast_domain::decide::{Command, Submission};
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::Principal;
-use standfast_domain::index::{owner_index, viewer_index};
-use standfast_domain::outcome::Outcome;
 use standfast_domain::plan::Plan;
-use standfast_domain::record::{EffectClass, Key, Record, StopMode, TaskState};
+use standfast_domain::rules::{Command, Submission};
+use standfast_domain::state::index::{owner_index, viewer_index};
+use standfast_domain::state::outcome::Outcome;
+use standfast_domain::state::record::{EffectClass, Key, Record, StopMode, TaskState};
 
 fn principal(text: &str) -> Principal {
     Principal::new(text).expect("a principal")

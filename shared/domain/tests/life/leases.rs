@@ -7,17 +7,17 @@ use crate::model::harness::{CommandResult, DomainHarness};
 use crate::model::plans::{effect, id, plan, step, submission};
 use crate::scenarios::{ROOM, done, expire};
 use standfast_domain::amounts::{ATTEMPTS, Amounts, FAILURES, IDLE_STEPS, ONE, REPEATS, USD};
-use standfast_domain::ceiling::Ceiling;
-use standfast_domain::decide::{Command, LeaseAction, LeaseRequest, TimerKind};
 use standfast_domain::error::CommandRejection;
-use standfast_domain::hold::{Answer, HoldReason};
 use standfast_domain::ids::{HandlerName, Meter};
-use standfast_domain::lease::{Lease, LeaseState, Limit, LimitAction, ToolPattern};
-use standfast_domain::outcome::FailureClass;
 use standfast_domain::plan::{EffectClass, StepPlan, Uses};
-use standfast_domain::record::{Key, Record, TaskState};
+use standfast_domain::rules::leases::ceiling::Ceiling;
+use standfast_domain::rules::{Command, LeaseAction, LeaseRequest, TimerKind};
+use standfast_domain::state::hold::{Answer, HoldReason};
+use standfast_domain::state::lease::{Lease, LeaseState, Limit, LimitAction, ToolPattern};
+use standfast_domain::state::outcome::FailureClass;
+use standfast_domain::state::record::{Key, Record, TaskState};
+use standfast_domain::state::view::Attempt;
 use standfast_domain::time::Span;
-use standfast_domain::view::Attempt;
 
 fn meter(name: &str) -> Meter {
     Meter::new(name).expect("a name")

@@ -4,15 +4,15 @@ use crate::model::harness::{DomainHarness, seeded_number};
 use crate::model::plans::{id, plan, step, submission};
 use crate::scenarios::{ROOM, broken, done, start_task, with};
 use serde_json::json;
-use standfast_domain::decide::TimerKind;
 use standfast_domain::error::CommandRejection;
-use standfast_domain::event::Change;
-use standfast_domain::hold::{Answer, HoldReason};
-use standfast_domain::index::{TIMERS, TimerEntry};
 use standfast_domain::plan::{
     Deadline, DeadlineAction, OnFailure, StepPlan, TimeSpec, Timeouts, Uses,
 };
-use standfast_domain::record::{Key, Record, TaskState};
+use standfast_domain::rules::TimerKind;
+use standfast_domain::state::event::Change;
+use standfast_domain::state::hold::{Answer, HoldReason};
+use standfast_domain::state::index::{TIMERS, TimerEntry};
+use standfast_domain::state::record::{Key, Record, TaskState};
 use standfast_domain::time::{Span, Time};
 
 fn deadline(when: TimeSpec, then: DeadlineAction) -> DomainHarness {

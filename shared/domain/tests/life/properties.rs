@@ -9,23 +9,23 @@ use crate::model::harness::DomainHarness;
 use crate::model::plans::{self, draw};
 use proptest::prelude::*;
 use standfast_domain::amounts::{Amounts, USD};
-use standfast_domain::decide::{
+use standfast_domain::error::CommandRejection;
+use standfast_domain::ids::{Principal, StepId};
+use standfast_domain::plan::StepPlan;
+use standfast_domain::queries::rewind_plan::TasksChoice;
+use standfast_domain::rules::permissions::Groups;
+use standfast_domain::rules::{
     AddedStepInfo, AmendRequest, ChildrenCommand, Command, RewindRequest, RewindTarget, Signal,
     Submission, TasksSelection, TimerKind, UndoSelection, Verdict,
 };
-use standfast_domain::error::CommandRejection;
-use standfast_domain::hold::{Answer, SignalName};
-use standfast_domain::ids::{Principal, StepId};
-use standfast_domain::index::{TIMERS, TimerEntry, WORK};
-use standfast_domain::outcome::{ErrorDetails, FailureClass, Outcome};
-use standfast_domain::permissions::Groups;
-use standfast_domain::plan::StepPlan;
-use standfast_domain::record::{
+use standfast_domain::state::hold::{Answer, SignalName};
+use standfast_domain::state::index::{TIMERS, TimerEntry, WORK};
+use standfast_domain::state::outcome::{ErrorDetails, FailureClass, Outcome};
+use standfast_domain::state::record::{
     EffectClass, Key, MAIN_EFFECT, NotAppliedReason, Payload, Record, StopMode, TaskOutcome,
 };
-use standfast_domain::rewind_plan::TasksChoice;
+use standfast_domain::state::view::Attempt;
 use standfast_domain::time::Span;
-use standfast_domain::view::Attempt;
 
 /// One thing that somebody does.
 #[derive(Clone, Debug)]

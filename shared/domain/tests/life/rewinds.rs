@@ -5,18 +5,20 @@ use crate::model::harness::{CommandResult, DomainHarness};
 use crate::model::plans::{effect, id, plan, redo, step, submission, tasks, undo};
 use crate::scenarios::{ROOM, broken, done, start_task};
 use serde_json::json;
-use standfast_domain::decide::{
+use standfast_domain::error::CommandRejection;
+use standfast_domain::plan::{EffectClass, Join, OnChildFailure, OnFailure, StepPlan};
+use standfast_domain::queries::rewind_plan::{
+    RewindPlan, RewoundEffect, RewoundTasks, TasksChoice,
+};
+use standfast_domain::rules::{
     ChildrenCommand, Command, FailureFilter, RewindRequest, RewindTarget, TasksSelection,
     UndoSelection,
 };
-use standfast_domain::error::CommandRejection;
-use standfast_domain::hold::{Answer, HoldReason};
-use standfast_domain::outcome::FailureClass;
-use standfast_domain::plan::{EffectClass, Join, OnChildFailure, OnFailure, StepPlan};
-use standfast_domain::record::{
+use standfast_domain::state::hold::{Answer, HoldReason};
+use standfast_domain::state::outcome::FailureClass;
+use standfast_domain::state::record::{
     JoinStatus, Key, Payload, Record, StopMode, TaskOutcome, TaskState,
 };
-use standfast_domain::rewind_plan::{RewindPlan, RewoundEffect, RewoundTasks, TasksChoice};
 use standfast_domain::time::Time;
 
 use crate::model::drive::failure;

@@ -5,14 +5,14 @@ use crate::model::harness::DomainHarness;
 use crate::model::history_checker::status;
 use crate::model::plans::{id, plan, redo, step, submission};
 use standfast_domain::amounts::Amounts;
-use standfast_domain::decide::{AddedStepInfo, Command, Submission, TimerKind};
 use standfast_domain::error::CommandRejection;
-use standfast_domain::event::Change;
-use standfast_domain::hold::{Answer, HoldReason};
-use standfast_domain::index::{OUTBOX, WORK, parse_outbox_member};
-use standfast_domain::outcome::{FailureClass, Outcome};
 use standfast_domain::plan::{OnFailure, StepPlan, Uses};
-use standfast_domain::record::{Key, Record, StepStatus, StopMode, TaskState};
+use standfast_domain::rules::{AddedStepInfo, Command, Submission, TimerKind};
+use standfast_domain::state::event::Change;
+use standfast_domain::state::hold::{Answer, HoldReason};
+use standfast_domain::state::index::{OUTBOX, WORK, parse_outbox_member};
+use standfast_domain::state::outcome::{FailureClass, Outcome};
+use standfast_domain::state::record::{Key, Record, StepStatus, StopMode, TaskState};
 use standfast_domain::time::Span;
 
 /// Room for all that follows, as the engine gives it.

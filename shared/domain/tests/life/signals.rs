@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use serde_json::json;
-use standfast_domain::decide::{Command, Signal, TimerKind};
 use standfast_domain::error::CommandRejection;
-use standfast_domain::hold::SignalName;
 use standfast_domain::ids::Principal;
-use standfast_domain::permissions::Groups;
 use standfast_domain::plan::{AskPlan, OnExpiry, StepPlan, Uses};
-use standfast_domain::record::{Key, Record, SIGNALS_KEPT_MAX, Signals, TaskState};
+use standfast_domain::rules::permissions::Groups;
+use standfast_domain::rules::{Command, Signal, TimerKind};
+use standfast_domain::state::hold::SignalName;
+use standfast_domain::state::record::{Key, Record, SIGNALS_KEPT_MAX, Signals, TaskState};
 use standfast_domain::time::Span;
 
 use crate::model::harness::{CommandResult, DomainHarness};

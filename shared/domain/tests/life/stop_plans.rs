@@ -5,16 +5,16 @@ use crate::model::harness::DomainHarness;
 use crate::model::plans::{effect, id, plan, redo, step, submission};
 use crate::model::stop_plan_checker::{evaluate_on, view_of};
 use standfast_domain::amounts::Amounts;
-use standfast_domain::decide::Command;
 use standfast_domain::error::CommandRejection;
-use standfast_domain::hold::Answer;
-use standfast_domain::outcome::{EffectResult, Failure, FailureClass, Outcome};
 use standfast_domain::plan::{OnFailure, StepPlan};
-use standfast_domain::record::{EffectClass, Key, NotAppliedReason, StopMode, TaskState};
-use standfast_domain::stop_plan::{
+use standfast_domain::queries::stop_plan::{
     ItemOutcome, ItemState, PlannedAction, Settlement, StopPlan, StopPlanBasis, StopSubject, basis,
     plan as plan_of, settlement,
 };
+use standfast_domain::rules::Command;
+use standfast_domain::state::hold::Answer;
+use standfast_domain::state::outcome::{EffectResult, Failure, FailureClass, Outcome};
+use standfast_domain::state::record::{EffectClass, Key, NotAppliedReason, StopMode, TaskState};
 use standfast_domain::time::Span;
 
 fn start_task(steps: Vec<StepPlan>) -> DomainHarness {
@@ -38,7 +38,7 @@ fn settlement_of(world: &DomainHarness) -> Settlement {
 /// The basis of a halt's plan, with versions as a reader of the store knows them.
 fn plan_basis(world: &mut DomainHarness) -> StopPlanBasis {
     let digest = halt_plan(world).digest;
-    let mut view = standfast_domain::view::View::new(world.task.clone());
+    let mut view = standfast_domain::state::view::View::new(world.task.clone());
     for key in world.store.records().into_keys() {
         let (record, version) = world.store.load(&key);
         view.load(key, record, version);

@@ -5,14 +5,14 @@ use crate::model::harness::DomainHarness;
 use crate::model::plans::{effect, id, plan, step, submission, undo};
 use crate::scenarios::{ROOM, broken, done, expire, start_task};
 use standfast_domain::amounts::Amounts;
-use standfast_domain::decide::{Command, TimerKind, UNDO_ALLOWANCE};
 use standfast_domain::error::CommandRejection;
-use standfast_domain::event::Change;
-use standfast_domain::hold::{Answer, HoldReason};
 use standfast_domain::ids::StepId;
-use standfast_domain::outcome::FailureClass;
 use standfast_domain::plan::{Deadline, DeadlineAction, Retry, StepPlan, TimeSpec};
-use standfast_domain::record::{
+use standfast_domain::rules::{Command, TimerKind, UNDO_ALLOWANCE};
+use standfast_domain::state::event::Change;
+use standfast_domain::state::hold::{Answer, HoldReason};
+use standfast_domain::state::outcome::FailureClass;
+use standfast_domain::state::record::{
     EffectClass, EffectStatus, Phase, StopMode, TaskOutcome, TaskState,
 };
 use standfast_domain::time::Span;

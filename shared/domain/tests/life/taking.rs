@@ -1,11 +1,11 @@
 //! What people change of a running task: who does a step, and what is still to come.
 
 use serde_json::{Value, json};
-use standfast_domain::decide::{AmendRequest, Command, TimerKind, Verdict};
 use standfast_domain::error::CommandRejection;
-use standfast_domain::hold::{Answer, HoldReason};
-use standfast_domain::outcome::FailureClass;
-use standfast_domain::record::{EffectClass, Key, Record, TaskState};
+use standfast_domain::rules::{AmendRequest, Command, TimerKind, Verdict};
+use standfast_domain::state::hold::{Answer, HoldReason};
+use standfast_domain::state::outcome::FailureClass;
+use standfast_domain::state::record::{EffectClass, Key, Record, TaskState};
 use standfast_domain::time::Span;
 
 use crate::effects::{MAIN, start_task as start_paying};

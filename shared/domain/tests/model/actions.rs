@@ -3,21 +3,21 @@
 use std::collections::BTreeSet;
 
 use standfast_domain::amounts::Amounts;
-use standfast_domain::decide::{
+use standfast_domain::error::CommandRejection;
+use standfast_domain::ids::{StepId, WorkerId};
+use standfast_domain::plan::Uses;
+use standfast_domain::rules::permissions::Groups;
+use standfast_domain::rules::{
     AskAnswer, Command, RewindRequest, RewindTarget, Signal, TimerKind, Verdict,
 };
-use standfast_domain::error::CommandRejection;
-use standfast_domain::hold::{Answer, SignalName};
-use standfast_domain::ids::{StepId, WorkerId};
-use standfast_domain::index::{TIMERS, TimerEntry, WORK, parse_ready_member};
-use standfast_domain::outcome::{EffectResult, Failure, Outcome, Success};
-use standfast_domain::permissions::Groups;
-use standfast_domain::plan::Uses;
-use standfast_domain::record::{
+use standfast_domain::state::hold::{Answer, SignalName};
+use standfast_domain::state::index::{TIMERS, TimerEntry, WORK, parse_ready_member};
+use standfast_domain::state::outcome::{EffectResult, Failure, Outcome, Success};
+use standfast_domain::state::record::{
     Claim, Key, NotAppliedReason, Payload, Phase, Record, StepGroup, StepStatus, StopMode,
 };
+use standfast_domain::state::view::{Attempt, View};
 use standfast_domain::time::{Span, Time};
-use standfast_domain::view::{Attempt, View};
 
 use super::children::{self, ChildEnd};
 use super::effects::{self, SendStage};

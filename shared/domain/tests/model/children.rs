@@ -1,10 +1,10 @@
 //! Tasks that a step runs: they end at any time, and their parent may hear of it late or twice.
 
 use standfast_domain::amounts::Amounts;
-use standfast_domain::decide::{ChildrenCommand, Command, EndedChild};
 use standfast_domain::ids::StepId;
-use standfast_domain::outcome::Payload;
-use standfast_domain::record::{
+use standfast_domain::rules::{ChildrenCommand, Command, EndedChild};
+use standfast_domain::state::outcome::Payload;
+use standfast_domain::state::record::{
     ChildOutcomes, ChildPosition, ChildrenState, JoinStatus, Key, Phase, Record, TaskOutcome,
 };
 

@@ -11,11 +11,11 @@
 
 use std::sync::Arc;
 
-use standfast_domain::decide::{Command, EffectReporter, Intent};
-use standfast_domain::hold::{Answer, HoldReason};
 use standfast_domain::ids::StepId;
-use standfast_domain::outcome::FailureClass;
-use standfast_domain::record::{
+use standfast_domain::rules::{Command, EffectReporter, Intent};
+use standfast_domain::state::hold::{Answer, HoldReason};
+use standfast_domain::state::outcome::FailureClass;
+use standfast_domain::state::record::{
     Effect, EffectClass, EffectStatus, Key, MAIN_EFFECT, NotAppliedReason, Payload, Record,
     StepStatus,
 };

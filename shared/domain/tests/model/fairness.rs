@@ -4,11 +4,11 @@
 //! succeed, timers fire, claims of workers that are gone expire. It takes one deed after the
 //! other until none is left; then the task has ended or is blocked for a person.
 
-use standfast_domain::hold::HoldReason;
 use standfast_domain::ids::StepId;
-use standfast_domain::index::{TimerEntry, WORK};
-use standfast_domain::outcome::FailureClass;
-use standfast_domain::record::{Phase, StepStatus, TaskState};
+use standfast_domain::state::hold::HoldReason;
+use standfast_domain::state::index::{TimerEntry, WORK};
+use standfast_domain::state::outcome::FailureClass;
+use standfast_domain::state::record::{Phase, StepStatus, TaskState};
 
 use super::actions::{ModelAction, steps_without_message, timers};
 use super::children;

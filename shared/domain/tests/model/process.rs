@@ -3,18 +3,18 @@
 
 use std::sync::Arc;
 
-use standfast_domain::batch::{
+use standfast_domain::commit::batch::{
     BatchCommand, BatchContext, DecidedBatch, Evaluator, command_for, decide_batch,
 };
-use standfast_domain::decide::{Command, Resolution, StepReads, to_resolve};
 use standfast_domain::error::{CommandRejection, DecideError};
-use standfast_domain::evolve::header_follow_up;
 use standfast_domain::ids::{Principal, StepId};
-use standfast_domain::index::{CLAIMS, ClaimEntry, entries, parse_step_member};
 use standfast_domain::plan::{ChildrenInput, StepPlan, Uses};
-use standfast_domain::record::{Key, Payload, Record};
+use standfast_domain::rules::{Command, Resolution, StepReads, to_resolve};
+use standfast_domain::state::evolve::header_follow_up;
+use standfast_domain::state::index::{CLAIMS, ClaimEntry, entries, parse_step_member};
+use standfast_domain::state::record::{Key, Payload, Record};
+use standfast_domain::state::view::{FollowUp, View};
 use standfast_domain::time::{Span, Time};
-use standfast_domain::view::{FollowUp, View};
 
 use super::children;
 use super::rules::{ModelRule, RuleViolation};

@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use standfast_domain::event::{Change, Event};
 use standfast_domain::ids::StepId;
-use standfast_domain::index::{IndexEntry, TIMERS, WORK, entries};
-use standfast_domain::invariants::violations;
-use standfast_domain::record::{Key, NotAppliedReason, Phase, Record, StepGroup, StepStatus};
+use standfast_domain::state::event::{Change, Event};
+use standfast_domain::state::index::{IndexEntry, TIMERS, WORK, entries};
+use standfast_domain::state::invariants::violations;
+use standfast_domain::state::record::{
+    Key, NotAppliedReason, Phase, Record, StepGroup, StepStatus,
+};
 
 use super::effects;
 use super::scenario::{ModelScenario, ObservedEvent};

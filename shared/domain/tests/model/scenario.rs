@@ -5,11 +5,11 @@
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
-use standfast_domain::decide::{Command, Submission};
-use standfast_domain::hold::HoldReason;
 use standfast_domain::ids::TaskId;
-use standfast_domain::outcome::FailureClass;
-use standfast_domain::record::{Key, Phase, Record, StepStatus, StopMode, TaskState};
+use standfast_domain::rules::{Command, Submission};
+use standfast_domain::state::hold::HoldReason;
+use standfast_domain::state::outcome::FailureClass;
+use standfast_domain::state::record::{Key, Phase, Record, StepStatus, StopMode, TaskState};
 use standfast_domain::time::Time;
 use stateright::{Model, Property};
 

@@ -2,15 +2,15 @@
 
 use serde_json::json;
 use standfast_domain::amounts::USD;
-use standfast_domain::decide::Submission;
 use standfast_domain::ids::Meter;
-use standfast_domain::lease::{Lease, Limit};
-use standfast_domain::outcome::FailureClass;
 use standfast_domain::plan::{
     AskPlan, Deadline, DeadlineAction, Join, OnChildFailure, OnExpiry, OnFailure, Plan, StepPlan,
     TimeSpec, Uses,
 };
-use standfast_domain::record::{EffectClass, StopMode};
+use standfast_domain::rules::Submission;
+use standfast_domain::state::lease::{Lease, Limit};
+use standfast_domain::state::outcome::FailureClass;
+use standfast_domain::state::record::{EffectClass, StopMode};
 use standfast_domain::time::Span;
 
 use super::plans::{effect, id, plan, redo, step, submission, tasks, undo};

@@ -16,14 +16,14 @@ use std::sync::Arc;
 
 use standfast_domain::commit::{Commit, CommitId, Guard};
 use standfast_domain::ids::{StepId, TaskId};
-use standfast_domain::index::IndexEntry;
-use standfast_domain::invariants::Records;
-use standfast_domain::outcome::FailureClass;
-use standfast_domain::record::{
+use standfast_domain::state::index::IndexEntry;
+use standfast_domain::state::invariants::Records;
+use standfast_domain::state::outcome::FailureClass;
+use standfast_domain::state::record::{
     Claim, EffectStatus, FIRST_HASH, Gate, Header, Key, Record, StepStatus,
 };
+use standfast_domain::state::view::View;
 use standfast_domain::time::Time;
-use standfast_domain::view::View;
 
 use super::effects::{ExternalState, SendStage};
 use super::rules::RuleViolation;

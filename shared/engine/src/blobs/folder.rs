@@ -6,7 +6,7 @@ use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::{io, process};
 
-use crate::disk::sync_folder;
+use crate::runtime::disk::sync_folder;
 
 /// The file that names the installation that a folder belongs to.
 const MARKER: &str = "standfast-installation";

@@ -12,7 +12,7 @@ use sha2::{Digest, Sha256};
 use standfast_domain::commit::{Commit, CommitId, CommitResult, IndexScope, Scope, StoredRecord};
 use standfast_domain::ids::TaskId;
 use standfast_domain::json::{OUTPUT_INLINE_BYTES_MAX, PLAN_BYTES_MAX};
-use standfast_domain::record::{FIRST_FORMAT, Key, Record};
+use standfast_domain::state::record::{FIRST_FORMAT, Key, Record};
 use standfast_domain::time::Time;
 
 use super::{BlobError, BlobStore};

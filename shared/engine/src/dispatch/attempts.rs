@@ -11,10 +11,11 @@ use super::backlog::lock;
 use super::feed::{Feed, FeedQueue};
 use super::ready_step::StepMessage;
 use super::{Assignment, Worker};
-use crate::cancel_notices::CancelListener;
-use crate::claims::ClaimedAttempt;
+use crate::EngineError;
+use crate::dispatch::claims::ClaimedAttempt;
 use crate::ports::Acker;
-use crate::{EngineError, crash};
+use crate::runtime::cancel_notices::CancelListener;
+use crate::runtime::crash;
 
 /// The delay between tries of a claim while the store is unavailable.
 const CLAIM_RETRY_DELAY: Duration = Duration::from_millis(500);

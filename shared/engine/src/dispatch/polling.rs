@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use standfast_domain::ids::{Queue, WorkerId};
-use standfast_domain::record::ClaimRequestId;
+use standfast_domain::state::record::ClaimRequestId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -18,7 +18,7 @@ use super::consumer::QueueConsumer;
 use super::scan::SCAN_INTERVAL;
 use super::{Claimant, Dispatcher};
 use crate::EngineError;
-use crate::claims::ClaimedAttempt;
+use crate::dispatch::claims::ClaimedAttempt;
 use crate::ports::Delivery;
 
 /// How long a worker counts as polling after its last request: twice the longest poll.

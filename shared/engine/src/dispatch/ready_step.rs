@@ -1,13 +1,13 @@
 //! Describes a ready step well enough to route it to a worker that can run it.
 
 use serde::{Deserialize, Serialize};
+use standfast_domain::commit::stage::Wake;
 use standfast_domain::commit::{Scope, StoredRecord};
 use standfast_domain::ids::{HandlerName, Principal, Queue, StepId, TaskId};
 use standfast_domain::plan::Uses;
-use standfast_domain::record::{Key, Record, StepStatus};
-use standfast_domain::stage::Wake;
+use standfast_domain::state::record::{Key, Record, StepStatus};
+use standfast_domain::state::view::View;
 use standfast_domain::time::Time;
-use standfast_domain::view::View;
 
 use super::Claimant;
 use crate::ports::{BATCH_MAX, LoadRequest};

@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use serde_json::json;
 use standfast_domain::canonical::digest_hex;
 use standfast_domain::ids::{Partition, TaskId};
-use standfast_domain::index::{CLAIM_REQUESTS, SEPARATOR, parse_claim_request_member};
-use standfast_domain::record::{ClaimRequestId, Key, Record};
-use standfast_domain::view::Attempt;
+use standfast_domain::state::index::{CLAIM_REQUESTS, SEPARATOR, parse_claim_request_member};
+use standfast_domain::state::record::{ClaimRequestId, Key, Record};
+use standfast_domain::state::view::Attempt;
 
 use super::Claimant;
 use crate::ports::IndexRange;

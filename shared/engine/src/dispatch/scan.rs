@@ -6,14 +6,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use standfast_domain::ids::{Partition, StepId, TaskId};
-use standfast_domain::index::{parse_ready_member, ready_index};
+use standfast_domain::state::index::{parse_ready_member, ready_index};
 use standfast_domain::time::{Span, Time};
 use tokio::time::Instant;
 
 use super::backlog::WorkerBacklog;
 use super::ready_step::ReadyStep;
-use crate::engine::partitions_of;
 use crate::ports::{BATCH_MAX, IndexRange};
+use crate::runtime::engine::partitions_of;
 use crate::{Engine, EngineError};
 
 /// How often a queue is scanned while a worker is idle.

@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use standfast_domain::ids::{HandlerName, Principal, Queue, StepId, TaskId, WorkerId};
-use standfast_domain::record::ClaimRequestId;
+use standfast_domain::state::record::ClaimRequestId;
 use standfast_domain::time::Span;
 use tokio::sync::Notify;
 
-use crate::claims::{ChainedClaim, ClaimedAttempt, StepClaimRequest};
-use crate::labeled_counter::LabeledCounter;
+use crate::dispatch::claims::{ChainedClaim, ClaimedAttempt, StepClaimRequest};
+use crate::runtime::labeled_counter::LabeledCounter;
 
 /// Runs the attempts that a feed claims.
 pub trait Worker: Send + Sync + 'static {

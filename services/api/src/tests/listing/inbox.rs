@@ -3,9 +3,9 @@
 use serde_json::{Value, json};
 use standfast_domain::commit::{IndexChange, Scope};
 use standfast_domain::ids::TaskId;
-use standfast_domain::index::{ASKED, ASKED_OPERATORS};
+use standfast_domain::state::index::{ASKED, ASKED_OPERATORS};
+use standfast_engine::installation::tokens::Role;
 use standfast_engine::ports::{IndexRange, Store};
-use standfast_engine::tokens::Role;
 
 use crate::tests::{TestApi, request};
 

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use standfast_domain::ids::TaskId;
-use standfast_domain::record::Key;
+use standfast_domain::state::record::Key;
 
 use super::{fan, plan, with};
 use crate::tests::{TestApi, chain};

@@ -10,7 +10,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use standfast_brokers::rabbitmq::RabbitBroker;
 use standfast_engine::StoreMonitor;
-use standfast_engine::labeled_counter::LabeledCounter;
+use standfast_engine::runtime::labeled_counter::LabeledCounter;
 use standfast_worker::QueueGauges;
 
 use super::MetricSources;

@@ -10,7 +10,7 @@ use prometheus_client::registry::Registry;
 use standfast_api::admin::{AdminEndpoints, ReadinessCheck};
 use standfast_brokers::rabbitmq::RabbitBroker;
 use standfast_engine::Engine;
-use standfast_engine::tokens::TokenService;
+use standfast_engine::installation::tokens::TokenService;
 
 use self::checks::{
     BrokerCheck, FaultCount, SchedulerCheck, StoreCheck, WorkerCheck, WriteCheck, WriteProbe,
@@ -76,8 +76,10 @@ mod tests {
     use serde_json::{Value, json};
     use standfast_brokers::in_process::InProcessBroker;
     use standfast_domain::ids::{Principal, Queue};
+    use standfast_engine::commands::submission::{
+        RETENTION_DEFAULT, SubmissionInput, prepare_submission,
+    };
     use standfast_engine::ports::{Broker, Store};
-    use standfast_engine::submission::{RETENTION_DEFAULT, SubmissionInput, prepare_submission};
     use standfast_scheduler::{Scheduler, forget_schedulers, publish_ready};
     use standfast_stores::redb::RedbStore;
     use tokio_util::sync::CancellationToken;

@@ -1,14 +1,14 @@
 //! Results that are published to the queue in `standfast-result-to`.
 
 use standfast_domain::amounts::Amounts;
-use standfast_domain::decide::{Command, RewindRequest, RewindTarget};
 use standfast_domain::error::CommandRejection;
-use standfast_domain::hold::Answer;
 use standfast_domain::ids::StepId;
-use standfast_domain::outcome::{Failure, FailureClass, Outcome, Payload, Success};
+use standfast_domain::rules::{Command, RewindRequest, RewindTarget};
+use standfast_domain::state::hold::Answer;
+use standfast_domain::state::outcome::{Failure, FailureClass, Outcome, Payload, Success};
+use standfast_domain::state::view::Attempt;
 use standfast_domain::time::Span;
-use standfast_domain::view::Attempt;
-use standfast_engine::verify::verify;
+use standfast_engine::queries::verify::verify;
 use standfast_protocol::amqp::RESULT_TO_HEADER;
 use standfast_protocol::results::{ResultLine, ResultStatus};
 

@@ -88,7 +88,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use serde_json::Value;
-use standfast_domain::record::EffectClass;
+use standfast_domain::state::record::EffectClass;
 
 pub use process_tree::reap_orphans;
 

@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 use standfast_domain::amounts::{Amounts, is_counted, parse_amount};
 use standfast_domain::ids::Meter;
 use standfast_domain::ids::check_name;
-use standfast_domain::outcome::ARTIFACTS_MAX;
+use standfast_domain::state::outcome::ARTIFACTS_MAX;
 
 use super::super::fields::{display_value, type_name};
 use super::super::{

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rustix::fs::OFlags;
-use standfast_engine::claims::DETAILS_BYTES_MAX;
+use standfast_engine::dispatch::claims::DETAILS_BYTES_MAX;
 
 use super::super::{ProgressSignal, SecretMasker};
 

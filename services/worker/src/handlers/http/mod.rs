@@ -65,7 +65,7 @@ use reqwest::header::{HeaderName, HeaderValue};
 use serde_json::Value;
 use standfast_domain::amounts::is_counted;
 use standfast_domain::ids::Meter;
-use standfast_domain::record::EffectClass;
+use standfast_domain::state::record::EffectClass;
 use standfast_tls::addresses::guarded_client;
 
 use super::fields::{InputFields, display_value, escape, is_template, type_name};

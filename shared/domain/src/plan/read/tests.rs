@@ -10,7 +10,7 @@ use serde_json::json;
 use super::*;
 use crate::ids::StepId;
 use crate::plan::{OnFailure, Retry, Timeouts, Uses};
-use crate::record::EffectClass;
+use crate::state::record::EffectClass;
 use crate::time::{Span, Time};
 
 /// Reads a plan and gives `pointer: message`, a line each.

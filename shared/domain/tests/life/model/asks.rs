@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use standfast_domain::decide::{AskAnswer, Command, Escalation, Verdict};
 use standfast_domain::ids::{Principal, StepId};
-use standfast_domain::permissions::Groups;
-use standfast_domain::record::{Key, Record};
+use standfast_domain::rules::permissions::Groups;
+use standfast_domain::rules::{AskAnswer, Command, Escalation, Verdict};
+use standfast_domain::state::record::{Key, Record};
 
 use super::harness::{CommandResult, DomainHarness};
 use super::plans::id;

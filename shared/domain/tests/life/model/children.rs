@@ -2,10 +2,10 @@
 
 use serde_json::json;
 use standfast_domain::amounts::Amounts;
-use standfast_domain::decide::{ChildrenCommand, Command, EndedChild, TreeCommand};
 use standfast_domain::ids::StepId;
-use standfast_domain::outcome::Payload;
-use standfast_domain::record::{
+use standfast_domain::rules::{ChildrenCommand, Command, EndedChild, TreeCommand};
+use standfast_domain::state::outcome::Payload;
+use standfast_domain::state::record::{
     CHILDREN_CHUNK, ChildPosition, ChildrenState, JoinStatus, Key, Phase, Record, TaskOutcome,
 };
 use standfast_domain::time::Time;

@@ -1,19 +1,19 @@
 //! What a patient world does: workers claim and complete, timers fire, holds are answered.
 
 use standfast_domain::amounts::{Amounts, USD};
-use standfast_domain::decide::{Command, EffectReporter, Intent, TimerKind, Verdict};
 use standfast_domain::error::CommandRejection;
-use standfast_domain::hold::{Answer, HoldReason};
 use standfast_domain::ids::{Principal, StepId, WorkerId};
-use standfast_domain::index::{TIMERS, TimerEntry, WORK, parse_ready_member};
-use standfast_domain::outcome::{Failure, FailureClass, Outcome, Success};
 use standfast_domain::plan::StepPlan;
-use standfast_domain::record::{
+use standfast_domain::rules::{Command, EffectReporter, Intent, TimerKind, Verdict};
+use standfast_domain::state::hold::{Answer, HoldReason};
+use standfast_domain::state::index::{TIMERS, TimerEntry, WORK, parse_ready_member};
+use standfast_domain::state::outcome::{Failure, FailureClass, Outcome, Success};
+use standfast_domain::state::record::{
     Claim, Effect, EffectClass, Header, Key, MAIN_EFFECT, NotAppliedReason, Payload, Record,
     StepStatus, StopMode,
 };
+use standfast_domain::state::view::Attempt;
 use standfast_domain::time::Span;
-use standfast_domain::view::Attempt;
 
 use super::asks::{answer_to, escalation};
 use super::harness::{CommandResult, DomainHarness};

@@ -1,11 +1,11 @@
 //! Tasks that are forked from the one of a harness, as it stands.
 
-use standfast_domain::decide::Submission;
 use standfast_domain::error::CommandRejection;
-use standfast_domain::fork::{Inheritance, PlanOfTask, plan_of};
 use standfast_domain::ids::TaskId;
 use standfast_domain::plan::Plan;
-use standfast_domain::record::ForkOrigin;
+use standfast_domain::rules::Submission;
+use standfast_domain::rules::fork::{Inheritance, PlanOfTask, plan_of};
+use standfast_domain::state::record::ForkOrigin;
 
 use super::harness::DomainHarness;
 use super::history_checker::HistoryChecker;

@@ -1,20 +1,20 @@
 //! Two processes with cached views on one store, driven as the engine's lanes drive theirs.
 
 use serde_json::json;
-use standfast_domain::batch::{
+use standfast_domain::commit::batch::{
     BatchCommand, BatchContext, DecidedBatch, Evaluator, command_for, decide_batch,
 };
+use standfast_domain::commit::stage::StagedCommit;
 use standfast_domain::commit::{CommitId, IndexChange};
-use standfast_domain::decide::{Command, Resolution, StepReads, Submission, to_resolve};
 use standfast_domain::error::{CommandRejection, DecideError};
-use standfast_domain::evolve::header_follow_up;
 use standfast_domain::ids::{Principal, StepId, TaskId};
-use standfast_domain::index::{CLAIMS, ClaimEntry, entries, parse_step_member};
 use standfast_domain::plan::{ChildrenInput, StepPlan, Uses};
-use standfast_domain::record::{Key, Payload, Record};
-use standfast_domain::stage::StagedCommit;
+use standfast_domain::rules::{Command, Resolution, StepReads, Submission, to_resolve};
+use standfast_domain::state::evolve::header_follow_up;
+use standfast_domain::state::index::{CLAIMS, ClaimEntry, entries, parse_step_member};
+use standfast_domain::state::record::{Key, Payload, Record};
+use standfast_domain::state::view::{FollowUp, View};
 use standfast_domain::time::{Span, Time};
-use standfast_domain::view::{FollowUp, View};
 
 use super::history_checker::HistoryChecker;
 use super::store::ModelStore;

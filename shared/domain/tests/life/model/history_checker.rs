@@ -2,18 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use standfast_domain::decide::Submission;
 use standfast_domain::error::DecideError;
-use standfast_domain::event::{Change, Event, Inheriting, decode_event, verify_event};
-use standfast_domain::evolve::evolve;
 use standfast_domain::ids::{StepId, TaskId};
-use standfast_domain::index::entries;
-use standfast_domain::invariants::{Records, violations};
-use standfast_domain::record::{
+use standfast_domain::rules::Submission;
+use standfast_domain::state::event::{Change, Event, Inheriting, decode_event, verify_event};
+use standfast_domain::state::evolve::evolve;
+use standfast_domain::state::index::entries;
+use standfast_domain::state::invariants::{Records, violations};
+use standfast_domain::state::record::{
     EffectClass, FIRST_HASH, Header, Key, Phase, Record, StepGroup, StepStatus, StopMode,
 };
+use standfast_domain::state::view::View;
 use standfast_domain::time::Time;
-use standfast_domain::view::View;
 
 use super::result_checker::ResultChecker;
 use super::stop_plan_checker::StopPlanChecker;

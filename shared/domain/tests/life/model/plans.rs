@@ -5,16 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 use serde_json::json;
 use standfast_domain::amounts::{ATTEMPTS, FAILURES, IDLE_STEPS, ONE, REPEATS, USD};
-use standfast_domain::ceiling::Ceiling;
-use standfast_domain::decide::{AddedStepInfo, Submission};
 use standfast_domain::ids::{HandlerName, Meter, Principal, Queue, StepId, TaskKind};
-use standfast_domain::lease::{Lease, Limit};
 use standfast_domain::plan::{
     AskPlan, ChildrenPlan, Deadline, DeadlineAction, EffectPlan, Join, LiteralInput,
     OnChildFailure, OnExpiry, OnFailure, OnStop, Plan, Retry, StepPlan, TimeSpec, Timeouts,
     UndoPlan, Uses, graph,
 };
-use standfast_domain::record::{EffectClass, ResultQueue};
+use standfast_domain::rules::leases::ceiling::Ceiling;
+use standfast_domain::rules::{AddedStepInfo, Submission};
+use standfast_domain::state::lease::{Lease, Limit};
+use standfast_domain::state::record::{EffectClass, ResultQueue};
 use standfast_domain::time::Span;
 
 /// A step's name.

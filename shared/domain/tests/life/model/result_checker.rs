@@ -1,12 +1,12 @@
 //! Predicts a task's result from its events, and compares that with the domain's.
 
 use serde_json::Value;
-use standfast_domain::decide::Submission;
-use standfast_domain::event::{Change, Rewinding, SetResult, StepsRewound};
 use standfast_domain::ids::{StepId, TaskId};
-use standfast_domain::invariants::Records;
-use standfast_domain::record::{Key, Payload, Record, TaskState};
-use standfast_domain::results::{ResultStatus, status};
+use standfast_domain::queries::results::{ResultStatus, status};
+use standfast_domain::rules::Submission;
+use standfast_domain::state::event::{Change, Rewinding, SetResult, StepsRewound};
+use standfast_domain::state::invariants::Records;
+use standfast_domain::state::record::{Key, Payload, Record, TaskState};
 
 use super::stop_plan_checker::{evaluate_on, view_of};
 

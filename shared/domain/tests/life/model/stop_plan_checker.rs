@@ -4,16 +4,16 @@
 use std::collections::BTreeSet;
 
 use standfast_domain::error::{CommandRejection, DecideError};
-use standfast_domain::event::{Change, Event};
-use standfast_domain::evolve::evolve;
 use standfast_domain::ids::TaskId;
-use standfast_domain::invariants::Records;
-use standfast_domain::record::{Key, Phase, Record, StepGroup, StopMode};
-use standfast_domain::stop_plan::{
+use standfast_domain::queries::stop_plan::{
     ItemOutcome, PlanItem, PlannedAction, SettledItem, Settlement, StopPlan, StopSubject, plan,
     settlement,
 };
-use standfast_domain::view::View;
+use standfast_domain::state::event::{Change, Event};
+use standfast_domain::state::evolve::evolve;
+use standfast_domain::state::invariants::Records;
+use standfast_domain::state::record::{Key, Phase, Record, StepGroup, StopMode};
+use standfast_domain::state::view::View;
 
 /// Steps of a task up to which each commit is looked at: a look reads all of them.
 const STEPS_MAX: u32 = 60;

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use standfast_domain::commit::{Commit, CommitId, IndexChange, StoredRecord};
 use standfast_domain::ids::TaskId;
-use standfast_domain::index::IndexEntry;
-use standfast_domain::invariants::Records;
-use standfast_domain::record::{Gate, Header, Key, Record};
+use standfast_domain::state::index::IndexEntry;
+use standfast_domain::state::invariants::Records;
+use standfast_domain::state::record::{Gate, Header, Key, Record};
 
 /// What is stored.
 #[derive(Clone, Default)]

@@ -1,0 +1,303 @@
+//! What every request passes: its host, its origin, its token; and what every response gets.
+//!
+//! There is no CORS header, and the console's cookie goes only with requests of its own site, so
+//! no other web page can use somebody's rights or read an answer. Where requests need no token (a
+//! fresh installation on a loopback address), two checks take its place: the `Host` must be a
+//! loopback name, against pages whose own name resolves to this machine; and the `Origin` of a
+//! change must be the api itself.
+
+use std::panic::AssertUnwindSafe;
+
+use axum::extract::{Request, State};
+use axum::http::header::{
+    AUTHORIZATION, CACHE_CONTROL, CONTENT_SECURITY_POLICY, HOST, ORIGIN, X_CONTENT_TYPE_OPTIONS,
+};
+use axum::http::request::Parts as Head;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use futures::FutureExt;
+use standfast_domain::ids::{Principal, TaskId};
+use standfast_engine::installation::refusals::RefusedCommand;
+use standfast_engine::installation::tokens::{Identity, TokenStatus, sha256_hex};
+use standfast_protocol::headers::ACT_AS;
+use standfast_protocol::paths;
+use standfast_protocol::problem::ProblemKind;
+use subtle::ConstantTimeEq;
+
+use crate::Api;
+use crate::middleware::auth::{AuthMode, Caller};
+use crate::middleware::cookies;
+use crate::middleware::extract::bad_parameter;
+use crate::middleware::problems::{ApiError, RefusalDetails};
+use crate::routes::admin::health::READY;
+
+/// Paths that give away nothing and need no token.
+pub(crate) const OPEN_PATHS: [&str; 3] = [paths::HEALTH, READY, paths::OPENAPI];
+/// Where a browser says where a request comes from.
+const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+
+/// Lets a request through or refuses it; logs a refused change once.
+pub(crate) async fn guard(State(api): State<Api>, request: Request, next: Next) -> Response {
+    let (mut head, body) = request.into_parts();
+    let (method, path) = (head.method.clone(), head.uri.path().to_owned());
+    let mut actor = String::from("nobody");
+    let admitted = match OPEN_PATHS.contains(&path.as_str()) {
+        true => Ok(None),
+        false => authenticate(&api, &head).await.map(Some),
+    };
+    let mut response = match admitted {
+        Ok(caller) => {
+            if let Some(caller) = caller {
+                actor = caller.principal().to_string();
+                head.extensions.insert(caller);
+            }
+            run(next, Request::from_parts(head, body)).await
+        }
+        Err(fail) => fail.into_response(),
+    };
+    if let Some(refused) = response.extensions().get::<RefusalDetails>() {
+        note(&api, &actor, (&method, &path), response.status(), refused);
+    }
+    harden(response.headers_mut());
+    response
+}
+
+/// Logs what was refused: want of a right at warn, whatever was asked; else changes alone.
+fn note(
+    api: &Api,
+    actor: &str,
+    (method, path): (&Method, &str),
+    status: StatusCode,
+    refused: &RefusalDetails,
+) {
+    let RefusalDetails { kind, detail, right, task } = refused;
+    let right = match right {
+        Some(right) => Some(right.as_str()),
+        None => (status == StatusCode::UNAUTHORIZED).then_some("token"),
+    };
+    if let Some(right) = right {
+        let task = task.as_ref().map(TaskId::as_str);
+        let command = format!("{method} {path}");
+        let refused = RefusedCommand { principal: actor, right, task, command: &command };
+        api.tokens().record_refusal(&refused);
+    } else if !is_safe(method) {
+        let status = status.as_u16();
+        tracing::info!(actor, %method, path, status, kind, detail, "refused");
+    }
+}
+
+/// Runs the handler; a panic in it becomes an answer.
+async fn run(next: Next, request: Request) -> Response {
+    match AssertUnwindSafe(next.run(request)).catch_unwind().await {
+        Ok(response) => response,
+        Err(panic) => {
+            let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
+            let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
+            let cause = format!("a panic: {}", text.unwrap_or_default());
+            ApiError::internal(&cause).into_response()
+        }
+    }
+}
+
+/// Keeps browsers from guessing, keeping and running what is answered.
+fn harden(headers: &mut HeaderMap) {
+    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
+    let policy = HeaderValue::from_static("default-src 'none'; frame-ancestors 'none'; sandbox");
+    headers.insert(CONTENT_SECURITY_POLICY, policy);
+}
+
+fn is_safe(method: &Method) -> bool {
+    matches!(*method, Method::GET | Method::HEAD)
+}
+
+async fn authenticate(api: &Api, head: &Head) -> Result<Caller, ApiError> {
+    let host = host(head)?;
+    let own = &api.settings().public_hosts;
+    if !own.is_empty() && !is_loopback(host) && !own.iter().any(|name| is_named(host, name)) {
+        return Err(bad_host());
+    }
+    // A WebSocket starts with a GET, and browsers allow it from any origin.
+    if !is_safe(&head.method) || head.uri.path() == paths::WORKER_CONNECT {
+        check_origin(&head.headers, host)?;
+    }
+    let secret = match bearer(&head.headers)? {
+        Some(secret) => Some(secret),
+        None => session_token(api, &head.headers, host).await?,
+    };
+    let another = acting_as(&head.headers)?;
+    let caller = match (&api.settings().access, secret) {
+        (AuthMode::Fixed { token_sha256, identity }, Some(secret)) => {
+            let same = sha256_hex(secret).as_bytes().ct_eq(token_sha256.as_bytes());
+            let principal = another.unwrap_or_else(|| identity.principal.clone());
+            let identity = Identity { principal, ..identity.clone() };
+            return match bool::from(same) {
+                true => Ok(Caller { identity, credential: None }),
+                false => Err(unauthorized()),
+            };
+        }
+        (AuthMode::Fixed { .. }, None) => None,
+        (AuthMode::Tokens { .. }, Some(secret)) => match api.tokens().token_status(secret).await? {
+            TokenStatus::Valid(credential) => {
+                let identity = credential.identity.clone();
+                Some(Caller { identity, credential: Some(credential) })
+            }
+            TokenStatus::Expired => {
+                let detail = "the token has expired; ask an admin for another";
+                return Err(ApiError::new(ProblemKind::Unauthorized, detail));
+            }
+            TokenStatus::Unknown => None,
+        },
+        (AuthMode::Tokens { open_if_none }, None) => {
+            let open = *open_if_none && !api.tokens().any_issued().await?;
+            if open && !is_loopback(host) {
+                return Err(bad_host());
+            }
+            open.then(|| Caller { identity: Identity::local(), credential: None })
+        }
+    };
+    let caller = caller.ok_or_else(unauthorized)?;
+    if another.is_some() {
+        let detail = "acting for another is for the person of the embedded mode; use a token of \
+                      that principal";
+        return Err(ApiError::new(ProblemKind::Forbidden, detail));
+    }
+    Ok(caller)
+}
+
+/// Gives the token of a browser that has signed in. Where none is needed, an old cookie does not
+/// stand in the way.
+async fn session_token<'h>(
+    api: &Api,
+    headers: &'h HeaderMap,
+    host: &str,
+) -> Result<Option<&'h str>, ApiError> {
+    let Some(secret) = cookies::token(headers, host) else { return Ok(None) };
+    let open = matches!(api.settings().access, AuthMode::Tokens { open_if_none: true });
+    Ok(if open && !api.tokens().any_issued().await? { None } else { Some(secret) })
+}
+
+fn unauthorized() -> ApiError {
+    let detail = "send `Authorization: Bearer TOKEN`; an admin makes one with \
+                  `standfast token create`";
+    ApiError::new(ProblemKind::Unauthorized, detail)
+}
+
+/// Reads for whom the caller wants to act, if not for itself.
+fn acting_as(headers: &HeaderMap) -> Result<Option<Principal>, ApiError> {
+    let Some(value) = headers.get(ACT_AS) else { return Ok(None) };
+    let principal = Principal::from_input(value.to_str().unwrap_or(""))
+        .map_err(|fault| bad_parameter(ACT_AS, fault.to_string()))?;
+    if principal.is_group() || principal == Principal::system() {
+        let message = format!("`{principal}` never acts by itself");
+        return Err(bad_parameter(ACT_AS, message));
+    }
+    Ok(Some(principal))
+}
+
+/// Reads the token; another scheme is not one.
+pub(crate) fn bearer(headers: &HeaderMap) -> Result<Option<&str>, ApiError> {
+    let Some(value) = headers.get(AUTHORIZATION) else { return Ok(None) };
+    let text = value.to_str().unwrap_or("");
+    match text.split_once(' ') {
+        Some((scheme, secret)) if scheme.eq_ignore_ascii_case("bearer") => Ok(Some(secret.trim())),
+        Some(_) | None => {
+            let detail = "send the token as `Authorization: Bearer TOKEN`";
+            Err(ApiError::new(ProblemKind::Unauthorized, detail))
+        }
+    }
+}
+
+fn bad_host() -> ApiError {
+    let detail = "this api answers to loopback names (`127.0.0.1`, `localhost`, `[::1]`) and to \
+                  those it was started with";
+    ApiError::new(ProblemKind::BadHost, detail)
+}
+
+/// Gives host and port as the request names them.
+pub(crate) fn host(head: &Head) -> Result<&str, ApiError> {
+    let header = head.headers.get(HOST).and_then(|value| value.to_str().ok());
+    let named = header.or_else(|| head.uri.authority().map(|authority| authority.as_str()));
+    named.ok_or_else(bad_host)
+}
+
+/// Cuts the port off.
+fn name(host: &str) -> &str {
+    let end = match host.rfind(']') {
+        Some(bracket) => bracket + 1,
+        None => host.find(':').unwrap_or(host.len()),
+    };
+    let (name, port) = host.split_at(end);
+    let digits = port.strip_prefix(':').unwrap_or(port);
+    if digits.bytes().all(|byte| byte.is_ascii_digit()) { name } else { "" }
+}
+
+fn is_loopback(host: &str) -> bool {
+    matches!(name(host), "127.0.0.1" | "[::1]") || name(host).eq_ignore_ascii_case("localhost")
+}
+
+fn is_named(host: &str, own: &str) -> bool {
+    name(host).eq_ignore_ascii_case(own)
+}
+
+/// Refuses changes that a page of another origin asks for.
+fn check_origin(headers: &HeaderMap, host: &str) -> Result<(), ApiError> {
+    let foreign = || {
+        let detail = "changes are not taken from pages of another origin";
+        ApiError::new(ProblemKind::Forbidden, detail)
+    };
+    if let Some(origin) = headers.get(ORIGIN) {
+        let origin = origin.to_str().unwrap_or("");
+        let of = origin.strip_prefix("http://").or_else(|| origin.strip_prefix("https://"));
+        if !of.is_some_and(|of| of.eq_ignore_ascii_case(host)) {
+            return Err(foreign());
+        }
+    }
+    match headers.get(SEC_FETCH_SITE).map(HeaderValue::as_bytes) {
+        None | Some(b"same-origin" | b"none") => Ok(()),
+        Some(_) => Err(foreign()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_loopback_names_are_loopback() {
+        for host in ["127.0.0.1", "127.0.0.1:8080", "localhost", "LOCALHOST:1", "[::1]", "[::1]:9"]
+        {
+            assert!(is_loopback(host), "{host}");
+        }
+        for host in [
+            "",
+            "evil.example",
+            "localhost.evil.example",
+            "127.0.0.1.evil.example",
+            "localhost:80@evil",
+            "evil.example:127",
+            "[::1].evil",
+        ] {
+            assert!(!is_loopback(host), "{host}");
+        }
+    }
+
+    #[test]
+    fn an_origin_must_be_the_host() {
+        let mut headers = HeaderMap::new();
+        assert!(check_origin(&headers, "localhost:1").is_ok());
+        for (origin, right) in [
+            ("http://localhost:1", true),
+            ("http://localhost:2", false),
+            ("https://evil.example", false),
+            ("null", false),
+        ] {
+            headers.insert(ORIGIN, HeaderValue::from_static(origin));
+            assert_eq!(check_origin(&headers, "localhost:1").is_ok(), right, "{origin}");
+        }
+        headers.remove(ORIGIN);
+        headers.insert(SEC_FETCH_SITE, HeaderValue::from_static("cross-site"));
+        assert!(check_origin(&headers, "localhost:1").is_err());
+    }
+}

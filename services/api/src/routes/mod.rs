@@ -1,0 +1,184 @@
+//! The table of routes.
+
+pub mod admin;
+pub(crate) mod tasks;
+pub(crate) mod workers;
+
+use axum::extract::State;
+use axum::http::Uri;
+use axum::response::Response as HttpResponse;
+use axum::routing::{delete, get, post, put};
+use axum::{Json, Router, middleware};
+use serde_json::Value;
+use standfast_domain::plan::schema::plan_schema;
+use standfast_protocol::paths;
+use standfast_protocol::problem::{Problem, ProblemKind};
+use standfast_protocol::results::ResultLine;
+use utoipa::OpenApi;
+
+use crate::Api;
+use crate::middleware::auth::{Authorized, required};
+use crate::middleware::guard::guard;
+use crate::middleware::problems::ApiError;
+use crate::routes::admin::{console, health, queues, repairs, reports, session, webhooks};
+use crate::routes::tasks;
+use crate::routes::tasks::commands::{
+    amend, answers, attempts, batches, bulk_rewinds, bulk_stops, forks, hand_over, leases, rewind,
+    signals, stops, taking,
+};
+use crate::routes::tasks::queries::{
+    artifacts, checkpoints, children, events, explain, list, logs, questions, results, steps,
+    task_effects,
+};
+use crate::routes::workers::{claims, connection, control, effects, polls, registration, uploads};
+
+/// Derives the router and the OpenAPI description from one list. Each handler declares its request
+/// and response, and its extractor declares the permission.
+macro_rules! routes {
+    ($($path:expr => $method:ident $($handler:ident)::+,)*) => {
+        fn routes() -> Router<Api> {
+            Router::new()$(.route($path, $method($($handler)::+)))*
+        }
+
+        #[derive(OpenApi)]
+        #[openapi(
+            info(title = "Standfast", license(name = "MIT OR Apache-2.0")),
+            paths($($($handler)::+),*),
+            components(schemas(Problem, ResultLine)),
+        )]
+        struct ApiDescription;
+    };
+}
+
+// No `get` changes anything.
+routes! {
+    paths::TASKS => get list::list,
+    paths::TASKS => post tasks::submit,
+    paths::TASK_BATCH => post batches::submit_batch,
+    paths::RESULT => get results::get,
+    paths::RESULTS => post results::stream,
+    paths::TASK => get tasks::get,
+    paths::TASK_INPUT => get tasks::input,
+    paths::EXPLAIN => get explain::explain,
+    paths::STEPS => get steps::list,
+    paths::STEP => get steps::get,
+    paths::CHILDREN => get children::list_children,
+    paths::STEP_LOG => get logs::log,
+    paths::TASK_EFFECTS => get task_effects::effects,
+    paths::ARTIFACTS => get artifacts::list,
+    paths::ARTIFACT => get artifacts::download,
+    paths::EVENTS => get events::events,
+    paths::TASK_ANSWERS => post answers::to_task,
+    paths::STEP_ANSWERS => post answers::to_step,
+    paths::QUESTION => get questions::question_of_step,
+    paths::TAKE => post taking::take,
+    paths::ESCALATE => post taking::escalate,
+    paths::INBOX => get questions::inbox,
+    paths::TASK_SIGNALS => post signals::to_task,
+    paths::SIGNALS => post signals::to_all,
+    paths::STOP => post stops::stop,
+    paths::STOP_PLAN => get stops::plan,
+    paths::SETTLEMENT => get stops::settlement,
+    paths::ATTEMPT_STOP => post attempts::stop,
+    paths::STOPS => post bulk_stops::stop,
+    paths::STOPS_COUNT => post bulk_stops::count,
+    paths::PAUSE => post tasks::pause,
+    paths::RESUME => post tasks::resume,
+    paths::AMEND => post amend::amend,
+    paths::REWIND => get rewind::plan_to_step,
+    paths::REWIND_PLAN => post rewind::plan,
+    paths::REWIND => post rewind::execute,
+    paths::CHECKPOINTS => get checkpoints::list,
+    paths::FORK_PLAN => post forks::plan,
+    paths::FORKS => post forks::create,
+    paths::REWINDS => post bulk_rewinds::execute,
+    paths::REWINDS_COUNT => post bulk_rewinds::count,
+    paths::LEASE => get leases::get,
+    paths::LEASE => post leases::change,
+    paths::HAND_OVER => post hand_over::hand_over,
+    paths::VERIFY => get repairs::verify,
+    paths::REPAIR => post repairs::repair,
+    paths::WEBHOOKS => get webhooks::list,
+    paths::WEBHOOKS => post webhooks::add,
+    paths::WEBHOOK => delete webhooks::remove,
+    paths::WEBHOOK_ENABLE => post webhooks::enable,
+    paths::SESSION => get session::show,
+    paths::SESSION => post session::sign_in,
+    paths::SESSION => delete session::sign_out,
+    paths::WORKERS => get registration::list,
+    paths::WORKERS => post registration::announce,
+    paths::WORKER_CONNECT => get connection::connect,
+    paths::QUEUES => get queues::list,
+    paths::REPORT => get reports::report,
+    paths::CLAIMS => post polls::claim,
+    paths::HEARTBEAT => post claims::heartbeat,
+    paths::RESERVE => post claims::reserve,
+    paths::CONTROL => get control::control,
+    paths::COMPLETE => post claims::complete,
+    paths::HAND_BACK => post claims::hand_back,
+    paths::EFFECT => post effects::intend,
+    paths::EFFECT_RECEIPT => post effects::receipt,
+    paths::EFFECT_NOT_APPLIED => post effects::not_landed,
+    paths::CLAIM_LOG => post uploads::log,
+    paths::CLAIM_ARTIFACT => put uploads::artifact,
+    paths::PLAN_SCHEMA => get schema,
+    paths::OPENAPI => get openapi,
+    paths::HEALTH => get health::health,
+    health::READY => get ready,
+    health::METRICS => get metrics,
+}
+
+/// Returns all routes. All but the console's pages are behind the guard.
+pub(crate) fn router(api: &Api) -> Router {
+    routes()
+        .fallback(not_found)
+        .method_not_allowed_fallback(not_allowed)
+        .layer(middleware::from_fn_with_state(api.clone(), guard))
+        .with_state(api.clone())
+        .merge(console::router())
+}
+
+/// Returns the OpenAPI 3.1 document.
+pub fn document() -> Value {
+    crate::routes::admin::openapi::complete(&ApiDescription::openapi())
+}
+
+/// Returns the JSON Schema of a plan.
+#[utoipa::path(get, path = paths::PLAN_SCHEMA, tag = "tasks",
+    responses((status = 200, body = Value, description = "The schema")))]
+async fn schema() -> Json<Value> {
+    Json(plan_schema())
+}
+
+/// Returns this document.
+#[utoipa::path(get, path = paths::OPENAPI, tag = "admin",
+    responses((status = 200, body = Value, description = "The OpenAPI document")))]
+async fn openapi() -> Json<Value> {
+    Json(document())
+}
+
+/// Checks that the process is ready. A 503 response names the unavailable dependency.
+#[utoipa::path(get, path = health::READY, tag = "admin",
+    responses((status = 200, body = health::Ready, description = "The process is ready")))]
+async fn ready(State(api): State<Api>) -> HttpResponse {
+    health::ready(api.admin()).await
+}
+
+/// Returns metrics in the OpenMetrics text format. Requires an admin token.
+#[utoipa::path(get, path = health::METRICS, tag = "admin",
+    responses(
+        (status = 200, body = String, content_type = "application/openmetrics-text",
+            description = "The metrics"),
+    ))]
+async fn metrics(State(api): State<Api>, _: Authorized<required::Administer>) -> HttpResponse {
+    health::metrics(api.admin()).await
+}
+
+async fn not_found(uri: Uri) -> ApiError {
+    ApiError::not_found(format!("there is no path {}; see {}", uri.path(), paths::OPENAPI))
+}
+
+async fn not_allowed() -> ApiError {
+    let detail = "the path exists, the method does not; see the `Allow` header";
+    ApiError::new(ProblemKind::MethodNotAllowed, detail)
+}

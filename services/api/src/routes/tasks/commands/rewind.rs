@@ -1,0 +1,152 @@
+//! Taking a task back: to a step, or to where a value was wrong.
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::{HeaderMap, Uri};
+use standfast_domain::error::CommandRejection;
+use standfast_domain::ids::{StepId, TaskId};
+use standfast_domain::queries::rewind_plan as domain;
+use standfast_domain::rules::{Command, RewindRequest as Rewind};
+use standfast_domain::state::record::Key;
+use standfast_engine::{EngineError, ExecutionResult};
+use standfast_protocol::limits::REQUEST_BYTES_MAX;
+use standfast_protocol::paths;
+use standfast_protocol::problem::ProblemKind;
+use standfast_protocol::rewinds::{
+    RewindPlan, RewindQuery, RewindRequest, RewindResponse, RewoundEffect, RewoundTasks,
+    TasksChoice,
+};
+
+use crate::middleware::auth::{AuthorizedTask, Caller, required};
+use crate::middleware::extract::{self, bad_parameter};
+use crate::middleware::problems::ApiError;
+use crate::routes::tasks::commands::rewind_request;
+use crate::routes::tasks::queries::task_records::TaskRecords;
+use crate::{Api, views};
+
+/// Previews a rewind to a step.
+#[utoipa::path(get, path = paths::REWIND, tag = "rewinds",
+    params(("id" = String, Path, description = "The task ID"), RewindQuery),
+    responses((status = 200, body = RewindPlan, description = "The preview and its digest")))]
+pub(crate) async fn plan_to_step(
+    State(api): State<Api>,
+    AuthorizedTask { records, caller, .. }: AuthorizedTask<required::View>,
+    uri: Uri,
+) -> Result<Json<RewindPlan>, ApiError> {
+    let query: RewindQuery = extract::query(&uri)?;
+    let request = RewindRequest { to: query.to, ..RewindRequest::default() };
+    planned(&api, &caller, &records, request).await
+}
+
+/// Previews a rewind or correction. A digest in the request is ignored.
+#[utoipa::path(post, path = paths::REWIND_PLAN, tag = "rewinds", request_body = RewindRequest,
+    params(("id" = String, Path, description = "The task ID")),
+    responses((status = 200, body = RewindPlan, description = "The preview and its digest")))]
+pub(crate) async fn plan(
+    State(api): State<Api>,
+    AuthorizedTask { records, caller, .. }: AuthorizedTask<required::View>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Json<RewindPlan>, ApiError> {
+    let request: RewindRequest = extract::json(&headers, body, REQUEST_BYTES_MAX).await?;
+    planned(&api, &caller, &records, request).await
+}
+
+async fn planned(
+    api: &Api,
+    caller: &Caller,
+    of: &TaskRecords,
+    request: RewindRequest,
+) -> Result<Json<RewindPlan>, ApiError> {
+    let wanted = Rewind { digest: None, ..rewind_request::read(api, of, request).await? };
+    match run(api, &of.task, wanted, caller).await {
+        // Without a digest nothing is done: the plan is the refusal.
+        Err(EngineError::Refused(CommandRejection::RewindNotConfirmed(plan))) => {
+            Ok(Json(view(*plan)))
+        }
+        Err(other) => Err(refusal(of, other)),
+        Ok(_) => Err(ApiError::internal(&"a rewind without a digest was carried out")),
+    }
+}
+
+/// Rewinds a task, so that steps and their dependents run again. Idempotent.
+#[utoipa::path(post, path = paths::REWIND, tag = "rewinds", request_body = RewindRequest,
+    params(("id" = String, Path, description = "The task ID")),
+    responses((status = 200, body = RewindResponse, description = "The task was rewound")))]
+pub(crate) async fn execute(
+    State(api): State<Api>,
+    AuthorizedTask { records, caller, .. }: AuthorizedTask<required::Operate>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Json<RewindResponse>, ApiError> {
+    let request: RewindRequest = extract::json(&headers, body, REQUEST_BYTES_MAX).await?;
+    if request.digest.is_empty() {
+        let message = "expected the digest of the plan that it is to follow";
+        return Err(bad_parameter("/digest", message));
+    }
+    let wanted = rewind_request::read(&api, &records, request).await?;
+    let done = run(&api, &records.task, wanted, &caller).await;
+    let done = done.map_err(|error| refusal(&records, error))?;
+    let Ok(header) = done.records.header() else {
+        return Err(ApiError::internal(&"a rewind gave no header"));
+    };
+    Ok(Json(RewindResponse {
+        id: records.task.to_string(),
+        changed: done.changed,
+        state: views::task::state(header.state),
+    }))
+}
+
+/// Gives the command to the engine; without a digest, the plan is the refusal.
+pub(crate) async fn run(
+    api: &Api,
+    task: &TaskId,
+    wanted: Rewind,
+    caller: &Caller,
+) -> Result<ExecutionResult, EngineError> {
+    let command = Command::Rewind(Box::new(wanted)).within(&caller.identity.ceiling);
+    api.engine().execute(task, command, caller.principal().clone(), vec![Key::Header]).await
+}
+
+fn refusal(of: &TaskRecords, error: EngineError) -> ApiError {
+    match error {
+        EngineError::Refused(CommandRejection::StepNotFound(step)) => {
+            ApiError::not_found(format!("failed to find step `{step}` in task {}", of.task))
+        }
+        EngineError::Refused(CommandRejection::RewindNotConfirmed(plan)) => {
+            let detail = "nothing was taken back: the task has moved since that plan was made; \
+                          look at the plan of now, and confirm it by its digest";
+            ApiError::new(ProblemKind::PlanMoved, detail).with_rewind_plan(view(*plan))
+        }
+        other => other.into(),
+    }
+}
+
+fn view(plan: domain::RewindPlan) -> RewindPlan {
+    let effects = plan.effects.into_iter().map(|effect| RewoundEffect {
+        step: effect.step.to_string(),
+        name: effect.name,
+        undone: effect.is_undone,
+        can_undo: effect.can_undo,
+    });
+    let tasks = plan.tasks.into_iter().map(|tasks| RewoundTasks {
+        step: tasks.step.to_string(),
+        total: tasks.total,
+        open: tasks.open,
+        choice: match tasks.choice {
+            domain::TasksChoice::Stop => TasksChoice::Stop,
+            domain::TasksChoice::Keep => TasksChoice::Keep,
+            domain::TasksChoice::Adopt => TasksChoice::Adopt,
+        },
+    });
+    RewindPlan {
+        kept: plan.kept,
+        withdrawn: plan.withdrawn.iter().map(StepId::to_string).collect(),
+        steps: plan.steps.iter().map(StepId::to_string).collect(),
+        effects: effects.collect(),
+        tasks: tasks.collect(),
+        reopens: plan.reopens,
+        digest: plan.digest,
+    }
+}

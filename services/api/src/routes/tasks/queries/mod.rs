@@ -1,0 +1,19 @@
+//! Routes that read tasks.
+
+pub(crate) mod artifacts;
+pub(crate) mod change_listener;
+pub(crate) mod checkpoints;
+pub(crate) mod children;
+pub(crate) mod events;
+pub(crate) mod explain;
+pub(crate) mod held_tasks;
+pub(crate) mod list;
+pub(crate) mod logs;
+pub(crate) mod questions;
+pub(crate) mod results;
+pub(crate) mod steps;
+pub(crate) mod task_effects;
+pub(crate) mod task_filter;
+pub(crate) mod task_records;
+pub(crate) mod task_summary;
+pub(crate) mod undone_effects;

@@ -1,0 +1,239 @@
+//! Finds what a view of a whole task needs beyond its base: the steps at work or held, why it
+//! failed, and what its next step waits for.
+
+use std::collections::BTreeMap;
+
+use standfast_domain::ids::{StepId, TaskId};
+use standfast_domain::state::record::{Key, Phase, Record, StepState};
+use standfast_engine::ports::BATCH_MAX;
+use standfast_engine::{Engine, EngineError};
+use standfast_protocol::steps::StepState as ReportedState;
+
+use crate::middleware::problems::ApiError;
+use crate::routes::tasks::queries::task_records::{
+    ActiveStep, RecordMap, TaskRecords, TaskSummary, read_records,
+};
+use crate::{Api, views};
+
+impl TaskSummary {
+    /// Counts the steps that the header says are at work or held.
+    fn expected(&self) -> usize {
+        let header = &self.records.header;
+        match header.phase {
+            Phase::Ended { .. } => 0,
+            Phase::Main | Phase::Closing { .. } | Phase::Undoing { .. } | Phase::Finally { .. } => {
+                (header.active + header.waiting + header.blocked) as usize
+            }
+        }
+    }
+
+    /// Takes in the next names with their records.
+    fn add_steps(&mut self, names: &[StepId], records: &mut RecordMap) {
+        for step in names {
+            self.names_read += 1;
+            let key = Key::Step(step.clone());
+            let Some(Record::Step(state)) = records.remove(&key) else { continue };
+            let claim = match records.remove(&Key::Claim(step.clone())) {
+                Some(Record::Claim(claim)) => Some(claim),
+                _ => None,
+            };
+            if views::step::is_active(&state) {
+                let part = self.records.meta.step_group(step);
+                let (number, step) = (self.names_read, step.clone());
+                self.active_steps.push(ActiveStep { number, step, state, claim, step_group: part });
+            }
+        }
+    }
+}
+
+/// Says how many step records a summary of the task may have to read.
+pub(crate) fn summary_cost(base: &TaskRecords) -> usize {
+    let header = &base.header;
+    let none = header.active + header.waiting + header.blocked == 0;
+    match header.phase {
+        Phase::Ended { .. } => 0,
+        _ if none => 0,
+        Phase::Main | Phase::Closing { .. } | Phase::Undoing { .. } | Phase::Finally { .. } => {
+            (header.steps + header.undos) as usize + base.meta.finally.len()
+        }
+    }
+}
+
+/// Finds the steps at work or held of several tasks, chunk by chunk of their step names, until
+/// as many are found as the headers say.
+pub(crate) async fn summarize_tasks(
+    engine: &Engine,
+    bases: Vec<TaskRecords>,
+) -> Result<Vec<TaskSummary>, EngineError> {
+    let now = engine.now().await?;
+    let start = |base| TaskSummary {
+        records: base,
+        now,
+        active_steps: Vec::new(),
+        cause: None,
+        blocked_children: BTreeMap::new(),
+        attempts_below: 0,
+        waiting_for: None,
+        names_read: 0,
+        lease: None,
+        ancestor_leases: Vec::new(),
+    };
+    let mut summaries: Vec<TaskSummary> = bases.into_iter().map(start).collect();
+    let mut chunk = 0;
+    loop {
+        let wanting: Vec<usize> = (0..summaries.len())
+            .filter(|at| {
+                let summary = &summaries[*at];
+                chunk < summary.records.header.order_chunks
+                    && summary.active_steps.len() < summary.expected()
+            })
+            .collect();
+        if wanting.is_empty() {
+            break;
+        }
+        // An agent loop has one small chunk for each turn, so the batches grow.
+        let end = chunk + chunk.clamp(1, 256);
+        read_active_steps(engine, &mut summaries, &wanting, chunk..end).await?;
+        chunk = end;
+    }
+    find_causes(engine, &mut summaries).await?;
+    find_leases(engine, &mut summaries).await?;
+    for summary in &mut summaries {
+        let header = &summary.records.header;
+        if header.paused && header.children_open > 0 {
+            summary.attempts_below = engine.attempts_below(&summary.records.task).await?;
+        }
+    }
+    Ok(summaries)
+}
+
+async fn read_active_steps(
+    engine: &Engine,
+    summaries: &mut [TaskSummary],
+    wanting: &[usize],
+    chunks: std::ops::Range<u32>,
+) -> Result<(), EngineError> {
+    let task = |at: &usize| summaries[*at].records.task.clone();
+    let orders: Vec<_> =
+        wanting.iter().map(|at| (task(at), chunks.clone().map(Key::Order).collect())).collect();
+    let names: Vec<Vec<StepId>> = read_records(engine, &orders)
+        .await?
+        .into_iter()
+        .map(|mut found| {
+            let names = |chunk| match found.remove(&Key::Order(chunk)) {
+                Some(Record::Names(names)) => names,
+                _ => Vec::new(),
+            };
+            chunks.clone().flat_map(names).collect()
+        })
+        .collect();
+    let wants: Vec<(TaskId, Vec<Key>)> = wanting
+        .iter()
+        .zip(&names)
+        .map(|(at, names)| {
+            let each = names.iter();
+            let mut keys = vec![Key::Header, Key::Gate];
+            keys.extend(each.flat_map(|step| [Key::Step(step.clone()), Key::Claim(step.clone())]));
+            (task(at), keys)
+        })
+        .collect();
+    let found = read_records(engine, &wants).await?;
+    for ((at, names), mut records) in wanting.iter().zip(&names).zip(found) {
+        let summary = &mut summaries[*at];
+        // A small task's header, read together with its steps, agrees with them.
+        if names.len() * 2 + 2 <= BATCH_MAX
+            && let Some(Record::Header(header)) = records.remove(&Key::Header)
+        {
+            summary.records.header = header;
+            if let Some(Record::Gate(gate)) = records.remove(&Key::Gate) {
+                summary.records.gate = gate;
+            }
+        }
+        summary.add_steps(names, &mut records);
+    }
+    Ok(())
+}
+
+/// Reads the leases of the tasks that have one.
+async fn find_leases(engine: &Engine, summaries: &mut [TaskSummary]) -> Result<(), EngineError> {
+    let leased = summaries.iter_mut().filter(|summary| summary.records.gate.is_leased);
+    let leased: Vec<&mut TaskSummary> = leased.collect();
+    let wants: Vec<(TaskId, Vec<Key>)> =
+        leased.iter().map(|summary| (summary.records.task.clone(), vec![Key::Lease])).collect();
+    for (summary, records) in leased.into_iter().zip(read_records(engine, &wants).await?) {
+        if let Some(Record::Lease(lease)) = records.into_values().next() {
+            summary.lease = Some(*lease);
+        }
+    }
+    Ok(())
+}
+
+/// Reads the steps that made tasks fail.
+async fn find_causes(engine: &Engine, summaries: &mut [TaskSummary]) -> Result<(), EngineError> {
+    let failed: Vec<(usize, StepId)> = summaries
+        .iter()
+        .enumerate()
+        .filter_map(|(at, summary)| {
+            let reason = summary.records.header.failure.as_deref()?;
+            Some((at, views::task::failing_step(reason)?))
+        })
+        .collect();
+    let wants: Vec<(TaskId, Vec<Key>)> = failed
+        .iter()
+        .map(|(at, step)| (summaries[*at].records.task.clone(), vec![Key::Step(step.clone())]))
+        .collect();
+    for ((at, step), records) in failed.into_iter().zip(read_records(engine, &wants).await?) {
+        if let Some(Record::Step(state)) = records.into_values().next() {
+            summaries[at].cause = Some((step, state));
+        }
+    }
+    Ok(())
+}
+
+/// Surveys one task.
+pub(crate) async fn summarize_task(
+    engine: &Engine,
+    base: TaskRecords,
+) -> Result<TaskSummary, ApiError> {
+    let mut summaries = summarize_tasks(engine, vec![base]).await?;
+    summaries.pop().ok_or_else(|| ApiError::internal(&"a summary of one task gave none"))
+}
+
+/// Finds what tasks wait for that have ready steps and none that runs: one definition a task,
+/// and what workers have announced.
+pub(crate) async fn find_wait_reasons(
+    api: &Api,
+    summaries: &mut [TaskSummary],
+) -> Result<(), EngineError> {
+    let mut waiting: Vec<(usize, StepState, TaskId, StepId)> = Vec::new();
+    for (at, summary) in summaries.iter().enumerate() {
+        let runs = summary.active_steps.iter().any(|live| live.claim.is_some());
+        if runs || !summary.records.gate.holds.is_empty() {
+            continue;
+        }
+        let phase = &summary.records.header.phase;
+        let word =
+            |live: &&ActiveStep| views::step::state(phase, live.step_group, &live.state, false);
+        if let Some(live) =
+            summary.active_steps.iter().find(|live| word(live) == ReportedState::Ready)
+        {
+            let task = summary.records.task.clone();
+            waiting.push((at, live.state.clone(), task, live.step.clone()));
+        }
+    }
+    if waiting.is_empty() {
+        return Ok(());
+    }
+    let workers = api.workers().await?;
+    let wants: Vec<(TaskId, Vec<Key>)> = waiting
+        .iter()
+        .map(|(_, _, task, step)| (task.clone(), vec![Key::Definition(step.clone())]))
+        .collect();
+    let found = read_records(api.engine(), &wants).await?;
+    for ((at, state, _, _), records) in waiting.into_iter().zip(found) {
+        if let Some(Record::Definition(definition)) = records.into_values().next() {
+            summaries[at].waiting_for = views::step::waiting_for(&definition, &state, &workers);
+        }
+    }
+    Ok(())
+}

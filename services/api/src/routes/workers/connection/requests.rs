@@ -1,0 +1,131 @@
+//! Heartbeats, completions and hand-backs that arrive on a worker's connection.
+
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use standfast_domain::ids::TaskId;
+use standfast_domain::state::view::Attempt;
+use standfast_engine::dispatch::claims::ClaimedAttempt;
+use standfast_protocol::claims::{HandBackRequest, HeartbeatBody};
+use standfast_protocol::completions::Completion;
+use standfast_protocol::connection::{AttemptId, AttemptRequest};
+use standfast_protocol::problem::ProblemKind;
+use tokio::sync::Semaphore;
+
+use super::session::Session;
+use crate::middleware::auth::Caller;
+use crate::middleware::extract::{PathParams, read_request};
+use crate::middleware::problems::ApiError;
+use crate::routes::workers::{claims, fence};
+
+/// Requests of one connection that run concurrently. Beyond that, the connection is not read.
+const CONCURRENT_MAX: u32 = 1_024;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Action {
+    Heartbeat,
+    Complete,
+    HandBack,
+}
+
+/// Runs the requests of one connection.
+pub(super) struct Requests {
+    session: Arc<Session>,
+    caller: Arc<Caller>,
+    running: Arc<Semaphore>,
+}
+
+impl Requests {
+    pub fn new(session: Arc<Session>, caller: Caller) -> Self {
+        let running = Arc::new(Semaphore::new(CONCURRENT_MAX as usize));
+        Self { session, caller: Arc::new(caller), running }
+    }
+
+    /// Starts a request in a task of its own, so that the requests of a frame share commits.
+    pub async fn start(&self, action: Action, request: AttemptRequest) {
+        let permit = self.running.clone().acquire_owned().await;
+        let AttemptRequest { id, task, step, body, release, .. } = request;
+        let number = body["attempt"].as_u64().and_then(|number| number.try_into().ok());
+        let request = Request {
+            session: self.session.clone(),
+            caller: self.caller.clone(),
+            path: PathParams::of_step(&task, &step),
+            attempt: AttemptId::new(task, step, number.unwrap_or(0)),
+            action,
+            release,
+        };
+        tokio::spawn(Box::pin(async move {
+            request.run(id, body).await;
+            drop(permit);
+        }));
+    }
+
+    /// Waits for all running requests.
+    pub async fn finish(self) {
+        let _ = self.running.acquire_many(CONCURRENT_MAX).await;
+    }
+}
+
+struct Request {
+    session: Arc<Session>,
+    caller: Arc<Caller>,
+    path: PathParams,
+    attempt: AttemptId,
+    action: Action,
+    release: bool,
+}
+
+impl Request {
+    async fn run(self, id: u64, body: Value) {
+        let mut next = None;
+        let response = match self.action {
+            Action::Heartbeat => Box::pin(self.heartbeat(body)).await,
+            Action::HandBack => Box::pin(self.hand_back(body)).await,
+            Action::Complete => self.complete(body).await.map(|claimed| {
+                next = claimed.map(Box::new);
+                json!({})
+            }),
+        };
+        let has_ended = match &response {
+            Ok(_) => self.action != Action::Heartbeat,
+            Err(error) => error.is(ProblemKind::Fenced),
+        };
+        self.session.writer.respond(id, response);
+        let continues = has_ended && self.session.end(&self.attempt, next).await;
+        if self.release && !continues {
+            self.session.add_credit(1);
+        }
+    }
+
+    async fn heartbeat(&self, body: Value) -> Result<Value, ApiError> {
+        let beat: HeartbeatBody = read_request(body)?;
+        let held = self.fence((&beat.worker, beat.attempt, beat.epoch)).await?;
+        Ok(json!(claims::renew(&self.session.api, &self.caller, &self.path, held, beat).await?))
+    }
+
+    async fn complete(&self, body: Value) -> Result<Option<ClaimedAttempt>, ApiError> {
+        let completion: Completion = read_request(body)?;
+        let held = self.fence((&completion.worker, completion.attempt, completion.epoch)).await?;
+        let pushed = self.session.take_pushed(&self.attempt, self.release);
+        let api = &self.session.api;
+        claims::store_outcome(api, &self.caller, &self.path, held, completion, pushed).await
+    }
+
+    async fn hand_back(&self, body: Value) -> Result<Value, ApiError> {
+        let request: HandBackRequest = read_request(body)?;
+        let held = self.fence((&request.worker, request.attempt, request.epoch)).await?;
+        claims::release(&self.session.api, &self.caller, &self.path, held, request.reason).await?;
+        Ok(json!({}))
+    }
+
+    /// Checks that the caller holds the attempt. For this session's own claims that needs no read.
+    async fn fence(&self, holder: (&str, u32, u32)) -> Result<(TaskId, Attempt), ApiError> {
+        let (worker, attempt, _) = holder;
+        if self.session.touch(&self.attempt) && worker == self.session.registration.worker.as_str()
+        {
+            return fence::named_attempt(&self.path, holder);
+        }
+        let api = &self.session.api;
+        fence::fence_by(api, &self.caller, &self.path, holder, |it| it.attempt == attempt).await
+    }
+}

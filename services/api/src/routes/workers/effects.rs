@@ -1,0 +1,236 @@
+//! What workers outside change in the world: intents, and what became of them.
+//!
+//! An intent is a call on a claim and has its fence. A receipt is not: it must be heard after
+//! the claim is over, in every phase. What stands in for the fence is who recorded the intent,
+//! which its record keeps: worker, attempt and the principal it claimed as. So a worker that
+//! knows another one's numbers can neither say that its payment was made nor that it was not.
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::HeaderMap;
+use standfast_domain::error::CommandRejection;
+use standfast_domain::ids::{TaskId, WorkerId};
+use standfast_domain::rules::EffectReporter;
+use standfast_domain::rules::permissions::Permission;
+use standfast_domain::state::record::{
+    EffectClass as Class, Key, NotAppliedReason as RecordedReason, Record,
+};
+use standfast_domain::time::Span;
+use standfast_engine::effects::{
+    ClaimedEffect, EffectInstruction, EffectIntentRequest, ReportedEffect,
+};
+use standfast_protocol::claims::EndAttemptResponse;
+use standfast_protocol::effects::{
+    DeclaredEffect, EffectClass, EffectResult, IntentRequest, IntentResponse, NotAppliedReason,
+    NotAppliedRequest, ReceiptRequest,
+};
+use standfast_protocol::limits::{
+    COMPLETE_BYTES_MAX, EFFECT_BYTES_MAX, REQUEST_BYTES_MAX, SEND_TIMEOUT_MS_DEFAULT,
+    SEND_TIMEOUT_MS_MAX, SEND_WINDOW_MS_DEFAULT, SEND_WINDOW_MS_MAX, WORDS_BYTES_MAX,
+};
+use standfast_protocol::paths;
+
+use crate::Api;
+use crate::middleware::auth::{Authorized, Caller, required};
+use crate::middleware::extract::{self, PathParams, bad_parameter};
+use crate::middleware::problems::ApiError;
+use crate::routes::tasks::queries::task_records;
+use crate::routes::workers::fence::{fence, found_or_fenced, step_status};
+
+/// Records the intent to perform a side effect. Idempotent.
+#[utoipa::path(post, path = paths::EFFECT, tag = "claims", request_body = IntentRequest,
+    params(
+        ("task" = String, Path, description = "The task ID"),
+        ("step" = String, Path, description = "The step ID"),
+        ("name" = String, Path, description = "the effect, a name within its step"),
+    ),
+    responses(
+        (status = 200, body = IntentResponse, description = "Whether to perform the effect"),
+    ))]
+pub(crate) async fn intend(
+    State(api): State<Api>,
+    caller: Authorized<required::Work>,
+    place: PathParams,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Json<IntentResponse>, ApiError> {
+    let request: IntentRequest = extract::json(&headers, body, EFFECT_BYTES_MAX).await?;
+    let holder = (request.worker.as_str(), request.attempt, request.epoch);
+    let (task, at) = fence(&api, &caller, &place, holder).await?;
+    let ask = read_intent(place.name(), request)?;
+    if caller.identity.ceiling.effects.as_ref().is_some_and(|set| !set.contains(&ask.class)) {
+        let detail = format!("your token does not allow effects that are `{}`", ask.class);
+        return Err(ApiError::forbidden(Permission::Work, detail).with_task(&task));
+    }
+    let actor = caller.principal().clone();
+    let intended =
+        found_or_fenced(&place, api.claims().record_intent(&task, at, ask, actor).await)?;
+    Ok(Json(match intended {
+        EffectInstruction::Send { key } => IntentResponse::Send { key },
+        EffectInstruction::AlreadyConfirmed { receipt } => IntentResponse::Kept { receipt },
+        EffectInstruction::Check { key } => IntentResponse::Check { key },
+        EffectInstruction::AttemptEnded => IntentResponse::Ended,
+    }))
+}
+
+/// Records that a side effect happened.
+///
+/// Idempotent, and accepted in any state, even after the claim has expired.
+#[utoipa::path(post, path = paths::EFFECT_RECEIPT, tag = "claims", request_body = ReceiptRequest,
+    params(
+        ("task" = String, Path, description = "The task ID"),
+        ("step" = String, Path, description = "The step ID"),
+        ("name" = String, Path, description = "the effect, a name within its step"),
+    ),
+    responses((status = 200, body = EndAttemptResponse, description = "The receipt was stored")))]
+pub(crate) async fn receipt(
+    State(api): State<Api>,
+    caller: Authorized<required::Work>,
+    place: PathParams,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Json<EndAttemptResponse>, ApiError> {
+    let request: ReceiptRequest = extract::json(&headers, body, COMPLETE_BYTES_MAX).await?;
+    extract::check_depth(&request.receipt, "/receipt")?;
+    let holder = (request.worker.as_str(), request.attempt, request.epoch);
+    let (task, by) = speaker(&api, &caller, &place, holder).await?;
+    let step = by.step.clone();
+    let actor = caller.principal().clone();
+    found_or_fenced(&place, api.claims().confirm_effect(&task, by, request.receipt, actor).await)?;
+    step_status(&api, &task, &step, request.attempt).await
+}
+
+/// Records that a side effect did not happen, so that it may be retried.
+#[utoipa::path(post, path = paths::EFFECT_NOT_APPLIED, tag = "claims",
+    request_body = NotAppliedRequest,
+    params(
+        ("task" = String, Path, description = "The task ID"),
+        ("step" = String, Path, description = "The step ID"),
+        ("name" = String, Path, description = "the effect, a name within its step"),
+    ),
+    responses((status = 200, body = EndAttemptResponse, description = "The report was stored")))]
+pub(crate) async fn not_landed(
+    State(api): State<Api>,
+    caller: Authorized<required::Work>,
+    place: PathParams,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Json<EndAttemptResponse>, ApiError> {
+    let request: NotAppliedRequest = extract::json(&headers, body, REQUEST_BYTES_MAX).await?;
+    let holder = (request.worker.as_str(), request.attempt, request.epoch);
+    let (task, by) = speaker(&api, &caller, &place, holder).await?;
+    let (step, how) = (by.step.clone(), not_applied_reason(request.how));
+    let actor = caller.principal().clone();
+    found_or_fenced(&place, api.claims().retract_effect(&task, by, how, actor).await)?;
+    step_status(&api, &task, &step, request.attempt).await
+}
+
+/// Checks what an intent asks with.
+fn read_intent(name: &str, request: IntentRequest) -> Result<EffectIntentRequest, ApiError> {
+    if let Some(exact) = &request.request {
+        extract::check_depth(exact, "/request")?;
+    }
+    let words = [(&request.target, "/target"), (&request.says, "/says")];
+    for (text, pointer) in words {
+        if text.as_ref().is_some_and(|text| text.len() > WORDS_BYTES_MAX) {
+            let message = format!("expected at most {WORDS_BYTES_MAX} bytes");
+            return Err(bad_parameter(pointer, message));
+        }
+    }
+    let window = request.window_ms.unwrap_or(SEND_WINDOW_MS_DEFAULT);
+    let request_timeout = request.request_timeout_ms.unwrap_or(SEND_TIMEOUT_MS_DEFAULT);
+    for (ms, ms_max, pointer) in [
+        (window, SEND_WINDOW_MS_MAX, "/window_ms"),
+        (request_timeout, SEND_TIMEOUT_MS_MAX, "/request_timeout_ms"),
+    ] {
+        if !(1..=ms_max).contains(&ms) {
+            return Err(bad_parameter(pointer, format!("expected 1 to {ms_max}")));
+        }
+    }
+    Ok(EffectIntentRequest {
+        name: name.to_owned(),
+        class: match request.class {
+            EffectClass::Idempotent => Class::Idempotent,
+            EffectClass::Checkable => Class::Checkable,
+            EffectClass::Irreversible => Class::Irreversible,
+        },
+        request: request.request,
+        window: Span::from_millis(window),
+        request_timeout: Span::from_millis(request_timeout),
+        target: request.target,
+        says: request.says,
+    })
+}
+
+/// Lets a caller speak of an effect if its own attempt recorded the intent, or holds the step
+/// now and has checked. An attempt belongs to one principal for ever, so that what is read here
+/// cannot be outrun by a change before the command.
+async fn speaker(
+    api: &Api,
+    caller: &Caller,
+    place: &PathParams,
+    (worker, attempt, epoch): (&str, u32, u32),
+) -> Result<(TaskId, EffectReporter), ApiError> {
+    let (task, step) = (place.task()?, place.step()?);
+    let fenced = || CommandRejection::Fenced { step: step.clone(), attempt };
+    let worker = WorkerId::new(worker).map_err(|_| fenced())?;
+    let keys = vec![Key::Claim(step.clone()), Key::Effects(step.clone())];
+    let mut found = task_records::read_task_records(api.engine(), &task, keys).await?;
+    let holds = match found.remove(&Key::Claim(step.clone())) {
+        Some(Record::Claim(claim)) => {
+            claim.attempt == attempt
+                && claim.epoch == epoch
+                && claim.worker == worker
+                && claim.principal == *caller.principal()
+        }
+        _ => false,
+    };
+    let name = place.name().to_owned();
+    let own = match found.remove(&Key::Effects(step.clone())) {
+        Some(Record::Effects(effects)) => effects.get(&name).is_some_and(|effect| {
+            effect.attempt == attempt
+                && effect.worker == worker
+                && effect.principal.as_ref() == Some(caller.principal())
+        }),
+        _ => false,
+    };
+    if !holds && !own && !caller.is_admin() {
+        return Err(fenced().into());
+    }
+    Ok((task, EffectReporter { step, name, attempt, epoch, worker }))
+}
+
+fn not_applied_reason(how: NotAppliedReason) -> RecordedReason {
+    match how {
+        NotAppliedReason::NotSent => RecordedReason::NotSent,
+        NotAppliedReason::Refused => RecordedReason::Refused,
+        NotAppliedReason::Checked => RecordedReason::Checked,
+    }
+}
+
+/// Reads what a failure tells of the effect that its step declares.
+pub(crate) fn declared_effect_end(end: Option<EffectResult>) -> Result<ReportedEffect, ApiError> {
+    Ok(match end {
+        None => ReportedEffect::Unknown,
+        Some(EffectResult::NotLanded(not_landed)) => {
+            ReportedEffect::NotApplied(not_applied_reason(not_landed))
+        }
+        Some(EffectResult::Landed(receipt)) => {
+            extract::check_depth(&receipt, "/outcome/effect/landed")?;
+            ReportedEffect::Confirmed(receipt)
+        }
+    })
+}
+
+/// Shows the effect that a step declares. Its check is left out: only shipped handlers run it.
+pub(crate) fn declared_effect_view(effect: ClaimedEffect) -> Option<DeclaredEffect> {
+    let class = match effect.class {
+        Class::None => return None,
+        Class::Idempotent => EffectClass::Idempotent,
+        Class::Checkable => EffectClass::Checkable,
+        Class::Irreversible => EffectClass::Irreversible,
+    };
+    let ClaimedEffect { key, target, says, receipt: kept, .. } = effect;
+    Some(DeclaredEffect { class, key, target, says, kept })
+}

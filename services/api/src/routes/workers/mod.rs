@@ -1,0 +1,11 @@
+//! Routes that SDK workers call.
+
+pub(crate) mod claims;
+pub(crate) mod connection;
+pub(crate) mod control;
+pub(crate) mod effects;
+pub(crate) mod fence;
+pub(crate) mod outcomes;
+pub(crate) mod polls;
+pub(crate) mod registration;
+pub(crate) mod uploads;

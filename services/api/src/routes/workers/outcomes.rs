@@ -1,0 +1,75 @@
+//! Converts a worker's completion into the engine's report.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+use standfast_domain::amounts::{Amounts, USD, is_counted, parse_amount};
+use standfast_domain::ids::{Meter, TaskId};
+use standfast_domain::state::outcome::{ErrorDetails, FailureClass as Class};
+use standfast_domain::state::view::Attempt;
+use standfast_domain::time::Span;
+use standfast_engine::dispatch::claims::OutcomeReport;
+use standfast_protocol::claims::{FailureClass, Outcome};
+use standfast_protocol::completions::Completion;
+
+use crate::Api;
+use crate::middleware::extract::{self, bad_parameter};
+use crate::middleware::problems::ApiError;
+use crate::routes::workers::{effects, uploads};
+
+/// Reads amounts by name.
+pub(crate) fn amounts(given: &BTreeMap<String, Value>, at: &str) -> Result<Amounts, ApiError> {
+    let mut amounts = Vec::new();
+    for (name, value) in given {
+        let refuse = |message: String| Err(bad_parameter(&format!("{at}/{name}"), message));
+        match (Meter::new(name), parse_amount(value)) {
+            (Ok(_), _) if is_counted(name) => return refuse("is counted by itself".to_owned()),
+            (Ok(meter), Some(amount)) => amounts.push((meter, amount)),
+            (Ok(_), None) => return refuse(format!("expected an amount, found {value}")),
+            (Err(fault), _) => return refuse(fault.to_string()),
+        }
+    }
+    Ok(amounts.into_iter().collect())
+}
+
+/// Converts a completion, whose artifacts must have been uploaded. `result` is ignored with a
+/// failure and `error` with a success, so that neither can invalidate the outcome.
+pub(crate) async fn report(
+    api: &Api,
+    task: &TaskId,
+    at: &Attempt,
+    completion: Completion,
+    may_expect_artifact: bool,
+) -> Result<OutcomeReport, ApiError> {
+    let Completion { outcome, cost, error, result, .. } = completion;
+    let cost = amounts(&cost, "/cost")?;
+    // Older workers report only `cost_usd_micros`.
+    let cost = |usd_micros| cost.with_usd(cost.get(USD).max(usd_micros));
+    Ok(match outcome {
+        Outcome::Succeeded { output, artifacts, cost_usd_micros, checkpoint, then } => {
+            extract::check_depth(&output, "/outcome/output")?;
+            let artifacts =
+                uploads::completed_artifacts(api, task, at, artifacts, may_expect_artifact).await?;
+            let then = Value::Array(then);
+            let cost = cost(cost_usd_micros);
+            OutcomeReport::Succeeded { output, artifacts, cost, checkpoint, then, result }
+        }
+        Outcome::Failed { class, message, retry_after_ms, output, cost_usd_micros, effect } => {
+            extract::check_depth(&output, "/outcome/output")?;
+            let class = match class {
+                FailureClass::Retryable => Class::Retryable,
+                FailureClass::Permanent => Class::Permanent,
+                FailureClass::RateLimited => Class::RateLimited,
+                FailureClass::Timeout => Class::Timeout,
+                FailureClass::Cancelled => Class::Cancelled,
+            };
+            let retry_after = retry_after_ms.map(Span::from_millis);
+            let effect = effects::declared_effect_end(effect)?;
+            let cost = cost(cost_usd_micros);
+            let error = error.map(|it| {
+                Box::new(ErrorDetails { type_name: it.type_name, stack: it.stack, cause: it.cause })
+            });
+            OutcomeReport::Failed { class, message, retry_after, output, cost, effect, error }
+        }
+    })
+}

@@ -1,0 +1,176 @@
+//! Workers outside announce what they can do.
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::HeaderMap;
+use standfast_domain::ids::{HandlerName, NameError, Principal, Queue, WorkerId};
+use standfast_engine::dispatch::registry::{
+    ANNOUNCEMENT_TTL, WorkerAnnouncement, WorkerInfo, WorkerLoad, WorkerProcess,
+};
+use standfast_protocol::claims::AnnounceResponse;
+use standfast_protocol::limits::{ANNOUNCED_MAX, REQUEST_BYTES_MAX};
+use standfast_protocol::paths;
+use standfast_protocol::problem::{Fault, ProblemKind};
+use standfast_protocol::workers::{Announcement, WorkerList, WorkerView};
+
+use crate::Api;
+use crate::middleware::auth::{Authorized, Caller, required};
+use crate::middleware::extract;
+use crate::middleware::problems::ApiError;
+use crate::views::text::line;
+
+/// The longest DNS name.
+const HOST_CHARS_MAX: usize = 253;
+
+/// Lists the workers that are online.
+#[utoipa::path(get, path = paths::WORKERS, tag = "workers",
+    responses((status = 200, body = WorkerList, description = "The workers")))]
+pub(crate) async fn list(
+    State(api): State<Api>,
+    _: Authorized<required::List>,
+) -> Result<Json<WorkerList>, ApiError> {
+    let mut workers: Vec<WorkerView> = api.workers().await?.into_iter().map(view).collect();
+    workers.sort_by(|one, other| one.worker.cmp(&other.worker));
+    Ok(Json(WorkerList { workers }))
+}
+
+fn view(info: WorkerInfo) -> WorkerView {
+    WorkerView {
+        worker: info.worker.to_string(),
+        principal: info.principal.map(|principal| principal.to_string()),
+        queues: info.queues.iter().map(ToString::to_string).collect(),
+        unsubscribed: info.unsubscribed.iter().map(ToString::to_string).collect(),
+        handlers: info.handlers.iter().map(ToString::to_string).collect(),
+        running: info.load.map(|load| load.running),
+        concurrency: info.load.map(|load| load.concurrency),
+        host: info.process.host,
+        pid: info.process.pid,
+    }
+}
+
+/// Announces or withdraws a worker. Its ID belongs to the caller until the announcement expires.
+#[utoipa::path(post, path = paths::WORKERS, tag = "claims", request_body = Announcement,
+    responses(
+        (status = 200, body = AnnounceResponse, description = "The announcement was stored"),
+    ))]
+pub(crate) async fn announce(
+    State(api): State<Api>,
+    caller: Authorized<required::Work>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Json<AnnounceResponse>, ApiError> {
+    let request: Announcement = extract::json(&headers, body, REQUEST_BYTES_MAX).await?;
+    let (leaving, running) = (request.leaving, request.running.unwrap_or_default());
+    let load = request.concurrency.map(|concurrency| WorkerLoad { concurrency, running });
+    let mut registration = Registration::read(&caller, request)?;
+    if leaving {
+        let by = (!caller.is_admin()).then_some(caller.principal());
+        if !api.registry().withdraw(&registration.worker, by).await? {
+            return Err(registration.id_in_use());
+        }
+        let _ = api.left_workers.send(registration.worker); // it may have no open poll here
+    } else {
+        registration.process.receives_referrals = api.dispatcher().is_polling(&registration.worker);
+        registration.announce(&api, load).await?;
+    }
+    Ok(Json(AnnounceResponse {
+        principal: caller.principal().to_string(),
+        again_ms: ANNOUNCEMENT_TTL.0 / 3,
+        websocket: true,
+    }))
+}
+
+/// A validated announcement.
+pub(crate) struct Registration {
+    pub worker: WorkerId,
+    pub queues: Vec<Queue>,
+    pub handlers: Vec<HandlerName>,
+    pub process: WorkerProcess,
+    principal: Principal,
+}
+
+impl Registration {
+    pub fn read(caller: &Caller, request: Announcement) -> Result<Self, ApiError> {
+        let mut names = NameValidator::default();
+        let worker = names.one("/worker", WorkerId::new(request.worker));
+        let queues = names.all("/queues", request.queues.into_iter().map(Queue::new));
+        let handlers = request.handlers.into_iter().map(|handler| HandlerName::new(handler.name));
+        let handlers = names.all("/handlers", handlers);
+        let Some(worker) = worker else { return Err(names.into_fail()) };
+        names.check()?;
+        let host = request.host.map(|host| line(&host, HOST_CHARS_MAX));
+        let process = WorkerProcess { host, pid: request.pid, ..WorkerProcess::default() };
+        let principal = caller.principal().clone();
+        let registration = Self { worker, queues, handlers, process, principal };
+        registration.require_within_ceiling(caller)?;
+        Ok(registration)
+    }
+
+    pub fn require_within_ceiling(&self, caller: &Caller) -> Result<(), ApiError> {
+        let queues = placed("/queues", &self.queues);
+        caller.require_within_ceiling(&queues, &placed("/handlers", &self.handlers))
+    }
+
+    pub async fn announce(&self, api: &Api, load: Option<WorkerLoad>) -> Result<(), ApiError> {
+        let Self { worker, queues, handlers, process, principal } = self;
+        let unsubscribed = &[];
+        let announcement =
+            WorkerAnnouncement { worker, principal, queues, unsubscribed, handlers, load, process };
+        api.registry().announce(announcement).await?.then_some(()).ok_or_else(|| self.id_in_use())
+    }
+
+    fn id_in_use(&self) -> ApiError {
+        let detail = format!("worker `{}` was announced by another principal", self.worker);
+        ApiError::new(ProblemKind::Forbidden, detail)
+    }
+}
+
+/// Gives each name with its place.
+pub(crate) fn placed<'n, T>(pointer: &str, names: &'n [T]) -> Vec<(String, &'n T)> {
+    let each = names.iter().enumerate();
+    each.map(|(at, name)| (format!("{pointer}/{at}"), name)).collect()
+}
+
+/// Collects what is wrong with the names of a request.
+#[derive(Default)]
+pub(crate) struct NameValidator(Vec<Fault>);
+
+impl NameValidator {
+    /// Takes one name.
+    pub fn one<T>(&mut self, pointer: &str, name: Result<T, NameError>) -> Option<T> {
+        match name {
+            Ok(name) => Some(name),
+            Err(fault) => {
+                self.0.push(Fault { pointer: pointer.to_owned(), message: fault.to_string() });
+                None
+            }
+        }
+    }
+
+    /// Takes a list of names.
+    pub fn all<T>(
+        &mut self,
+        pointer: &str,
+        names: impl ExactSizeIterator<Item = Result<T, NameError>>,
+    ) -> Vec<T> {
+        if names.len() > ANNOUNCED_MAX {
+            let message = format!("expected at most {ANNOUNCED_MAX}, found {}", names.len());
+            self.0.push(Fault { pointer: pointer.to_owned(), message });
+            return Vec::new();
+        }
+        let each = names.enumerate();
+        each.filter_map(|(at, name)| self.one(&format!("{pointer}/{at}"), name)).collect()
+    }
+
+    /// Refuses the request if anything was wrong.
+    pub fn check(&self) -> Result<(), ApiError> {
+        if self.0.is_empty() { Ok(()) } else { Err(Self(self.0.clone()).into_fail()) }
+    }
+
+    /// Refuses the request.
+    pub fn into_fail(self) -> ApiError {
+        let each = self.0.iter().map(|fault| format!("{}: {}", fault.pointer, fault.message));
+        ApiError::invalid(each.collect::<Vec<_>>().join("; ")).with_errors(self.0)
+    }
+}

@@ -1,0 +1,325 @@
+//! The six questions, answered as facts and as lines to show.
+
+mod below;
+mod effects;
+mod next;
+mod questions;
+mod stop;
+mod why;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use standfast_domain::amounts::{USD, show_amount};
+use standfast_domain::ids::StepId;
+use standfast_domain::queries::stop_plan::{ItemOutcome, PlanItem, StopSubject};
+use standfast_domain::state::record::{Definition, Fork, Phase};
+use standfast_domain::time::Time;
+use standfast_engine::dispatch::registry::WorkerInfo;
+use standfast_protocol::artifacts::ArtifactView;
+use standfast_protocol::explain::{
+    CurrentStep, ExplainedTask, MissingProcess, TaskExplanation, TaskOverview,
+};
+use standfast_protocol::forks::ForkView;
+use standfast_protocol::holds::{HoldClass, HoldView};
+use standfast_protocol::questions::Question;
+use standfast_protocol::steps::StepState;
+use standfast_protocol::tasks::{StepCounts, TaskState, TaskView};
+
+pub(crate) use below::add_tasks_below;
+pub(crate) use stop::StopStatus;
+
+use super::effect::EffectDetails;
+use super::{step, task};
+use crate::routes::tasks::queries::task_records::{ActiveStep, TaskSummary};
+use crate::views::text::{clock, count, line, money, names, span};
+
+/// Forks that the head names.
+const FORKS_NAMED_MAX: usize = 5;
+/// Names that a list of the answers holds.
+pub(crate) const SHOWN_MAX: usize = 20;
+
+/// What a task's effects have done outside, or may have.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ExplainedEffects {
+    /// In flight or uncertain, in the order of the plan.
+    pub open: Vec<EffectDetails>,
+    /// Landed, oldest first.
+    pub confirmed: Vec<EffectDetails>,
+}
+
+/// What the answers are made of.
+pub(crate) struct ExplainContext<'a> {
+    pub summary: &'a TaskSummary,
+    /// Of the current steps and what follows on them.
+    pub definitions: &'a BTreeMap<StepId, Definition>,
+    pub artifacts: &'a [ArtifactView],
+    pub workers: &'a [WorkerInfo],
+    /// Who is missing so that it can move at all.
+    pub unattended: Option<MissingProcess>,
+    pub effects: &'a ExplainedEffects,
+    /// What steps ask people.
+    pub questions: &'a [Question],
+    /// Of the first of the plan's steps that are not settled: those that declare an effect.
+    pub staged: &'a [StepId],
+    /// Among how many of them was looked.
+    pub staged_among: usize,
+    /// The tasks that were forked from it.
+    pub forks: &'a [Fork],
+    /// What a stop would do, or has done.
+    pub stop: &'a StopStatus,
+}
+
+/// Answers all six.
+pub(crate) fn explain(facts: &ExplainContext<'_>) -> TaskExplanation {
+    let view = task::view(facts.summary);
+    TaskExplanation {
+        task: head(facts, &view),
+        stands: task_status(facts, &view),
+        why: why::why(facts, &view),
+        next: next::next(facts, &view),
+        landed: effects::confirmed_effects(facts),
+        open: effects::open(facts, &view.holds),
+        stop_now: stop::stop_now(facts),
+        below: None,
+    }
+}
+
+impl ExplainContext<'_> {
+    fn now(&self) -> Time {
+        self.summary.now
+    }
+
+    fn step_state(&self, live: &ActiveStep) -> StepState {
+        let phase = &self.summary.records.header.phase;
+        step::state(phase, live.step_group, &live.state, live.claim.is_some())
+    }
+
+    /// Walks the steps at work or held that the task still wants, oldest first.
+    fn current(&self) -> Vec<(&ActiveStep, StepState, Time)> {
+        let base = &self.summary.records;
+        let mut current: Vec<_> = self
+            .summary
+            .active_steps
+            .iter()
+            .map(|live| (live, self.step_state(live)))
+            .filter(|(_, word)| *word != StepState::Cancelled)
+            .map(|(live, word)| {
+                (live, word, step::since(base, word, &live.state, live.claim.as_ref()))
+            })
+            .collect();
+        current.sort_by_key(|(live, _, since)| (*since, live.number));
+        current
+    }
+
+    /// True if the plan says how to undo a confirmed effect, and nothing has yet.
+    fn can_be_undone(&self, seen: &EffectDetails) -> bool {
+        if seen.undone_at.is_some() {
+            return false;
+        }
+        let of = |item: &PlanItem| {
+            let StopSubject::Effect { step, name, generation } = &item.subject else {
+                return false;
+            };
+            item.task.is_none()
+                && *step == seen.step
+                && *name == seen.name
+                && *generation == seen.effect.generation
+        };
+        let item = match self.stop {
+            StopStatus::Planned(plans) => {
+                plans.first().and_then(|planned| planned.plan.items.iter().find(|item| of(item)))
+            }
+            StopStatus::Stopped(settlement) => {
+                let to_come = |became| {
+                    matches!(
+                        became,
+                        ItemOutcome::ToUndo | ItemOutcome::Undoing | ItemOutcome::UndoHeld
+                    )
+                };
+                let left = settlement.items.iter().filter(|settled| to_come(settled.outcome));
+                left.map(|settled| &settled.item).find(|item| of(item))
+            }
+            StopStatus::Decided => None,
+        };
+        item.is_some_and(|item| item.undo.is_some())
+    }
+
+    /// Names what follows on a step, nearest first, of what its task still comes to.
+    fn following_steps(&self, from: &StepId) -> Vec<StepId> {
+        let base = &self.summary.records;
+        let comes = |step: &&StepId| !base.header.phase.is_past(base.meta.step_group(step));
+        let mut seen = BTreeSet::from([from]);
+        let mut order: Vec<&StepId> = vec![from];
+        let mut at = 0;
+        while at < order.len() && order.len() <= SHOWN_MAX {
+            // After the last added step come the dependents of the step that waits for it.
+            let own = self.definitions.get(order[at]);
+            let waiter = own.filter(|it| it.dependents.is_empty()).and_then(|it| it.waiter());
+            let last = waiter.and_then(|waiter| self.definitions.get(waiter)).or(own);
+            for dependent in last.into_iter().flat_map(|found| &found.dependents) {
+                if seen.insert(&dependent.step) {
+                    order.push(&dependent.step);
+                }
+            }
+            at += 1;
+        }
+        order.into_iter().skip(1).filter(comes).take(SHOWN_MAX).cloned().collect()
+    }
+}
+
+fn ago(since: Time, now: Time) -> String {
+    span(now.since(since))
+}
+
+fn head(facts: &ExplainContext<'_>, view: &TaskView) -> ExplainedTask {
+    let (since, now) = (since(facts, view), facts.now());
+    let reason = blocking_hold(view).map_or_else(String::new, |hold| format!(": {}", hold.reason));
+    let stalled = if view.stalled { " (stalled)" } else { "" };
+    let first = format!(
+        "{} {} · {}{reason}{stalled} since {} ({}) · owner {}",
+        view.kind,
+        view.id,
+        view.state,
+        clock(since, now),
+        ago(since, now),
+        view.owner
+    );
+    let mut text = vec![first];
+    text.extend(view.forked_from.as_ref().map(|origin| {
+        let at = checkpoint(origin.checkpoint, origin.step.as_deref());
+        format!("forked from {} {at}", origin.id)
+    }));
+    let last = facts.forks.iter().rev().take(FORKS_NAMED_MAX);
+    text.extend(
+        last.map(|fork| format!("forked {} to {}", checkpoint(fork.checkpoint, None), fork.task)),
+    );
+    ExplainedTask {
+        id: view.id.clone(),
+        kind: view.kind.clone(),
+        goal: view.goal.clone(),
+        owner: view.owner.clone(),
+        at: now.rfc3339(),
+        forked_from: view.forked_from.clone(),
+        forks: facts.forks.iter().map(fork).collect(),
+        text,
+    }
+}
+
+fn checkpoint(number: u64, step: Option<&str>) -> String {
+    match (number, step) {
+        (0, _) => "at its beginning".to_owned(),
+        (_, Some(step)) => format!("after `{step}` (checkpoint {number})"),
+        (_, None) => format!("at checkpoint {number}"),
+    }
+}
+
+fn fork(fork: &Fork) -> ForkView {
+    let (id, at) = (fork.task.to_string(), fork.at.rfc3339());
+    ForkView { id, at, checkpoint: fork.checkpoint }
+}
+
+/// Finds the hold that says why the task stands still, if one does.
+fn blocking_hold(view: &TaskView) -> Option<&HoldView> {
+    let blocked = view.state == TaskState::Blocked;
+    let stands = !view.state.is_ended() && view.state != TaskState::Running;
+    view.holds.iter().find(|hold| stands && (hold.class == HoldClass::Blocked) == blocked)
+}
+
+/// Since when it stands where it stands: a hold lasts whatever else happens meanwhile.
+fn since(facts: &ExplainContext<'_>, view: &TaskView) -> Time {
+    let held = blocking_hold(view).and_then(|hold| Time::parse_rfc3339(&hold.since));
+    let header = &facts.summary.records.header;
+    held.unwrap_or(match header.phase {
+        Phase::Ended { at, .. } => at, // others may have asked something of it since
+        _ => header.changed_at,
+    })
+}
+
+fn task_status(facts: &ExplainContext<'_>, view: &TaskView) -> TaskOverview {
+    let current = facts.current();
+    let shown = current.iter().take(SHOWN_MAX).map(|(live, word, since)| CurrentStep {
+        step: live.step.to_string(),
+        number: live.number,
+        state: *word,
+        since: since.rfc3339(),
+        attempt: match (&live.claim, facts.definitions.get(&live.step)) {
+            (Some(claim), _) => claim.attempt,
+            (None, Some(definition)) => step::last_attempt(definition, &live.state, false),
+            (None, None) => live.state.attempt.saturating_sub(1),
+        },
+        worker: live.claim.as_ref().map(|claim| claim.worker.to_string()),
+    });
+    let shown: Vec<CurrentStep> = shown.collect();
+    let place = match &shown[..] {
+        [] => count(view.steps.total, "step"),
+        [one] => format!("step {} of {} `{}`", one.number, view.steps.total, one.step),
+        many => {
+            let list: Vec<&str> = many.iter().map(|one| one.step.as_str()).collect();
+            format!("{} of {}: {}", current.len(), count(view.steps.total, "step"), names(&list))
+        }
+    };
+    let attempts = count(view.attempts, "attempt");
+    let limit_of_usd = view.limits.iter().find(|limit| limit.meter == USD);
+    let limit_usd_micros = limit_of_usd.and_then(|limit| limit.limit_micros);
+    let most = limit_usd_micros.map_or_else(String::new, |most| format!(" of {}", money(most)));
+    let mut text = vec![format!(
+        "{place}; {} · {attempts}, {}{most}",
+        step_counts_text(&view.steps),
+        money(view.cost_usd_micros.max(limit_of_usd.map_or(0, |limit| limit.spent_micros)))
+    )];
+    text.extend(lease_text(facts, view));
+    text.extend(view.checkpoint.as_ref().map(|name| format!("last checkpoint: {name}")));
+    text.extend(view.stop.as_ref().map(|stop| {
+        let why = stop.reason.as_ref().map_or_else(String::new, |why| format!(": {why}"));
+        line(&format!("stop ({}) asked for by {} at {}{why}", stop.mode, stop.by, stop.at), 400)
+    }));
+    TaskOverview {
+        state: view.state,
+        since: since(facts, view).rfc3339(),
+        stalled: view.stalled,
+        current: shown,
+        steps: view.steps.clone(),
+        attempts: view.attempts,
+        cost_usd_micros: view.cost_usd_micros,
+        limit_usd_micros,
+        checkpoint: view.checkpoint.clone(),
+        stop: view.stop.clone(),
+        text,
+    }
+}
+
+/// Says until when the task may go on, and how much it has spent of what else is limited.
+fn lease_text(facts: &ExplainContext<'_>, view: &TaskView) -> Option<String> {
+    let lease = facts.summary.lease.as_ref()?;
+    let ends = lease.terms.ends_at.map(|at| format!("until {}", clock(at, facts.now())));
+    let others = view.limits.iter().filter(|limit| limit.meter != USD).filter_map(|limit| {
+        let most = limit.limit_micros.or(limit.ask_micros)?;
+        Some(format!(
+            "{} of {} {}",
+            show_amount(limit.spent_micros),
+            show_amount(most),
+            limit.meter
+        ))
+    });
+    let parts: Vec<String> = ends.into_iter().chain(others).collect();
+    (!parts.is_empty()).then(|| format!("lease: {}", parts.join(", ")))
+}
+
+fn step_counts_text(counts: &StepCounts) -> String {
+    let each = [
+        (counts.succeeded, StepState::Succeeded),
+        (counts.failed, StepState::Failed),
+        (counts.skipped, StepState::Skipped),
+        (counts.cancelled, StepState::Cancelled),
+        (counts.running, StepState::Running),
+        (counts.ready, StepState::Ready),
+        (counts.retrying, StepState::Retrying),
+        (counts.held, StepState::Held),
+        (counts.pending, StepState::Pending),
+    ];
+    let some = each.iter().filter(|(number, _)| *number > 0);
+    some.map(|(number, word)| format!("{number} {word}")).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,119 @@
+//! 3: what comes next, by itself or on each answer.
+
+use standfast_domain::ids::StepId;
+use standfast_domain::rules::Forecast;
+use standfast_domain::rules::steps::forecast;
+use standfast_domain::state::hold::{Hold, HoldReason};
+use standfast_domain::state::record::StepStatus;
+use standfast_domain::time::Time;
+use standfast_protocol::explain::{NextStep, UpcomingSteps};
+use standfast_protocol::steps::StepState;
+use standfast_protocol::tasks::TaskView;
+
+use super::{ExplainContext, SHOWN_MAX};
+use crate::routes::tasks::queries::task_records::ActiveStep;
+use crate::views::text::{clock, names};
+
+/// Lists what follows on the current steps.
+pub(super) fn next(facts: &ExplainContext<'_>, view: &TaskView) -> UpcomingSteps {
+    let mut steps = Vec::new();
+    let mut text = Vec::new();
+    let mut moving: Vec<StepId> = Vec::new();
+    for (live, word, _) in facts.current().into_iter().take(SHOWN_MAX) {
+        let after = facts.following_steps(&live.step);
+        let held = match &live.state.status {
+            StepStatus::Held { hold } if word == StepState::Held => Some(hold),
+            _ => None,
+        };
+        match held.filter(|hold| !matches!(hold.reason, HoldReason::Timer | HoldReason::Task)) {
+            None => {
+                moving.extend(
+                    after.into_iter().filter(|step| !moving.contains(step)).collect::<Vec<_>>(),
+                );
+            }
+            Some(hold) => text.push(after_answers(facts, (live, hold), &mut steps)),
+        }
+    }
+    if !moving.is_empty() {
+        let list: Vec<&str> = moving.iter().map(StepId::as_str).collect();
+        text.insert(0, format!("then: {}", names(&list)));
+        let by_itself = |step: &StepId| NextStep { step: step.to_string(), after: None };
+        steps.splice(0..0, moving.iter().take(SHOWN_MAX).map(by_itself));
+    }
+    let at = next_time(facts);
+    text.extend(at.map(|at| format!("a clock moves it at {}", clock(at, facts.now()))));
+    let finally: Vec<&str> =
+        facts.summary.records.meta.finally.iter().map(StepId::as_str).collect();
+    if view.state.is_ended() {
+        text = vec!["nothing: it has ended".to_owned()];
+    } else if facts.summary.records.header.rewinding > 0 {
+        text.insert(0, "what it is taken back to runs again".to_owned());
+    } else if text.is_empty() {
+        text.push("the checks of completion, then the end".to_owned());
+    }
+    if !finally.is_empty() && !view.state.is_ended() {
+        text.push(format!("finally: {}", names(&finally)));
+    }
+    UpcomingSteps { steps, at: at.map(Time::rfc3339), text }
+}
+
+/// Describes what follows on each answer to a held step.
+fn after_answers(
+    facts: &ExplainContext<'_>,
+    (live, hold): (&ActiveStep, &Hold),
+    steps: &mut Vec<NextStep>,
+) -> String {
+    let Some(definition) = facts.definitions.get(&live.step) else { return String::new() };
+    let from = |step: &StepId| [vec![step.clone()], facts.following_steps(step)].concat();
+    let mut text = Vec::new();
+    for answer in hold.answers() {
+        let next = match forecast((definition, &live.state), &facts.summary.records.header, *answer)
+        {
+            None => continue,
+            Some(Forecast::Runs) => Ok(from(&live.step)),
+            Some(Forecast::Continues) => Ok(facts.following_steps(&live.step)),
+            Some(Forecast::Redoes(step)) => Ok(from(&step)),
+            Some(Forecast::Branches) => {
+                Err("its dependents are skipped, unless their `if` names it")
+            }
+            Some(Forecast::Blocks) => Err("the step is blocked until an operator decides"),
+            Some(Forecast::Fails) => Err("the task fails"),
+        };
+        let outcome = next.map_or_else(str::to_owned, |next| {
+            let next: Vec<String> = next.iter().map(StepId::to_string).collect();
+            let after = Some(answer.to_string());
+            steps.extend(next.iter().map(|it| NextStep { step: it.clone(), after: after.clone() }));
+            names(&next)
+        });
+        text.push(format!("{answer}: {outcome}"));
+    }
+    text.join(" · ")
+}
+
+/// Finds the next moment at which a clock moves the task; clocks that stand still do not count.
+fn next_time(facts: &ExplainContext<'_>) -> Option<Time> {
+    let (header, gate, now) =
+        (&facts.summary.records.header, &facts.summary.records.gate, facts.now());
+    let paused = gate.paused_at.is_some();
+    if header.state.is_final() {
+        return None;
+    }
+    let of_steps =
+        facts.current().into_iter().filter_map(|(live, _, _)| match &live.state.status {
+            StepStatus::Retrying { at } => Some(*at),
+            StepStatus::Held { hold } => {
+                gate.hold_ends_at(hold, now).filter(|_| !gate.is_hold_clock_paused(hold))
+            }
+            StepStatus::Ready { .. } => {
+                let waits = live.claim.is_none() && gate.holds.is_empty();
+                let start_by = live.state.start_by.filter(|_| waits);
+                let give_up_at = live.state.total_deadline(gate, now).filter(|_| !paused);
+                start_by.into_iter().chain(give_up_at).min()
+            }
+            StepStatus::Pending
+            | StepStatus::Succeeded { .. }
+            | StepStatus::Failed { .. }
+            | StepStatus::Skipped { .. } => None,
+        });
+    of_steps.chain(header.deadline_at.filter(|_| !paused)).min()
+}

@@ -1,0 +1,36 @@
+//! What the answers say of a step that asks people: what it would do, and who has approved.
+
+use standfast_protocol::questions::Question;
+
+use crate::views::text::{line, plain};
+
+/// Characters of a text of the plan, or of an input, within a line.
+const TEXT_CHARS_MAX: usize = 160;
+/// Hex digits of a digest that are shown: as many as an answer may give.
+const DIGEST_CHARS: usize = 16;
+
+/// Says what a question is about. The command that shows all of it stands last.
+pub(super) fn lines(question: &Question) -> Vec<String> {
+    let (asked, card) = (&question.asked, &question.asked.card);
+    let mut lines = Vec::new();
+    for (name, field) in [("what", "says"), ("scope", "scope"), ("uncertain", "uncertain")] {
+        let text = card[field].as_str();
+        lines.extend(text.map(|text| format!("  {name}: {}", line(text, TEXT_CHARS_MAX))));
+    }
+    let input = line(&asked.input.to_string(), TEXT_CHARS_MAX);
+    let exactly = match question.reason.as_str() {
+        "input" => format!("  the answer: {input}"),
+        _ => format!("  runs exactly: {} {input}", plain(&asked.handler)),
+    };
+    lines.push(exactly);
+    if question.quorum > 1 {
+        let so_far = match question.approved_by.is_empty() {
+            true => "nobody".to_owned(),
+            false => plain(&question.approved_by.join(", ")),
+        };
+        lines.push(format!("  needs {} approvals, so far {so_far}", question.quorum));
+    }
+    let digest = question.digest.get(..DIGEST_CHARS).unwrap_or(&question.digest);
+    lines.push(format!("  digest {digest}, in full: standfast inbox --json"));
+    lines
+}

@@ -1,0 +1,110 @@
+//! 6: what a stop would do now; once one was asked for, what it came to.
+
+use standfast_domain::queries::stop_plan::{
+    ItemOutcome, ItemState, PlanItem, PlannedAction, Settlement,
+};
+use standfast_engine::commands::stopping::StopPlanSnapshot;
+use standfast_protocol::explain::StopPreview;
+
+use super::super::stop;
+use super::{ExplainContext, SHOWN_MAX, effects};
+
+/// What there is to say of a stop.
+pub(crate) enum StopStatus {
+    /// It can be stopped: the plans of all modes.
+    Planned(Vec<StopPlanSnapshot>),
+    /// A stop was asked for: what it has come to.
+    Stopped(Box<Settlement>),
+    /// Its end is decided without a stop.
+    Decided,
+}
+
+/// Answers from the stop plan, or from the settlement.
+pub(super) fn stop_now(facts: &ExplainContext<'_>) -> StopPreview {
+    match facts.stop {
+        StopStatus::Planned(plans) => planned(facts, plans),
+        StopStatus::Stopped(settlement) => stopped(facts, settlement),
+        StopStatus::Decided => decided(facts),
+    }
+}
+
+fn planned(facts: &ExplainContext<'_>, plans: &[StopPlanSnapshot]) -> StopPreview {
+    let base = &facts.summary.records;
+    let (modes, command) = stop::outlooks(base, plans);
+    let items: &[PlanItem] = plans.first().map_or(&[], |planned| &planned.plan.items);
+    let named = |wanted: fn(&PlanItem) -> bool| {
+        let found = items.iter().filter(|item| wanted(item)).take(SHOWN_MAX);
+        found.map(stop::label).collect()
+    };
+    let mut text: Vec<String> = modes.iter().map(|outlook| outlook.text.clone()).collect();
+    text.extend(command.clone());
+    StopPreview {
+        told_to_end: named(|item| item.state == ItemState::Running),
+        will_not_happen: named(|item| item.action == PlannedAction::WillNotHappen),
+        stays: named(|item| item.state == ItemState::Confirmed),
+        to_settle: named(|item| item.action == PlannedAction::NeedsAnswer),
+        finally: named(|item| item.action == PlannedAction::Runs),
+        modes,
+        command,
+        text,
+    }
+}
+
+fn stopped(facts: &ExplainContext<'_>, settlement: &Settlement) -> StopPreview {
+    let named = |wanted: fn(ItemOutcome) -> bool| {
+        let found = settlement.items.iter().filter(|settled| wanted(settled.outcome));
+        found.map(|settled| stop::label(&settled.item)).take(SHOWN_MAX).collect()
+    };
+    StopPreview {
+        told_to_end: named(|became| became == ItemOutcome::Running),
+        stays: named(|became| {
+            matches!(
+                became,
+                ItemOutcome::Stays | ItemOutcome::ConfirmedLate | ItemOutcome::LeftByAnswer
+            )
+        }),
+        to_settle: named(|became| {
+            matches!(became, ItemOutcome::NeedsAnswer | ItemOutcome::UndoHeld)
+        }),
+        text: stop::result_lines(&facts.summary.records, facts.now(), settlement),
+        ..nothing()
+    }
+}
+
+fn decided(facts: &ExplainContext<'_>) -> StopPreview {
+    let ended = facts.summary.records.header.state.is_final();
+    let stays = effects::labels(facts.effects.confirmed.iter());
+    let to_settle = effects::labels(effects::unresolved_effects(facts));
+    let mut text = vec![match ended {
+        true => "nothing: it has ended".to_owned(),
+        false => "nothing more: its end is decided, and what runs cleans up after it".to_owned(),
+    }];
+    text.extend(remaining_effects_line(&stays, &to_settle));
+    StopPreview { stays, to_settle, text, ..nothing() }
+}
+
+fn nothing() -> StopPreview {
+    StopPreview {
+        told_to_end: Vec::new(),
+        will_not_happen: Vec::new(),
+        stays: Vec::new(),
+        to_settle: Vec::new(),
+        modes: Vec::new(),
+        finally: Vec::new(),
+        command: None,
+        text: Vec::new(),
+    }
+}
+
+/// Says what stays outside, and what is still to be settled.
+fn remaining_effects_line(stays: &[String], to_settle: &[String]) -> Option<String> {
+    let names = crate::views::text::names::<String>;
+    let landed = format!("landed effects stay: {}", names(stays));
+    let left = format!("uncertain ones stay to be settled by a person: {}", names(to_settle));
+    match (stays.is_empty(), to_settle.is_empty()) {
+        (true, true) => None,
+        (false, true) => Some(landed),
+        (true, false) => Some(left),
+        (false, false) => Some(format!("{landed} · {left}")),
+    }
+}

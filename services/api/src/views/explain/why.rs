@@ -1,0 +1,301 @@
+//! 2: why a task is not moving, and who or what can change that.
+
+use standfast_domain::amounts::{ATTEMPTS, SECONDS};
+use standfast_domain::ids::{Meter, Principal};
+use standfast_domain::plan::Uses;
+use standfast_domain::state::lease::{Allowance, estimate_advice, is_shared};
+use standfast_domain::state::record::{Claim, StepGroup, StepStatus};
+use standfast_domain::time::Time;
+use standfast_protocol::explain::{MissingProcess, TaskBlockers, WaitingStep};
+use standfast_protocol::holds::HoldView;
+use standfast_protocol::steps::{StepState, WaitingFor};
+use standfast_protocol::tasks::TaskView;
+
+use super::super::step;
+use super::super::step::waiting_for;
+use super::{ExplainContext, SHOWN_MAX, ago, effects, questions};
+use crate::routes::tasks::queries::task_records::ActiveStep;
+use crate::views::text::{clock, count, line};
+
+/// Characters of a message within a line.
+const MESSAGE_CHARS_MAX: usize = 160;
+
+/// Lists holds, attempts and waits, each as a line that says what ends it.
+pub(super) fn why(facts: &ExplainContext<'_>, view: &TaskView) -> TaskBlockers {
+    let now = facts.now();
+    let (mut waiting, mut advice) = (Vec::new(), None);
+    let unattended = facts.unattended;
+    let shown = |hold| effects::hold_lines(facts, hold).unwrap_or_else(|| hold_lines(facts, hold));
+    let mut text: Vec<String> = unattended.map(unattended_line).into_iter().collect();
+    let left = facts.summary.records.header.rewinding;
+    text.extend(
+        (left > 0).then(|| format!("it is taken back: {} to go", count(left.into(), "step"))),
+    );
+    text.extend(view.holds.iter().flat_map(shown));
+    for (live, word, since) in facts.current().into_iter().take(SHOWN_MAX) {
+        match word {
+            StepState::Running => text.push(running_line(live, now)),
+            StepState::Ready | StepState::Retrying => {
+                let found = not_starting(facts, live, since);
+                text.extend(not_starting_lines(facts, live, since, &found));
+                waiting.push(found);
+                advice = advice.or_else(|| budget_lines(facts, live)?.1);
+            }
+            StepState::Pending
+            | StepState::Held
+            | StepState::Succeeded
+            | StepState::Failed
+            | StepState::Skipped
+            | StepState::Cancelled => {}
+        }
+    }
+    text.extend(waiting_descendants(facts));
+    text.extend(advice.filter(|advice| !text.contains(advice)));
+    if text.is_empty() {
+        text.push(idle_line(view, facts.summary.records.header.children_open));
+    }
+    TaskBlockers { holds: view.holds.clone(), waiting, unattended, text }
+}
+
+fn unattended_line(who: MissingProcess) -> String {
+    match who {
+        MissingProcess::Nobody => {
+            "nobody works on this folder, so nothing moves: standfast run \
+                               --resume, or standfast dev"
+        }
+        MissingProcess::NoScheduler => {
+            "no scheduler lives, so clocks, retries and attempts of lost \
+                                    workers wait: standfast scheduler"
+        }
+    }
+    .to_owned()
+}
+
+/// Says why a task has no step at work and no hold.
+fn idle_line(view: &TaskView, open_below: u32) -> String {
+    let failure = view.failure.as_ref().map(|failure| failure.message.as_str());
+    match (view.state.is_ended(), failure) {
+        (true, Some(failure)) => {
+            format!("it has failed and stays so: {}", line(failure, MESSAGE_CHARS_MAX))
+        }
+        (true, None) => format!("it is {} and stays so", view.state),
+        (false, _) if open_below > 0 => {
+            let tasks = count(open_below.into(), "task");
+            format!("it moves: {tasks} below must end first")
+        }
+        (false, _) => "it moves: its next steps are being released".to_owned(),
+    }
+}
+
+fn running_line(live: &ActiveStep, now: Time) -> String {
+    let name = &live.step;
+    let Some(claim) = &live.claim else { return format!("`{name}` runs") };
+    let details = claim
+        .details
+        .as_deref()
+        .map_or_else(String::new, |details| format!(": {}", line(details, MESSAGE_CHARS_MAX)));
+    let watched = claim
+        .heartbeat
+        .map_or_else(String::new, |most| format!(", its handler silent for {most} at most"));
+    format!(
+        "`{name}` has run for {} on worker {} (attempt {}), until {} at most{watched}{}{details}",
+        ago(claim.started_at, now),
+        claim.worker,
+        claim.attempt,
+        clock(claim.ends_at, now),
+        stalled(claim, now)
+    )
+}
+
+/// Says whose heartbeat is overdue, if one is, and what follows.
+fn stalled(claim: &Claim, now: Time) -> String {
+    let loses = match claim.expires_at > now {
+        true => format!("loses it at {}", clock(claim.expires_at, now)),
+        // A scheduler does not trust clocks: it looks for as long as a claim lasts.
+        false => format!("loses it once a scheduler has watched it for {}", claim.length),
+    };
+    if step::handler_overdue_at(claim).is_some_and(|at| at <= now) {
+        let heard = clock(claim.last_alive_at(), now);
+        return format!("; stalled: its handler was last heard {heard} and {loses}");
+    }
+    match step::is_stalled(claim, now) {
+        true => format!("; stalled: its worker is silent and {loses}"),
+        false => String::new(),
+    }
+}
+
+fn not_starting(facts: &ExplainContext<'_>, live: &ActiveStep, since: Time) -> WaitingStep {
+    let definition = facts.definitions.get(&live.step);
+    WaitingStep {
+        step: live.step.to_string(),
+        queue: definition.map_or_else(String::new, |found| found.plan.queue.to_string()),
+        since: since.rfc3339(),
+        waiting_for: definition.and_then(|found| waiting_for(found, &live.state, facts.workers)),
+        retry_at: match &live.state.status {
+            StepStatus::Retrying { at } => Some(at.rfc3339()),
+            StepStatus::Pending
+            | StepStatus::Ready { .. }
+            | StepStatus::Held { .. }
+            | StepStatus::Succeeded { .. }
+            | StepStatus::Failed { .. }
+            | StepStatus::Skipped { .. } => None,
+        },
+    }
+}
+
+/// Returns the principal of a worker that could run a step if it had not approved it.
+fn approving_worker(facts: &ExplainContext<'_>, live: &ActiveStep) -> Option<Principal> {
+    let plan = &facts.definitions.get(&live.step)?.plan;
+    let Uses::Handler(handler) = &plan.uses else { return None };
+    let mut serving = facts.workers.iter().filter(|worker| worker.serves(&plan.queue, handler));
+    serving.find(|worker| worker.has_approved(&live.state))?.principal.clone()
+}
+
+/// Returns the reason and a remedy if a ready step does not fit into a budget.
+fn budget_lines(facts: &ExplainContext<'_>, live: &ActiveStep) -> Option<(String, Option<String>)> {
+    let definition =
+        facts.definitions.get(&live.step).filter(|_| live.step_group == StepGroup::Main);
+    let (need, name) = (definition?.plan.need(), &live.step);
+    let own = facts.summary.lease.iter().map(|lease| (lease, "the"));
+    let above = facts.summary.ancestor_leases.iter().map(|lease| (lease, "a parent task's"));
+    own.chain(above).find_map(|(lease, whose)| match lease.allowance_of(&need, is_shared) {
+        Allowance::Granted(_) => None,
+        Allowance::Wait(meter) => {
+            let why = format!("running steps have reserved the rest of {whose} `{meter}` limit");
+            Some((format!("`{name}` waits for budget: {why}"), Some(budget_advice(&meter))))
+        }
+        Allowance::Exceeded(excess) => {
+            Some((format!("`{name}` would exceed {whose} `{}` limit", excess.meter), None))
+        }
+    })
+}
+
+fn budget_advice(meter: &Meter) -> String {
+    match meter.as_str() {
+        SECONDS => {
+            "each attempt reserves its `timeout.attempt`; lower it to run more at once".into()
+        }
+        ATTEMPTS => "raise the limit with `standfast lease renew` to run more at once".into(),
+        _ => estimate_advice(meter),
+    }
+}
+
+/// Explains that steps of child tasks wait for this task's budget, if they do.
+fn waiting_descendants(facts: &ExplainContext<'_>) -> Vec<String> {
+    let Some(lease) = &facts.summary.lease else { return Vec::new() };
+    let reserved = lease.terms.limits.iter().filter(|it| lease.total_reserved(it.0.as_str()) > 0);
+    let tightest = reserved.filter_map(|(meter, it)| Some((lease.left(meter, it)?.0, meter))).min();
+    match tightest.filter(|_| lease.waiting.iter().any(|waiting| waiting.task.is_some())) {
+        Some((_, meter)) => {
+            let why = format!("running steps have reserved the rest of the `{meter}` limit");
+            vec![format!("child tasks wait for budget: {why}"), budget_advice(meter)]
+        }
+        None => Vec::new(),
+    }
+}
+
+fn not_starting_lines(
+    facts: &ExplainContext<'_>,
+    live: &ActiveStep,
+    since: Time,
+    found: &WaitingStep,
+) -> Vec<String> {
+    let now = facts.now();
+    let name = &live.step;
+    if let StepStatus::Retrying { at } = &live.state.status {
+        let why = live.state.failure.as_ref().map_or_else(String::new, |failure| {
+            format!(" after: {}", line(&failure.message, MESSAGE_CHARS_MAX))
+        });
+        let (at, attempt) = (clock(*at, now), live.state.attempt);
+        let mut lines = vec![format!("`{name}` is tried again at {at} (attempt {attempt}){why}")];
+        lines.extend(live.state.details.as_ref().map(|details| {
+            format!("it goes on from what it last said: {}", line(details, MESSAGE_CHARS_MAX))
+        }));
+        return lines;
+    }
+    let (waited, queue) = (ago(since, now), &found.queue);
+    let held = facts.summary.records.gate.holds.first();
+    let mut lines = match (found.waiting_for, held) {
+        (_, Some(hold)) => {
+            vec![format!("`{name}` is ready and waits for the hold `{}`", hold.reason)]
+        }
+        (_, None) if facts.summary.records.gate.paused_by_ancestor => {
+            vec![format!("`{name}` is ready, but a parent task is paused")]
+        }
+        (_, None) if let Some((why, _)) = budget_lines(facts, live) => vec![why],
+        (Some(WaitingFor::NoWorker), None)
+            if let Some(approver) = approving_worker(facts, live) =>
+        {
+            vec![
+                format!("`{name}` has waited {waited}: its only workers use an approver's token"),
+                format!("{approver} approved it, and a step never runs as its own approver"),
+                "give the worker its own token: \
+                 standfast token create --role worker --principal worker:NAME"
+                    .to_owned(),
+            ]
+        }
+        (Some(reason), None) => {
+            let definition = facts.definitions.get(&live.step);
+            let handler = definition.map_or("timer", |found| found.plan.uses.as_str());
+            let (word, message) = (reason.as_str(), reason.message(queue, handler));
+            let mut lines = vec![format!("`{name}` has waited {waited}: {word}, {message}")];
+            if reason == WaitingFor::NoWorker && facts.unattended != Some(MissingProcess::Nobody) {
+                lines.push(match handler {
+                    "exec" | "http" => format!("start one: standfast worker --queue {queue}"),
+                    own => format!("start a worker with handler `{own}` on queue `{queue}`"),
+                });
+            }
+            if reason == WaitingFor::Unsubscribed {
+                let hint =
+                    "its workers live; why the broker does not serve them, their /readyz says";
+                lines.push(hint.to_owned());
+            }
+            lines
+        }
+        (None, None) => {
+            vec![format!("`{name}` has waited {waited} for a free worker of queue `{queue}`")]
+        }
+    };
+    lines.extend(
+        live.state
+            .start_by
+            .filter(|_| held.is_none())
+            .map(|by| format!("it fails unless a worker starts it by {}", clock(by, now))),
+    );
+    let gate = &facts.summary.records.gate;
+    let give_up_at = live.state.total_deadline(gate, now).filter(|_| gate.paused_at.is_none());
+    lines.extend(
+        give_up_at.map(|at| {
+            format!("it fails unless it is done by {}, attempts included", clock(at, now))
+        }),
+    );
+    lines
+}
+
+/// Shows a hold: what happened, who ends it, and the commands.
+fn hold_lines(facts: &ExplainContext<'_>, hold: &HoldView) -> Vec<String> {
+    let name = hold.step.as_ref().map_or("the task".to_owned(), |step| format!("`{step}`"));
+    let until = match (&hold.deadline, &hold.then) {
+        (Some(deadline), Some(then)) => format!(" Ends by itself at {deadline} ({then})."),
+        (Some(deadline), None) => format!(" Ends by itself at {deadline}."),
+        (None, _) => " No deadline.".to_owned(),
+    };
+    // Faults have lines of their own.
+    let faults = hold.errors.first().and_then(|first| hold.message.find(&first.pointer));
+    let message = &hold.message[..faults.unwrap_or(hold.message.len())];
+    let mut lines =
+        vec![format!("{name} is held: {}: {}", hold.reason, line(message, MESSAGE_CHARS_MAX))];
+    lines.extend(hold.errors.iter().take(SHOWN_MAX).map(|error| {
+        format!("  {}: {}", error.pointer, line(&error.message, 2 * MESSAGE_CHARS_MAX))
+    }));
+    let asked = facts.questions.iter().find(|asked| Some(&asked.step) == hold.step.as_ref());
+    let asked = asked.filter(|asked| asked.reason == hold.reason);
+    lines.extend(asked.into_iter().flat_map(questions::lines));
+    lines.push(format!("{} can end it.{until}", hold.ends_by.join(" or ")));
+    let width = hold.answers.iter().map(|answer| answer.command.chars().count()).max().unwrap_or(0);
+    for answer in &hold.answers {
+        let mark = if hold.suggested.as_ref() == Some(&answer.answer) { ">" } else { " " };
+        lines.push(format!("{mark} {:width$}  ({})", answer.command, answer.effect));
+    }
+    lines
+}

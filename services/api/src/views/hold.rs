@@ -1,0 +1,301 @@
+//! Holds as readers see them: who can end one, with which answers, and by which command.
+
+use standfast_domain::ids::StepId;
+use standfast_domain::plan::faults::added_step_faults;
+use standfast_domain::rules::permissions::{Permission, TaskPrincipals};
+use standfast_domain::state::hold::{Answer, Hold, HoldClass as Class, HoldReason};
+use standfast_domain::state::record::{ChildrenState, MAIN_EFFECT};
+use standfast_domain::time::Time;
+use standfast_protocol::holds::{AnswerView, HeldEffectView, HoldClass, HoldView};
+
+use crate::middleware::problems::fault_views;
+use crate::routes::tasks::queries::task_records::{BlockedChildren, TaskRecords};
+use crate::views::text::{plain, span};
+
+/// What is said of a wait for a span while its task is paused.
+const PAUSED_CLOCK: &str = "its clock stands still while the task is paused";
+
+/// What an answer is about.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct AnswerTarget<'a> {
+    /// The step; none: the task itself.
+    pub step: Option<&'a StepId>,
+    /// The effect, where it must be named.
+    pub effect: Option<&'a str>,
+}
+
+/// Shows a hold of a step, or of the task itself.
+pub(crate) fn view(base: &TaskRecords, now: Time, step: Option<&StepId>, hold: &Hold) -> HoldView {
+    let class = match hold.reason.class() {
+        Class::Waiting => HoldClass::Waiting,
+        Class::Blocked => HoldClass::Blocked,
+    };
+    let facts = hold.reason.facts();
+    let first = facts.answers.first().filter(|_| facts.suggests_first);
+    let suggested = first.map(ToString::to_string);
+    let still = base.gate.is_hold_clock_paused(hold);
+    let ends_at = base.gate.hold_ends_at(hold, now);
+    let deadline = ends_at.filter(|_| !still).map(Time::rfc3339);
+    let message = match (ends_at, &deadline, hold.reason) {
+        (Some(at), None, _) => format!("{PAUSED_CLOCK}; {} are left", span(at.since(now))),
+        // A pause has moved it since that was written.
+        (_, Some(deadline), HoldReason::Timer) => format!("waits until {deadline}"),
+        (_, _, _) => plain(&hold.message),
+    };
+    let mut ends_by = match hold.asked.is_empty() {
+        true => ends_by(base, hold.reason),
+        false => asked(base, hold),
+    };
+    if still {
+        ends_by[0].push_str(", once the task is resumed");
+    }
+    HoldView {
+        step: step.map(StepId::to_string),
+        reason: hold.reason.as_str().to_owned(),
+        class,
+        message,
+        errors: fault_views(&added_step_faults(&hold.message)),
+        since: hold.since.rfc3339(),
+        then: deadline.as_ref().map(|_| {
+            let then = hold.then.as_ref().map_or("go_on", |then| then.as_str());
+            then.to_owned()
+        }),
+        deadline,
+        ends_by,
+        answers: answers(base, step, hold),
+        effect: hold
+            .effect
+            .as_ref()
+            .map(|effect| HeldEffectView { name: effect.name.clone(), key: effect.key.clone() }),
+        suggested,
+    }
+}
+
+/// Tasks that a hold names.
+const TASKS_SHOWN_MAX: usize = 3;
+
+/// Says how many of the tasks that a held step waits for have ended.
+pub(crate) fn add_children_counts(view: &mut HoldView, children: &ChildrenState) {
+    let counts = [
+        (children.completed, "completed"),
+        (children.failed, "failed"),
+        (children.cancelled, "stopped"),
+    ];
+    let ended: Vec<String> = counts
+        .into_iter()
+        .filter(|(count, _)| *count > 0)
+        .map(|(count, how)| format!("{count} {how}"))
+        .collect();
+    if !ended.is_empty() {
+        view.message.push_str(&format!(": {}", ended.join(", ")));
+    }
+}
+
+/// Names the tasks that a held step waits for and that need a person. If nothing else can move it,
+/// the hold needs one too.
+pub(crate) fn add_blocked_children(view: &mut HoldView, found: &BlockedChildren) {
+    if found.tasks.is_empty() {
+        return;
+    }
+    let names: Vec<String> =
+        found.tasks.iter().take(TASKS_SHOWN_MAX).map(ToString::to_string).collect();
+    let more = found.tasks.len().saturating_sub(TASKS_SHOWN_MAX);
+    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+    let needs = if found.tasks.len() == 1 { "needs" } else { "need" };
+    let asked = format!(
+        "; {}{more} {needs} a person: standfast explain {}",
+        names.join(", "),
+        found.tasks[0]
+    );
+    view.message.push_str(&asked);
+    if found.is_stuck {
+        view.class = HoldClass::Blocked;
+    }
+}
+
+/// Shows the first pending question of a step's descendants as a hold of that step.
+pub(crate) fn child_question(
+    step: &StepId,
+    now: Time,
+    found: &BlockedChildren,
+) -> Option<HoldView> {
+    let first = found.questions.first()?;
+    let mut view = view(&first.records, now, Some(&first.step), &first.hold);
+    let more = if found.questions.len() > 1 { " (`standfast inbox` lists more)" } else { "" };
+    view.message =
+        format!("in child task {}/{}{more}: {}", first.records.task, first.step, view.message);
+    view.step = Some(step.to_string());
+    // Sent to the parent's step, these would apply to that step instead of the child's.
+    view.answers
+        .retain(|it| !matches!(Answer::parse(&it.answer), Some(Answer::Skip | Answer::Stop)));
+    Some(view)
+}
+
+/// Shows the answers to a hold.
+pub(crate) fn answers(base: &TaskRecords, step: Option<&StepId>, hold: &Hold) -> Vec<AnswerView> {
+    let effect = hold.effect.as_ref().map(|effect| effect.name.as_str());
+    let about = AnswerTarget { step, effect: effect.filter(|name| *name != MAIN_EFFECT) };
+    let name = step.map_or("the task", StepId::as_str);
+    let view = |answer: &Answer| AnswerView {
+        effect: hold.effect_of(*answer).replace("{}", name),
+        ..answer_view(base, about, hold.reason, *answer)
+    };
+    hold.answers().iter().map(view).collect()
+}
+
+/// Names who is asked to end a hold.
+pub(crate) fn asked(base: &TaskRecords, hold: &Hold) -> Vec<String> {
+    match hold.asked.is_empty() {
+        true => ends_by(base, hold.reason),
+        false => hold.asked.iter().map(ToString::to_string).collect(),
+    }
+}
+
+/// Names who or what can end a hold; never nobody, since every task has an owner.
+pub(crate) fn ends_by(base: &TaskRecords, reason: HoldReason) -> Vec<String> {
+    let facts = reason.facts();
+    let mut by: Vec<String> = facts.ended_by.map(str::to_owned).into_iter().collect();
+    let people = TaskPrincipals::of(&base.meta.owner, &base.meta);
+    by.extend(people.allowed_principals(Permission::Answer).into_iter().map(ToString::to_string));
+    by
+}
+
+/// Shows an answer.
+pub(crate) fn answer_view(
+    base: &TaskRecords,
+    about: AnswerTarget<'_>,
+    reason: HoldReason,
+    answer: Answer,
+) -> AnswerView {
+    let name = about.step.map_or("the task", StepId::as_str);
+    AnswerView {
+        answer: answer.as_str().to_owned(),
+        command: command(base, about, answer),
+        effect: reason.effect_of(answer).replace("{}", name),
+    }
+}
+
+/// Says of an answer that nothing follows from it: its step will not run again.
+pub(crate) fn without_effect(view: AnswerView) -> AnswerView {
+    AnswerView { effect: "for the record: nothing more is sent".to_owned(), ..view }
+}
+
+/// Writes the command that gives an answer.
+fn command(base: &TaskRecords, about: AnswerTarget<'_>, answer: Answer) -> String {
+    let named = about.effect.map_or_else(String::new, |name| format!(" --effect {name}"));
+    let rest = match answer {
+        Answer::Happened => format!("{named} --receipt '{{…}}'"),
+        Answer::NotHappened => named,
+        Answer::Modify | Answer::Respond => " --input '{…}'".to_owned(),
+        Answer::Retry
+        | Answer::Skip
+        | Answer::Keep
+        | Answer::SendAlso
+        | Answer::Approve
+        | Answer::Reject
+        | Answer::Grant
+        | Answer::Stop => String::new(),
+    };
+    match about.step {
+        Some(step) => format!("standfast answer {}/{step} {answer}{rest}", base.task),
+        None => format!("standfast answer {} {answer}", base.task),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use standfast_domain::state::hold::HeldEffect;
+
+    use super::super::task::tests::base;
+    use super::*;
+
+    #[test]
+    fn a_hold_names_who_ends_it_and_how() {
+        let base = base();
+        let step = StepId::new("pay").unwrap();
+        let hold = Hold::new(HoldReason::Failures, "it\u{1b}broke", Time(0));
+        let view = view(&base, Time(1), Some(&step), &hold);
+        assert_eq!(view.ends_by, ["user:ana", "group:finance"]);
+        assert_eq!(view.suggested.as_deref(), Some("retry"));
+        assert_eq!(view.message, "it\\u{1b}broke");
+        let commands: Vec<_> = view.answers.iter().map(|a| a.command.as_str()).collect();
+        let task = &base.task;
+        assert_eq!(commands[0], format!("standfast answer {task}/pay retry"));
+        assert_eq!(commands.len(), 4);
+    }
+
+    #[test]
+    fn a_wait_for_tasks_says_how_many_have_ended_and_who_needs_a_person() {
+        let (base, step) = (base(), StepId::new("all").unwrap());
+        let hold = Hold::new(HoldReason::Task, "waits for the 9 tasks that it runs", Time(0));
+        let mut view = view(&base, Time(1), Some(&step), &hold);
+        add_children_counts(&mut view, &ChildrenState::new(9));
+        assert_eq!(view.message, "waits for the 9 tasks that it runs");
+        let some = ChildrenState { completed: 4, cancelled: 1, ..ChildrenState::new(9) };
+        add_children_counts(&mut view, &some);
+        assert_eq!(view.message, "waits for the 9 tasks that it runs: 4 completed, 1 stopped");
+        let found = BlockedChildren {
+            tasks: vec![base.task.clone()],
+            is_stuck: true,
+            questions: Vec::new(),
+        };
+        add_blocked_children(&mut view, &found);
+        assert!(
+            view.message.ends_with(&format!("needs a person: standfast explain {}", base.task))
+        );
+        assert_eq!(view.class, HoldClass::Blocked);
+    }
+
+    #[test]
+    fn a_hold_of_an_effect_names_it_and_suggests_neither_answer() {
+        let (base, step) = (base(), StepId::new("pay").unwrap());
+        for (name, named) in [(MAIN_EFFECT, ""), ("mail", " --effect mail")] {
+            let key = format!("K/pay/{name}/1");
+            let effect = HeldEffect { name: name.to_owned(), key, request_sha256: None };
+            let hold = Hold::new(HoldReason::UncertainEffect, "sent or not", Time(0));
+            let view = view(&base, Time(1), Some(&step), &Hold { effect: Some(effect), ..hold });
+            let effect = view.effect.unwrap();
+            assert_eq!((effect.name.as_str(), view.suggested), (name, None));
+            assert_eq!(effect.key, format!("K/pay/{name}/1"));
+            let commands = view.answers.iter().map(|answer| answer.command.as_str());
+            let start = format!("standfast answer {}/pay", base.task);
+            let expected = [
+                format!("{start} happened{named} --receipt '{{…}}'"),
+                format!("{start} not_happened{named}"),
+                format!("{start} stop"),
+            ];
+            assert_eq!(commands.collect::<Vec<_>>(), expected);
+        }
+    }
+
+    #[test]
+    fn a_timer_ends_by_itself_and_suggests_nothing() {
+        let hold = Hold { due: Some(Time(1)), ..Hold::new(HoldReason::Timer, "", Time(0)) };
+        let view = view(&base(), Time(0), None, &hold);
+        assert_eq!(view.ends_by[0], "the timer");
+        assert_eq!((view.suggested, view.then.as_deref()), (None, Some("go_on")));
+    }
+
+    #[test]
+    fn a_pause_stops_the_clock_of_a_wait_for_a_span_and_moves_its_end() {
+        let (mut base, step) = (base(), StepId::new("nap").unwrap());
+        let for_a_span = Hold {
+            due: Some(Time(60_000)),
+            paused_ms: Some(0),
+            ..Hold::new(HoldReason::Timer, "waits until 1970-01-01T00:01:00.000Z", Time(0))
+        };
+        let until = Hold { paused_ms: None, ..for_a_span.clone() };
+        base.gate.paused_at = Some(Time(20_000));
+        let paused = view(&base, Time(30_000), Some(&step), &for_a_span);
+        assert_eq!((paused.deadline, paused.then), (None, None));
+        assert_eq!(paused.message, format!("{PAUSED_CLOCK}; 40 s are left"));
+        assert_eq!(paused.ends_by[0], "the timer, once the task is resumed");
+        let fixed = view(&base, Time(30_000), Some(&step), &until);
+        assert_eq!(fixed.deadline.as_deref(), Some("1970-01-01T00:01:00.000Z"));
+
+        (base.gate.paused_at, base.gate.paused_ms) = (None, 15_000);
+        let resumed = view(&base, Time(40_000), Some(&step), &for_a_span);
+        assert_eq!(resumed.deadline.as_deref(), Some("1970-01-01T00:01:15.000Z"));
+        assert_eq!(resumed.message, "waits until 1970-01-01T00:01:15.000Z");
+    }
+}

@@ -1,0 +1,435 @@
+//! Plans and settlements as lines to show.
+
+use standfast_domain::plan::OnStop;
+use standfast_domain::queries::stop_plan::{
+    self as domain, ItemOutcome, ItemState, PlanItem, PlannedAction, SettledItem, StopSubject,
+};
+use standfast_domain::state::record::StopMode;
+use standfast_domain::time::Time;
+use standfast_engine::commands::children::TasksBelow;
+use standfast_engine::commands::stopping::StopPlanSnapshot;
+
+use super::items::{label, to_settle};
+use super::{command, is_unresolved};
+use crate::routes::tasks::queries::task_records::TaskRecords;
+use crate::views::text::{self, clock, line, names, plain, span};
+
+/// Characters of an author's words within a line.
+const DESCRIPTION_CHARS_MAX: usize = 80;
+/// Columns of the name of a line.
+const NAME_WIDTH: usize = 11;
+/// Items of one kind that have a line of their own.
+const SHOWN_MAX: usize = 20;
+
+/// Says in a line what a mode does; nothing where it is the same as `halt`.
+pub(super) fn outlook(plan: &domain::StopPlan) -> Option<String> {
+    let text = match plan.mode {
+        StopMode::Halt => halt(plan),
+        StopMode::Drain => {
+            let running = labels(plan, |item| item.action == PlannedAction::MayFinish);
+            if running.is_empty() {
+                return None;
+            }
+            format!("as halt, but may finish first: {}", names(&running))
+        }
+        StopMode::Undo => undo(plan)?,
+    };
+    Some(format!("{}: {text}", plan.mode))
+}
+
+fn undo(plan: &domain::StopPlan) -> Option<String> {
+    let undone = undo_order_labels(&plan.items);
+    let may_land: Vec<String> =
+        labels(plan, |item| item.action == PlannedAction::MayBeConfirmed && item.undo.is_some());
+    match (undone.is_empty(), may_land.is_empty()) {
+        (true, true) => None,
+        (false, true) => Some(format!("as halt, then undoes {}", undone.join(", then "))),
+        (true, false) => Some(format!("as halt, and undoes {} if it lands", names(&may_land))),
+        (false, false) => Some(format!(
+            "as halt, then undoes {}; {} too if it lands",
+            undone.join(", then "),
+            names(&may_land)
+        )),
+    }
+}
+
+/// Labels what is undone, in the order of the undos.
+fn undo_order_labels(items: &[PlanItem]) -> Vec<String> {
+    let mut undone: Vec<(u32, String)> = items
+        .iter()
+        .filter_map(|item| match item.action {
+            PlannedAction::Undone { position } => Some((position, label(item))),
+            _ => None,
+        })
+        .collect();
+    undone.sort();
+    let more = undone.len().saturating_sub(SHOWN_MAX);
+    let shown = undone.into_iter().take(SHOWN_MAX).map(|(_, label)| label);
+    shown.chain((more > 0).then(|| format!("{more} more"))).collect()
+}
+
+fn halt(plan: &domain::StopPlan) -> String {
+    let asked = labels(plan, |item| item.action == PlannedAction::AskedToEnd);
+    let parts = [
+        ("told to end", Some(asked)),
+        ("will not happen", Some(labels(plan, |item| item.action == PlannedAction::WillNotHappen))),
+        ("stays", none_if_empty(labels(plan, is_confirmed))),
+        (
+            "may still land",
+            none_if_empty(labels(plan, |item| item.action == PlannedAction::MayBeConfirmed)),
+        ),
+        (
+            "stays to be settled",
+            none_if_empty(labels(plan, |item| item.action == PlannedAction::NeedsAnswer)),
+        ),
+        ("then finally", none_if_empty(labels(plan, |item| item.action == PlannedAction::Runs))),
+    ];
+    let shown = parts.into_iter().filter_map(|(name, list)| {
+        let list = list?;
+        Some(format!("{name}: {}", names(&list)))
+    });
+    let shown: Vec<String> = shown.collect();
+    format!("nothing more starts or is sent; {}", shown.join(" · "))
+}
+
+fn is_confirmed(item: &PlanItem) -> bool {
+    item.state == ItemState::Confirmed
+}
+
+fn none_if_empty(list: Vec<String>) -> Option<Vec<String>> {
+    (!list.is_empty()).then_some(list)
+}
+
+fn labels(plan: &domain::StopPlan, wanted: impl Fn(&PlanItem) -> bool) -> Vec<String> {
+    let found = plan.items.iter().filter(|item| wanted(item));
+    found.map(label).collect()
+}
+
+/// Shows a plan: a head, what each item comes to, and the command.
+pub(super) fn plan(base: &TaskRecords, now: Time, planned: &StopPlanSnapshot) -> Vec<String> {
+    let plan = &planned.plan;
+    let digest = planned.digest().map_or("none, it moves too fast", |digest| digest);
+    let mut lines = vec![format!("stop plan of {} · {} · digest {digest}", base.task, plan.mode)];
+    for (name, wanted) in SECTIONS {
+        let found: Vec<&PlanItem> = plan.items.iter().filter(|item| wanted(item)).collect();
+        section(name, &found, |item| planned_line(item, now), &mut lines);
+    }
+    let unresolved =
+        plan.items.iter().filter(|item| item.action == PlannedAction::NeedsAnswer).count();
+    if unresolved > 0 {
+        let by = super::super::hold::ends_by(
+            base,
+            standfast_domain::state::hold::HoldReason::UncertainEffect,
+        );
+        lines.push(named("To settle", &format!("{unresolved} by {}", by.join(" or "))));
+    }
+    if !plan.covers_claims {
+        let why = "so many steps may run that the digest does not say which of them do";
+        lines.push(named("", why));
+    }
+    lines.push(named("Stop it", &command(base, planned)));
+    lines
+}
+
+/// Sums up the tasks below the one that is stopped.
+pub(crate) fn below(below: TasksBelow) -> String {
+    let TasksBelow { tasks, open, attempts, effects_confirmed, effects_unresolved } = below;
+    let effects = text::count(effects_confirmed, "effect");
+    let mut summary = format!(
+        "{}, {open} open; running: {}; landed: {effects}",
+        text::count(tasks, "task"),
+        text::count(attempts, "attempt")
+    );
+    if effects_unresolved > 0 {
+        summary.push_str(&format!("; in flight or uncertain: {effects_unresolved}"));
+    }
+    named("Below", &summary)
+}
+
+/// A section's name, and which items it shows.
+type StopSection = (&'static str, fn(&PlanItem) -> bool);
+
+/// What the sections of a plan and of a settlement show.
+const SECTIONS: [StopSection; 7] = [
+    ("Landed", |item| item.state == ItemState::Confirmed),
+    ("Running", |item| item.state == ItemState::Running),
+    ("In flight", |item| item.state == ItemState::InFlight),
+    ("Uncertain", |item| item.state == ItemState::Uncertain),
+    ("Staged", |item| matches!(item.subject, StopSubject::Step { .. })),
+    ("Lapses", |item| item.action == PlannedAction::Lapses),
+    ("Finally", |item| item.action == PlannedAction::Runs),
+];
+
+fn section<T>(name: &str, found: &[T], show: impl Fn(&T) -> String, lines: &mut Vec<String>) {
+    for (at, item) in found.iter().take(SHOWN_MAX).enumerate() {
+        let name = if at == 0 { name } else { "" };
+        lines.push(named(name, &show(item)));
+    }
+    if let Some(more) = found.len().checked_sub(SHOWN_MAX).filter(|more| *more > 0) {
+        lines.push(named("", &format!("and {more} more")));
+    }
+}
+
+fn named(name: &str, text: &str) -> String {
+    format!("{name:NAME_WIDTH$}{text}")
+}
+
+fn planned_line(item: &PlanItem, now: Time) -> String {
+    let what = item_text(item, now);
+    let outcome = match item.action {
+        PlannedAction::Stays if item.undo.is_some() => {
+            "stays (`--mode undo` would undo it)".to_owned()
+        }
+        PlannedAction::Stays => "stays; its plan does not say how to undo it".to_owned(),
+        PlannedAction::MayBeConfirmed => {
+            "its request is not broken off; what comes of it is recorded".to_owned()
+        }
+        PlannedAction::Undone { position: 1 } => "is undone first".to_owned(),
+        PlannedAction::Undone { position } => format!("is undone as number {position}"),
+        PlannedAction::NeedsAnswer => "a person must settle it".to_owned(),
+        PlannedAction::StaysUncertain => "stays uncertain; that is harmless".to_owned(),
+        PlannedAction::AskedToEnd => "is told to end".to_owned(),
+        PlannedAction::MayFinish => "may finish".to_owned(),
+        PlannedAction::WillNotHappen => "will not happen".to_owned(),
+        PlannedAction::Lapses => "ends with the stop".to_owned(),
+        PlannedAction::Runs => "runs at the end".to_owned(),
+    };
+    format!("{what}: {outcome}")
+}
+
+/// Names an item with what matters of it.
+fn item_text(item: &PlanItem, now: Time) -> String {
+    let label = label(item);
+    let words: Vec<&str> = item.says.iter().chain(&item.target).map(String::as_str).collect();
+    let words = match words.is_empty() {
+        true => String::new(),
+        false => format!(" ({})", line(&words.join(", "), DESCRIPTION_CHARS_MAX)),
+    };
+    let since = item.since.map(|since| clock(since, now)).unwrap_or_default();
+    match (&item.subject, item.state) {
+        (StopSubject::Attempt { attempt, .. }, _) => {
+            let worker = item.worker.as_ref().map(ToString::to_string).unwrap_or_default();
+            format!("{label}, attempt {attempt} on worker {} since {since}", plain(&worker))
+        }
+        (StopSubject::Effect { .. }, ItemState::Confirmed) if item.since.is_some() => {
+            format!("{label}{words} at {since}")
+        }
+        (StopSubject::Effect { .. }, ItemState::InFlight | ItemState::Uncertain) => {
+            format!("{label}{words} since {since}")
+        }
+        (StopSubject::Step { .. }, ItemState::Held) => {
+            let reason = item.reason.map(|reason| format!(" ({reason})")).unwrap_or_default();
+            let children = item.open_children.map(|count| open_children(count, item.on_stop));
+            let children = children.unwrap_or_default();
+            format!("{label}, held{reason}{children}{}", effect_of(item))
+        }
+        (StopSubject::Step { .. }, stands) => {
+            format!("{label}, {}{}", stands.as_str(), effect_of(item))
+        }
+        (StopSubject::Deadline, _) => {
+            format!("deadline {}", item.due.map(|due| clock(due, now)).unwrap_or_default())
+        }
+        (StopSubject::Hold { .. }, _) => format!("hold {label}"),
+        (StopSubject::Effect { .. } | StopSubject::Finally { .. }, _) => format!("{label}{words}"),
+    }
+}
+
+/// Says what becomes of the tasks that a step runs.
+fn open_children(open: u32, on_stop: OnStop) -> String {
+    let what = match (on_stop, open) {
+        (OnStop::Stop, 1) => "that is stopped too",
+        (OnStop::Stop, _) => "that are stopped too",
+        (OnStop::Wait, _) => "to wait for",
+        (OnStop::Detach, 1) => "that goes on by itself",
+        (OnStop::Detach, _) => "that go on by themselves",
+    };
+    format!(", with {} {what}", text::count(open.into(), "task"))
+}
+
+/// Says which effect a step would have.
+fn effect_of(item: &PlanItem) -> String {
+    item.class.map_or_else(String::new, |class| format!(", with its {class} effect"))
+}
+
+/// Says in short what a stop came to: for the sixth answer.
+pub(crate) fn result_lines(
+    base: &TaskRecords,
+    now: Time,
+    settlement: &domain::Settlement,
+) -> Vec<String> {
+    let stop = &settlement.stop;
+    let when = clock(stop.at, now);
+    let mut lines = vec![match settlement.duration() {
+        Some(took) => {
+            format!("stopped by {} at {when} ({}), done {} later", stop.by, stop.mode, span(took))
+        }
+        None => format!("stopped by {} at {when} ({}), under way", stop.by, stop.mode),
+    }];
+    let counted = [
+        (
+            "landed and stays",
+            count(settlement, |outcome| {
+                matches!(
+                    outcome,
+                    ItemOutcome::Stays | ItemOutcome::ConfirmedLate | ItemOutcome::LeftByAnswer
+                )
+            }),
+        ),
+        ("undone", count(settlement, |outcome| outcome == ItemOutcome::Undone)),
+        ("did not happen", count(settlement, |outcome| outcome == ItemOutcome::Cancelled)),
+        ("finished", count_attempts(settlement)),
+        ("to be settled", settlement.items.iter().filter(|settled| is_unresolved(settled)).count()),
+    ];
+    let shown = counted.iter().filter(|(_, count)| *count > 0);
+    let shown: Vec<String> = shown.map(|(name, count)| format!("{count} {name}")).collect();
+    if !shown.is_empty() {
+        lines.push(shown.join(" · "));
+    }
+    lines.extend(
+        waits_for(base, settlement)
+            .into_iter()
+            .take(SHOWN_MAX)
+            .map(|wait| format!("waits for {wait}")),
+    );
+    lines.extend(unresolved_lines(base, settlement));
+    lines.push(format!("item by item: standfast stop {} --report", base.task));
+    lines
+}
+
+fn count(settlement: &domain::Settlement, wanted: impl Fn(ItemOutcome) -> bool) -> usize {
+    settlement.items.iter().filter(|settled| wanted(settled.outcome)).count()
+}
+
+fn count_attempts(settlement: &domain::Settlement) -> usize {
+    let finished = |settled: &&SettledItem| {
+        matches!(settled.item.subject, StopSubject::Attempt { .. })
+            && settled.outcome == ItemOutcome::Succeeded
+    };
+    settlement.items.iter().filter(finished).count()
+}
+
+/// Says what a stop still waits for, each with who or what can end that.
+pub(super) fn waits_for(base: &TaskRecords, settlement: &domain::Settlement) -> Vec<String> {
+    if settlement.ended_at.is_some() {
+        return Vec::new();
+    }
+    let below = base.header.children_open;
+    let below = (below > 0).then(|| format!("{} below", text::count(below.into(), "task")));
+    let each = settlement.items.iter().filter_map(|settled| {
+        let label = label(&settled.item);
+        match (&settled.item.subject, settled.outcome) {
+            (StopSubject::Attempt { attempt, .. }, ItemOutcome::Running) => {
+                let worker = settled.item.worker.as_ref().map(ToString::to_string);
+                let worker = plain(&worker.unwrap_or_default());
+                Some(format!("attempt {attempt} of `{label}` on worker {worker}"))
+            }
+            (_, ItemOutcome::UndoHeld) => {
+                let (by, _) = to_settle(base, settled);
+                Some(format!("{}, to settle the undo of `{label}`", by.join(" or ")))
+            }
+            (_, ItemOutcome::Undoing | ItemOutcome::ToUndo) => {
+                Some(format!("the undo of `{label}`"))
+            }
+            (StopSubject::Finally { .. }, ItemOutcome::Waiting | ItemOutcome::Running) => {
+                match &settled.hold {
+                    Some(_) => {
+                        let (by, _) = to_settle(base, settled);
+                        Some(format!("{}, to settle `{label}`", by.join(" or ")))
+                    }
+                    None => Some(format!("finally step `{label}`")),
+                }
+            }
+            _ => None,
+        }
+    });
+    below.into_iter().chain(each).collect()
+}
+
+/// Says who must settle what, and by which commands.
+fn unresolved_lines(base: &TaskRecords, settlement: &domain::Settlement) -> Vec<String> {
+    let mut lines = Vec::new();
+    for settled in settlement.items.iter().filter(|settled| is_unresolved(settled)).take(SHOWN_MAX)
+    {
+        let (by, answers) = to_settle(base, settled);
+        lines.push(format!("{} is to be settled by {}:", label(&settled.item), by.join(" or ")));
+        let width = answers.iter().map(|answer| answer.command.chars().count()).max().unwrap_or(0);
+        lines.extend(
+            answers
+                .iter()
+                .map(|answer| format!("  {:width$}  ({})", answer.command, answer.effect)),
+        );
+    }
+    lines
+}
+
+/// Shows a settlement: a head, what became of each item, what is waited for, what is unresolved.
+pub(super) fn settlement(
+    base: &TaskRecords,
+    now: Time,
+    settlement: &domain::Settlement,
+) -> Vec<String> {
+    let stop = &settlement.stop;
+    let head = format!(
+        "{} · stopped by {} at {} ({})",
+        base.task,
+        stop.by,
+        clock(stop.at, now),
+        stop.mode
+    );
+    let end = match settlement.duration() {
+        Some(took) => format!(" · {} {} later", base.header.state, span(took)),
+        None => " · under way".to_owned(),
+    };
+    let mut lines = vec![format!("{head}{end}")];
+    lines.extend(
+        stop.reason
+            .as_ref()
+            .map(|reason| named("Reason", &line(reason, DESCRIPTION_CHARS_MAX * 2))),
+    );
+    for (name, wanted) in SECTIONS {
+        let found: Vec<&SettledItem> =
+            settlement.items.iter().filter(|one| wanted(&one.item)).collect();
+        section(name, &found, |settled| settled_line(settled, now), &mut lines);
+    }
+    let waits = waits_for(base, settlement);
+    section("Waits for", &waits, |wait| wait.to_string(), &mut lines);
+    let unresolved = unresolved_lines(base, settlement);
+    lines.extend(
+        unresolved
+            .iter()
+            .enumerate()
+            .map(|(at, text)| named(if at == 0 { "To settle" } else { "" }, text)),
+    );
+    lines
+}
+
+fn settled_line(settled: &SettledItem, now: Time) -> String {
+    let what = item_text(&settled.item, now);
+    let at = settled.at.map(|at| format!(" at {}", clock(at, now))).unwrap_or_default();
+    let outcome = match settled.outcome {
+        ItemOutcome::Stays => "stays".to_owned(),
+        ItemOutcome::ConfirmedLate => format!("landed{at}, after the stop was asked for"),
+        ItemOutcome::NotApplied(how) => format!("did not happen ({})", how.as_str()),
+        ItemOutcome::Undone => format!("undone{at}"),
+        ItemOutcome::Undoing => "is being undone".to_owned(),
+        ItemOutcome::ToUndo => "is to be undone".to_owned(),
+        ItemOutcome::UndoHeld => format!("its undo is held since{}", at.replace(" at", "")),
+        ItemOutcome::LeftByAnswer => format!("left as it is by a person's answer{at}"),
+        ItemOutcome::InFlight => "its attempt still runs".to_owned(),
+        ItemOutcome::NeedsAnswer => "uncertain; a person must settle it".to_owned(),
+        ItemOutcome::StaysUncertain => "stays uncertain; that is harmless".to_owned(),
+        ItemOutcome::Running => "still runs".to_owned(),
+        ItemOutcome::Cancelled => format!("cancelled{at}"),
+        ItemOutcome::Succeeded => format!("succeeded{at}"),
+        ItemOutcome::Failed(class) => {
+            let class = class.map(|class| format!(" ({})", class.as_str())).unwrap_or_default();
+            format!("failed{class}{at}")
+        }
+        ItemOutcome::Skipped => "left out".to_owned(),
+        ItemOutcome::Lapsed => "ended with the stop".to_owned(),
+        ItemOutcome::Waiting => "has not begun".to_owned(),
+    };
+    let late = if settled.reported_late { "; its worker told a result too late" } else { "" };
+    let since = if settled.since_stop { " (came after the stop was asked for)" } else { "" };
+    format!("{what}: {outcome}{late}{since}")
+}

@@ -1,0 +1,490 @@
+//! Turns what a batch of commands has changed into one commit: guards, writes, events behind
+//! the log's envelope, index differences, and the wakes that follow.
+
+use serde_json::json;
+
+use crate::commit::{Commit, CommitId, Guard, IndexChange, Scope};
+use crate::error::DecideError;
+use crate::ids::{Queue, StepId, TaskId};
+use crate::queries::results::queue_deliveries;
+use crate::state::event::{Change, Event, effect_outcome, encode_event};
+use crate::state::index::{
+    IndexEntry, entries, entries_beside_claim, has_same_entries, startable_entries,
+};
+use crate::state::notification::notifications;
+use crate::state::record::{
+    AddedStepsReset, Key, Outgoing, Phase, Record, StepGroup, StepState, StepStatus,
+};
+use crate::state::view::View;
+
+/// A step that became ready: its worker's queue is to be woken.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Wake {
+    /// Where.
+    pub queue: Queue,
+    /// The task.
+    pub task: TaskId,
+    /// The step.
+    pub step: StepId,
+    /// The epoch at that time.
+    pub epoch: u32,
+    /// The attempt that may start.
+    pub attempt: u32,
+}
+
+/// A word to all workers: attempts that one of them may be running are to end. Whoever hears it
+/// looks at the store, which decides.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CancelNotice {
+    /// The task.
+    pub task: TaskId,
+    /// The epoch at that time.
+    pub epoch: u32,
+    /// Which attempt was taken from its worker; `None`: the task is ending, and all are to end.
+    pub attempt: Option<(StepId, u32)>,
+}
+
+/// A batch, ready to be stored.
+#[derive(Clone, Debug, PartialEq)]
+pub struct StagedCommit {
+    /// What the store is asked to do.
+    pub commit: Commit,
+    /// Whom to wake once it is stored.
+    pub wakes: Vec<Wake>,
+    /// Whom to tell then that attempts are to end.
+    pub cancel_notices: Vec<CancelNotice>,
+    /// What it promises to send, by the message's id within the task.
+    pub outgoing: Vec<(String, Outgoing)>,
+}
+
+impl StagedCommit {
+    /// Takes the commit out; what stays has its id and nothing to write.
+    pub fn take_commit(&mut self) -> Commit {
+        let (id, scope) = (self.commit.id, self.commit.scope.clone());
+        std::mem::replace(&mut self.commit, Commit::new(id, scope))
+    }
+}
+
+/// Stages the changes of a view. `events` are those that brought them about, in order, and get
+/// their numbers in the log; `relied` names what their commands rely on besides
+/// ([`guarded_keys`](crate::rules::guarded_keys)); `returns` names records that the next command
+/// will want. `notifies` is true if others are told what happens. Gives `None` if nothing changed.
+pub fn stage(
+    view: &mut View,
+    events: &mut [Event],
+    (relied, returns): (&[Key], &[Key]),
+    id: CommitId,
+    notifies: bool,
+) -> Result<Option<StagedCommit>, DecideError> {
+    if view.changes_len() == 0 {
+        return Ok(None);
+    }
+    let logged = events.iter().any(|event| event.change.is_logged());
+    let guards = guards(view, events, relied, logged);
+    let (first_event, encoded) = if logged { append(view, events, id)? } else { (0, Vec::new()) };
+    if notifies {
+        promise_notifications(view, events)?;
+    }
+    if logged {
+        queue_deliveries(view, events)?;
+    }
+    view.drop_unchanged();
+    let changes: Vec<RecordChange<'_>> = view.changes().collect();
+    let commit = Commit {
+        id,
+        scope: Scope::Task(view.task().clone()),
+        guards,
+        writes: writes(&changes),
+        first_event,
+        events: encoded,
+        indexes: index_changes(view, &changes),
+        returns: returns.iter().map(Key::field).collect(),
+    };
+    let (wakes, recalls) = (wakes(view, &changes)?, cancel_notices(view, &changes, events)?);
+    Ok(Some(StagedCommit { commit, wakes, cancel_notices: recalls, outgoing: outgoing(&changes) }))
+}
+
+/// A record that a batch has changed: its key, what stood there before, what stands there now.
+type RecordChange<'v> = (&'v Key, Option<&'v Record>, Option<&'v Record>);
+
+/// A logged commit guards the header alone. What is not logged guards the records it relied
+/// on. Taking a claim away guards the claim, which its worker may be renewing; so does taking
+/// away a step that nobody had claimed, which a worker may be claiming.
+fn guards(view: &View, events: &[Event], relied: &[Key], logged: bool) -> Vec<Guard> {
+    let mut keys = relied.to_vec();
+    if logged {
+        keys.push(Key::Header);
+    }
+    for event in events {
+        add_guarded_keys(view, &event.change, &mut keys);
+    }
+    // Attempts that start rely on it, and change it without the header.
+    let starts = |event: &Event| matches!(event.change, Change::StepClaimed { .. });
+    let relies = events.iter().any(starts) && matches!(view.lease(), Ok(Some(_)));
+    if relies || view.has_changed(&Key::Lease) {
+        keys.push(Key::Lease);
+    }
+    keys.extend(view.shared_keys());
+    keys.extend(view.changes().map(|it| it.0).filter(|key| key.other_task().is_some()).cloned());
+    keys.sort();
+    keys.dedup();
+    let guard = |key: &Key| Guard {
+        task: key.other_task().cloned(),
+        replacement: replacement(view, key),
+        ..Guard::new(key.field(), view.version(key))
+    };
+    keys.iter().map(guard).collect()
+}
+
+/// Encodes a record of another task, if the batch has changed it.
+fn replacement(view: &View, key: &Key) -> Option<Vec<u8>> {
+    key.other_task()?;
+    let (_, before, now) = view.changes().find(|(changed, ..)| *changed == key)?;
+    now.filter(|_| before != now).map(Record::encode)
+}
+
+/// Names what the commit of a change guards besides the header. Of a submission, what was written
+/// ahead must still be its body's; of a renewal the gate, so that the answer tells of a stop.
+fn add_guarded_keys(view: &View, change: &Change, keys: &mut Vec<Key>) {
+    match change {
+        Change::StepClaimed { step, .. } => keys.extend(claim_guards(view, step)),
+        Change::TaskSubmitted { .. } | Change::TreeChanged(_) => keys.extend(task_guards(view)),
+        Change::EffectIntended { step, .. } => keys.extend(gates_above_step(view, step)),
+        Change::ClaimRenewed(renewal) => keys.extend([Key::Gate, Key::Claim(renewal.step.clone())]),
+        Change::AttemptFailed { step, .. }
+        | Change::StepSucceeded { step, .. }
+        | Change::StepHeld { step, .. }
+        | Change::StepSkipped { step, .. }
+        | Change::StartPostponed { step, .. }
+        | Change::TimerPostponed { step, .. }
+        | Change::TimerSuspended { step }
+        | Change::StepFailed { step, .. } => keys.extend(known_claim(view, step)),
+        Change::RoundOpened { steps, .. } | Change::StepsRepeated { steps, .. } => {
+            keys.extend(known_claims(view, steps))
+        }
+        Change::TaskRewound(part) => keys.extend(rewound_claims(view, &part.steps, &part.added)),
+        Change::StepsRewound(part) => keys.extend(rewound_claims(view, &part.steps, &part.added)),
+        Change::StepReady { .. }
+        | Change::TaskStarted { .. }
+        | Change::RootsOpened { .. }
+        | Change::StepReopened { .. }
+        | Change::TimerFired { .. }
+        | Change::TimersResumed { .. }
+        | Change::StepsAdded { .. }
+        | Change::StepsRevised(_)
+        | Change::EffectsSuperseded(_)
+        | Change::LateResultRefused { .. }
+        | Change::ResultSet(_)
+        | Change::ResultRequested(_)
+        | Change::ChildBlocked(_)
+        | Change::ChildrenPlanned { .. }
+        | Change::ChildrenRestarted { .. }
+        | Change::ChildrenStarted { .. }
+        | Change::ChildrenCut { .. }
+        | Change::ChildrenEnded { .. }
+        | Change::ChildrenLeft { .. }
+        | Change::ChildrenDetached { .. }
+        | Change::PeopleAsked { .. }
+        | Change::InputModified { .. }
+        | Change::Escalated { .. }
+        | Change::TaskAmended(_)
+        | Change::StepAnswered { .. }
+        | Change::SignalReceived(_)
+        | Change::LeaseChanged(_)
+        | Change::StartDeferred(_)
+        | Change::SignalTaken { .. }
+        | Change::Detached { .. }
+        | Change::ChildrenJoined { .. }
+        | effect_outcome!()
+        | Change::RetryScheduled { .. }
+        | Change::DependentsNotified { .. }
+        | Change::TaskHeld { .. }
+        | Change::TaskReleased { .. }
+        | Change::HoldAnswered { .. }
+        | Change::HandedOver(_)
+        | Change::StepInherited(_)
+        | Change::TaskForked(_)
+        | Change::DeadlinePassed
+        | Change::StopRequested { .. }
+        | Change::StopStrengthened { .. }
+        | Change::EpochRaised { .. }
+        | Change::UndoAllowed { .. }
+        | Change::UndoAdded { .. }
+        | Change::TaskFailing { .. }
+        | Change::FinallyStarted { .. }
+        | Change::TaskEnded { .. }
+        | Change::IndexEntriesCleared => {}
+    }
+}
+
+fn claim_guards(view: &View, step: &StepId) -> impl Iterator<Item = Key> {
+    let own = [Key::Gate, Key::Step(step.clone()), Key::Claim(step.clone())];
+    own.into_iter().chain(gates_above_step(view, step))
+}
+
+fn prewrite(view: &View) -> impl Iterator<Item = Key> {
+    view.version(&Key::Prewrite).map(|_| Key::Prewrite).into_iter()
+}
+
+fn task_guards(view: &View) -> impl Iterator<Item = Key> {
+    prewrite(view).chain(gates_above(view).filter(|key| view.knows(key)))
+}
+
+fn known_claim(view: &View, step: &StepId) -> Option<Key> {
+    Some(Key::Claim(step.clone())).filter(|claim| view.knows(claim))
+}
+
+fn rewound_claims(view: &View, steps: &[(StepId, u32)], added: &AddedStepsReset) -> Vec<Key> {
+    let withdrawn = added.withdrawn.iter().filter_map(|step| known_claim(view, step));
+    known_claims(view, steps).chain(withdrawn).collect()
+}
+
+fn known_claims<'v>(view: &'v View, steps: &'v [(StepId, u32)]) -> impl Iterator<Item = Key> {
+    steps.iter().filter_map(|(step, _)| known_claim(view, step))
+}
+
+/// Names the gates above that a step heeds: none if it undoes or cleans up.
+fn gates_above_step(view: &View, step: &StepId) -> impl Iterator<Item = Key> {
+    let definition = view.definition(step);
+    let is_main = definition.is_ok_and(|found| found.step_group() == StepGroup::Main);
+    let heeds = is_main && view.header().is_ok_and(|header| header.is_child);
+    gates_above(view).filter(move |_| heeds)
+}
+
+/// Names the gates above a task: what starts or is sent must not slip past a stop of one of them.
+fn gates_above(view: &View) -> impl Iterator<Item = Key> {
+    let parent = view.meta().ok().and_then(|meta| meta.parent.as_ref());
+    parent.into_iter().flat_map(|parent| parent.ancestors.iter().cloned().map(Key::AncestorGate))
+}
+
+/// Advances the log's envelope over the events that are logged, numbers and encodes them.
+fn append(
+    view: &mut View,
+    events: &mut [Event],
+    id: CommitId,
+) -> Result<(u64, Vec<Vec<u8>>), DecideError> {
+    let first = view.header()?.next_event;
+    let mut hash = view.header()?.hash.clone();
+    let mut encoded = Vec::with_capacity(events.len());
+    let logged = events.iter_mut().filter(|event| event.change.is_logged());
+    for (sequence, event) in (first..).zip(logged) {
+        event.sequence = sequence;
+        let (bytes, next) = encode_event(event, id, &hash);
+        encoded.push(bytes);
+        hash = next;
+    }
+    let next_event = first + encoded.len() as u64;
+    view.edit_header(|header| {
+        header.next_event = next_event;
+        header.hash = hash;
+    })?;
+    Ok((first, encoded))
+}
+
+fn writes(changes: &[RecordChange<'_>]) -> Vec<(String, Option<Vec<u8>>)> {
+    let own = changes.iter().filter(|(key, ..)| key.other_task().is_none());
+    own.map(|(key, _, now)| (key.field(), now.map(Record::encode))).collect()
+}
+
+fn index_changes(view: &View, changes: &[RecordChange<'_>]) -> Vec<IndexChange> {
+    let task = view.task();
+    let (mut removed, mut added) = (Vec::new(), Vec::new());
+    let (is_reopened, goes_on) = (is_reopened(changes), goes_on_rewinding(changes));
+    for &(key, before, now) in changes {
+        if has_same_entries(before, now) || key.other_task().is_some() {
+            continue;
+        }
+        let stood = before.filter(|_| !(is_reopened && matches!(key, Key::Step(_))));
+        let old = stood.map(|record| entries(task, key, record)).unwrap_or_default();
+        let gone = match (key, before) {
+            // They went when it was claimed.
+            (Key::Step(step), Some(Record::Step(before))) if had_claim(view, changes, step) => {
+                startable_entries(task, step, before)
+            }
+            _ => Vec::new(),
+        };
+        let is_claimed = matches!(key, Key::Step(step) if is_still_claimed(view, changes, step));
+        let new = now.map(|record| entries_beside_claim(task, key, record, is_claimed));
+        let new = new.unwrap_or_default();
+        let left = |entry: &&IndexEntry| !new.contains(*entry) && !gone.contains(*entry);
+        removed.extend(old.iter().filter(left).cloned());
+        added.extend(new.into_iter().filter(|entry| goes_on || !old.contains(entry)));
+    }
+    for &(key, before, now) in changes {
+        let Key::Claim(step) = key else { continue };
+        let Ok(state) = view.step(step) else { continue };
+        for entry in startable_entries(task, step, &state) {
+            match (before, now) {
+                (None, Some(_)) => match added.iter().position(|other| *other == entry) {
+                    // Ready and claimed in one commit: it has never stood there.
+                    Some(place) => drop(added.swap_remove(place)),
+                    None => removed.push(entry),
+                },
+                (Some(_), Some(_)) => added.retain(|other| *other != entry),
+                // Ready again in the very millisecond: the step's own difference has no entry
+                // then.
+                (Some(_), None) if may_start(view, step) => {
+                    added.push(entry);
+                }
+                (Some(_) | None, None) => {}
+            }
+        }
+    }
+    let change = |add| move |(index, member): IndexEntry| IndexChange { index, member, add };
+    removed.retain(|entry| !added.contains(entry));
+    for entries in [&mut removed, &mut added] {
+        entries.sort();
+        entries.dedup();
+    }
+    removed.into_iter().map(change(false)).chain(added.into_iter().map(change(true))).collect()
+}
+
+/// True if the task had ended and goes on: the entries of its steps were cleared then.
+fn is_reopened(changes: &[RecordChange<'_>]) -> bool {
+    changes.iter().any(|(_, before, now)| match (before, now) {
+        (Some(Record::Header(before)), Some(Record::Header(now))) => {
+            before.state.is_final() && !now.state.is_final()
+        }
+        _ => false,
+    })
+}
+
+/// True if a rewind was under way. The task may have ended before it, so that entries of steps may
+/// be gone.
+fn goes_on_rewinding(changes: &[RecordChange<'_>]) -> bool {
+    changes.iter().any(|(_, before, _)| match before {
+        Some(Record::Header(before)) => before.rewinding > 0,
+        _ => false,
+    })
+}
+
+/// True if a worker is known to have had a step before the batch.
+fn had_claim(view: &View, changes: &[RecordChange<'_>], step: &StepId) -> bool {
+    let claim = Key::Claim(step.clone());
+    match changes.binary_search_by(|(key, ..)| (*key).cmp(&claim)) {
+        Ok(place) => changes[place].1.is_some(),
+        Err(_) => view.claim(step).is_ok_and(|claim| claim.is_some()),
+    }
+}
+
+/// True if a worker is known to have a step, before the batch as after it.
+fn is_still_claimed(view: &View, changes: &[RecordChange<'_>], step: &StepId) -> bool {
+    let claim = Key::Claim(step.clone());
+    changes.binary_search_by(|(key, ..)| (*key).cmp(&claim)).is_err()
+        && view.claim(step).is_ok_and(|claim| claim.is_some())
+}
+
+/// False once nothing of the plan starts any more. What a rewind had begun to undo may go on after
+/// a stop.
+fn may_start(view: &View, step: &StepId) -> bool {
+    view.header().is_ok_and(|header| match header.phase {
+        Phase::Main | Phase::Undoing { .. } | Phase::Finally { .. } => true,
+        Phase::Closing { .. } => step.undo_target().is_some(),
+        Phase::Ended { .. } => false,
+    })
+}
+
+/// Promises to tell others what has happened.
+fn promise_notifications(view: &mut View, events: &[Event]) -> Result<(), DecideError> {
+    for notification in notifications(view, events)? {
+        let message = json!({ "notification": notification });
+        let outgoing = Outgoing { at: notification.at, message };
+        view.create(Key::Outgoing(notification.sequence.to_string()), Record::Outgoing(outgoing));
+    }
+    Ok(())
+}
+
+/// Gives the messages that the batch promises to send.
+fn outgoing(changes: &[RecordChange<'_>]) -> Vec<(String, Outgoing)> {
+    let promised = changes.iter().filter_map(|(key, _, now)| match (key, now) {
+        (Key::Outgoing(id), Some(Record::Outgoing(outgoing))) => {
+            Some((id.clone(), outgoing.clone()))
+        }
+        _ => None,
+    });
+    promised.collect()
+}
+
+/// Names the attempts that the batch ends without their workers' doing. Those of a task are
+/// recalled together, once its gate says so; a task that has never started has none.
+fn cancel_notices(
+    view: &View,
+    changes: &[RecordChange<'_>],
+    events: &[Event],
+) -> Result<Vec<CancelNotice>, DecideError> {
+    let mut attempts = Vec::new();
+    let ends = |record: Option<&Record>| match record {
+        Some(Record::Gate(gate)) => gate.cancels_attempts(),
+        _ => false,
+    };
+    let closing =
+        changes.iter().any(|(key, before, now)| **key == Key::Gate && !ends(*before) && ends(*now));
+    if closing {
+        let header = view.header()?;
+        let may_run = header.started && header.open > 0 && header.active > 0;
+        attempts.extend(may_run.then_some(None));
+    }
+    for event in events {
+        if let Change::AttemptFailed { step, attempt, taken: true, .. } = &event.change {
+            attempts.push(Some((step.clone(), *attempt)));
+        }
+    }
+    if attempts.is_empty() {
+        return Ok(Vec::new());
+    }
+    let epoch = epoch(view)?;
+    let notice = |attempt| CancelNotice { task: view.task().clone(), epoch, attempt };
+    Ok(attempts.into_iter().map(notice).collect())
+}
+
+fn epoch(view: &View) -> Result<u32, DecideError> {
+    match view.knows(&Key::Gate) {
+        true => Ok(view.gate()?.epoch),
+        false => Ok(crate::state::record::Gate::default().epoch),
+    }
+}
+
+/// Names the steps that have waited for what attempts had reserved, and may try again.
+fn waited(task: &TaskId, changes: &[RecordChange<'_>]) -> Vec<Wake> {
+    let mut wakes = Vec::new();
+    for change in changes {
+        let (key, Some(Record::Lease(before)), Some(Record::Lease(now))) = change else { continue };
+        let budget = key.other_task().unwrap_or(task);
+        let gone = before.waiting.iter().filter(|one| !now.waiting.contains(one));
+        wakes.extend(gone.map(|one| Wake {
+            queue: one.queue.clone(),
+            task: one.task.as_ref().unwrap_or(budget).clone(),
+            step: one.step.clone(),
+            epoch: 0,
+            attempt: one.attempt,
+        }));
+    }
+    wakes
+}
+
+/// Names the steps that became ready for an attempt that could not start before.
+fn wakes(view: &View, changes: &[RecordChange<'_>]) -> Result<Vec<Wake>, DecideError> {
+    let mut wakes = waited(view.task(), changes);
+    for &(key, before, now) in changes {
+        let (Key::Step(step), Some(Record::Step(state))) = (key, now) else { continue };
+        let StepStatus::Ready { queue, .. } = &state.status else { continue };
+        let was = matches!(before, Some(Record::Step(StepState {
+            status: StepStatus::Ready { .. },
+            attempt,
+            ..
+        })) if *attempt == state.attempt);
+        let claimed = view.knows(&Key::Claim(step.clone())) && view.claim(step)?.is_some();
+        if !was && !claimed {
+            wakes.push(Wake {
+                queue: queue.clone(),
+                task: view.task().clone(),
+                step: step.clone(),
+                epoch: 0,
+                attempt: state.attempt,
+            });
+        }
+    }
+    let epoch = epoch(view)?;
+    wakes.iter_mut().for_each(|wake| wake.epoch = epoch);
+    Ok(wakes)
+}

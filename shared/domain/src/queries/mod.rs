@@ -1,0 +1,6 @@
+//! Read-only computations over a task: previews, checkpoints and results.
+
+pub mod checkpoints;
+pub mod results;
+pub mod rewind_plan;
+pub mod stop_plan;

@@ -1,0 +1,110 @@
+//! What a stop would do, and what it came to: two functions of a task's records.
+//!
+//! A *stop plan* lists, item by item, what a stop of some mode would find and do: what has
+//! confirmed, what runs, what is staged, what is uncertain, which holds lapse, what cleans up. A
+//! *settlement* lists the same items after the stop, and what became of each. Both come from one
+//! walk over the records (`walk`), which sees them as they are, or, for a settlement, as they
+//! were when the stop was asked for: what an attempt or effect came to later says so in its
+//! record. So the last plan before a stop and the settlement after it name the same items.
+//!
+//! A plan's *digest* covers every item with all that is said of it, and nothing else: neither
+//! the time nor a heartbeat changes it. Claims are not logged, so a stop that demands a digest
+//! is given the [`StopPlanBasis`] on which the plan was made: the header's version and who holds
+//! which step. The stop is decided only if all of that still stands, and its commit guards it.
+
+mod affected_steps;
+mod basis;
+mod descendants;
+mod digest;
+mod item;
+mod settlement;
+
+use crate::error::{CommandRejection, DecideError};
+use crate::ids::TaskId;
+use crate::state::record::{Key, Phase, StopMode, TaskOutcome};
+use crate::state::view::View;
+
+pub use basis::CLAIMS_COVERED_MAX;
+pub use basis::StopPlanBasis;
+pub use basis::basis;
+pub(crate) use basis::is_current;
+pub use descendants::{ChildEffects, child_effects, undo_turn};
+pub use item::ItemState;
+pub use item::PlanItem;
+pub use item::PlannedAction;
+pub use item::StopSubject;
+pub use settlement::ItemOutcome;
+pub use settlement::SettledItem;
+pub use settlement::Settlement;
+pub use settlement::settlement;
+
+use affected_steps::{AffectedSteps, AsOf};
+
+/// What a stop of one mode would find and do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StopPlan {
+    /// The mode.
+    pub mode: StopMode,
+    /// What it touches, in the order of the plan.
+    pub items: Vec<PlanItem>,
+    /// Names all of it.
+    pub digest: String,
+    /// False if so many steps may run that the digest does not tell apart which of them do.
+    pub covers_claims: bool,
+}
+
+/// Says what a stop would do. Halts with what is to be loaded; refuses where there is nothing
+/// left to stop, or a stop stands that is as strong.
+pub fn plan(view: &View, mode: StopMode) -> Result<StopPlan, DecideError> {
+    Ok(of(&stoppable(view, Some(mode))?, view.task(), mode))
+}
+
+/// Says what a stop of each of these modes would do, each with what it was made on: nothing if
+/// the view does not know versions. One walk serves all of them; refuses if one of them would do
+/// nothing.
+pub fn plans(
+    view: &View,
+    modes: &[StopMode],
+) -> Result<Vec<(StopPlan, Option<StopPlanBasis>)>, DecideError> {
+    let walk = stoppable(view, modes.iter().min().copied())?;
+    let with_basis = |mode: &StopMode| {
+        let plan = of(&walk, view.task(), *mode);
+        let basis = basis::of(view, &walk, &plan.digest);
+        (plan, basis)
+    };
+    Ok(modes.iter().map(with_basis).collect())
+}
+
+fn of(walk: &AffectedSteps<'_>, task: &TaskId, mode: StopMode) -> StopPlan {
+    let items = walk.items(AsOf::Now, mode);
+    let covers_claims = basis::covers_claims(walk);
+    let digest = digest::digest(task, mode, &items, covers_claims);
+    StopPlan { mode, items, digest, covers_claims }
+}
+
+fn affected_steps(view: &View) -> Result<AffectedSteps<'_>, DecideError> {
+    affected_steps::load_affected_steps(view)
+}
+
+/// Walks a task that can be stopped in a mode; refuses one whose end is decided, or that was
+/// stopped already. While attempts still run, a stronger stop takes the place of a weaker one.
+fn stoppable(view: &View, mode: Option<StopMode>) -> Result<AffectedSteps<'_>, DecideError> {
+    view.require([Key::Header, Key::Gate])?;
+    let known = view.gate()?.stop.map(|stop| stop.mode);
+    if known.is_some_and(|known| mode.is_none_or(|mode| mode <= known)) {
+        return Err(CommandRejection::AlreadyStopped.into());
+    }
+    match view.header()?.phase {
+        Phase::Main | Phase::Closing { ending: TaskOutcome::Failed } => affected_steps(view),
+        Phase::Closing { ending: TaskOutcome::Cancelled } if known.is_some() => {
+            affected_steps(view)
+        }
+        Phase::Closing { ending } | Phase::Finally { ending } => {
+            Err(CommandRejection::OutcomeDecided(ending).into())
+        }
+        Phase::Undoing { .. } => {
+            Err(CommandRejection::OutcomeDecided(TaskOutcome::Cancelled).into())
+        }
+        Phase::Ended { .. } => Err(CommandRejection::TaskEnded(view.header()?.state).into()),
+    }
+}

@@ -1,0 +1,413 @@
+//! One walk over all of a task's records, for plans and settlements alike.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::item::{ItemState, PlanItem, PlannedAction, StopSubject};
+use crate::error::DecideError;
+use crate::ids::{HandlerName, StepId, WorkerId};
+use crate::plan::OnStop;
+use crate::state::record::{
+    Claim, Definition, Effect, EffectClass, EffectStatus, Effects, Gate, Header, Key, LastAttempt,
+    MAIN_EFFECT, Record, StepGroup, StepState, StepStatus, StopMode,
+};
+use crate::state::view::View;
+use crate::time::Time;
+
+/// At which moment items are seen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum AsOf {
+    /// As they are.
+    Now,
+    /// As they were when the stop was asked for.
+    Stop,
+}
+
+/// A task and those of its steps that a stop may touch, in the order of the plan.
+pub(super) struct AffectedSteps<'v> {
+    pub header: &'v Header,
+    pub gate: Gate,
+    /// In the order of the plan; runs of an `undo` last.
+    pub steps: Vec<StepRecords<'v>>,
+    places: BTreeMap<&'v StepId, usize>,
+    /// The number of each confirmed effect that can be undone, in the order of confirmation.
+    confirmations: BTreeMap<(&'v StepId, &'v str, u32), u32>,
+}
+
+/// A step with its records.
+pub(super) struct StepRecords<'v> {
+    pub step: &'v StepId,
+    pub definition: &'v Definition,
+    pub state: Option<&'v StepState>,
+    pub claim: Option<&'v Claim>,
+    pub effects: Option<&'v Effects>,
+}
+
+/// Reads what there is to read, asking for many records at a time.
+pub(super) fn load_affected_steps(view: &View) -> Result<AffectedSteps<'_>, DecideError> {
+    view.require([Key::Header, Key::Gate, Key::Meta])?;
+    let header = view.header()?;
+    view.require((0..header.order_chunks).map(Key::Order))?;
+    let mut names = Vec::new();
+    for chunk in 0..header.order_chunks {
+        names.extend(view.names(&Key::Order(chunk))?);
+    }
+    view.require(names.iter().map(|step| Key::Step((*step).clone())))?;
+    let finally: BTreeSet<&StepId> = view.meta()?.finally.iter().collect();
+    let mut touched = Vec::new();
+    for step in names {
+        let state = state(view, step)?;
+        let at_the_end = finally.contains(step) || step.undo_target().is_some();
+        if is_touched(state) || at_the_end {
+            touched.push((step, state));
+        }
+    }
+    view.require(touched.iter().flat_map(|(step, state)| keys_to_load(step, *state)))?;
+    let mut steps = Vec::with_capacity(touched.len());
+    for (step, state) in touched {
+        let definition = view.definition(step)?;
+        let claim = if may_be_claimed(state) { view.claim(step)? } else { None };
+        let effects = match has_effects(state) {
+            true => view.get(&Key::Effects(step.clone()))?,
+            false => None,
+        };
+        let effects = match effects {
+            Some(Record::Effects(effects)) => Some(effects),
+            _ => None,
+        };
+        steps.push(StepRecords { step, definition, state, claim, effects });
+    }
+    view.require((1..=header.confirmations).map(Key::Confirmation))?;
+    let mut confirmations = BTreeMap::new();
+    for number in 1..=header.confirmations {
+        let confirmation = view.confirmation(number)?;
+        confirmations.insert(
+            (&confirmation.step, confirmation.name.as_str(), confirmation.generation),
+            number,
+        );
+    }
+    let places = steps.iter().enumerate().map(|(place, seen)| (seen.step, place)).collect();
+    Ok(AffectedSteps { header, gate: view.gate()?, steps, places, confirmations })
+}
+
+fn state<'v>(view: &'v View, step: &StepId) -> Result<Option<&'v StepState>, DecideError> {
+    match view.get(&Key::Step(step.clone()))? {
+        Some(Record::Step(state)) => Ok(Some(state)),
+        _ => Ok(None),
+    }
+}
+
+/// True unless the step had settled, for good and without effects, before any stop.
+fn is_touched(state: Option<&StepState>) -> bool {
+    state.is_none_or(|state| {
+        !state.is_settled() || state.effects > 0 || ended_after_stop(state).is_some()
+    })
+}
+
+fn may_be_claimed(state: Option<&StepState>) -> bool {
+    state.is_some_and(|state| matches!(state.status, StepStatus::Ready { .. }))
+}
+
+fn has_effects(state: Option<&StepState>) -> bool {
+    state.is_some_and(|state| state.effects > 0)
+}
+
+fn keys_to_load(step: &StepId, state: Option<&StepState>) -> Vec<Key> {
+    let mut keys = vec![Key::Definition(step.clone())];
+    keys.extend(may_be_claimed(state).then(|| Key::Claim(step.clone())));
+    keys.extend(has_effects(state).then(|| Key::Effects(step.clone())));
+    keys
+}
+
+/// Gives the attempt that ran when the stop was asked for, once it has ended.
+fn ended_after_stop(state: &StepState) -> Option<&LastAttempt> {
+    state.last.as_ref().filter(|last| last.after_stop)
+}
+
+impl AffectedSteps<'_> {
+    /// Lists the items as they are, or were when the stop was asked for, and what a stop of this
+    /// mode does with each.
+    pub fn items(&self, moment: AsOf, mode: StopMode) -> Vec<PlanItem> {
+        let mut items = Vec::new();
+        for seen in &self.steps {
+            match seen.definition.step_group() {
+                StepGroup::Main => items.extend(seen.step_item(moment, mode)),
+                StepGroup::Undo | StepGroup::Finally => {}
+            }
+            items.extend(self.effects(seen, moment, mode));
+        }
+        items.extend(self.holds(moment));
+        items.extend(self.deadline(moment));
+        let finally = self.steps.iter().filter(|seen| seen.definition.finally);
+        items.extend(finally.map(|seen| {
+            let subject = StopSubject::Finally { step: seen.step.clone() };
+            PlanItem::new(subject, ItemState::Waiting, PlannedAction::Runs)
+        }));
+        number_undos(&mut items);
+        items
+    }
+
+    /// Lists a step's effects that have happened, or may have.
+    fn effects(&self, seen: &StepRecords<'_>, moment: AsOf, mode: StopMode) -> Vec<PlanItem> {
+        let mut items = seen.effects(moment);
+        items.retain(|item| !self.was_undone_before(&item.subject));
+        if seen.undoes_for_rewind() {
+            // What became of the undo says it, unless something has happened.
+            items.retain(|item| item.state == ItemState::Confirmed);
+        }
+        for item in &mut items {
+            if let (ItemState::Confirmed, StopMode::Undo, Some(number)) =
+                (item.state, mode, self.confirmation(&item.subject))
+            {
+                item.action = PlannedAction::Undone { position: number };
+            }
+        }
+        items
+    }
+
+    /// True if a rewind has had the effect undone, and no stop was asked for until then.
+    fn was_undone_before(&self, subject: &StopSubject) -> bool {
+        let run = self.confirmation(subject).and_then(|number| {
+            let run = subject.step()?.undo_run(number);
+            self.find_step(&run)?.state
+        });
+        let Some(StepStatus::Succeeded { at }) = run.map(|state| &state.status) else {
+            return false;
+        };
+        let ended_after_stop = run.and_then(ended_after_stop).is_some();
+        self.gate.stop.as_ref().is_none_or(|stop| *at <= stop.at && !ended_after_stop)
+    }
+
+    /// Gives the number of an effect in the order of confirmation, if it has one: it can be undone.
+    pub fn confirmation(&self, subject: &StopSubject) -> Option<u32> {
+        match subject {
+            StopSubject::Effect { step, name, generation } => {
+                self.confirmations.get(&(step, name.as_str(), *generation)).copied()
+            }
+            StopSubject::Attempt { .. }
+            | StopSubject::Step { .. }
+            | StopSubject::Hold { .. }
+            | StopSubject::Deadline
+            | StopSubject::Finally { .. } => None,
+        }
+    }
+
+    /// Finds a step.
+    pub fn find_step(&self, step: &StepId) -> Option<&StepRecords<'_>> {
+        self.places.get(step).map(|place| &self.steps[*place])
+    }
+
+    fn holds(&self, moment: AsOf) -> impl Iterator<Item = PlanItem> {
+        let holds = match (moment, &self.gate.stop) {
+            (AsOf::Stop, Some(stop)) => &stop.ended_holds,
+            (AsOf::Stop, None) | (AsOf::Now, _) => &self.gate.holds,
+        };
+        holds.iter().map(|hold| {
+            let subject = StopSubject::Hold { reason: hold.reason, by: hold.by.clone() };
+            let (since, due) = (Some(hold.since), hold.due);
+            PlanItem {
+                since,
+                due,
+                ..PlanItem::new(subject, ItemState::Held, PlannedAction::Lapses)
+            }
+        })
+    }
+
+    fn deadline(&self, moment: AsOf) -> Option<PlanItem> {
+        let due = match (moment, &self.gate.stop) {
+            (AsOf::Stop, Some(stop)) => stop.deadline_at,
+            (AsOf::Stop, None) | (AsOf::Now, _) => self.header.deadline_at,
+        };
+        let due = Some(due?);
+        Some(PlanItem {
+            due,
+            ..PlanItem::new(StopSubject::Deadline, ItemState::Waiting, PlannedAction::Lapses)
+        })
+    }
+}
+
+impl StepRecords<'_> {
+    /// Gives the attempt that runs at a moment: its number, its worker and since when.
+    fn running_attempt(&self, moment: AsOf) -> Option<(u32, &WorkerId, Time)> {
+        if let Some(claim) = self.claim {
+            return Some((claim.attempt, &claim.worker, claim.started_at));
+        }
+        let last = self.state.and_then(ended_after_stop).filter(|_| moment == AsOf::Stop)?;
+        Some((last.attempt, &last.worker, last.started_at))
+    }
+
+    /// Gives the item of the step itself: its running attempt, or that it is staged.
+    fn step_item(&self, moment: AsOf, mode: StopMode) -> Option<PlanItem> {
+        if let Some((attempt, worker, since)) = self.running_attempt(moment) {
+            let subject = StopSubject::Attempt { step: self.step.clone(), attempt };
+            let action = match mode {
+                StopMode::Drain => PlannedAction::MayFinish,
+                StopMode::Halt | StopMode::Undo => PlannedAction::AskedToEnd,
+            };
+            let (since, worker) = (Some(since), Some(worker.clone()));
+            let item =
+                PlanItem { since, worker, ..PlanItem::new(subject, ItemState::Running, action) };
+            return Some(self.declared(item));
+        }
+        let pending = StepState::pending(0);
+        let state = self.state.unwrap_or(&pending);
+        let (now, since, due, reason) = match &state.status {
+            StepStatus::Pending => (ItemState::Pending, None, None, None),
+            StepStatus::Ready { since, .. } => {
+                (ItemState::Ready, Some(*since), state.start_by, None)
+            }
+            StepStatus::Retrying { at } => {
+                let failed = state.failure.as_ref().map(|failure| failure.at);
+                (ItemState::Retrying, failed, Some(*at), None)
+            }
+            StepStatus::Held { hold } => {
+                (ItemState::Held, Some(hold.since), hold.due, Some(hold.reason))
+            }
+            StepStatus::Succeeded { .. }
+            | StepStatus::Failed { .. }
+            | StepStatus::Skipped { .. } => {
+                return None;
+            }
+        };
+        let subject = StopSubject::Step { step: self.step.clone() };
+        let attempt = Some(state.attempt);
+        let item = PlanItem::new(subject, now, PlannedAction::WillNotHappen);
+        let children = state.children.as_ref().filter(|_| moment == AsOf::Now);
+        let open_children = children.map(|children| children.open());
+        let on_stop = self.definition.plan.uses.children().map_or(OnStop::Stop, |it| it.on_stop);
+        let item = PlanItem { since, due, reason, attempt, open_children, on_stop, ..item };
+        Some(self.declared(item))
+    }
+
+    /// Adds which effect the step declares.
+    fn declared(&self, item: PlanItem) -> PlanItem {
+        let class = self.definition.plan.effect_class();
+        let plan = self.definition.plan.effect.as_ref();
+        PlanItem {
+            class: (class != EffectClass::None).then_some(class),
+            undo: self.undo(),
+            target: plan.and_then(|effect| effect.target.clone()),
+            says: plan.and_then(|effect| effect.says.clone()),
+            ..item
+        }
+    }
+
+    /// Lists the effects that have happened, or may have.
+    fn effects(&self, moment: AsOf) -> Vec<PlanItem> {
+        let mut items = Vec::new();
+        for (name, effect) in self.effects.into_iter().flatten() {
+            items.extend((1..effect.generation).map(|generation| {
+                let item = PlanItem::new(
+                    self.effect(name, generation),
+                    ItemState::Confirmed,
+                    PlannedAction::Stays,
+                );
+                PlanItem { class: Some(effect.class), undo: self.undo(), ..item }
+            }));
+            items.extend(self.latest_generation(moment, name, effect));
+        }
+        items.extend(self.claimed_effect(moment));
+        items
+    }
+
+    /// True for an undo that makes way for its step.
+    pub fn undoes_for_rewind(&self) -> bool {
+        self.definition.undo_of.as_ref().is_some_and(|undo| undo.by_rewind)
+    }
+
+    fn undo(&self) -> Option<HandlerName> {
+        self.definition.plan.undo.as_ref().map(|undo| undo.uses.clone())
+    }
+
+    fn effect(&self, name: &str, generation: u32) -> StopSubject {
+        StopSubject::Effect { step: self.step.clone(), name: name.to_owned(), generation }
+    }
+
+    /// Gives the newest generation of an effect, unless it was known not to have happened.
+    fn latest_generation(&self, moment: AsOf, name: &str, effect: &Effect) -> Option<PlanItem> {
+        let known_later = moment == AsOf::Stop && effect.after_stop;
+        let (now, action, since) = match &effect.status {
+            EffectStatus::Confirmed { at, .. } if !known_later => {
+                (ItemState::Confirmed, PlannedAction::Stays, Some(*at))
+            }
+            EffectStatus::NotApplied { .. } if !known_later => return None,
+            EffectStatus::Uncertain { since } if !known_later => {
+                (ItemState::Uncertain, uncertain(effect.class), Some(*since))
+            }
+            EffectStatus::InFlight
+            | EffectStatus::Uncertain { .. }
+            | EffectStatus::Confirmed { .. }
+            | EffectStatus::NotApplied { .. } => match effect.uncertain_at_stop {
+                Some(since) if moment == AsOf::Stop => {
+                    (ItemState::Uncertain, uncertain(effect.class), Some(since))
+                }
+                _ => (ItemState::InFlight, PlannedAction::MayBeConfirmed, Some(effect.intended_at)),
+            },
+        };
+        let item = PlanItem::new(self.effect(name, effect.generation), now, action);
+        Some(PlanItem {
+            class: Some(effect.class),
+            undo: self.undo(),
+            target: effect.target.clone(),
+            says: effect.says.clone(),
+            since,
+            worker: Some(effect.worker.clone()),
+            attempt: Some(effect.attempt),
+            request_sha256: Some(effect.request_sha256.clone()),
+            receipt_sha256: match &effect.status {
+                EffectStatus::Confirmed { receipt_sha256, .. } => Some(receipt_sha256.clone()),
+                EffectStatus::InFlight
+                | EffectStatus::Uncertain { .. }
+                | EffectStatus::NotApplied { .. } => None,
+            },
+            ..item
+        })
+    }
+
+    /// Gives the effect that a running attempt's claim lets fly: no record knows of it.
+    fn claimed_effect(&self, moment: AsOf) -> Option<PlanItem> {
+        let (attempt, worker, since) = self.running_attempt(moment)?;
+        if self.definition.plan.effect_class() != EffectClass::Idempotent {
+            return None;
+        }
+        let main = self.effects.and_then(|effects| effects.get(MAIN_EFFECT));
+        let generation = match main {
+            None => 1,
+            Some(effect) => match effect.status {
+                EffectStatus::NotApplied { .. } if !(moment == AsOf::Stop && effect.after_stop) => {
+                    effect.generation
+                }
+                EffectStatus::InFlight
+                | EffectStatus::Uncertain { .. }
+                | EffectStatus::Confirmed { .. }
+                | EffectStatus::NotApplied { .. } => return None, // its record speaks for it
+            },
+        };
+        let subject = self.effect(MAIN_EFFECT, generation);
+        let item = PlanItem::new(subject, ItemState::InFlight, PlannedAction::MayBeConfirmed);
+        let (since, worker, attempt) = (Some(since), Some(worker.clone()), Some(attempt));
+        Some(self.declared(PlanItem { since, worker, attempt, ..item }))
+    }
+}
+
+/// Gives effects that are undone their positions, instead of their numbers: the last is the first.
+fn number_undos(items: &mut [PlanItem]) {
+    let mut numbers: Vec<&mut u32> = items
+        .iter_mut()
+        .filter_map(|item| match &mut item.action {
+            PlannedAction::Undone { position } => Some(position),
+            _ => None,
+        })
+        .collect();
+    numbers.sort_unstable_by(|one, other| other.cmp(one));
+    for (position, number) in (1..).zip(numbers) {
+        *number = position;
+    }
+}
+
+/// What a stop leaves of an effect of which nobody knows whether it has happened.
+fn uncertain(class: EffectClass) -> PlannedAction {
+    match class.needs_durable_store() {
+        true => PlannedAction::NeedsAnswer,
+        false => PlannedAction::StaysUncertain,
+    }
+}

@@ -1,0 +1,71 @@
+//! What a stop plan was made on, and whether that still stands.
+
+use super::affected_steps::{AffectedSteps, StepRecords};
+use crate::commit::CommitId;
+use crate::error::DecideError;
+use crate::ids::{StepId, WorkerId};
+use crate::state::record::{Key, StepGroup, StepStatus};
+use crate::state::view::View;
+
+/// Steps that may run of which a digest tells apart who runs and who waits: the stop's commit
+/// guards the claim of each, and no commit looks at more than a batch of records.
+pub const CLAIMS_COVERED_MAX: usize = 400;
+
+/// What a stop plan was made on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StopPlanBasis {
+    /// The plan's digest, for the log.
+    pub digest: String,
+    /// The version of the header: that of every logged record.
+    pub header: CommitId,
+    /// The steps that a worker may hold, and which attempt which worker holds; none if there
+    /// are too many.
+    pub claims: Vec<(StepId, Option<(u32, WorkerId)>)>,
+}
+
+/// Gives what a plan with this digest was made on; nothing if the view does not know versions.
+pub fn basis(view: &View, digest: &str) -> Result<Option<StopPlanBasis>, DecideError> {
+    Ok(of(view, &super::affected_steps(view)?, digest))
+}
+
+/// The same, of a walk over the view.
+pub(super) fn of(view: &View, walk: &AffectedSteps<'_>, digest: &str) -> Option<StopPlanBasis> {
+    let header = view.version(&Key::Header)?;
+    let claims = match covers_claims(walk) {
+        true => walk.steps.iter().filter(|seen| may_run(seen)).map(claim_holder).collect(),
+        false => Vec::new(),
+    };
+    Some(StopPlanBasis { digest: digest.to_owned(), header, claims })
+}
+
+pub(super) fn covers_claims(walk: &AffectedSteps<'_>) -> bool {
+    walk.steps.iter().filter(|seen| may_run(seen)).count() <= CLAIMS_COVERED_MAX
+}
+
+fn may_run(seen: &StepRecords<'_>) -> bool {
+    seen.definition.step_group() == StepGroup::Main
+        && seen.state.is_some_and(|state| matches!(state.status, StepStatus::Ready { .. }))
+}
+
+fn claim_holder(seen: &StepRecords<'_>) -> (StepId, Option<(u32, WorkerId)>) {
+    let claim = seen.claim.map(|claim| (claim.attempt, claim.worker.clone()));
+    (seen.step.clone(), claim)
+}
+
+/// Says whether all that a plan was made on is still so in this view: nothing was logged since,
+/// not in this batch either, and the same workers hold the same attempts.
+pub(crate) fn is_current(view: &View, basis: &StopPlanBasis) -> Result<bool, DecideError> {
+    view.require([Key::Header])?;
+    view.require(basis.claims.iter().map(|(step, _)| Key::Claim(step.clone())))?;
+    let moved = view.changes().any(|(key, _, _)| *key == Key::Header);
+    if moved || view.version(&Key::Header) != Some(basis.header) {
+        return Ok(false);
+    }
+    for (step, held) in &basis.claims {
+        let claim = view.claim(step)?.map(|claim| (claim.attempt, &claim.worker));
+        if claim != held.as_ref().map(|(attempt, worker)| (*attempt, worker)) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}

@@ -1,0 +1,422 @@
+//! Asks people about a step, and takes what they say.
+//!
+//! ```text
+//!   released ──▶ held ──(enough approve)──▶ ready, or succeeded if the step is only the question
+//!                 │ └───(somebody says no)──▶ failed: `rejected`, never tried again by itself
+//!                 └─────(nobody answers)────▶ failed, skipped, or somebody else is asked
+//! ```
+//!
+//! A vote is for a digest: that of the handler, its whole input, the effect and the card. Whatever
+//! changes one of them makes another question, with votes of its own.
+
+mod request;
+
+use serde_json::{Value, json};
+
+pub use self::request::question;
+pub(crate) use self::request::{ResolvedAsk, check_at_claim, renew, request};
+use self::request::{address, asked, with_all_guards};
+use crate::canonical::approval_digest;
+use crate::error::{CommandRejection, DecideError};
+use crate::ids::{Principal, StepId};
+use crate::plan::{AskPlan, OnExpiry, Uses};
+use crate::rules::attempts::{end_attempt, take};
+use crate::rules::permissions::Groups;
+use crate::rules::steps::release;
+use crate::rules::steps::release::ReadyReason;
+use crate::rules::{Decision, DecisionContext, digest, effects, stop};
+use crate::state::event::Change;
+use crate::state::hold::{Answer, Hold, HoldReason};
+use crate::state::outcome::{FailureClass, Payload, truncate};
+use crate::state::record::{
+    AskState, Definition, Key, Phase, Record, SkipReason, StepState, StepStatus,
+};
+use crate::state::view::View;
+
+/// Characters of a digest that an answer must give at least.
+pub const DIGEST_CHARS_MIN: usize = 8;
+
+/// What a person says who was asked.
+#[derive(Clone, Debug, PartialEq)]
+pub struct AskAnswer {
+    /// The step.
+    pub step: StepId,
+    /// What is said.
+    pub verdict: Verdict,
+    /// How the digest begins of what the person was shown.
+    pub digest: Option<String>,
+    /// In the person's words.
+    pub note: Option<String>,
+    /// The groups that the person is a member of.
+    pub groups: Groups,
+    /// True if the person may answer for the task: its owner, an operator, an admin.
+    pub may_answer: bool,
+}
+
+/// What may be said to a question.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Verdict {
+    /// Run it as shown.
+    Approve,
+    /// Run it with this input.
+    Modify(Value),
+    /// Do not run it.
+    Reject,
+    /// Take this as the output.
+    Respond(Value),
+}
+
+impl Verdict {
+    /// Gives the word for it.
+    pub fn answer(&self) -> Answer {
+        match self {
+            Self::Approve => Answer::Approve,
+            Self::Modify(_) => Answer::Modify,
+            Self::Reject => Answer::Reject,
+            Self::Respond(_) => Answer::Respond,
+        }
+    }
+}
+
+/// Names who may answer: the task's approvers unless the step says otherwise. Signals come from
+/// programs, not from approvers.
+pub(crate) fn people(view: &View, plan: &AskPlan) -> Result<Vec<Principal>, DecideError> {
+    view.require([Key::Meta])?;
+    Ok(match plan.by.is_empty() && !plan.is_signal {
+        true => view.meta()?.approvers.clone(),
+        false => plan.by.clone(),
+    })
+}
+
+fn hold(
+    view: &View,
+    plan: &AskPlan,
+    reason: HoldReason,
+    by: Vec<Principal>,
+    given: &DecisionContext,
+) -> Result<Hold, DecideError> {
+    let message = waits_for(reason, &by);
+    let gate = view.gate()?;
+    Ok(Hold {
+        due: plan.expires.map(|span| given.now.after(span)),
+        remind_at: plan.remind.map(|span| given.now.after(span)),
+        then: plan.expires.map(|_| plan.on_expiry.clone()),
+        paused_ms: plan.expires.map(|_| gate.total_paused_ms(given.now)),
+        asked: by,
+        ..Hold::new(reason, message, given.now)
+    })
+}
+
+/// Says of a hold what it waits for, and from whom.
+pub(crate) fn waits_for(reason: HoldReason, by: &[Principal]) -> String {
+    let what = match reason {
+        HoldReason::Input => "waits for input",
+        _ => "waits for approval",
+    };
+    let names: Vec<String> = by.iter().map(ToString::to_string).collect();
+    match names.is_empty() {
+        true => what.to_owned(),
+        false => format!("{what} by {}", names.join(" or ")),
+    }
+}
+
+/// Takes what somebody says who was asked.
+pub(crate) fn answer(
+    view: &View,
+    said: &AskAnswer,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let (step, answer) = (&said.step, said.verdict.answer());
+    view.require([Key::Header, Key::Gate, Key::Definition(step.clone()), Key::Step(step.clone())])?;
+    let (definition, state) = (view.definition(step)?, view.step(step)?);
+    let refuse = |why: String| Err(CommandRejection::AnswerNotApplicable { answer, why }.into());
+    require_open(view, definition)?;
+    let hold = match &state.status {
+        StepStatus::Held { hold } if hold.reason.answers().contains(&answer) => hold,
+        StepStatus::Held { hold } => {
+            return Err(CommandRejection::answer_not_applicable(answer, hold.reason).into());
+        }
+        _ => return refuse(format!("step `{step}` is not held")),
+    };
+    let who = (&said.groups, said.may_answer);
+    if let (Verdict::Respond(output), true) = (&said.verdict, take::is_by_hand(hold.reason)) {
+        require_asked(hold, who, given)?;
+        return take::settle(view, (definition, &state), hold, (output, &said.note));
+    }
+    let Some(ask) = &state.ask else {
+        return Err(CommandRejection::answer_not_applicable(answer, hold.reason).into());
+    };
+    require_asked(hold, who, given)?;
+    require_other_than_owner(view, ask, &said.groups, given)?;
+    // The timer may not have fired yet, for example because no scheduler is running.
+    if let Some(due) = view.gate()?.hold_ends_at(hold, given.now).filter(|due| *due <= given.now) {
+        return refuse(format!("the request expired at {}", due.rfc3339()));
+    }
+    if matches!(said.verdict, Verdict::Approve | Verdict::Modify(_)) {
+        require_digest(ask, said, answer)?;
+    }
+    if said.verdict == Verdict::Approve && ask.has_vote_of(&given.actor) {
+        return Ok(Decision::unchanged());
+    }
+    let note = said.note.as_deref().map(|note| truncate(note, stop::NOTE_BYTES_MAX));
+    let reason = hold.reason;
+    let answered = Change::HoldAnswered { step: Some(step.clone()), reason, answer, note };
+    let mut decision = Decision::from(answered);
+    let then = match &said.verdict {
+        Verdict::Approve if ask.votes.len() + 1 < ask.quorum as usize => return Ok(decision),
+        Verdict::Approve => {
+            let input = current_input(view, definition, &state)?;
+            approved(view, (definition, &state), ask, &input, given)?
+        }
+        Verdict::Modify(input) => modify(view, (definition, &state), ask, input, given)?,
+        Verdict::Reject => {
+            let why = said.note.as_ref().map_or_else(String::new, |note| format!(": {note}"));
+            let message = format!("{} has rejected it{why}", given.actor);
+            let class = FailureClass::Rejected;
+            end_attempt::fail_for_good(view, definition, &state, class, &message, given)?
+        }
+        Verdict::Respond(output) => succeeded(definition, &state, Payload::Inline(output.clone())),
+    };
+    decision.changes.extend(then.changes);
+    decision.payloads.extend(then.payloads);
+    Ok(decision)
+}
+
+/// Replaces the input. This counts as the approver's vote, and discards earlier votes.
+fn modify(
+    view: &View,
+    (definition, state): (&Definition, &StepState),
+    ask: &AskState,
+    input: &Value,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let refuse = |why: &str| {
+        let (answer, why) = (Answer::Modify, format!("{why}; approve or reject it"));
+        Err(CommandRejection::AnswerNotApplicable { answer, why }.into())
+    };
+    if ask.renewal.as_ref().is_some_and(|renewal| renewal.current > 0) {
+        return refuse("other approvers have already approved this input");
+    }
+    let input = match definition.plan.uses {
+        Uses::Task(_) => return refuse("the input of child tasks cannot be modified"),
+        Uses::Approval(_) => &json!({ "input": input }),
+        _ => input,
+    };
+    let card = card(view, definition, state)?;
+    let (step, number) = (definition.plan.id.clone(), ask.modified_inputs + 1);
+    let ask = AskState {
+        digest: approval_digest(&question((definition, ask), input, &card, Some(&given.actor))),
+        modified_inputs: number,
+        modified_by: Some(given.actor.clone()),
+        ..ask.clone()
+    };
+    let mut decision = match ask.quorum {
+        1 => approved(view, (definition, state), &ask, input, given)?,
+        _ => Decision::default(),
+    };
+    decision
+        .payloads
+        .push((Key::ModifiedInput(step.clone(), number), Record::Value(input.clone())));
+    let (input_sha256, digest) = (digest(input), ask.digest);
+    decision.changes.insert(0, Change::InputModified { step, number, input_sha256, digest });
+    Ok(decision)
+}
+
+/// Refuses what a person would do to a step that does not move any more.
+pub(crate) fn require_open(view: &View, definition: &Definition) -> Result<(), DecideError> {
+    let header = view.header()?;
+    if matches!(header.phase, Phase::Ended { .. }) {
+        return Err(CommandRejection::TaskEnded(header.state).into());
+    }
+    if release::may_progress(&header.phase, definition) {
+        return Ok(());
+    }
+    let (step, why) = (definition.plan.id.clone(), "the task is ending, and the step with it");
+    Err(CommandRejection::StepNotSteerable { step, why: why.to_owned() }.into())
+}
+
+/// Refuses whoever was not asked.
+fn require_asked(
+    hold: &Hold,
+    (groups, may_answer): (&Groups, bool),
+    given: &DecisionContext,
+) -> Result<(), DecideError> {
+    if is_asked(hold, groups, may_answer, given) {
+        return Ok(());
+    }
+    let names: Vec<String> = hold.asked.iter().map(ToString::to_string).collect();
+    let why = match names.is_empty() {
+        true => "only the task's owner and operators are asked".to_owned(),
+        false => format!("only {} may give it", names.join(" or ")),
+    };
+    Err(CommandRejection::NotAsked(why).into())
+}
+
+/// Refuses the owner of a task whose plan wants somebody else's word.
+fn require_other_than_owner(
+    view: &View,
+    ask: &AskState,
+    groups: &Groups,
+    given: &DecisionContext,
+) -> Result<(), DecideError> {
+    if !ask.without_owner {
+        return Ok(());
+    }
+    view.require([Key::Owner, Key::Meta])?;
+    match view.owner()?.all_owners(view.meta()?).any(|owner| stands_for(owner, groups, given)) {
+        true => {
+            let why = "current and former owners of the task may not give it".to_owned();
+            Err(CommandRejection::NotAsked(why).into())
+        }
+        false => Ok(()),
+    }
+}
+
+/// True if the actor is one of those who may end a hold.
+pub(crate) fn is_asked(
+    hold: &Hold,
+    groups: &Groups,
+    may_answer: bool,
+    given: &DecisionContext,
+) -> bool {
+    match hold.asked.is_empty() {
+        true => may_answer,
+        false => hold.asked.iter().any(|named| stands_for(named, groups, given)),
+    }
+}
+
+/// True if a name stands for the actor: its own, or that of a group of its.
+pub(crate) fn stands_for(named: &Principal, groups: &Groups, given: &DecisionContext) -> bool {
+    *named == given.actor
+        || match groups {
+            Groups::All => named.is_group(),
+            Groups::Named(groups) => groups.contains(named),
+        }
+}
+
+/// Refuses an approval of something else than what would run.
+fn require_digest(ask: &AskState, said: &AskAnswer, answer: Answer) -> Result<(), DecideError> {
+    let why = match &said.digest {
+        Some(seen) if seen.len() >= DIGEST_CHARS_MIN && ask.digest.starts_with(seen.as_str()) => {
+            return Ok(());
+        }
+        Some(seen) => format!(
+            "what would run is not what you were shown: its digest is {}, not {seen}",
+            ask.digest
+        ),
+        None => format!("name what you were shown: its digest is {}", ask.digest),
+    };
+    Err(CommandRejection::AnswerNotApplicable { answer, why }.into())
+}
+
+/// Gives the input that would run.
+pub(crate) fn current_input(
+    view: &View,
+    definition: &Definition,
+    state: &StepState,
+) -> Result<Value, DecideError> {
+    let Some(key) = state.input_key(&definition.plan.id) else {
+        return Ok(definition.plan.with.clone());
+    };
+    Ok(match view.get(&key)? {
+        Some(Record::Value(input)) => input.clone(),
+        _ => definition.plan.with.clone(),
+    })
+}
+
+fn card(view: &View, definition: &Definition, state: &StepState) -> Result<Value, DecideError> {
+    let own = definition.plan.ask().map(|ask| ask.card.clone()).unwrap_or_default();
+    Ok(match view.get(&Key::Card(definition.plan.id.clone(), state.round))? {
+        Some(Record::Value(card)) => card.clone(),
+        _ => own,
+    })
+}
+
+/// Says what follows when enough have approved: the step runs, or has done its part.
+fn approved(
+    view: &View,
+    (definition, state): (&Definition, &StepState),
+    ask: &AskState,
+    input: &Value,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let ask = with_all_guards(view, (definition, state), (ask, input))?;
+    if let Some(renewal) = &ask.renewal
+        && renewal.current as usize + 1 < renewal.guards.len()
+    {
+        let next = address(view, definition, ask.clone(), renewal.current + 1, given)?;
+        return Ok(asked((definition, state), next, None).into());
+    }
+    if let Uses::Task(_) = definition.plan.uses {
+        return Ok(Change::StepReopened { step: definition.plan.id.clone() }.into());
+    }
+    if let Uses::Approval(_) = definition.plan.uses {
+        let output = input.get("input").cloned().unwrap_or_else(|| json!({}));
+        return Ok(succeeded(definition, state, Payload::Inline(output)));
+    }
+    let mut changes =
+        vec![release::ready(view, definition, state, given.now, ReadyReason::Restarted)?];
+    if let Some(hold) = effects::changed_at_release(view, definition, state, input, given.now)? {
+        changes.push(Change::StepHeld { step: definition.plan.id.clone(), hold });
+    }
+    Ok(changes.into())
+}
+
+/// Lets a step succeed with what people have said.
+pub(crate) fn succeeded(definition: &Definition, state: &StepState, output: Payload) -> Decision {
+    let (step, round) = (definition.plan.id.clone(), state.round);
+    let answered = Change::StepAnswered {
+        step: step.clone(),
+        round,
+        output_sha256: digest(&output),
+        checkpoint: definition.plan.checkpoint.clone(),
+    };
+    let payloads = vec![(Key::Output(step, round), Record::Payload(output))];
+    Decision { changes: vec![answered], payloads }
+}
+
+/// Says what follows when nobody has answered in time.
+pub(crate) fn expired(
+    view: &View,
+    (definition, state): (&Definition, &StepState),
+    hold: &Hold,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let step = definition.plan.id.clone();
+    let plan = definition.plan.ask().cloned().unwrap_or_default();
+    match &hold.then {
+        Some(OnExpiry::Skip) => {
+            Ok(Change::StepSkipped { step, reason: SkipReason::Expired }.into())
+        }
+        Some(OnExpiry::Escalate(to)) => {
+            let next = AskPlan { on_expiry: OnExpiry::Fail, ..plan };
+            let by = vec![to.clone()];
+            let hold = self::hold(view, &next, hold.reason, by, given)?;
+            view.require([Key::Owner, Key::Meta])?;
+            let (quorum, reason) = (1, None);
+            let escalated =
+                Change::Escalated { step: step.clone(), to: to.clone(), quorum, reason };
+            Ok(vec![escalated, Change::StepHeld { step, hold }].into())
+        }
+        Some(OnExpiry::Fail) | None => {
+            let span = plan.expires.map_or_else(String::new, |span| format!(" within {span}"));
+            let message = format!("nobody has answered{span}");
+            let class = FailureClass::Rejected;
+            end_attempt::fail_for_good(view, definition, state, class, &message, given)
+        }
+    }
+}
+
+/// Reminds whoever is asked: the same hold, once more. It also does while the task is paused, since
+/// they can answer then.
+pub(crate) fn reminded(definition: &Definition, hold: &Hold, given: &DecisionContext) -> Change {
+    let every = definition.plan.ask().and_then(|ask| ask.remind);
+    let remind_at = every.map(|span| given.now.after(span));
+    let hold = Hold { remind_at, reminders: hold.reminders + 1, ..hold.clone() };
+    Change::StepHeld { step: definition.plan.id.clone(), hold }
+}
+
+/// Says whether a step must be asked about before it may run again.
+pub(crate) fn is_unapproved(definition: &Definition, state: &StepState) -> bool {
+    state.ask.as_ref().map_or(definition.plan.ask().is_some(), |ask| !ask.is_approved())
+}

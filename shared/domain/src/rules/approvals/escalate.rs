@@ -1,0 +1,83 @@
+//! Puts a question to somebody else too: one who was asked wants it so.
+//!
+//! As many must approve as before, and what has been approved stays. Only who could answer may do
+//! this, so that nobody else can choose who answers.
+
+use super::ask;
+use crate::error::{CommandRejection, DecideError};
+use crate::ids::{Principal, StepId};
+use crate::rules::permissions::Groups;
+use crate::rules::{Decision, DecisionContext, stop};
+use crate::state::event::Change;
+use crate::state::hold::{Hold, HoldReason};
+use crate::state::outcome::truncate;
+use crate::state::record::{Key, StepStatus};
+use crate::state::view::View;
+
+/// Who is to be asked too, and who wants it.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Escalation {
+    /// The step.
+    pub step: StepId,
+    /// Who is to be asked.
+    pub to: Principal,
+    /// In the asker's words.
+    pub reason: Option<String>,
+    /// The groups that the asker is a member of.
+    pub groups: Groups,
+    /// True if the asker may answer for the task.
+    pub may_answer: bool,
+    /// True if the asker may do this though others are asked.
+    pub is_admin: bool,
+}
+
+pub(crate) fn decide(
+    view: &View,
+    wanted: &Escalation,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let step = &wanted.step;
+    view.require([Key::Header, Key::Gate, Key::Definition(step.clone()), Key::Step(step.clone())])?;
+    view.require([Key::Owner, Key::Meta])?;
+    let (definition, state) = (view.definition(step)?, view.step(step)?);
+    let refuse = |why: &str| {
+        let (step, why) = (step.clone(), why.to_owned());
+        Err(CommandRejection::StepNotSteerable { step, why }.into())
+    };
+    ask::require_open(view, definition)?;
+    let (StepStatus::Held { hold }, Some(question)) = (&state.status, &state.ask) else {
+        return refuse("it asks nobody now");
+    };
+    if !matches!(hold.reason, HoldReason::Approval | HoldReason::Input) {
+        return refuse("it asks nobody now; `hand-over` gives the whole task to somebody else");
+    }
+    let people = asked(view, hold)?;
+    if people.contains(&wanted.to) {
+        return Ok(Decision::unchanged());
+    }
+    if !wanted.is_admin && !ask::is_asked(hold, &wanted.groups, wanted.may_answer, given) {
+        let why = "only who was asked can ask somebody else".to_owned();
+        return Err(CommandRejection::NotAsked(why).into());
+    }
+    let asked: Vec<Principal> = people.into_iter().chain([wanted.to.clone()]).collect();
+    let message = ask::waits_for(hold.reason, &asked);
+    let escalated = Change::Escalated {
+        step: step.clone(),
+        to: wanted.to.clone(),
+        quorum: question.quorum,
+        reason: wanted.reason.as_deref().map(|why| truncate(why, stop::NOTE_BYTES_MAX)),
+    };
+    let every = definition.plan.ask().and_then(|ask| ask.remind);
+    let remind_at = every.map(|span| given.now.after(span));
+    let hold = Hold { asked, message, remind_at, reminders: 0, ..(**hold).clone() };
+    Ok(vec![escalated, Change::StepHeld { step: step.clone(), hold }].into())
+}
+
+/// Names who is asked now: unless the plan names people, those who may answer for the task.
+fn asked(view: &View, hold: &Hold) -> Result<Vec<Principal>, DecideError> {
+    if !hold.asked.is_empty() {
+        return Ok(hold.asked.clone());
+    }
+    let operators = &view.meta()?.operators;
+    Ok([view.owner()?.owner].into_iter().chain(operators.iter().cloned()).collect())
+}

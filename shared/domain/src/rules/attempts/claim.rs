@@ -1,0 +1,199 @@
+//! Gives an attempt to a worker, and keeps the claim alive. Neither is logged, so that many
+//! steps of one task can start at once; both guard what they rely on.
+
+use std::collections::BTreeSet;
+
+use crate::amounts::Amounts;
+use crate::error::{CommandRejection, DecideError};
+use crate::ids::{HandlerName, StepId, WorkerId};
+use crate::plan::Uses;
+use crate::rules::steps::release;
+use crate::rules::{Decision, DecisionContext, leases};
+use crate::state::event::{Change, ClaimRenewal};
+use crate::state::record::{
+    Claim, ClaimRequestId, Definition, Gate, Key, OVERRUN, Phase, StepGroup, StepState, StepStatus,
+};
+use crate::state::view::{Attempt, View};
+use crate::time::Span;
+
+pub(crate) struct ClaimParams<'a> {
+    pub step: &'a StepId,
+    pub attempt: Option<u32>,
+    pub worker: &'a WorkerId,
+    pub length: Span,
+    pub handlers: Option<&'a BTreeSet<HandlerName>>,
+    pub request: Option<&'a ClaimRequestId>,
+}
+
+impl ClaimParams<'_> {
+    /// True if a claim answers this very request: its answer was lost on the way.
+    fn is_answered_by(&self, claim: &Claim, given: &DecisionContext) -> bool {
+        self.request.is_some()
+            && claim.request.as_ref() == self.request
+            && claim.worker == *self.worker
+            && claim.principal == given.actor
+    }
+}
+
+pub(crate) fn claim(
+    view: &View,
+    ask: &ClaimParams<'_>,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let step = ask.step;
+    view.require([Key::Header, Key::Gate])?;
+    view.require([
+        Key::Step(step.clone()),
+        Key::Claim(step.clone()),
+        Key::Definition(step.clone()),
+    ])?;
+    let claimed = view.claim(step)?;
+    if claimed.is_some_and(|claim| ask.is_answered_by(claim, given)) {
+        return Ok(Decision::unchanged());
+    }
+    let refuse = |why| Err(CommandRejection::NotClaimable { step: step.clone(), why }.into());
+    let header = view.header()?;
+    let definition = view.definition(step)?;
+    let (gate, state) = (view.gate()?, view.step(step)?);
+    if let Some(why) = forbidden_by_task(view, definition, &gate)? {
+        return refuse(why);
+    }
+    let StepStatus::Ready { .. } = state.status else {
+        return refuse("is not ready");
+    };
+    if let Some(why) = unsuited(ask, definition, &state, given) {
+        return refuse(why);
+    }
+    if claimed.is_some() {
+        // Not even by the same worker: two messages for one attempt would start it twice.
+        return refuse("is claimed by a worker");
+    }
+    let give_up_at = state.total_deadline(&gate, given.now);
+    if give_up_at.is_some_and(|at| at <= given.now) {
+        return refuse("has used up its total time");
+    }
+    if let Some(request) =
+        crate::rules::approvals::ask::check_at_claim(view, (definition, &state), given)?
+    {
+        return Ok(request);
+    }
+    let permit = match leases::permit_start(view, definition, &state, given)? {
+        Ok(permit) => permit,
+        Err(instead) => return Ok(instead),
+    };
+    let ends_at = given.now.after(definition.plan.timeout.attempt);
+    let ends_at = permit.ends_at.map_or(ends_at, |end| ends_at.min(end));
+    let ends_at = give_up_at.map_or(ends_at, |give_up| ends_at.min(give_up));
+    let claim = Claim {
+        worker: ask.worker.clone(),
+        principal: given.actor.clone(),
+        attempt: state.attempt,
+        epoch: gate.epoch,
+        started_at: given.now,
+        expires_at: given.now.after(ask.length),
+        ends_at,
+        length: ask.length,
+        details: None,
+        last_alive_at: None,
+        heartbeat: definition.plan.timeout.heartbeat,
+        request: ask.request.cloned(),
+        reserved: permit.reserved,
+        cost: None,
+        is_over_limit: false,
+        reserved_above: permit.reserved_above,
+    };
+    let claimed = Change::StepClaimed { step: step.clone(), claim };
+    if header.started {
+        return Ok(claimed.into());
+    }
+    let started = Change::TaskStarted { step: step.clone(), worker: ask.worker.clone() };
+    Ok(vec![started, claimed].into())
+}
+
+/// Says why this worker cannot have this attempt, if it cannot.
+fn unsuited(
+    ask: &ClaimParams<'_>,
+    definition: &Definition,
+    state: &StepState,
+    given: &DecisionContext,
+) -> Option<&'static str> {
+    if let (Uses::Handler(handler), Some(known)) = (&definition.plan.uses, ask.handlers)
+        && !known.contains(handler)
+    {
+        return Some("uses a handler that this worker does not have");
+    }
+    if ask.attempt.is_some_and(|attempt| attempt != state.attempt) {
+        return Some("has moved on since the message was sent");
+    }
+    let is_own = state.ask.as_ref().is_some_and(|ask| ask.has_vote_of(&given.actor));
+    is_own.then_some("was approved by this worker's own principal")
+}
+
+/// Says why its task keeps a step from starting, or one above that, if one does.
+fn forbidden_by_task(
+    view: &View,
+    definition: &Definition,
+    gate: &Gate,
+) -> Result<Option<&'static str>, DecideError> {
+    let phase = &view.header()?.phase;
+    let is_closed = gate.closed && definition.step_group() == StepGroup::Main;
+    if let Phase::Ended { .. } = phase {
+        return Ok(Some("belongs to a task that has ended"));
+    }
+    if !release::may_progress(phase, definition) || is_closed {
+        return Ok(Some("belongs to a task that is ending"));
+    }
+    if !gate.holds.is_empty() {
+        return Ok(Some("belongs to a task that is held"));
+    }
+    forbidden_above(view, definition)
+}
+
+/// Says why a task above this one keeps a step from starting, if one does. What undoes and cleans
+/// up starts whatever happens above.
+fn forbidden_above(
+    view: &View,
+    definition: &Definition,
+) -> Result<Option<&'static str>, DecideError> {
+    if definition.step_group() != StepGroup::Main {
+        return Ok(None);
+    }
+    let gates = view.ancestor_gates()?;
+    if gates.iter().any(|(_, gate)| gate.closed) {
+        return Ok(Some("belongs to a task whose parent is ending"));
+    }
+    let is_held = gates.iter().any(|(_, gate)| !gate.holds.is_empty());
+    Ok(is_held.then_some("belongs to a task whose parent is held"))
+}
+
+/// Gives the claim of an attempt that still holds its step.
+pub(crate) fn held_claim<'v>(view: &'v View, at: &Attempt) -> Result<&'v Claim, DecideError> {
+    view.require([Key::Gate, Key::Claim(at.step.clone())])?;
+    let fenced = || CommandRejection::Fenced { step: at.step.clone(), attempt: at.attempt };
+    let claim = view.claim(&at.step)?.ok_or_else(fenced)?;
+    let held = claim.worker == at.worker
+        && claim.attempt == at.attempt
+        && claim.epoch == at.epoch
+        && view.gate()?.epoch == at.epoch;
+    if held { Ok(claim) } else { Err(fenced().into()) }
+}
+
+pub(crate) fn renew(
+    view: &View,
+    at: &Attempt,
+    (details, alive, cost): (Option<String>, bool, Option<Amounts>),
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let claim = held_claim(view, at)?;
+    let heard_at = if alive { given.now } else { claim.last_alive_at() };
+    let most = Claim { last_alive_at: Some(heard_at), ..claim.clone() }.renewal_limit();
+    // Who goes on although the lease is over is fenced soon.
+    let most = view.gate()?.lease_over_since().map_or(most, |since| most.min(since.after(OVERRUN)));
+    // Who watches sees a renewal by its new expiry, also when the clock stood still meanwhile or
+    // that of another process is ahead of this one.
+    let later = claim.expires_at.after(Span(1));
+    let expires_at = given.now.after(claim.length).max(later).min(most);
+    let (step, last_alive_at) = (at.step.clone(), heard_at);
+    let renewal = ClaimRenewal { step, expires_at, details, last_alive_at, cost };
+    Ok(Change::ClaimRenewed(renewal).into())
+}

@@ -1,0 +1,179 @@
+//! Takes an attempt's outcome.
+
+use super::end_attempt;
+use crate::amounts::Amounts;
+use crate::error::{CommandRejection, DecideError};
+use crate::plan::faults::added_steps_message;
+use crate::rules::steps::added_steps::{AddedStepInfo, add_steps};
+use crate::rules::tasks::results;
+use crate::rules::{Decision, DecisionContext, digest, effects, leases};
+use crate::state::event::{ArtifactSummary, Change, LateResult};
+use crate::state::outcome::{
+    EffectResult, Failure, FailureClass, MESSAGE_BYTES_MAX, Outcome, Success, truncate,
+};
+use crate::state::record::{Key, LastAttempt, Record, StepGroup, StepStatus};
+use crate::state::view::{Attempt, View};
+
+/// What is recorded of a success that came too late.
+const LATE: &str = "it succeeded after the task was told to end; its result is not used";
+
+/// What is recorded of a success that came after the end of the lease.
+const LATE_FOR_LEASE: &str = "it succeeded after the lease had ended; its result is not used";
+
+pub(crate) fn decide(
+    view: &View,
+    at: &Attempt,
+    outcome: &Outcome,
+    added: &[AddedStepInfo],
+    cost: &Amounts,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    if is_already_recorded(view, at, outcome)? {
+        return Ok(Decision::unchanged());
+    }
+    match view.attempt(at) {
+        Ok(_) => {}
+        Err(halt @ DecideError::Rejected(CommandRejection::Fenced { .. })) => {
+            return reject_late_result(view, at, outcome, cost, given)?.ok_or(halt);
+        }
+        Err(halt) => return Err(halt),
+    }
+    let claim = view.claim(&at.step)?.ok_or_else(|| end_attempt::fenced(at))?;
+    let success = match outcome {
+        Outcome::Succeeded(success) => success,
+        Outcome::Failed(failure) => {
+            return end_attempt::after_failure(view, &at.step, claim, failure, cost, given);
+        }
+    };
+    if leases::is_over(view, view.definition(&at.step)?, given.now)? {
+        let effect = EffectResult::Confirmed(success.output.clone());
+        let failure = Failure { effect, ..Failure::new(FailureClass::Cancelled, LATE_FOR_LEASE) };
+        return end_attempt::after_failure(view, &at.step, claim, &failure, cost, given);
+    }
+    if end_attempt::are_attempts_cancelled(view, &at.step)? {
+        let effect = EffectResult::Confirmed(success.output.clone());
+        let failure = Failure { effect, ..Failure::new(FailureClass::Cancelled, LATE) };
+        return end_attempt::after_failure(view, &at.step, claim, &failure, cost, given);
+    }
+    match succeed(view, at, success, added, cost)? {
+        Ok(decision) => Ok(decision),
+        Err(fault) => {
+            let effect = EffectResult::Confirmed(success.output.clone());
+            let failure = Failure { effect, ..Failure::new(FailureClass::Permanent, fault) };
+            end_attempt::after_failure(view, &at.step, claim, &failure, cost, given)
+        }
+    }
+}
+
+/// True if this very outcome was taken before: the answer to it was lost. An attempt that was
+/// ended by something else, such as a take-over, was not. Nor was one that runs: a step that has
+/// failed without an attempt runs again with the same number.
+fn is_already_recorded(view: &View, at: &Attempt, outcome: &Outcome) -> Result<bool, DecideError> {
+    view.require([Key::Header, Key::Step(at.step.clone()), Key::Definition(at.step.clone())])?;
+    view.require([Key::Claim(at.step.clone())])?;
+    if view.claim(&at.step)?.is_some_and(|claim| claim.attempt == at.attempt) {
+        return Ok(false);
+    }
+    let state = view.step(&at.step)?;
+    let settled =
+        matches!(state.status, StepStatus::Succeeded { .. }) && state.attempt == at.attempt;
+    let failed = state.failure.as_ref().filter(|failure| failure.attempt == at.attempt);
+    Ok(match outcome {
+        Outcome::Succeeded(_) => {
+            settled
+                || failed.is_some_and(|failure| {
+                    let is_late = [LATE, LATE_FOR_LEASE].contains(&failure.message.as_str());
+                    failure.class == FailureClass::Permanent || is_late
+                })
+        }
+        Outcome::Failed(told) => {
+            let message = truncate(&told.message, MESSAGE_BYTES_MAX);
+            failed.is_some_and(|failure| failure.message == message)
+        }
+    })
+}
+
+/// Records, once, that an attempt's worker told a result after the attempt was taken from it:
+/// its outcome is not used, its cost is. It must come as whom it claimed; and an attempt that
+/// its worker ended itself has told its cost.
+fn reject_late_result(
+    view: &View,
+    at: &Attempt,
+    outcome: &Outcome,
+    cost: &Amounts,
+    given: &DecisionContext,
+) -> Result<Option<Decision>, DecideError> {
+    let own = |last: &LastAttempt| {
+        last.attempt == at.attempt
+            && last.epoch == at.epoch
+            && last.worker == at.worker
+            && last.taken_from.as_ref() == Some(&given.actor)
+    };
+    let state = view.step(&at.step)?;
+    if !state.last.as_ref().is_some_and(|last| own(last) && !last.late) {
+        return Ok(None);
+    }
+    let class = match outcome {
+        Outcome::Succeeded(_) => None,
+        Outcome::Failed(failure) => Some(failure.class),
+    };
+    let (cost_usd_micros, meters) = cost.split_usd();
+    let refused = Change::LateResultRefused(LateResult {
+        step: at.step.clone(),
+        attempt: at.attempt,
+        worker: at.worker.clone(),
+        class,
+        cost_usd_micros,
+        meters,
+    });
+    Ok(Some(refused.into()))
+}
+
+fn succeed(
+    view: &View,
+    at: &Attempt,
+    success: &Success,
+    added: &[AddedStepInfo],
+    cost: &Amounts,
+) -> Result<Result<Decision, String>, DecideError> {
+    let definition = view.definition(&at.step)?;
+    let round = view.step(&at.step)?.round;
+    let claim = view.claim(&at.step)?.ok_or_else(|| end_attempt::fenced(at))?;
+    let mut decision = Decision::default();
+    if !success.added_steps.is_empty() {
+        match add_steps(view, definition, &success.added_steps, added)? {
+            Ok(addition) => decision = addition,
+            Err(faults) => return Ok(Err(added_steps_message(&faults))),
+        }
+    }
+    let output_sha256 = digest(&success.output);
+    match effects::confirmed_with(view, at, &output_sha256)? {
+        Ok(confirmed) => decision.changes.extend(confirmed),
+        Err(fault) => return Ok(Err(fault)),
+    }
+    // Undo and `finally` steps clean up; they do not produce the task's result.
+    if let (Some(result), StepGroup::Main) = (&success.result, definition.step_group()) {
+        results::set(view, Some(&at.step), result, &mut decision)?;
+    }
+    let (cost_usd_micros, meters) = cost.split_usd();
+    decision.changes.push(Change::StepSucceeded {
+        step: at.step.clone(),
+        attempt: at.attempt,
+        round,
+        worker: claim.worker.clone(),
+        started_at: claim.started_at,
+        output_sha256,
+        artifacts: success.artifacts.iter().map(ArtifactSummary::from).collect(),
+        cost_usd_micros,
+        meters,
+        checkpoint: success.checkpoint.clone().or_else(|| definition.plan.checkpoint.clone()),
+    });
+    decision.changes.extend(leases::withdraw_question(view, &at.step)?);
+    let output = Record::Payload(success.output.clone());
+    decision.payloads.push((Key::Output(at.step.clone(), round), output));
+    if !success.artifacts.is_empty() {
+        let artifacts = Record::Artifacts(success.artifacts.clone());
+        decision.payloads.push((Key::Artifacts(at.step.clone()), artifacts));
+    }
+    Ok(Ok(decision))
+}

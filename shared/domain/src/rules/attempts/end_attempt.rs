@@ -1,0 +1,365 @@
+//! What follows when an attempt ends without success: handed back, expired, failed.
+
+use crate::amounts::Amounts;
+use crate::error::{CommandRejection, DecideError};
+use crate::ids::StepId;
+use crate::plan::{OnFailure, Uses};
+use crate::queries::results::step_failure_reason;
+use crate::retry;
+use crate::rules::effects::EffectAssessment;
+use crate::rules::effects::undo;
+use crate::rules::rewind::redo;
+use crate::rules::steps::release;
+use crate::rules::steps::release::ReadyReason;
+use crate::rules::{Decision, DecisionContext, children, effects, leases};
+use crate::state::event::Change;
+use crate::state::hold::{Hold, HoldReason};
+use crate::state::outcome::{Failure, FailureClass, MESSAGE_BYTES_MAX, truncate};
+use crate::state::record::{Claim, Definition, Gate, Key, Phase, StepGroup, StepState};
+use crate::state::view::{Attempt, View};
+use crate::time::{Span, Time};
+
+/// Takes an attempt back; it is not charged and the step is ready again at once, unless nobody
+/// knows what became of what it was sending.
+pub(crate) fn hand_back(
+    view: &View,
+    at: &Attempt,
+    why: &str,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    view.attempt(at)?;
+    let Some(claim) = view.claim(&at.step)? else { return Ok(Decision::unchanged()) };
+    let failure = Failure::new(FailureClass::Cancelled, format!("handed back: {why}"));
+    end_without_charge(view, &at.step, claim, (&failure, &Amounts::default()), given)
+}
+
+/// Ends an attempt that is not charged. In a task that goes on the step is ready again at once,
+/// unless what the attempt was sending may still be on its way, or only a person can know, or the
+/// failure says not before when.
+pub(crate) fn end_without_charge(
+    view: &View,
+    step: &StepId,
+    claim: &Claim,
+    (failure, cost): (&Failure, &Amounts),
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let after = end_uncharged(view, step, claim, (failure, cost), given)?;
+    let (mut changes, payloads) = (after.changes, after.payloads);
+    if is_closing(&view.header()?.phase) {
+        return Ok(Decision { changes, payloads });
+    }
+    let state = view.step(step)?;
+    let next = StepState { attempt: state.attempt + 1, ..state.into_owned() };
+    let (definition, step) = (view.definition(step)?, step.clone());
+    let asked = failure.retry_after.map(|span| given.now.after(span));
+    let not_before = after.not_before.max(asked).filter(|due| *due > given.now);
+    changes.push(match (after.hold, not_before) {
+        (Some(hold), _) => Change::StepHeld { step, hold },
+        (None, Some(due)) => Change::RetryScheduled { step, due },
+        (None, None) => {
+            release::ready(view, definition, &next, given.now, ReadyReason::NextAttempt)?
+        }
+    });
+    Ok(Decision { changes, payloads })
+}
+
+/// Ends an attempt that is not charged, and says what its effects want of what follows.
+pub(crate) fn end_uncharged(
+    view: &View,
+    step: &StepId,
+    claim: &Claim,
+    (failure, cost): (&Failure, &Amounts),
+    given: &DecisionContext,
+) -> Result<EffectAssessment, DecideError> {
+    let mut after = effects::assess_effects(view, step, claim, failure, given)?;
+    after.changes.push(attempt_failed(step, claim, failure, cost, false));
+    Ok(after)
+}
+
+/// Marks the attempts that end by these changes as taken from their workers, which may still
+/// tell what they cost.
+pub(crate) fn mark_taken(
+    view: &View,
+    mut changes: Vec<Change>,
+) -> Result<Vec<Change>, DecideError> {
+    for change in &mut changes {
+        if let Change::AttemptFailed { step, taken, claimed_by, .. } = change {
+            *taken = true;
+            *claimed_by = view.claim(step)?.map(|claim| claim.principal.clone());
+        }
+    }
+    Ok(changes)
+}
+
+/// Takes an attempt from a silent worker.
+pub(crate) fn expire(
+    view: &View,
+    step: &StepId,
+    attempt: u32,
+    proven: bool,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    view.require([Key::Header, Key::Gate, Key::Claim(step.clone())])?;
+    view.require([Key::Step(step.clone()), Key::Definition(step.clone())])?;
+    let Some(claim) = view.claim(step)?.filter(|claim| claim.attempt == attempt) else {
+        return Ok(Decision::unchanged());
+    };
+    if !proven && claim.expires_at > given.now {
+        return Ok(Decision::unchanged()); // it was renewed
+    }
+    let failure = if proven { silence(claim) } else { expiry(claim) };
+    let definition = view.definition(step)?;
+    let cost = cost_unheard(definition, claim);
+    let Decision { changes, payloads } = after_failure(view, step, claim, &failure, &cost, given)?;
+    Ok(Decision { changes: mark_taken(view, changes)?, payloads })
+}
+
+/// Gives what an attempt counts as that was taken from its worker: what that has told, or else its
+/// estimate. What it tells later takes the place of this.
+pub(crate) fn cost_unheard(definition: &Definition, claim: &Claim) -> Amounts {
+    let estimate = definition.plan.estimate.iter();
+    claim
+        .cost
+        .clone()
+        .unwrap_or_else(|| estimate.map(|(meter, amount)| (meter.clone(), *amount)).collect())
+}
+
+/// Says how an attempt failed whose claim has expired: its worker fell silent, or went on with
+/// what it should have ended.
+fn expiry(claim: &Claim) -> Failure {
+    if !claim.is_renewal_capped() {
+        return silence(claim);
+    }
+    let silent = claim.heartbeat_deadline().is_some_and(|silent| silent <= claim.ends_at);
+    let message = match claim.heartbeat.filter(|_| silent) {
+        Some(most) => format!("its handler gave no sign of life for {most}"),
+        None => "it was not done at the end of its time".to_owned(),
+    };
+    let message = format!("{message}, and worker {} did not end it", claim.worker);
+    Failure::new(FailureClass::Timeout, message)
+}
+
+fn silence(claim: &Claim) -> Failure {
+    let message = format!(
+        "worker {} fell silent; it was last heard {}",
+        claim.worker,
+        crate::time::Time(claim.expires_at.0 - claim.length.0.cast_signed()).rfc3339()
+    );
+    Failure::new(FailureClass::Lost, message)
+}
+
+/// True once the attempts of a step are to end, and nothing that they say counts but what they
+/// have done outside. A stop that drains lets them finish, and any stop what undoes.
+pub(crate) fn are_attempts_cancelled(view: &View, step: &StepId) -> Result<bool, DecideError> {
+    let group = view.definition(step)?.step_group();
+    Ok(is_closing(&view.header()?.phase) && view.gate()?.cancels(group))
+}
+
+/// True once a task above this one has ended the attempts of all below it.
+pub(crate) fn are_attempts_cancelled_above(view: &View) -> Result<bool, DecideError> {
+    Ok(view.ancestor_gates()?.iter().any(|(_, gate)| gate.cancels_attempts()))
+}
+
+/// True once nothing of the plan may start any more.
+pub(crate) fn is_closing(phase: &Phase) -> bool {
+    match phase {
+        Phase::Closing { .. } | Phase::Ended { .. } => true,
+        Phase::Main | Phase::Undoing { .. } | Phase::Finally { .. } => false,
+    }
+}
+
+pub(crate) fn attempt_failed(
+    step: &StepId,
+    claim: &Claim,
+    failure: &Failure,
+    cost: &Amounts,
+    charged: bool,
+) -> Change {
+    let (cost_usd_micros, meters) = cost.split_usd();
+    Change::AttemptFailed {
+        step: step.clone(),
+        attempt: claim.attempt,
+        worker: claim.worker.clone(),
+        started_at: claim.started_at,
+        class: failure.class,
+        message: truncate(&failure.message, MESSAGE_BYTES_MAX),
+        error: failure.error.as_ref().and_then(|error| error.normalized()),
+        cost_usd_micros,
+        meters,
+        charged,
+        details: claim.details.clone(),
+        taken: false,
+        claimed_by: None,
+    }
+}
+
+/// Decides what follows a failed attempt: nothing in an ending task, a retry, or the end.
+pub(crate) fn after_failure(
+    view: &View,
+    step: &StepId,
+    claim: &Claim,
+    failure: &Failure,
+    cost: &Amounts,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let header = view.header()?;
+    let (definition, state) = (view.definition(step)?, view.step(step)?);
+    if leases::is_over(view, definition, given.now)? {
+        // It had to end, whatever it says: that is not the step's failure.
+        return end_without_charge(view, step, claim, (failure, cost), given);
+    }
+    let ending = is_closing(&header.phase);
+    let mut failed = attempt_failed(step, claim, failure, cost, !ending);
+    let aftermath = effects::assess_effects(view, step, claim, failure, given)?;
+    let (mut changes, mut payloads) = (aftermath.changes, aftermath.payloads);
+    if ending {
+        if let Change::AttemptFailed { class, .. } = &mut failed {
+            *class = FailureClass::Cancelled;
+        }
+        changes.push(failed);
+        return Ok(Decision { changes, payloads });
+    }
+    changes.push(failed);
+    let step = step.clone();
+    if let Some(hold) = aftermath.hold {
+        changes.push(Change::StepHeld { step, hold });
+        return Ok(Decision { changes, payloads });
+    }
+    let after =
+        StepState { attempt: state.attempt + 1, charged: state.charged + 1, ..state.into_owned() };
+    let counted = shift_for_pauses(&after, &view.gate()?, given.now);
+    if let Some(at) = retry::next_attempt_at(view.task(), definition, &counted, failure, given.now)
+    {
+        let at = aftermath.not_before.map_or(at, |not_before| at.max(not_before));
+        changes.push(match at <= given.now {
+            true => release::ready(view, definition, &after, given.now, ReadyReason::NextAttempt)?,
+            false => Change::RetryScheduled { step, due: at },
+        });
+        return Ok(Decision { changes, payloads });
+    }
+    if let Some(hold) = aftermath.uncertain_hold {
+        changes.push(Change::StepHeld { step, hold }); // no attempt is left that could ask
+        return Ok(Decision { changes, payloads });
+    }
+    let rest =
+        apply_failure_policy(view, definition, &after, failure, FailureSource::Attempt, given)?;
+    changes.extend(rest.changes);
+    payloads.extend(rest.payloads);
+    Ok(Decision { changes, payloads })
+}
+
+/// Gives a step's state with its times moved by the pauses since, as they count for it.
+fn shift_for_pauses(state: &StepState, gate: &Gate, now: Time) -> StepState {
+    let still = Span(gate.total_paused_ms(now).saturating_sub(state.paused_ms));
+    StepState {
+        first_ready_at: state.first_ready_at.map(|at| at.after(still)),
+        give_up_at: state.total_deadline(gate, now),
+        ..state.clone()
+    }
+}
+
+/// Fails a step whose time is over without an attempt of its own; while nobody knows what became
+/// of what an earlier one has sent, and none is left that could ask, a person is needed first.
+pub(crate) fn fail_timed_out(
+    view: &View,
+    definition: &Definition,
+    state: &StepState,
+    message: &str,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let step = &definition.plan.id;
+    if let Some(hold) = effects::uncertain_hold(view, step, state, given.now)? {
+        return Ok(Change::StepHeld { step: step.clone(), hold }.into());
+    }
+    fail_for_good(view, definition, state, FailureClass::Timeout, message, given)
+}
+
+/// Fails a step for good without an attempt of its own.
+pub(crate) fn fail_for_good(
+    view: &View,
+    definition: &Definition,
+    state: &StepState,
+    class: FailureClass,
+    message: &str,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    apply_failure_policy(
+        view,
+        definition,
+        state,
+        &Failure::new(class, message),
+        FailureSource::Step,
+        given,
+    )
+}
+
+/// Whether an attempt has told of a step's final failure, just before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum FailureSource {
+    Attempt,
+    Step,
+}
+
+/// What a step's final failure means for its task, by `on_failure`.
+fn apply_failure_policy(
+    view: &View,
+    definition: &Definition,
+    state: &StepState,
+    failure: &Failure,
+    told: FailureSource,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let step = definition.plan.id.clone();
+    let message = truncate(&failure.message, MESSAGE_BYTES_MAX);
+    let failed = Change::StepFailed {
+        step: step.clone(),
+        class: failure.class,
+        message: message.clone(),
+        unattempted: told == FailureSource::Step,
+    };
+    match definition.step_group() {
+        StepGroup::Main => {}
+        StepGroup::Undo => {
+            return Ok(undo::hold_failed_undo(view, definition, &message, given).into());
+        }
+        StepGroup::Finally => return Ok(failed.into()),
+    }
+    let reason = match failure.class {
+        FailureClass::Lost => HoldReason::WorkerDied,
+        FailureClass::Retryable
+        | FailureClass::Permanent
+        | FailureClass::RateLimited
+        | FailureClass::Timeout
+        | FailureClass::Cancelled
+        | FailureClass::Rejected => HoldReason::Failures,
+    };
+    let unapproved = matches!(definition.plan.uses, Uses::Approval(_));
+    let hold = Hold { unapproved, ..Hold::new(reason, message.clone(), given.now) };
+    let held = Change::StepHeld { step: step.clone(), hold };
+    let usual = match definition.plan.on_failure {
+        Some(_) => None,
+        None => children::usual_failure_policy(view.header()?),
+    };
+    match definition.plan.on_failure.as_ref().or(usual.as_ref()) {
+        Some(OnFailure::Continue) => Ok(failed.into()),
+        Some(OnFailure::Fail) => {
+            let reason = truncate(&step_failure_reason(&step, &message), MESSAGE_BYTES_MAX);
+            Ok(vec![failed, Change::TaskFailing { reason }].into())
+        }
+        Some(OnFailure::Pause) => {
+            let message = format!("step `{step}` failed and its plan pauses the task");
+            let by = Some(step);
+            let pause = Hold { by, ..Hold::new(HoldReason::Paused, message, given.now) };
+            Ok(vec![held, Change::TaskHeld { hold: pause }].into())
+        }
+        Some(OnFailure::Redo { step: from, max }) if state.redo_count < *max => {
+            redo::open_round(view, definition, from, failure)
+        }
+        Some(OnFailure::Redo { .. }) | None => Ok(held.into()),
+    }
+}
+
+/// Refuses what a worker says of an attempt that is not its own any more.
+pub(crate) fn fenced(at: &Attempt) -> DecideError {
+    CommandRejection::Fenced { step: at.step.clone(), attempt: at.attempt }.into()
+}

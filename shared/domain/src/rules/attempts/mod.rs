@@ -1,0 +1,7 @@
+//! Claiming, renewing and ending attempts.
+
+pub(crate) mod claim;
+pub(crate) mod complete;
+pub(crate) mod end_attempt;
+pub(crate) mod stop_attempt;
+pub(crate) mod take;

@@ -1,0 +1,60 @@
+//! Stops one attempt, so that another one starts: its worker hangs, or is the wrong one.
+//!
+//! Not a stop of the task. The attempt is not charged: a person ended it, and that says nothing
+//! of the step. What it was sending is as uncertain as after a take-over. And as after one, nobody
+//! follows while its worker, who has not heard of this yet, may send what its claim alone lets it
+//! send; a task that is ending does not end before either, so there such an attempt is not stopped.
+
+use super::end_attempt;
+use crate::error::{CommandRejection, DecideError};
+use crate::ids::StepId;
+use crate::rules::{Decision, DecisionContext, effects};
+use crate::state::outcome::{Failure, FailureClass, MESSAGE_BYTES_MAX, truncate};
+use crate::state::record::{Key, Phase};
+use crate::state::view::View;
+
+pub(crate) fn decide(
+    view: &View,
+    step: &StepId,
+    attempt: u32,
+    reason: Option<&str>,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    view.require([Key::Header, Key::Gate, Key::Claim(step.clone())])?;
+    view.require([Key::Step(step.clone()), Key::Definition(step.clone())])?;
+    let definition = view.definition(step)?;
+    let header = view.header()?;
+    if let Phase::Ended { .. } = header.phase {
+        return Err(CommandRejection::TaskEnded(header.state).into());
+    }
+    let state = view.step(step)?;
+    let refuse = |why: String| {
+        Err(CommandRejection::NotStoppable { step: step.clone(), attempt, why }.into())
+    };
+    let claim = match view.claim(step)? {
+        Some(claim) if claim.attempt == attempt => claim,
+        Some(claim) => return refuse(format!("attempt {} runs now", claim.attempt)),
+        None if state.is_settled() => return refuse("the step is settled".to_owned()),
+        None if attempt < state.attempt => return Ok(Decision::unchanged()), // it is over already
+        None => return refuse("it has not started".to_owned()),
+    };
+    let why = reason.map_or_else(String::new, |reason| format!(": {reason}"));
+    let message = truncate(&format!("stopped by {}{why}", given.actor), MESSAGE_BYTES_MAX);
+    let sends_until = effects::send_deadline(view, definition, &state, claim)?;
+    let sends_until = sends_until.filter(|until| *until > given.now);
+    if end_attempt::is_closing(&header.phase)
+        && let Some(until) = sends_until
+    {
+        let until = until.rfc3339();
+        return refuse(format!(
+            "its worker may send its effect until {until}, and the task, which is ending, waits \
+             for that; a stop with `halt` tells it to end"
+        ));
+    }
+    let retry_after = sends_until.map(|until| until.since(given.now));
+    let failure = Failure { retry_after, ..Failure::new(FailureClass::Cancelled, message) };
+    let cost = end_attempt::cost_unheard(definition, claim);
+    let ended = end_attempt::end_without_charge(view, step, claim, (&failure, &cost), given)?;
+    let changes = end_attempt::mark_taken(view, ended.changes)?;
+    Ok(Decision { changes, payloads: ended.payloads })
+}

@@ -1,0 +1,114 @@
+//! Takes a step out of the workers' hands: a person does it, and says what came of it.
+//!
+//! ```text
+//!   ready, running, retrying, failed for good ──(take)──▶ held: `taken`
+//!                                 held: `taken`, or failed for good ──(respond)──▶ succeeded
+//! ```
+
+use serde_json::Value;
+
+use super::end_attempt;
+use crate::error::{CommandRejection, DecideError};
+use crate::ids::StepId;
+use crate::plan::Uses;
+use crate::rules::approvals::ask;
+use crate::rules::steps::answer;
+use crate::rules::{Decision, DecisionContext, children, stop};
+use crate::state::event::Change;
+use crate::state::hold::{Answer, Hold, HoldReason};
+use crate::state::outcome::{Failure, FailureClass, MESSAGE_BYTES_MAX, Payload, truncate};
+use crate::state::record::{Definition, Effect, Effects, Key, StepGroup, StepState, StepStatus};
+use crate::state::view::View;
+
+/// A worker that runs the step is fenced: what it says is not used any more, but a receipt of what
+/// it has sent still counts. Where only a person can know whether that has happened, this is asked
+/// first, by a hold of its own.
+pub(crate) fn decide(
+    view: &View,
+    step: &StepId,
+    reason: Option<&str>,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    view.require([Key::Header, Key::Gate, Key::Claim(step.clone())])?;
+    view.require([Key::Step(step.clone()), Key::Definition(step.clone())])?;
+    let (definition, state) = (view.definition(step)?, view.step(step)?);
+    ask::require_open(view, definition)?;
+    let refuse = |why: &str| {
+        let (step, why) = (step.clone(), why.to_owned());
+        Err(CommandRejection::StepNotSteerable { step, why }.into())
+    };
+    let is_work = matches!(definition.plan.uses, Uses::Handler(_));
+    if !is_work || definition.step_group() != StepGroup::Main {
+        return refuse("only a step of the plan that a worker runs can be taken");
+    }
+    match &state.status {
+        StepStatus::Ready { .. } | StepStatus::Retrying { .. } => {}
+        StepStatus::Held { hold } => match hold.reason {
+            HoldReason::Taken if hold.asked.contains(&given.actor) => {
+                return Ok(Decision::unchanged());
+            }
+            HoldReason::Taken | HoldReason::Failures | HoldReason::WorkerDied => {}
+            reason => return refuse(&format!("end its hold `{reason}` first")),
+        },
+        StepStatus::Pending => return refuse("steps that it needs are not settled"),
+        StepStatus::Succeeded { .. } | StepStatus::Failed { .. } | StepStatus::Skipped { .. } => {
+            return refuse("it is settled");
+        }
+    }
+    let why = reason.map_or_else(String::new, |reason| format!(": {reason}"));
+    let message = truncate(&format!("taken by {}{why}", given.actor), MESSAGE_BYTES_MAX);
+    let (mut changes, mut payloads) = (Vec::new(), Vec::new());
+    let mut hold = Hold::new(HoldReason::Taken, message.clone(), given.now);
+    hold.asked = vec![given.actor.clone()];
+    if let Some(claim) = view.claim(step)? {
+        let failure = Failure::new(FailureClass::Cancelled, message);
+        let cost = end_attempt::cost_unheard(definition, claim);
+        let ended = end_attempt::end_uncharged(view, step, claim, (&failure, &cost), given)?;
+        changes = end_attempt::mark_taken(view, ended.changes)?;
+        payloads = ended.payloads;
+        hold = ended.hold.unwrap_or(hold);
+    }
+    changes.push(Change::StepHeld { step: step.clone(), hold });
+    Ok(Decision { changes, payloads })
+}
+
+/// True for holds that end with what a person has done instead of a worker.
+pub(crate) fn is_by_hand(reason: HoldReason) -> bool {
+    matches!(reason, HoldReason::Taken | HoldReason::Failures | HoldReason::WorkerDied)
+}
+
+/// Takes what a person has done as the step's output.
+pub(crate) fn settle(
+    view: &View,
+    (definition, state): (&Definition, &StepState),
+    hold: &Hold,
+    (output, note): (&Value, &Option<String>),
+) -> Result<Decision, DecideError> {
+    let (step, answer) = (&definition.plan.id, Answer::Respond);
+    if let Uses::Approval(_) = definition.plan.uses {
+        let why = format!("only an approver can approve `{step}`; answer `retry` to ask again");
+        return Err(CommandRejection::AnswerNotApplicable { answer, why }.into());
+    }
+    let effects = match state.effects {
+        0 => Effects::new(),
+        _ => {
+            view.require([Key::Effects(step.clone())])?;
+            view.effects(step)?
+        }
+    };
+    if effects.values().any(Effect::is_open) {
+        let why = format!(
+            "nobody knows yet whether an effect of step `{step}` has happened: say `happened` or \
+             `not_happened` first"
+        );
+        return Err(CommandRejection::AnswerNotApplicable { answer, why }.into());
+    }
+    let note = note.as_deref().map(|note| truncate(note, stop::NOTE_BYTES_MAX));
+    let reason = hold.reason;
+    let mut changes = vec![Change::HoldAnswered { step: Some(step.clone()), reason, answer, note }];
+    changes.extend(children::leave(view, step, children::LeaveReason::Skipped)?);
+    let done = ask::succeeded(definition, state, Payload::Inline(output.clone()));
+    changes.extend(done.changes);
+    changes.extend(answer::unpause(view, step)?);
+    Ok(Decision { changes, payloads: done.payloads })
+}

@@ -1,0 +1,181 @@
+//! Commands that carry a pause, a hand-over, an undo or a budget question through a tree of tasks.
+//!
+//! The engine sends them, possibly late or more than once. Each is checked against the current
+//! records, so a repetition changes nothing.
+
+use crate::error::DecideError;
+use crate::ids::{Principal, StepId, TaskId};
+use crate::rules::effects::undo;
+use crate::rules::{Decision, DecisionContext, leases};
+use crate::state::event::{Change, HandOver, TreeChange};
+use crate::state::hold::{Hold, HoldReason};
+use crate::state::lease::Shortfall;
+use crate::state::record::{Cascade, Key, Phase, Record, StopMode};
+use crate::state::view::View;
+use crate::time::Time;
+
+/// A command from one task of a tree to another.
+#[derive(Clone, Debug, PartialEq)]
+pub enum TreeCommand {
+    /// Stop or restart the task's clocks, depending on whether an ancestor is paused.
+    FollowPause,
+    /// Follow the hand-over of an ancestor. A task with an owner of its own keeps that owner.
+    FollowOwner {
+        /// The ancestor's former owners.
+        from: Vec<Principal>,
+        /// Its current owner.
+        to: Principal,
+    },
+    /// Descendants were updated or created.
+    FinishCascade {
+        /// The cascade that was applied, if any.
+        number: Option<u64>,
+        /// The owner that they were given.
+        owner: Principal,
+    },
+    /// Undo the effects of a child task that has ended.
+    Undo,
+    /// The child tasks of all steps that settled after this time are undone.
+    ChildrenUndone(Time),
+    /// An attempt of a descendant does not fit into the task's budget.
+    ReportShortfall(Box<Shortfall>),
+    /// A descendant's step has succeeded without the budget that it asked for.
+    WithdrawShortfall(TaskId, StepId),
+}
+
+pub(crate) fn decide(
+    view: &View,
+    command: &TreeCommand,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let change = match command {
+        TreeCommand::FollowPause => follow_pause(view, given)?,
+        TreeCommand::FollowOwner { from, to } => follow_owner(view, from, to)?,
+        TreeCommand::FinishCascade { number, owner } => finish_cascade(view, *number, owner)?,
+        TreeCommand::Undo => reopen_for_undo(view)?,
+        TreeCommand::ChildrenUndone(after) => return children_undone(view, *after, given),
+        TreeCommand::ReportShortfall(shortfall) => {
+            return leases::exhausted(view, shortfall, given);
+        }
+        TreeCommand::WithdrawShortfall(task, step) => {
+            leases::withdraw_question_of(view, Some(task), step)?
+        }
+    };
+    Ok(Vec::from_iter(change).into())
+}
+
+/// Requests a cascade if a decision pauses, resumes or hands over a task with descendants. This
+/// checks changes rather than commands, because deadlines and failures pause a task too.
+pub(crate) fn with_cascade(view: &View, mut decision: Decision) -> Result<Decision, DecideError> {
+    let (mut is_needed, mut former_owner) = (false, None);
+    for change in &decision.changes {
+        is_needed |= match change {
+            Change::TaskHeld { hold: Hold { reason: HoldReason::Paused, .. } }
+            | Change::TaskReleased { reason: HoldReason::Paused, .. }
+            | Change::TreeChanged(TreeChange::LeftTree) => view.header()?.children_open > 0,
+            Change::StopRequested { .. } | Change::TaskFailing { .. } => {
+                view.header()?.paused && view.header()?.children_open > 0
+            }
+            Change::HandedOver(HandOver { from, with_ancestor: false, .. }) => {
+                former_owner = Some(from.clone());
+                view.header()?.children > 0
+            }
+            _ => false,
+        };
+    }
+    if is_needed {
+        decision.changes.push(request_cascade(view, former_owner)?);
+    }
+    Ok(decision)
+}
+
+/// Builds a request that includes any unfinished one.
+fn request_cascade(view: &View, former_owner: Option<Principal>) -> Result<Change, DecideError> {
+    let header = view.header()?;
+    let mut former_owners = header.cascade.clone().map(|it| it.former_owners).unwrap_or_default();
+    former_owners.extend(former_owner.filter(|owner| !former_owners.contains(owner)));
+    let cascade = Cascade { number: header.next_event, former_owners };
+    Ok(Change::TreeChanged(TreeChange::CascadeRequested(cascade)))
+}
+
+fn finish_cascade(
+    view: &View,
+    number: Option<u64>,
+    owner: &Principal,
+) -> Result<Option<Change>, DecideError> {
+    if view.owner()?.owner != *owner {
+        // The sender was overtaken by a hand-over, and has spread the former owner.
+        return request_cascade(view, Some(owner.clone())).map(Some);
+    }
+    let is_current = view.header()?.cascade.as_ref().is_some_and(|it| Some(it.number) == number);
+    Ok(is_current.then_some(Change::TreeChanged(TreeChange::CascadeFinished)))
+}
+
+/// Returns the change that brings the task's clocks in line with its ancestors' pauses.
+pub(crate) fn follow_pause(
+    view: &View,
+    given: &DecisionContext,
+) -> Result<Option<Change>, DecideError> {
+    let header = view.header()?;
+    if !header.is_child || header.phase != Phase::Main {
+        return Ok(None);
+    }
+    let since = view.ancestor_gates()?.iter().filter_map(|(_, gate)| gate.own_pause_since()).min();
+    let change = match (since, view.gate()?.paused_by_ancestor) {
+        (Some(since), false) => {
+            TreeChange::AncestorPaused { since: since.max(header.changed_at).min(given.now) }
+        }
+        (None, true) => TreeChange::AncestorResumed,
+        (Some(_), true) | (None, false) => return Ok(None),
+    };
+    Ok(Some(Change::TreeChanged(change)))
+}
+
+fn follow_owner(
+    view: &View,
+    former: &[Principal],
+    to: &Principal,
+) -> Result<Option<Change>, DecideError> {
+    view.require([Key::Header, Key::Meta, Key::Owner])?;
+    let from = view.owner()?.owner;
+    let follows = view.header()?.is_child && from != *to && former.contains(&from);
+    let remembers_owner = from != view.meta()?.owner;
+    let change =
+        HandOver { from, remembers_owner, to: to.clone(), with_ancestor: true, reason: None };
+    Ok(follows.then_some(Change::HandedOver(change)))
+}
+
+fn reopen_for_undo(view: &View) -> Result<Option<Change>, DecideError> {
+    let header = view.header()?;
+    let Some(link) = view.meta()?.parent.as_ref().filter(|_| header.is_child) else {
+        return Ok(None);
+    };
+    let undoes = |key: Key| -> Result<bool, DecideError> {
+        let Some(Record::Gate(gate)) = view.get(&key)? else { return Ok(false) };
+        Ok(gate.stop.as_ref().is_some_and(|stop| stop.mode == StopMode::Undo))
+    };
+    let parent = link.parent();
+    let is_due = header.state.is_final()
+        && !undoes(Key::Gate)?
+        && undoes(Key::AncestorGate(parent.clone()))?;
+    let reason = format!("its parent {parent} is stopped with `undo`");
+    Ok(is_due.then_some(Change::TreeChanged(TreeChange::ReopenedForUndo { reason })))
+}
+
+fn children_undone(
+    view: &View,
+    after: Time,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let header = view.header()?;
+    let is_known = header.children_undone_after.is_some_and(|done| done <= after);
+    if is_known || undo::awaited_children(view)?.is_none() {
+        return Ok(Decision::unchanged());
+    }
+    let mut changes = vec![Change::TreeChanged(TreeChange::ChildrenUndone { after })];
+    if let Phase::Undoing { .. } = header.phase {
+        // Time spent waiting for child tasks does not count against the task's own undos.
+        changes.push(undo::start_allowance(given.now));
+    }
+    Ok(changes.into())
+}

@@ -1,0 +1,537 @@
+//! What a step changes outside: the intent before it is sent, the receipt once it is answered,
+//! and what is done when neither is known.
+//!
+//! ```text
+//!            intend                 confirm
+//!   (none) ─────────▶ in flight ─────────────▶ confirmed ──(send_also)──▶ not applied,
+//!                      │      │ retract                                     generation + 1
+//!       attempt ends,  │      └──────────────▶ not applied ──(intend)──▶ in flight
+//!       nothing known  ▼                           ▲
+//!                  uncertain ──(check, answer)─────┴──▶ confirmed
+//! ```
+//!
+//! A fence ends what the task does, not what has happened: receipts are taken in every phase.
+
+mod assessment;
+pub(crate) mod superseded;
+pub(crate) mod undo;
+
+pub(super) use assessment::{EffectAssessment, assess_effects, confirmed_with, send_deadline};
+
+use serde_json::Value;
+
+use super::approvals::ask;
+use super::attempts::end_attempt;
+use super::effects::superseded;
+use super::steps::release;
+use super::steps::release::ReadyReason;
+use super::{Decision, DecisionContext, approvals, digest, leases};
+use crate::amounts::Amounts;
+use crate::error::{CommandRejection, DecideError};
+use crate::ids::{StepId, WorkerId, check_name};
+use crate::state::event::{Change, IntentRecord};
+use crate::state::hold::{HeldEffect, Hold, HoldReason};
+use crate::state::outcome::{Failure, FailureClass};
+use crate::state::record::{
+    Definition, EFFECTS_MAX, Effect, EffectClass, EffectStatus, Effects, Key, MAIN_EFFECT,
+    NotAppliedReason, Payload, Phase, Record, StepGroup, StepState,
+};
+use crate::state::view::{Attempt, View};
+use crate::time::{Span, Time};
+use assessment::input_digest;
+
+/// What an attempt is about to do.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Intent {
+    /// The effect's name within its step.
+    pub name: String,
+    /// Its class.
+    pub class: EffectClass,
+    /// The exact request; `None`: the step's resolved input.
+    pub request: Option<Payload>,
+    /// Digest of the exact request; not looked at for the step's resolved input.
+    pub request_sha256: String,
+    /// How long after now it may be sent.
+    pub window: Span,
+    /// How long the request may take once it is sent.
+    pub request_timeout: Span,
+    /// Whom or what it touches.
+    pub target: Option<String>,
+    /// What it does.
+    pub says: Option<String>,
+}
+
+/// Who speaks of an effect: the attempt that recorded its intent, or one that has checked it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EffectReporter {
+    /// The step.
+    pub step: StepId,
+    /// The effect's name.
+    pub name: String,
+    /// The attempt.
+    pub attempt: u32,
+    /// The epoch it started in.
+    pub epoch: u32,
+    /// Who runs or ran it.
+    pub worker: WorkerId,
+}
+
+/// Decides an intent. Whether it may be sent is read from what stands in the record afterwards.
+pub(super) fn intend(
+    view: &View,
+    at: &Attempt,
+    intent: &Intent,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    view.require([Key::Effects(at.step.clone())])?;
+    let (_, state) = view.attempt(at)?;
+    let is_of_plan = view.definition(&at.step)?.step_group() == StepGroup::Main;
+    if let Some(ended) = end_before_sending(view, at, is_of_plan, given)? {
+        return Ok(ended);
+    }
+    let refuse = |why: String| Err(rejected(at, intent, why));
+    if let Err(fault) = check_name(&intent.name) {
+        return refuse(fault.to_string());
+    }
+    let planned = view.definition(&at.step)?.plan.effect_class();
+    if intent.name == MAIN_EFFECT && intent.class < planned {
+        // The author has said what may follow while nobody knows whether it has happened.
+        let class = intent.class;
+        return refuse(format!("the plan declares it {planned}, and its worker {class}"));
+    }
+    let definition = view.definition(&at.step)?;
+    if definition.approve.contains(&intent.class) && definition.plan.approval.is_none() {
+        let class = intent.class;
+        return refuse(format!("an effect that is {class} needs an approval of its step"));
+    }
+    let allowed = &definition.effects_allowed;
+    if allowed.as_ref().is_some_and(|allowed| !allowed.contains(&intent.class)) {
+        let class = intent.class;
+        return refuse(format!("its submitter's ceiling does not allow effects that are {class}"));
+    }
+    let leases = leases::leases_of_step(view, definition)?;
+    if let Some(what) = leases.iter().find_map(|it| it.1.terms.effect_violation(intent.class)) {
+        return refuse(format!("it is {what}"));
+    }
+    let sha256 = match &intent.request {
+        Some(_) => intent.request_sha256.clone(),
+        None => input_digest(view, view.definition(&at.step)?, &state)?,
+    };
+    let request = (intent.name.as_str(), sha256.as_str());
+    if let Some(hold) = superseded::hold_repeat(view, (definition, &state), request, given.now)? {
+        let held = Change::StepHeld { step: at.step.clone(), hold };
+        return end_uncharged(view, at, "its effect may repeat an earlier one", vec![held]);
+    }
+    if let Some(renewal) = approvals::renewal_after_undo(view, (definition, &state))? {
+        let request = ask::renew(view, (definition, &state), renewal, given)?;
+        return end_uncharged(view, at, "its effect needs a new approval", request);
+    }
+    record_intent(view, at, intent, sha256, given)
+}
+
+/// Decides a permitted intent by the step's effect ledger.
+fn record_intent(
+    view: &View,
+    at: &Attempt,
+    intent: &Intent,
+    sha256: String,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let refuse = |why: String| Err(rejected(at, intent, why));
+    let effects = view.effects(&at.step)?;
+    let Some(effect) = effects.get(&intent.name) else {
+        if effects.len() >= EFFECTS_MAX {
+            return refuse(format!("a step has at most {EFFECTS_MAX} effects"));
+        }
+        return intended(view, at, intent, 1, sha256);
+    };
+    let same = effect.request_sha256 == sha256;
+    match &effect.status {
+        EffectStatus::Confirmed { .. } if same => {
+            let (step, name) = (at.step.clone(), intent.name.clone());
+            Ok(match superseded::is_listed(view, (&step, &name), effect.generation)? {
+                true => Change::ReceiptReused { step, name, request_sha256: sha256 }.into(),
+                false => Decision::unchanged(),
+            })
+        }
+        EffectStatus::Confirmed { .. } => changed(view, at, intent, effect, sha256, given),
+        // A request stands under its attempt's number, and what stands there is never changed.
+        EffectStatus::NotApplied { .. } if effect.attempt == at.attempt && !same => {
+            refuse("this attempt has recorded another request under its name".to_owned())
+        }
+        EffectStatus::NotApplied { .. } => {
+            view.require([Key::Request(at.step.clone(), intent.name.clone(), at.attempt)])?;
+            intended(view, at, intent, effect.generation, sha256)
+        }
+        EffectStatus::InFlight | EffectStatus::Uncertain { .. } if effect.attempt == at.attempt => {
+            match same {
+                true => Ok(Decision::unchanged()), // the answer was lost on its way
+                false => refuse("this attempt has sent another request under its name".to_owned()),
+            }
+        }
+        EffectStatus::InFlight | EffectStatus::Uncertain { .. } => {
+            resolve_repeat(view, at, intent, effect, sha256, given)
+        }
+    }
+}
+
+fn rejected(at: &Attempt, intent: &Intent, why: String) -> DecideError {
+    CommandRejection::EffectRejected { step: at.step.clone(), name: intent.name.clone(), why }
+        .into()
+}
+
+/// Ends an attempt that may send nothing more, if so: its task is ending, or one above it, or the
+/// lease is over.
+fn end_before_sending(
+    view: &View,
+    at: &Attempt,
+    is_of_plan: bool,
+    given: &DecisionContext,
+) -> Result<Option<Decision>, DecideError> {
+    if end_attempt::are_attempts_cancelled(view, &at.step)? {
+        let why = "the task is ending: nothing more may be sent";
+        return end_uncharged(view, at, why, Vec::new()).map(Some);
+    }
+    let why = if is_of_plan && end_attempt::are_attempts_cancelled_above(view)? {
+        "a task above it is ending: nothing more may be sent"
+    } else if leases::is_over(view, view.definition(&at.step)?, given.now)? {
+        "the lease of the task is over: nothing more may be sent"
+    } else {
+        return Ok(None);
+    };
+    let claim = view.claim(&at.step)?.ok_or_else(|| end_attempt::fenced(at))?;
+    let (failure, none) = (Failure::new(FailureClass::Cancelled, why), Amounts::default());
+    let ended = end_attempt::end_without_charge(view, &at.step, claim, (&failure, &none), given)?;
+    Ok(Some(ended)) // what goes on is for its task to say
+}
+
+/// An earlier attempt may have sent it: what now depends on the class. Whether another request
+/// than the one of now has happened, only a person finds out.
+fn resolve_repeat(
+    view: &View,
+    at: &Attempt,
+    intent: &Intent,
+    effect: &Effect,
+    sha256: String,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    if effect.class == EffectClass::Irreversible || effect.request_sha256 != sha256 {
+        let hold = uncertain(view, &at.step, &intent.name, effect, given.now);
+        let held = Change::StepHeld { step: at.step.clone(), hold };
+        return end_uncharged(view, at, "its effect is uncertain", vec![held]);
+    }
+    if given.now < effect.settled_by {
+        let later = Change::RetryScheduled { step: at.step.clone(), due: effect.settled_by };
+        let why = "an earlier request may still be under way";
+        return end_uncharged(view, at, why, vec![later]);
+    }
+    match effect.class {
+        EffectClass::Checkable => Ok(Decision::unchanged()), // the attempt checks first
+        EffectClass::None | EffectClass::Idempotent | EffectClass::Irreversible => {
+            intended(view, at, intent, effect.generation, sha256)
+        }
+    }
+}
+
+fn intended(
+    view: &View,
+    at: &Attempt,
+    intent: &Intent,
+    generation: u32,
+    sha256: String,
+) -> Result<Decision, DecideError> {
+    let claim = view.claim(&at.step)?.ok_or_else(|| end_attempt::fenced(at))?;
+    let fact = IntentRecord {
+        class: intent.class,
+        request_sha256: sha256,
+        stored: intent.request.is_some(),
+        attempt: at.attempt,
+        worker: at.worker.clone(),
+        principal: Some(claim.principal.clone()),
+        target: intent.target.clone(),
+        says: intent.says.clone(),
+    };
+    let change = Change::EffectIntended {
+        step: at.step.clone(),
+        name: intent.name.clone(),
+        generation,
+        intent: fact,
+        window: intent.window,
+        request_timeout: intent.request_timeout,
+    };
+    let key = Key::Request(at.step.clone(), intent.name.clone(), at.attempt);
+    let payloads = intent.request.iter().map(|request| {
+        let record = Record::Payload(request.clone());
+        (key.clone(), record)
+    });
+    Ok(Decision { changes: vec![change], payloads: payloads.collect() })
+}
+
+/// Ends the attempt there and then, uncharged, with what follows.
+fn end_uncharged(
+    view: &View,
+    at: &Attempt,
+    why: &str,
+    follows: Vec<Change>,
+) -> Result<Decision, DecideError> {
+    let claim = view.claim(&at.step)?.ok_or_else(|| end_attempt::fenced(at))?;
+    let failure = Failure::new(FailureClass::Cancelled, why);
+    let mut changes =
+        vec![end_attempt::attempt_failed(&at.step, claim, &failure, &Amounts::default(), false)];
+    changes.extend(follows);
+    Ok(changes.into())
+}
+
+fn changed(
+    view: &View,
+    at: &Attempt,
+    intent: &Intent,
+    effect: &Effect,
+    sha256: String,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let hold = changed_hold(view, &at.step, (&intent.name, effect), sha256, given.now);
+    let held = Change::StepHeld { step: at.step.clone(), hold };
+    end_uncharged(view, at, "its effect has happened with another request", vec![held])
+}
+
+fn changed_hold(
+    view: &View,
+    step: &StepId,
+    (name, effect): (&str, &Effect),
+    sha256: String,
+    now: Time,
+) -> Hold {
+    let message = format!(
+        "effect `{name}` was sent before with another request; it is not sent again by itself"
+    );
+    let key = effect.key(view.task(), step, name);
+    let effect = HeldEffect { name: name.to_owned(), key, request_sha256: Some(sha256) };
+    Hold { effect: Some(effect), ..Hold::new(HoldReason::EffectChanged, message, now) }
+}
+
+/// Says whether a step that is about to be ready once more would send another request than one
+/// that has happened, or may have.
+pub(super) fn changed_at_release(
+    view: &View,
+    definition: &Definition,
+    state: &StepState,
+    sent: &Value,
+    now: Time,
+) -> Result<Option<Hold>, DecideError> {
+    let step = &definition.plan.id;
+    let has_history = state.effects > 0 || view.header()?.has_superseded;
+    if !has_history || definition.plan.effect_class() == EffectClass::None {
+        return Ok(None);
+    }
+    let effects = view.effects(step)?;
+    let sha256 = digest(sent);
+    let repeat = superseded::hold_repeat(view, (definition, state), (MAIN_EFFECT, &sha256), now)?;
+    if repeat.is_some() {
+        return Ok(repeat);
+    }
+    let Some(effect) = effects.get(MAIN_EFFECT).filter(|one| one.request_sha256 != sha256) else {
+        return Ok(None);
+    };
+    Ok(match &effect.status {
+        EffectStatus::Confirmed { .. } => {
+            Some(changed_hold(view, step, (MAIN_EFFECT, effect), sha256, now))
+        }
+        EffectStatus::InFlight | EffectStatus::Uncertain { .. } => {
+            Some(uncertain(view, step, MAIN_EFFECT, effect, now))
+        }
+        EffectStatus::NotApplied { .. } => None,
+    })
+}
+
+/// Gives the hold of a step that ends while an effect of it is unresolved.
+pub(super) fn uncertain_hold(
+    view: &View,
+    step: &StepId,
+    state: &StepState,
+    now: Time,
+) -> Result<Option<Hold>, DecideError> {
+    if state.effects_unresolved == 0 {
+        return Ok(None);
+    }
+    let effects = view.effects(step)?;
+    let unresolved = effects.iter().find(|(_, effect)| effect.is_unresolved());
+    Ok(unresolved.map(|(name, effect)| uncertain(view, step, name, effect, now)))
+}
+
+fn uncertain(view: &View, step: &StepId, name: &str, effect: &Effect, now: Time) -> Hold {
+    let key = effect.key(view.task(), step, name);
+    let what = effect.says.clone().unwrap_or_else(|| format!("effect `{name}`"));
+    let message = format!(
+        "{what}: recorded {} by worker {}, no answer kept; whether it has happened cannot be \
+         known from here, and it is not sent again by itself. Look for key {key}",
+        effect.intended_at.rfc3339(),
+        effect.worker,
+    );
+    let held = HeldEffect { name: name.to_owned(), key, request_sha256: None };
+    Hold { effect: Some(held), ..Hold::new(HoldReason::UncertainEffect, message, now) }
+}
+
+/// Takes a receipt: once, in every phase.
+pub(super) fn confirm(
+    view: &View,
+    by: &EffectReporter,
+    receipt: &Payload,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let effect = reported_effect(view, by)?;
+    match effect.status {
+        EffectStatus::Confirmed { .. } => return Ok(Decision::unchanged()),
+        EffectStatus::InFlight
+        | EffectStatus::Uncertain { .. }
+        | EffectStatus::NotApplied { .. } => {}
+    }
+    let (step, name) = (by.step.clone(), by.name.clone());
+    let confirmed = Change::EffectConfirmed {
+        step: step.clone(),
+        name: name.clone(),
+        generation: effect.generation,
+        receipt_sha256: digest(receipt),
+        output_round: None,
+        intent: None,
+    };
+    let mut changes = vec![confirmed];
+    changes.extend(released(view, &step, &name, true, given)?);
+    let key = Key::Receipt(step, name, effect.generation);
+    Ok(Decision { changes, payloads: vec![(key, Record::Payload(receipt.clone()))] })
+}
+
+/// Takes back an intent whose effect is known not to have happened.
+pub(super) fn retract(
+    view: &View,
+    by: &EffectReporter,
+    how: NotAppliedReason,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let effect = reported_effect(view, by)?;
+    if !effect.is_open() {
+        return Ok(Decision::unchanged());
+    }
+    // That one attempt has sent nothing says nothing of what an earlier one has, nor of what an
+    // earlier one has sent under the same key.
+    let knows = match how {
+        NotAppliedReason::Checked => true,
+        NotAppliedReason::NotSent
+        | NotAppliedReason::Refused
+        | NotAppliedReason::Answered
+        | NotAppliedReason::Undone => {
+            effect.worker == by.worker && effect.attempt == by.attempt && !effect.repeated
+        }
+    };
+    if !knows {
+        let (step, name) = (by.step.clone(), by.name.clone());
+        let why = "an earlier attempt may have sent it; only a check can tell".to_owned();
+        return Err(CommandRejection::EffectRejected { step, name, why }.into());
+    }
+    let (step, name) = (by.step.clone(), by.name.clone());
+    let generation = effect.generation;
+    let mut changes = vec![Change::EffectNotApplied { step, name, generation, how }];
+    changes.extend(released(view, &by.step, &by.name, false, given)?);
+    Ok(changes.into())
+}
+
+/// Finds the effect, if the speaker recorded its intent or holds the step now.
+fn reported_effect(view: &View, by: &EffectReporter) -> Result<Effect, DecideError> {
+    let step = || by.step.clone();
+    view.require([Key::Header, Key::Gate, Key::Definition(step()), Key::Step(step())])?;
+    view.require([Key::Claim(step()), Key::Effects(step())])?;
+    view.header()?;
+    view.definition(&by.step)?;
+    let unknown = || CommandRejection::EffectRejected {
+        step: by.step.clone(),
+        name: by.name.clone(),
+        why: "this attempt has recorded no such effect".to_owned(),
+    };
+    let effect = view.effects(&by.step)?.remove(&by.name).ok_or_else(unknown)?;
+    let holds = view.claim(&by.step)?.is_some_and(|claim| {
+        claim.worker == by.worker && claim.attempt == by.attempt && claim.epoch == by.epoch
+    });
+    let own = effect.worker == by.worker && effect.attempt == by.attempt;
+    if own || holds { Ok(effect) } else { Err(unknown().into()) }
+}
+
+/// A step that was held for nothing but this effect's uncertainty goes on; so does a task that
+/// was held at its end for it.
+pub(super) fn released(
+    view: &View,
+    step: &StepId,
+    name: &str,
+    confirmed: bool,
+    given: &DecisionContext,
+) -> Result<Vec<Change>, DecideError> {
+    let mut changes = Vec::new();
+    let (definition, state) = (view.definition(step)?, view.step(step)?);
+    let wanted = release::may_progress(&view.header()?.phase, definition);
+    let rest = other_unresolved(view, step, name)?;
+    if let crate::state::record::StepStatus::Held { hold } = &state.status
+        && hold.reason == HoldReason::UncertainEffect
+        && wanted
+    {
+        let next = rest.iter().find(|(_, effect)| effect.class == EffectClass::Irreversible);
+        changes.push(match next {
+            Some((name, effect)) => {
+                let hold = uncertain(view, step, name, effect, given.now);
+                Change::StepHeld { step: step.clone(), hold }
+            }
+            None => match confirmed
+                .then(|| release_after_confirmation(view, definition, &state, name, given))
+            {
+                Some(hold) => hold?,
+                None => {
+                    release::ready(view, definition, &state, given.now, ReadyReason::Restarted)?
+                }
+            },
+        });
+    }
+    changes.extend(release_verification(view, step, name)?);
+    Ok(changes)
+}
+
+/// What follows when a held step's effect is confirmed: it goes on, unless it would send another
+/// request by now.
+fn release_after_confirmation(
+    view: &View,
+    definition: &Definition,
+    state: &StepState,
+    name: &str,
+    given: &DecisionContext,
+) -> Result<Change, DecideError> {
+    let step = &definition.plan.id;
+    let effects = view.effects(step)?;
+    if let Some(effect) = effects.get(name).filter(|_| name == MAIN_EFFECT) {
+        let sends = input_digest(view, definition, state)?;
+        if sends != effect.request_sha256 {
+            let hold = changed_hold(view, step, (name, effect), sends, given.now);
+            return Ok(Change::StepHeld { step: step.clone(), hold });
+        }
+    }
+    release::ready(view, definition, state, given.now, ReadyReason::Restarted)
+}
+
+/// Gives the step's other effects that are unresolved.
+fn other_unresolved(view: &View, step: &StepId, name: &str) -> Result<Effects, DecideError> {
+    let mut effects = view.effects(step)?;
+    effects.retain(|other, effect| other != name && effect.is_unresolved());
+    Ok(effects)
+}
+
+/// A `verification` hold ends with the last unresolved effect, so that the check runs anew.
+fn release_verification(
+    view: &View,
+    step: &StepId,
+    name: &str,
+) -> Result<Option<Change>, DecideError> {
+    let unresolved = view.effects(step)?.get(name).is_some_and(Effect::is_unresolved);
+    let header = view.header()?;
+    if !unresolved || header.effects_unresolved > 1 || header.phase != Phase::Main {
+        return Ok(None);
+    }
+    let reason = HoldReason::Verification;
+    let held = view.gate()?.holds.iter().any(|hold| hold.reason == reason);
+    Ok(held.then_some(Change::TaskReleased { reason, by: None }))
+}

@@ -1,0 +1,338 @@
+//! Undoes confirmed effects, after a stop with `undo`: one effect after the other, the last to
+//! land first.
+//!
+//! The run of an `undo` is a step of its own, added to the task when its turn comes: claims,
+//! retries, effects of its own, logs and holds are those of any step. Which confirmation is next is
+//! read from the header; each confirmation names the one below it. An effect of which it becomes
+//! known only now that it is confirmed lies on top, and so is next.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+
+use crate::digest::RecordsDigest;
+use crate::error::{CommandRejection, DecideError};
+use crate::ids::StepId;
+use crate::plan::{LiteralInput, StepPlan, UndoPlan, Uses};
+use crate::queries::rewind_plan::RewoundEffect;
+use crate::rules::rewind::rewound_steps::StepsToRun;
+use crate::rules::tasks::submit::definition_records;
+use crate::rules::{Decision, DecisionContext};
+use crate::state::event::Change;
+use crate::state::hold::{HeldEffect, Hold, HoldReason};
+use crate::state::record::{
+    Confirmation, Definition, Dependent, Effect, EffectStatus, Key, Phase, Record, StopMode,
+    TaskOutcome, UndoOf, effect_key,
+};
+use crate::state::view::View;
+use crate::time::{Span, Time};
+
+/// How long all undos of a stop may take together, whatever the task's deadline says; a person's
+/// answer to a hold of one begins it anew.
+pub const UNDO_ALLOWANCE: Span = Span::from_secs(10 * 60);
+
+/// Effects that one rewind undoes: each is a step that it adds.
+const REWIND_UNDOS_MAX: usize = 100;
+
+/// Adds the run that undoes the next confirmation; `None` if nothing is to be undone.
+pub(crate) fn next_undo(
+    view: &View,
+    ending: TaskOutcome,
+    given: &DecisionContext,
+) -> Result<Option<Decision>, DecideError> {
+    view.require([Key::Header, Key::Gate])?;
+    let (header, gate) = (view.header()?, view.gate()?);
+    let asked = gate.stop.is_some_and(|stop| stop.mode == StopMode::Undo);
+    if !asked || ending != TaskOutcome::Cancelled || header.undo_top == 0 {
+        return Ok(None);
+    }
+    if header.undo_open > 0 {
+        // A rewind had begun to undo it, and the stop goes on with that.
+        return Ok(Some(start_allowance(given.now).into()));
+    }
+    let Some(number) = next_confirmation(view, header.undo_top)? else { return Ok(None) };
+    let confirmation = view.confirmation(number)?;
+    let of = view.definition_at(&confirmation.step, confirmation.revised)?;
+    let Some(undo) = &of.plan.undo else { return Ok(None) }; // a confirmation has one
+    let step = confirmation.step.undo_run(number);
+    let run = undo_step(of, undo, confirmation, (number, false));
+    let mut payloads = vec![
+        (Key::Definition(step.clone()), Record::Definition(Box::new(run))),
+        (Key::Needs(step.clone(), 0), Record::Names(vec![confirmation.step.clone()])),
+    ];
+    let definitions_sha256 = RecordsDigest::of(&payloads);
+    payloads.push((Key::Order(header.order_chunks), Record::Names(vec![step.clone()])));
+    let mut changes = Vec::new();
+    if !matches!(header.phase, Phase::Undoing { .. }) {
+        changes.push(start_allowance(given.now));
+    }
+    changes.push(Change::UndoAdded {
+        step,
+        confirmation: number,
+        definitions_sha256,
+        by_rewind: false,
+    });
+    Ok(Some(Decision { changes, payloads }))
+}
+
+/// Returns a time if the stop must first undo the child tasks of all steps that settled after it.
+/// That is when the task's own next effect was confirmed, so the tree is undone in reverse order.
+pub fn awaited_children(view: &View) -> Result<Option<Time>, DecideError> {
+    let header = view.header()?;
+    let is_next = match header.phase {
+        Phase::Closing { .. } => header.children_open == 0,
+        Phase::Undoing { .. } => header.undo_open == 0,
+        Phase::Main | Phase::Finally { .. } | Phase::Ended { .. } => false,
+    };
+    if header.children == 0
+        || !is_next
+        || view.gate()?.stop.is_none_or(|it| it.mode != StopMode::Undo)
+    {
+        return Ok(None);
+    }
+    let next = match next_confirmation(view, header.undo_top)? {
+        Some(number) => view.confirmation(number)?.at,
+        None => Time(0),
+    };
+    Ok(header.children_undone_after.is_none_or(|done| done > next).then_some(next))
+}
+
+/// Finds the last confirmation that no rewind has undone, or tried to, from this number on.
+fn next_confirmation(view: &View, mut number: u32) -> Result<Option<u32>, DecideError> {
+    while number > 0 {
+        let confirmation = view.confirmation(number)?;
+        if view.get(&Key::Step(confirmation.step.undo_run(number)))?.is_none() {
+            return Ok(Some(number));
+        }
+        number = confirmation.previous;
+    }
+    Ok(None)
+}
+
+/// How far the undo of an effect is that has happened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum UndoProgress {
+    /// It can begin.
+    Possible,
+    /// It has begun, and has not ended.
+    Begun,
+    /// The plan has none, or a person has let the effect stand.
+    Impossible,
+}
+
+/// Says whether an effect can be undone: not what another task has sent. Effects that were stored
+/// before confirmations had numbers have never been undone.
+pub(crate) fn progress(
+    view: &View,
+    step: &StepId,
+    effect: &Effect,
+) -> Result<UndoProgress, DecideError> {
+    let EffectStatus::Confirmed { confirmation, .. } = effect.status else {
+        return Ok(UndoProgress::Impossible);
+    };
+    let definition = view.definition(step)?;
+    let has_undo = definition.plan.undo.is_some() && definition.revised == 0;
+    if effect.origin.is_some() || (confirmation.is_none() && !has_undo) {
+        return Ok(UndoProgress::Impossible);
+    }
+    let Some(number) = confirmation else { return Ok(UndoProgress::Possible) };
+    Ok(match view.get(&Key::Step(step.undo_run(number)))? {
+        None => UndoProgress::Possible,
+        Some(Record::Step(run)) if !run.is_settled() => UndoProgress::Begun,
+        Some(_) => UndoProgress::Impossible,
+    })
+}
+
+/// Undoes effects before their steps run again: one after the other, the last to land first. The
+/// steps wait for the last of them.
+pub(crate) fn before_rewind(
+    view: &View,
+    effects: &[&RewoundEffect],
+    steps: &mut StepsToRun,
+) -> Result<Decision, DecideError> {
+    let numbers = match effects.is_empty() {
+        true => Vec::new(),
+        false => confirmations_of(view, effects)?,
+    };
+    if numbers.len() > REWIND_UNDOS_MAX {
+        let why = format!("more than {REWIND_UNDOS_MAX} effects would be undone; go back less far");
+        return Err(CommandRejection::RewindRefused(why).into());
+    }
+    let mut decision = Decision::default();
+    let mut previous: Option<StepId> = None;
+    for (place, number) in numbers.iter().enumerate() {
+        let confirmation = view.confirmation(*number)?;
+        let of = view.definition_at(&confirmation.step, confirmation.revised)?;
+        let Some(undo) = &of.plan.undo else { continue }; // a confirmation has one
+        let step = confirmation.step.undo_run(*number);
+        let mut needs = vec![confirmation.step.clone()];
+        needs.extend(previous.replace(step.clone()));
+        let waiting = match numbers.get(place + 1) {
+            Some(next) => vec![view.confirmation(*next)?.step.undo_run(*next)],
+            None => steps.iter().filter(|it| !it.1.follows).map(|it| it.0.clone()).collect(),
+        };
+        let dependents =
+            waiting.into_iter().map(|step| Dependent { step, needs: 1, tolerant: true });
+        let run = undo_step(of, undo, confirmation, (*number, true));
+        let run = Definition { needs_count: 1 + u32::from(place > 0), ..run };
+        let records = definition_records(run, &needs, dependents.collect());
+        let definitions_sha256 = RecordsDigest::of(&records);
+        decision.payloads.extend(records);
+        let chunk = view.header()?.order_chunks + u32::try_from(place).unwrap_or(u32::MAX);
+        decision.payloads.push((Key::Order(chunk), Record::Names(vec![step.clone()])));
+        let (confirmation, by_rewind) = (*number, true);
+        decision.changes.push(Change::UndoAdded {
+            step,
+            confirmation,
+            definitions_sha256,
+            by_rewind,
+        });
+    }
+    if !decision.changes.is_empty() {
+        steps.values_mut().filter(|step| !step.follows).for_each(|step| step.waits += 1);
+    }
+    Ok(decision)
+}
+
+/// For each step and effect name, the progress of its latest generation that is not undone yet.
+type ProgressByEffect<'v> = BTreeMap<(&'v StepId, &'v String), Option<UndoProgress>>;
+
+/// Lists all effects that were confirmed while their step had an `undo`.
+pub(crate) fn progress_by_effect(view: &View) -> Result<ProgressByEffect<'_>, DecideError> {
+    let mut effects = ProgressByEffect::new();
+    for number in 1..=require_confirmations(view)? {
+        let Confirmation { step, name, .. } = view.confirmation(number)?;
+        let progress = effects.entry((step, name)).or_default();
+        *progress = Some(match view.get(&Key::Step(step.undo_run(number)))? {
+            None => UndoProgress::Possible,
+            Some(Record::Step(run)) if !run.is_settled() => UndoProgress::Begun,
+            Some(Record::Step(run)) if run.status.skip_reason().is_none() => continue,
+            Some(_) => UndoProgress::Impossible,
+        });
+    }
+    Ok(effects)
+}
+
+/// Returns when the latest effect that has an undo step was confirmed.
+pub(crate) fn last_undone_at(view: &View) -> Result<Option<Time>, DecideError> {
+    for number in (1..=require_confirmations(view)?).rev() {
+        let confirmation = view.confirmation(number)?;
+        if view.get(&Key::Step(confirmation.step.undo_run(number)))?.is_some() {
+            return Ok(Some(confirmation.at));
+        }
+    }
+    Ok(None)
+}
+
+/// Requests all confirmations and the states of their undo steps. Returns their number.
+fn require_confirmations(view: &View) -> Result<u32, DecideError> {
+    let last = view.header()?.confirmations;
+    view.require((1..=last).map(Key::Confirmation))?;
+    let run = |number| Ok(Key::Step(view.confirmation(number)?.step.undo_run(number)));
+    view.require((1..=last).map(run).collect::<Result<Vec<_>, DecideError>>()?)?;
+    Ok(last)
+}
+
+/// Finds the confirmations of effects, all generations of each, the last first. What is being
+/// undone, or was, is not among them.
+fn confirmations_of(view: &View, effects: &[&RewoundEffect]) -> Result<Vec<u32>, DecideError> {
+    let last = require_confirmations(view)?;
+    let effects: BTreeSet<_> = effects.iter().map(|effect| (&effect.step, &effect.name)).collect();
+    let mut numbers = Vec::new();
+    for number in (1..=last).rev() {
+        let landed = view.confirmation(number)?;
+        let is_meant = effects.contains(&(&landed.step, &landed.name));
+        if is_meant && view.get(&Key::Step(landed.step.undo_run(number)))?.is_none() {
+            numbers.push(number);
+        }
+    }
+    Ok(numbers)
+}
+
+/// Gives the steps that wait for an undo which an earlier rewind has begun.
+pub(crate) fn open_dependents(view: &View) -> Result<Vec<StepId>, DecideError> {
+    let mut waiting = Vec::new();
+    if view.header()?.undos == 0 {
+        return Ok(waiting);
+    }
+    for number in 1..=require_confirmations(view)? {
+        let run = view.confirmation(number)?.step.undo_run(number);
+        match view.get(&Key::Step(run.clone()))? {
+            Some(Record::Step(state)) if state.blocks_dependents() => {
+                waiting.extend(view.dependents_of(&run)?.into_iter().map(|it| it.step.clone()));
+            }
+            _ => {}
+        }
+    }
+    Ok(waiting)
+}
+
+/// Holds a run that has failed for good: what it should have undone stands, and a person says
+/// what becomes of it.
+pub(crate) fn hold_failed_undo(
+    view: &View,
+    run: &Definition,
+    message: &str,
+    given: &DecisionContext,
+) -> Change {
+    let step = run.plan.id.clone();
+    let Some(of) = &run.undo_of else {
+        let hold = Hold::new(HoldReason::UndoFailed, message, given.now);
+        return Change::StepHeld { step, hold };
+    };
+    let key = effect_key(view.task(), &of.step, &of.name, of.generation);
+    let message = format!("effect `{}` of step `{}` is not undone: {message}", of.name, of.step);
+    let effect = HeldEffect { name: of.name.clone(), key, request_sha256: None };
+    let hold = Hold::new(HoldReason::UndoFailed, message, given.now);
+    Change::StepHeld { step, hold: Hold { effect: Some(effect), ..hold } }
+}
+
+/// Begins the allowance, or begins it anew.
+pub(crate) fn start_allowance(now: Time) -> Change {
+    Change::UndoAllowed { until: now.after(UNDO_ALLOWANCE) }
+}
+
+/// Defines the run of an undo as a step. It is held for a person when it fails, never settled
+/// by a policy of its own.
+fn undo_step(
+    of: &Definition,
+    undo: &UndoPlan,
+    confirmation: &Confirmation,
+    (number, by_rewind): (u32, bool),
+) -> Definition {
+    let step: StepId = confirmation.step.undo_run(number);
+    let plan = StepPlan {
+        id: step,
+        uses: Uses::Handler(undo.uses.clone()),
+        queue: undo.queue.clone().unwrap_or_else(|| of.plan.queue.clone()),
+        needs: Vec::new(),
+        condition: None,
+        with: undo.with.clone(),
+        literal: LiteralInput::None,
+        timeout: undo.timeout,
+        retry: undo.retry,
+        artifact: None,
+        checkpoint: None,
+        on_failure: None,
+        effect: undo.effect.clone(),
+        undo: None,
+        approval: None,
+        estimate: BTreeMap::new(),
+    };
+    // It needs no approval: requesting the undo is the decision.
+    Definition {
+        needs_count: 1,
+        effects_allowed: of.effects_allowed.clone(),
+        undo_of: Some(UndoOf {
+            confirmation: number,
+            step: confirmation.step.clone(),
+            name: confirmation.name.clone(),
+            generation: confirmation.generation,
+            output_round: confirmation.output_round,
+            by_rewind,
+        }),
+        // What was confirmed is known only now, so its input is always resolved.
+        templated: undo.with != Value::Null,
+        ..Definition::new(plan)
+    }
+}

@@ -1,0 +1,183 @@
+//! Passes a task's side effects on to the task that replaces it or is forked from it.
+
+use std::collections::BTreeSet;
+
+use super::{Inheritance, definitions};
+use crate::error::{CommandRejection, DecideError};
+use crate::ids::StepId;
+use crate::state::record::{Definition, Effect, EffectStatus, Effects, Key, Record, StepStatus};
+use crate::state::superseded::ReceiptLocation;
+use crate::state::view::{View, receipt_key};
+
+/// Names the records that say what became of an effect, and what was sent.
+fn records_of(step: &StepId, name: &str, effect: &Effect) -> Vec<Key> {
+    let mut keys = Vec::new();
+    if let Some(attempt) = effect.request_attempt {
+        keys.push(Key::Request(step.clone(), name.to_owned(), attempt));
+    }
+    if let EffectStatus::Confirmed { output_round, confirmation, .. } = effect.status {
+        keys.push(match output_round {
+            Some(round) => Key::Output(step.clone(), round),
+            None => Key::Receipt(step.clone(), name.to_owned(), effect.generation),
+        });
+        keys.extend(confirmation.map(|number| Key::Step(step.undo_run(number))));
+    }
+    keys
+}
+
+fn was_undone(task: &View, step: &StepId, effect: &Effect) -> Result<bool, DecideError> {
+    let EffectStatus::Confirmed { confirmation: Some(number), .. } = effect.status else {
+        return Ok(false);
+    };
+    Ok(match task.get(&Key::Step(step.undo_run(number)))? {
+        Some(Record::Step(run)) => matches!(run.status, StepStatus::Succeeded { .. }),
+        _ => false,
+    })
+}
+
+/// Returns the ledgers of all steps with effects or child tasks, including inherited ledgers of
+/// steps that the task has not reached.
+fn ledgers<'v>(
+    task: &'v View,
+    steps: &[&'v Definition],
+) -> Result<Vec<(&'v StepId, Effects)>, DecideError> {
+    let (mut own, mut unreached) = (Vec::new(), Vec::new());
+    for definition in steps {
+        let step = &definition.plan.id;
+        if definition.inherits && !task.step(step)?.has_inherited {
+            unreached.push(step);
+        } else if task.has_work_to_supersede(step)? {
+            own.push(step);
+        }
+    }
+    task.require(own.iter().map(|step| Key::Effects((*step).clone())))?;
+    let mut ledgers = Vec::new();
+    while !unreached.is_empty() {
+        task.require(unreached.iter().map(|step| Key::Inherited((*step).clone())))?;
+        for step in std::mem::take(&mut unreached) {
+            let Some(inherited) = task.inherited(step)? else { continue };
+            let added = inherited.result.iter().flat_map(|result| &result.added);
+            unreached.extend(added.map(|added| &added.definition.plan.id));
+            ledgers.push((step, inherited.effects.clone()));
+        }
+    }
+    for step in own {
+        ledgers.push((step, task.effects(step)?));
+    }
+    Ok(ledgers)
+}
+
+impl Inheritance {
+    /// Adds the effects that a task has sent or inherited so far, or may have sent. Undone effects
+    /// and those of `finally` steps are excluded.
+    pub fn add_effects(&mut self, task: &View) -> Result<(), DecideError> {
+        let steps: Vec<_> = definitions(task)?.into_iter().filter(|it| !it.finally).collect();
+        let ledgers = ledgers(task, &steps)?;
+        task.require(ledgers.iter().flat_map(|(step, effects)| {
+            effects.iter().flat_map(|(name, effect)| records_of(step, name, effect))
+        }))?;
+        let mut undone = BTreeSet::new();
+        for (step, effects) in ledgers {
+            self.step(step, task.task()).task.clone_from(task.task());
+            for (name, effect) in effects {
+                if was_undone(task, step, &effect)? {
+                    undone.insert(effect.key(task.task(), step, &name));
+                } else if effect.is_open() || effect.is_confirmed() {
+                    self.add_effect(task, step, name, effect)?;
+                }
+            }
+        }
+        self.add_superseded(task, &steps, undone)
+    }
+
+    /// Lists the work as superseded too, since the new task may use other step IDs.
+    fn add_superseded(
+        &mut self,
+        task: &View,
+        steps: &[&Definition],
+        mut excluded: BTreeSet<String>,
+    ) -> Result<(), DecideError> {
+        let mut sources = Vec::new();
+        for definition in steps {
+            let (step, state) = (&definition.plan.id, task.step(&definition.plan.id)?);
+            let may_move = definition.added_by.is_some() || state.effects > 0;
+            if may_move && task.has_work_to_supersede(step)? && !state.is_withdrawn() {
+                sources.push(step.clone());
+            }
+        }
+        let mut work = task.work_of(&sources)?;
+        for listed in task.superseded()? {
+            work.effects.extend_from_slice(&listed.effects);
+            work.children.extend_from_slice(&listed.children);
+        }
+        excluded.extend(self.superseded.effects.iter().map(|effect| effect.key.clone()));
+        work.effects.retain(|effect| excluded.insert(effect.key.clone()));
+        task.require(work.effects.iter().filter_map(receipt_key))?;
+        for (number, effect) in (self.superseded.effects.len()..).zip(&mut work.effects) {
+            let from = receipt_key(effect);
+            // No effect name contains `~`, so the new task's own receipts cannot replace the copy.
+            let copy = ReceiptLocation::Record(format!("{}~{number}", effect.name));
+            (effect.receipt, effect.revised) = (from.as_ref().map(|_| copy), 0);
+            if let (Some(from), Some(to)) = (from, receipt_key(effect)) {
+                self.copy(task, &from, to)?;
+            }
+        }
+        self.superseded.effects.extend(work.effects);
+        self.superseded.children.extend(work.children);
+        Ok(())
+    }
+
+    /// Unlists the work of steps whose results are kept. `then` is the task at the checkpoint.
+    pub(super) fn keep_work(&mut self, then: &View) -> Result<(), DecideError> {
+        let is_kept = |step: &StepId| self.steps.get(step).is_some_and(|it| it.result.is_some());
+        self.superseded.children.retain(|children| !is_kept(&children.parent.step));
+        let steps = self.superseded.effects.iter().map(|effect| &effect.step);
+        let steps: BTreeSet<StepId> = steps.filter(|step| is_kept(step)).cloned().collect();
+        let kept = then.work_of(&steps.into_iter().collect::<Vec<_>>())?.effects;
+        let mut kept: BTreeSet<String> = kept.into_iter().map(|effect| effect.key).collect();
+        for effect in then.superseded()?.into_iter().flat_map(|listed| &listed.effects) {
+            kept.remove(&effect.key);
+        }
+        for effect in self.superseded.effects.extract_if(.., |effect| kept.contains(&effect.key)) {
+            receipt_key(&effect).map(|key| self.records.remove(&key));
+        }
+        Ok(())
+    }
+
+    fn add_effect(
+        &mut self,
+        task: &View,
+        step: &StepId,
+        name: String,
+        mut effect: Effect,
+    ) -> Result<(), DecideError> {
+        if let Some(attempt) = effect.request_attempt {
+            let of = |attempt| Key::Request(step.clone(), name.clone(), attempt);
+            self.copy(task, &of(attempt), of(0))?;
+        }
+        let receipt = Key::Receipt(step.clone(), name.clone(), effect.generation);
+        match &mut effect.status {
+            EffectStatus::Confirmed { output_round, confirmation, receipt_sha256, .. } => {
+                *confirmation = None;
+                let from = match output_round.take() {
+                    Some(round) => Key::Output(step.clone(), round),
+                    None => receipt.clone(),
+                };
+                if let Some(digest) = self.copy(task, &from, receipt)? {
+                    *receipt_sha256 = digest;
+                }
+            }
+            EffectStatus::InFlight if !task.header()?.state.is_final() => {
+                let why = format!("effect `{name}` of step `{step}` is being sent; try again soon");
+                return Err(CommandRejection::ForkRefused(why).into());
+            }
+            EffectStatus::InFlight => {
+                effect.status = EffectStatus::Uncertain { since: effect.intended_at };
+            }
+            EffectStatus::Uncertain { .. } | EffectStatus::NotApplied { .. } => {}
+        }
+        let effect = effect.handed_down(task.task());
+        self.step(step, task.task()).effects.insert(name, effect);
+        Ok(())
+    }
+}

@@ -1,0 +1,38 @@
+//! The conditions under which a task can be forked.
+
+use super::Inheritance;
+use crate::error::CommandRejection;
+use crate::plan::{Fault, Plan, StepPlan, Uses};
+use crate::rules::leases::ceiling::Ceiling;
+use crate::state::record::Meta;
+
+/// Rejects a fork of a child task, which would escape its parent's lease and approvals.
+pub fn require_root(source: &Meta) -> Result<(), CommandRejection> {
+    let Some(link) = &source.parent else { return Ok(()) };
+    let why = format!("this is a child task of {}; fork that task", link.parent());
+    Err(CommandRejection::ForkRefused(why))
+}
+
+impl Inheritance {
+    /// Rejects a fork with a new input or plan that keeps a planned approval step. Its condition
+    /// and its request were evaluated for other values.
+    pub fn require_no_kept_approval(&self, plan: &Plan) -> Result<(), CommandRejection> {
+        let kept = plan.steps.iter().find(|step| {
+            matches!(step.uses, Uses::Approval(_))
+                && self.steps.get(&step.id).is_some_and(|inherited| inherited.result.is_some())
+        });
+        let Some(StepPlan { id, .. }) = kept else { return Ok(()) };
+        Err(CommandRejection::ForkRefused(format!(
+            "the approval at `{id}` does not cover the new input or plan; fork from an earlier \
+             step, or from 0"
+        )))
+    }
+
+    /// Checks the inherited added steps against the ceiling of the caller who forks.
+    pub fn ceiling_violations(&self, ceiling: &Ceiling) -> Vec<Fault> {
+        let results = self.steps.values().filter_map(|inherited| inherited.result.as_ref());
+        let added = results.flat_map(|result| &result.added);
+        let added: Vec<StepPlan> = added.map(|added| added.definition.plan.clone()).collect();
+        ceiling.step_violations(&added, "/then")
+    }
+}

@@ -1,0 +1,87 @@
+//! Lets a step take over what it was in another task, when it is released for the first time.
+//!
+//! ```text
+//!   released ──▶ it had settled there ──▶ settles as it had; steps that it had added come with it
+//!          └───▶ it had only sent something ──▶ that is known here, and it is released once more
+//! ```
+
+use crate::digest::RecordsDigest;
+use crate::error::DecideError;
+use crate::ids::{StepId, TaskId};
+use crate::rules::tasks::submit::definition_records;
+use crate::rules::{Decision, digest};
+use crate::state::event::{Change, Forking, Inheriting, SettledState};
+use crate::state::record::{Definition, InheritedResult, Key, Record, StepState};
+use crate::state::view::View;
+
+/// Gives how the step had settled, if that counts here. In a later round it runs.
+fn result_to_take<'v>(
+    view: &'v View,
+    definition: &Definition,
+    state: &StepState,
+) -> Result<Option<&'v InheritedResult>, DecideError> {
+    if !definition.inherits || state.has_inherited || state.round > 1 {
+        return Ok(None);
+    }
+    Ok(view.inherited(&definition.plan.id)?.and_then(|inherited| inherited.result.as_deref()))
+}
+
+/// True if the step will settle without being evaluated.
+pub(crate) fn settles(
+    view: &View,
+    definition: &Definition,
+    state: &StepState,
+) -> Result<bool, DecideError> {
+    Ok(result_to_take(view, definition, state)?.is_some())
+}
+
+/// Takes over what there is; `None` if there is nothing, or it has been taken over.
+pub(crate) fn take_over(
+    view: &View,
+    definition: &Definition,
+    state: &StepState,
+) -> Result<Option<Decision>, DecideError> {
+    let step = &definition.plan.id;
+    if !definition.inherits || state.has_inherited {
+        return Ok(None);
+    }
+    let Some(inherited) = view.inherited(step)? else { return Ok(None) };
+    let result = result_to_take(view, definition, state)?;
+    let mut decision = Decision::default();
+    if let Some(result) = result.filter(|result| !result.added.is_empty()) {
+        let records = result.added.iter().flat_map(|added| {
+            let dependents = added.dependents.clone();
+            definition_records(added.definition.clone(), &added.needs, dependents)
+        });
+        decision.payloads = records.collect();
+        let definitions_sha256 = RecordsDigest::of(&decision.payloads);
+        let steps: Vec<(StepId, u32)> =
+            result.added.iter().map(|it| (it.definition.plan.id.clone(), it.waits)).collect();
+        let names = steps.iter().map(|(step, _)| step.clone()).collect();
+        decision.payloads.push((Key::Order(view.header()?.order_chunks), Record::Names(names)));
+        decision.changes.push(Change::StepsAdded { by: step.clone(), steps, definitions_sha256 });
+    }
+    decision.changes.push(Change::StepInherited(Inheriting {
+        step: step.clone(),
+        task: inherited.task.clone(),
+        settled: result.and_then(|result| SettledState::of(&result.status)),
+        artifacts: result.map(|result| result.artifacts.clone()).unwrap_or_default(),
+        checkpoint: result.and_then(|result| result.checkpoint.clone()),
+        inherited_sha256: digest(inherited),
+    }));
+    Ok(Some(decision))
+}
+
+/// Notes that another task is forked from this one. Twice is once.
+pub(crate) fn note_fork(
+    view: &View,
+    task: &TaskId,
+    checkpoint: u64,
+) -> Result<Decision, DecideError> {
+    view.require([Key::Header, Key::Forks])?;
+    view.header()?;
+    if view.forks()?.iter().any(|fork| fork.task == *task) {
+        return Ok(Decision::unchanged());
+    }
+    Ok(Change::TaskForked(Forking { task: task.clone(), checkpoint }).into())
+}

@@ -1,0 +1,380 @@
+//! What a new task takes over from another one: the plan, how steps had settled, and what they have
+//! changed outside.
+//!
+//! A fork begins where the other task stood at a checkpoint. What had settled by then settles again
+//! as it had, without running. The rest runs, but knows of all that was sent since, so that the
+//! same request is not sent twice. A task that takes another's place only has the latter.
+
+mod effects;
+mod eligibility;
+pub(crate) mod inherit;
+pub mod predecessors;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+pub use self::eligibility::require_root;
+use crate::canonical::digest_of;
+use crate::error::{CommandRejection, DecideError};
+use crate::ids::{StepId, TaskId};
+use crate::plan::{EffectClass, OnFailure, Plan, StepPlan};
+use crate::state::outcome::{Artifact, ArtifactSummary, Payload};
+use crate::state::record::{
+    Definition, Dependent, Effects, ForkOrigin, GivenInput, InheritedDefinition, InheritedResult,
+    InheritedStep, Key, Record, SkipReason, StepState, StepStatus,
+};
+use crate::state::superseded::Superseded;
+use crate::state::view::View;
+
+/// Steps added by one other that a fork takes over: they are born in one commit.
+const ADDED_INHERITED_MAX: usize = 150;
+
+/// All that a task takes over.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Inheritance {
+    /// Where it was forked; none: it takes the place of another task.
+    pub forked_from: Option<ForkOrigin>,
+    steps: BTreeMap<StepId, InheritedStep>,
+    /// Work that the new task must not repeat under other step IDs.
+    superseded: Superseded,
+    /// Outputs, artifacts, requests, receipts and inputs.
+    records: BTreeMap<Key, Record>,
+    /// The new task, if it is to have blobs of its own.
+    blobs_of: Option<TaskId>,
+    /// Those blobs, each with the one whose content it has.
+    blobs: BTreeMap<String, String>,
+    /// The classes of effects that the new task may have; none: any.
+    effects_allowed: Option<BTreeSet<EffectClass>>,
+}
+
+impl Inheritance {
+    /// True if there is nothing to take over.
+    pub fn is_empty(&self) -> bool {
+        self.steps.is_empty() && self.superseded.is_empty()
+    }
+
+    /// Returns the superseded work that the new task starts with, if any.
+    pub fn superseded(&self) -> Option<&Superseded> {
+        Some(&self.superseded).filter(|work| !work.is_empty())
+    }
+
+    /// True if a step takes something over.
+    pub fn knows(&self, step: &StepId) -> bool {
+        self.steps.contains_key(step)
+    }
+
+    /// Walks what the steps take over.
+    pub fn steps(&self) -> impl Iterator<Item = (&StepId, &InheritedStep)> {
+        self.steps.iter()
+    }
+
+    /// Gives the records to be stored with the new task.
+    pub fn records(&self) -> impl Iterator<Item = (Key, Record)> {
+        let steps = self.steps.iter().map(|(step, inherited)| {
+            (Key::Inherited(step.clone()), Record::Inherited(Box::new(inherited.clone())))
+        });
+        let work =
+            self.superseded().map(|it| (Key::InheritedEffects, Record::Superseded(it.clone())));
+        steps
+            .chain(work)
+            .chain(self.records.iter().map(|(key, record)| (key.clone(), record.clone())))
+    }
+
+    /// Returns the highest number of an inherited task result, or 0.
+    pub fn last_result(&self) -> u32 {
+        let results = self.steps.values().filter_map(|it| it.result.as_ref()?.task_result.as_ref());
+        results.map(|(number, _)| *number).max().unwrap_or(0)
+    }
+
+    /// Counts the records to be stored.
+    pub fn len(&self) -> usize {
+        self.steps.len() + self.records.len() + usize::from(self.superseded().is_some())
+    }
+
+    /// Walks the blobs that the new task has, each with the one whose content it has.
+    pub fn blobs(&self) -> impl Iterator<Item = (&String, &String)> {
+        self.blobs.iter()
+    }
+
+    fn step(&mut self, step: &StepId, from: &TaskId) -> &mut InheritedStep {
+        self.steps.entry(step.clone()).or_insert_with(|| InheritedStep {
+            task: from.clone(),
+            result: None,
+            effects: Effects::new(),
+            amended: None,
+        })
+    }
+}
+
+/// The plan of a task, made of its records.
+#[derive(Clone, Debug, PartialEq)]
+pub struct PlanOfTask {
+    /// The plan, with the task's input and goal of then. It names no owner and no key.
+    pub plan: Plan,
+    /// Steps whose `with` or `if` holds templates or an expression.
+    pub templated: BTreeSet<StepId>,
+    /// For each step with an `if`: the steps that it names.
+    pub named_in_if: BTreeMap<StepId, BTreeSet<StepId>>,
+}
+
+/// Gives the plan of a task, without what outcomes have added to it.
+pub fn plan_of(task: &View) -> Result<PlanOfTask, DecideError> {
+    task.require([Key::Header, Key::Meta, Key::Owner])?;
+    let meta = task.meta()?;
+    let (mut steps, mut finally) = (Vec::new(), Vec::new());
+    let (mut templated, mut named_in_if) = (BTreeSet::new(), BTreeMap::new());
+    let definitions = definitions(task)?;
+    task.require_edges(&definitions)?;
+    for definition in definitions {
+        if definition.added_by.is_some() {
+            continue;
+        }
+        let id = &definition.plan.id;
+        for dependent in dependents(task, definition)?.into_iter().filter(|it| it.tolerant) {
+            let named: &mut BTreeSet<StepId> = named_in_if.entry(dependent.step).or_default();
+            named.insert(id.clone());
+        }
+        if definition.templated {
+            templated.insert(id.clone());
+        }
+        let step = StepPlan { needs: needs(task, definition)?, ..definition.plan.clone() };
+        if definition.finally {
+            finally.push(step)
+        } else {
+            steps.push(step)
+        };
+    }
+    let plan = Plan {
+        kind: meta.kind.clone(),
+        goal: task.owner()?.goal(meta).to_owned(),
+        input: task.input()?.clone(),
+        owner: None,
+        viewers: meta.viewers.clone(),
+        operators: meta.operators.clone(),
+        approvers: meta.approvers.clone(),
+        labels: meta.labels.clone(),
+        idempotency_key: None,
+        artifacts: meta.artifacts.clone(),
+        deadline: meta.deadline,
+        retention: Some(meta.retention),
+        complete_when: meta.complete_when.clone(),
+        output: meta.output.clone(),
+        wait_for_handlers: meta.wait_for_handlers,
+        lease: meta.lease.clone(),
+        approve: meta.approve.clone(),
+        steps,
+        finally,
+    };
+    Ok(PlanOfTask { plan, templated, named_in_if })
+}
+
+/// Returns the definitions of all steps except undo steps, in the order of their creation.
+fn definitions(task: &View) -> Result<Vec<&Definition>, DecideError> {
+    Ok(task.definitions()?.into_iter().filter(|it| it.undo_of.is_none()).collect())
+}
+
+fn dependents(task: &View, of: &Definition) -> Result<Vec<Dependent>, DecideError> {
+    Ok(task.dependents_of(&of.plan.id)?.into_iter().cloned().collect())
+}
+
+fn needs(task: &View, of: &Definition) -> Result<Vec<StepId>, DecideError> {
+    Ok(task.needs_of(of)?.into_iter().cloned().collect())
+}
+
+impl Inheritance {
+    /// Begins what a fork takes over, which is to have blobs of its own.
+    pub fn of_fork(
+        new: TaskId,
+        origin: ForkOrigin,
+        effects_allowed: Option<BTreeSet<EffectClass>>,
+    ) -> Self {
+        let (forked_from, blobs_of) = (Some(origin), Some(new));
+        Self { forked_from, blobs_of, effects_allowed, ..Self::default() }
+    }
+
+    /// Takes over a record, if there is one, under a key of the new task; gives its digest.
+    fn copy(&mut self, task: &View, from: &Key, to: Key) -> Result<Option<String>, DecideError> {
+        let Some(mut record) = task.get(from)?.cloned() else { return Ok(None) };
+        let digest = match &mut record {
+            Record::Payload(payload) => {
+                if let Payload::Blob { name, .. } = payload {
+                    self.share(name);
+                }
+                digest_of(payload)
+            }
+            Record::Value(value) => digest_of(value),
+            _ => String::new(),
+        };
+        self.records.insert(to, record);
+        Ok(Some(digest))
+    }
+
+    /// Gives a blob the name that it has in the new task, if that is to have its own.
+    fn share(&mut self, name: &mut String) {
+        let Some(owner) = &self.blobs_of else { return };
+        if let Some((_, content)) = name.split_once('/') {
+            let shared = format!("{owner}/{content}");
+            let before = std::mem::replace(name, shared.clone());
+            self.blobs.insert(shared, before);
+        }
+    }
+
+    /// Adds the artifacts that a step of `task` had left.
+    pub fn add_artifacts(&mut self, task: &TaskId, step: &StepId, mut artifacts: Vec<Artifact>) {
+        artifacts.iter_mut().for_each(|artifact| self.share(&mut artifact.blob));
+        if let Some(result) = &mut self.step(step, task).result {
+            result.artifacts = artifacts.iter().map(ArtifactSummary::from).collect();
+        }
+        self.records.insert(Key::Artifacts(step.clone()), Record::Artifacts(artifacts));
+    }
+
+    /// Adds how the steps of a plan had settled in a task, and the steps that their outcomes had
+    /// added. What had not settled, or has failed the task, runs.
+    pub fn add_results(&mut self, task: &View, plan: &Plan) -> Result<(), DecideError> {
+        if task.header()?.rewinding > 0 {
+            let why = "the task is being taken back; try again soon".to_owned();
+            return Err(CommandRejection::ForkRefused(why).into());
+        }
+        let planned: BTreeSet<&StepId> = plan.steps.iter().map(|step| &step.id).collect();
+        let definitions = definitions(task)?;
+        task.require(definitions.iter().map(|it| Key::Step(it.plan.id.clone())))?;
+        task.require_edges(&definitions)?;
+        let mut keys = Vec::new();
+        for definition in &definitions {
+            let (step, state) = (&definition.plan.id, task.step(&definition.plan.id)?);
+            let given = state.amended.as_deref();
+            keys.extend(given.map(|given| Key::ModifiedInput(step.clone(), given.number)));
+            if counts(definition, &state) {
+                keys.push(Key::Output(step.clone(), state.round));
+                keys.extend(state.input_key(step));
+                keys.extend((state.result > 0).then_some(Key::Result(state.result)));
+            }
+        }
+        task.require(keys)?;
+        let mut added: BTreeMap<StepId, Vec<&Definition>> = BTreeMap::new();
+        let mut children: BTreeMap<Option<&StepId>, Vec<&Definition>> = BTreeMap::new();
+        for definition in definitions {
+            if !definition.finally && !task.step(&definition.plan.id)?.is_withdrawn() {
+                children.entry(definition.added_by.as_ref()).or_default().push(definition);
+            }
+        }
+        let mut open = children.remove(&None).unwrap_or_default();
+        open.retain(|definition| planned.contains(&definition.plan.id));
+        while let Some(definition) = open.pop() {
+            let step = &definition.plan.id;
+            let state = task.step(step)?;
+            if let Some(given) = state.amended.as_deref() {
+                // Somebody may give this task's step another one before the step takes this over.
+                let key = |number| Key::ModifiedInput(step.clone(), number);
+                self.copy(task, &key(given.number), key(0))?;
+                let given = GivenInput { number: 0, by: given.by.clone() };
+                self.step(step, task.task()).amended = Some(given);
+            }
+            if counts(definition, &state) {
+                let children = children.remove(&Some(step)).unwrap_or_default();
+                open.extend(&children);
+                added.insert(step.clone(), children);
+                self.add_result(task, definition, &state)?;
+            }
+        }
+        self.keep_work(task)?;
+        for (by, definitions) in added {
+            self.add_definitions(task, plan, &by, &definitions)?;
+        }
+        Ok(())
+    }
+
+    fn add_result(
+        &mut self,
+        task: &View,
+        definition: &Definition,
+        state: &StepState,
+    ) -> Result<(), DecideError> {
+        let step = &definition.plan.id;
+        let output = (Key::Output(step.clone(), state.round), Key::Output(step.clone(), 1));
+        let with = state.input_key(step).map(|key| (key, Key::Resolution(step.clone(), 1)));
+        let with_sha256 = match with {
+            Some((from, to)) => self.copy(task, &from, to)?,
+            None => None,
+        };
+        let result_sha256 = match state.result {
+            0 => None,
+            number => self.copy(task, &Key::Result(number), Key::Result(number))?,
+        };
+        let result = InheritedResult {
+            task_result: result_sha256.map(|digest| (state.result, digest)),
+            status: state.status.clone(),
+            with_sha256,
+            output_sha256: self.copy(task, &output.0, output.1)?,
+            failure: state.failure.as_deref().filter(|_| has_failed(&state.status)).cloned(),
+            artifacts: Vec::new(),
+            checkpoint: definition.plan.checkpoint.clone(),
+            added: Vec::new(),
+        };
+        self.step(step, task.task()).result = Some(Box::new(result));
+        Ok(())
+    }
+
+    /// Adds the steps that outcomes of a step have added, within the limits of the new task.
+    fn add_definitions(
+        &mut self,
+        task: &View,
+        plan: &Plan,
+        by: &StepId,
+        added: &[&Definition],
+    ) -> Result<(), DecideError> {
+        if added.len() > ADDED_INHERITED_MAX {
+            let why = format!(
+                "step `{by}` has added {} steps in all its rounds; a fork takes over at most \
+                 {ADDED_INHERITED_MAX}",
+                added.len()
+            );
+            return Err(CommandRejection::ForkRefused(why).into());
+        }
+        let mut waits: BTreeMap<StepId, u32> = BTreeMap::new();
+        let mut definitions = Vec::new();
+        for definition in added {
+            let dependents = dependents(task, definition)?;
+            for dependent in &dependents {
+                *waits.entry(dependent.step.clone()).or_default() += 1;
+            }
+            let definition = Definition {
+                dependents: Vec::new(),
+                dependents_chunks: 0,
+                effects_allowed: self.effects_allowed.clone(),
+                approve: plan.approve.clone(),
+                inherits: self.knows(&definition.plan.id),
+                follows_rerun: self.superseded().is_some(),
+                revised: 0,
+                replaces: None,
+                ..(*definition).clone()
+            };
+            let needs = needs(task, &definition)?;
+            definitions.push(InheritedDefinition { definition, needs, waits: 0, dependents });
+        }
+        for added in &mut definitions {
+            added.waits = waits.get(&added.definition.plan.id).copied().unwrap_or(0);
+        }
+        if let Some(result) = &mut self.step(by, task.task()).result {
+            result.added = definitions;
+        }
+        Ok(())
+    }
+}
+
+/// True if a step that stands so is done for a fork too. One that was left out with a need of it is
+/// left out again, or not: that follows from the need.
+fn counts(definition: &Definition, state: &StepState) -> bool {
+    match &state.status {
+        StepStatus::Succeeded { .. } => true,
+        StepStatus::Skipped { reason, .. } => *reason != SkipReason::Need,
+        StepStatus::Failed { .. } => definition.plan.on_failure == Some(OnFailure::Continue),
+        StepStatus::Pending
+        | StepStatus::Ready { .. }
+        | StepStatus::Retrying { .. }
+        | StepStatus::Held { .. } => false,
+    }
+}
+
+fn has_failed(status: &StepStatus) -> bool {
+    matches!(status, StepStatus::Failed { .. })
+}

@@ -1,0 +1,466 @@
+//! What one principal may not go beyond: the handlers, queues, effects and limits of its plans,
+//! and whom they may name. What a ceiling does not speak of, it leaves open.
+//!
+//! It goes with the task: steps that an outcome adds later, and what an attempt changes outside,
+//! are held to the ceiling that their plan was submitted under.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::amounts::{misspelled_meter, parse_amount, show_amount};
+use crate::ids::{HandlerName, Meter, NameError, Principal, Queue};
+use crate::plan::{EffectClass, Fault, Plan, StepPlan, UndoPlan, Uses, nested_plans};
+use crate::state::lease::Lease;
+use crate::time::Span;
+
+/// Names in one list of a ceiling: each is looked at for each step of a plan.
+pub const NAMES_MAX: usize = 1_000;
+
+/// What one principal may not go beyond.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Ceiling {
+    /// Handlers that steps may use, and that a worker may have; `timer` is always allowed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub handlers: Option<BTreeSet<HandlerName>>,
+    /// Queues that steps may name, and that a worker may take from.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub queues: Option<BTreeSet<Queue>>,
+    /// Classes of effects that steps may have.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub effects: Option<BTreeSet<EffectClass>>,
+    /// Limits of steps and tasks.
+    #[serde(skip_serializing_if = "CeilingLimits::is_unlimited")]
+    pub limits: CeilingLimits,
+    /// What leases may allow.
+    #[serde(skip_serializing_if = "CeilingLease::is_unlimited")]
+    pub lease: CeilingLease,
+    /// Whom a plan may name as owner besides the principal and its groups, and whom a task may
+    /// be handed over to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub owners: Option<BTreeSet<PrincipalPattern>>,
+    /// Whom a plan may name as approvers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub approvers: Option<BTreeSet<PrincipalPattern>>,
+    /// Whom a plan may name as operators.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub operators: Option<BTreeSet<PrincipalPattern>>,
+    /// Whom a plan may name as viewers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub viewers: Option<BTreeSet<PrincipalPattern>>,
+}
+
+/// Limits of steps and tasks; what is not there is left open.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct CeilingLimits {
+    /// The largest `retry.max_attempts`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_attempts: Option<u32>,
+    /// The longest `timeout.attempt`.
+    #[serde(skip_serializing_if = "Option::is_none", with = "span_text")]
+    pub attempt_timeout: Option<Span>,
+    /// The longest `retention`.
+    #[serde(skip_serializing_if = "Option::is_none", with = "span_text")]
+    pub retention: Option<Span>,
+}
+
+/// The most that a lease may allow; what is not there is left open.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct CeilingLease {
+    /// The longest `for`.
+    #[serde(rename = "for", skip_serializing_if = "Option::is_none", with = "span_text")]
+    pub span: Option<Span>,
+    /// The highest limits.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub limits: BTreeMap<Meter, CeilingAmount>,
+}
+
+/// An amount as people write it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "serde_json::Value", into = "serde_json::Value")]
+pub struct CeilingAmount(pub u64);
+
+impl TryFrom<serde_json::Value> for CeilingAmount {
+    type Error = String;
+    fn try_from(value: serde_json::Value) -> Result<Self, String> {
+        let wrong = || format!("expected an amount such as 0.5, found {value}");
+        parse_amount(&value).map(Self).ok_or_else(wrong)
+    }
+}
+
+impl From<CeilingAmount> for serde_json::Value {
+    fn from(amount: CeilingAmount) -> Self {
+        Self::String(show_amount(amount.0))
+    }
+}
+
+impl CeilingLease {
+    fn is_unlimited(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl Ceiling {
+    /// What a user of the broker publishes within to whom nothing was granted, unless the
+    /// installation says otherwise. Its plans reach any queue, since that is what publishing is
+    /// for, do nothing outside that may not be done twice, bind a worker for a day at most, and
+    /// name nobody else.
+    pub fn for_ungranted_users() -> Self {
+        Self {
+            handlers: None,
+            queues: None,
+            effects: Some([EffectClass::None, EffectClass::Idempotent].into()),
+            limits: CeilingLimits {
+                max_attempts: Some(100),
+                attempt_timeout: Some(Span::from_secs(24 * 60 * 60)),
+                retention: Some(Span::from_secs(30 * 24 * 60 * 60)),
+            },
+            lease: CeilingLease::default(),
+            owners: Some(BTreeSet::new()),
+            approvers: Some(BTreeSet::new()),
+            operators: Some(BTreeSet::new()),
+            viewers: Some(BTreeSet::new()),
+        }
+    }
+}
+
+impl CeilingLimits {
+    fn is_unlimited(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// Writes spans as people do.
+mod span_text {
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    use crate::time::Span;
+
+    pub(crate) fn serialize<S: Serializer>(span: &Option<Span>, to: S) -> Result<S::Ok, S::Error> {
+        match span {
+            Some(span) => to.collect_str(span),
+            None => to.serialize_none(),
+        }
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+        from: D,
+    ) -> Result<Option<Span>, D::Error> {
+        let Some(text) = Option::<String>::deserialize(from)? else { return Ok(None) };
+        let wrong = || {
+            let message = format!("expected a span such as `30s`, `1h30m` or `7d`, found `{text}`");
+            serde::de::Error::custom(message)
+        };
+        Span::parse(&text).map(Some).ok_or_else(wrong)
+    }
+}
+
+/// Whom a plan may name: one principal, all of a kind (`user:*`), or anyone (`*`).
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub enum PrincipalPattern {
+    /// Anyone.
+    Any,
+    /// Everyone of a kind; with its colon.
+    Kind(String),
+    /// One.
+    One(Principal),
+}
+
+impl PrincipalPattern {
+    /// Reads `*`, `KIND:*` or a principal.
+    pub fn new(text: impl Into<String>) -> Result<Self, NameError> {
+        let text = text.into();
+        if text == "*" {
+            return Ok(Self::Any);
+        }
+        match text.strip_suffix('*') {
+            Some(kind) if Principal::new(format!("{kind}x")).is_ok() && kind.ends_with(':') => {
+                Ok(Self::Kind(kind.to_owned()))
+            }
+            Some(_) | None => Principal::from_input(text).map(Self::One),
+        }
+    }
+
+    /// True if it names the principal.
+    pub fn matches(&self, principal: &Principal) -> bool {
+        match self {
+            Self::Any => true,
+            Self::Kind(kind) => principal.as_str().starts_with(kind.as_str()),
+            Self::One(one) => one == principal,
+        }
+    }
+}
+
+impl fmt::Display for PrincipalPattern {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Any => f.write_str("*"),
+            Self::Kind(kind) => write!(f, "{kind}*"),
+            Self::One(one) => one.fmt(f),
+        }
+    }
+}
+
+impl TryFrom<String> for PrincipalPattern {
+    type Error = NameError;
+    fn try_from(text: String) -> Result<Self, NameError> {
+        Self::new(text)
+    }
+}
+
+impl From<PrincipalPattern> for String {
+    fn from(naming: PrincipalPattern) -> String {
+        naming.to_string()
+    }
+}
+
+impl Ceiling {
+    /// True if it leaves everything open.
+    pub fn is_unlimited(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Says where a plan goes beyond it, all at once. Whom it may name as owner depends on who
+    /// submits it: [`crate::rules::permissions::Identity::plan_violations`].
+    pub fn plan_violations(&self, plan: &Plan) -> Vec<Fault> {
+        let plans = plan.with_nested().into_iter();
+        let mut faults: Vec<Fault> =
+            plans.flat_map(|(at, plan)| self.own_violations(plan, &at)).collect();
+        // The tasks that its steps run have what is left of it.
+        faults.extend(self.lease_violations(&plan.lease));
+        faults
+    }
+
+    /// Says where a lease allows more.
+    pub fn lease_violations(&self, lease: &Lease) -> Vec<Fault> {
+        let mut faults = Vec::new();
+        if let Some(most) = self.lease.span.filter(|most| lease.span.is_none_or(|own| own > *most))
+        {
+            faults.push(fault("/lease/for", format!("expected at most {most}, by your ceiling")));
+        }
+        for (meter, CeilingAmount(most)) in &self.lease.limits {
+            let own = lease.limits.get(meter).and_then(|limit| limit.limit);
+            if own.is_none_or(|own| own > *most) {
+                let message = format!("expected at most {}, by your ceiling", show_amount(*most));
+                faults.push(fault(format!("/lease/limits/{meter}"), message));
+            }
+        }
+        faults
+    }
+
+    /// Returns true if it restricts handlers, queues or effect classes.
+    pub fn restricts_tools(&self) -> bool {
+        self.handlers.is_some() || self.queues.is_some() || self.effects.is_some()
+    }
+
+    /// Describes a forbidden handler, queue or effect class in a step or its child plans.
+    pub fn tool_violation(&self, step: &StepPlan) -> Option<String> {
+        let Self { handlers, queues, effects, .. } = self.clone();
+        let tools = Self { handlers, queues, effects, ..Self::default() };
+        let faults = tools.step_violations(std::slice::from_ref(step), "");
+        faults.into_iter().next().map(|fault| fault.message)
+    }
+
+    /// Describes how a change to a lease allows something new that the ceiling forbids.
+    pub fn widening_violation(&self, before: &Lease, after: &Lease) -> Option<String> {
+        after.beyond(before)?;
+        let mut faults = self.lease_violations(after);
+        if let (Some(before), Some(after)) = (&before.effects, &after.effects) {
+            let added = after.difference(before).filter(|class| **class != EffectClass::None);
+            let check = |class| disallowed("effect class", class, &self.effects, "/lease/effects");
+            faults.extend(added.filter_map(check));
+        }
+        if let (Some(before), Some(after)) = (&before.tools, &after.tools)
+            && after.adds_beyond(before, self.handlers.as_ref(), self.queues.as_ref())
+        {
+            let message = "you may only add handlers and queues that your ceiling allows";
+            faults.push(fault("/lease/tools", message));
+        }
+        faults.first().map(|fault| format!("{}: {}", fault.pointer, fault.message))
+    }
+
+    /// Says where a plan goes beyond it, but for the plans that its steps run.
+    fn own_violations(&self, plan: &Plan, base: &str) -> Vec<Fault> {
+        let mut faults = Vec::new();
+        for (part, named, allowed) in [
+            ("approver", &plan.approvers, &self.approvers),
+            ("operator", &plan.operators, &self.operators),
+            ("viewer", &plan.viewers, &self.viewers),
+        ] {
+            let Some(allowed) = allowed else { continue };
+            for (at, one) in named.iter().enumerate() {
+                if !allowed.iter().any(|naming| naming.matches(one)) {
+                    let message = format!("you may not name `{one}` as {part}; {}", list(allowed));
+                    faults.push(fault(format!("{base}/{part}s/{at}"), message));
+                }
+            }
+        }
+        if let (Some(found), Some(most)) = (plan.retention, self.limits.retention)
+            && found > most
+        {
+            let message = format!("{found} is beyond your {most}");
+            faults.push(fault(format!("{base}/retention"), message));
+        }
+        faults.extend(self.of_steps(&plan.steps, &format!("{base}/steps")));
+        faults.extend(self.of_steps(&plan.finally, &format!("{base}/finally")));
+        faults
+    }
+
+    /// Says what of itself is not acceptable.
+    pub fn faults(&self) -> Vec<Fault> {
+        let length = |list: Option<usize>| list.unwrap_or(0);
+        let lists = [
+            ("/handlers", length(self.handlers.as_ref().map(BTreeSet::len))),
+            ("/queues", length(self.queues.as_ref().map(BTreeSet::len))),
+            ("/owners", length(self.owners.as_ref().map(BTreeSet::len))),
+            ("/approvers", length(self.approvers.as_ref().map(BTreeSet::len))),
+            ("/operators", length(self.operators.as_ref().map(BTreeSet::len))),
+            ("/viewers", length(self.viewers.as_ref().map(BTreeSet::len))),
+        ];
+        let long = lists.into_iter().filter(|(_, found)| *found > NAMES_MAX);
+        let mut faults: Vec<Fault> = long
+            .map(|(pointer, found)| {
+                fault(pointer, format!("expected at most {NAMES_MAX} names, found {found}"))
+            })
+            .collect();
+        faults.extend(self.lease.limits.keys().filter_map(|meter| {
+            Some(fault(format!("/lease/limits/{meter}"), misspelled_meter(meter.as_str())?))
+        }));
+        if self.limits.max_attempts == Some(0) {
+            faults.push(fault("/limits/max_attempts", "expected at least 1, found 0"));
+        }
+        faults
+    }
+
+    /// Says where steps go beyond it, with the plans that they run; `base` is where they stand.
+    pub fn step_violations(&self, steps: &[StepPlan], base: &str) -> Vec<Fault> {
+        let mut faults = self.of_steps(steps, base);
+        let plans = nested_plans(steps, base).into_iter();
+        faults.extend(plans.flat_map(|(at, plan)| self.own_violations(plan, &at)));
+        faults
+    }
+
+    /// Finds child plans of added steps that name an owner who is neither allowed nor already one
+    /// of the task's `people`.
+    pub fn owner_violations(
+        &self,
+        steps: &[StepPlan],
+        base: &str,
+        people: &BTreeSet<Principal>,
+    ) -> Vec<Fault> {
+        let Some(allowed) = &self.owners else { return Vec::new() };
+        let check = |(at, plan): (String, &Plan)| {
+            let owner = plan.owner.as_ref().filter(|owner| !people.contains(owner))?;
+            let message = format!("you may not name `{owner}` as owner; {}", list(allowed));
+            (!allowed.iter().any(|it| it.matches(owner))).then(|| fault(at + "/owner", message))
+        };
+        nested_plans(steps, base).into_iter().filter_map(check).collect()
+    }
+
+    fn of_steps(&self, steps: &[StepPlan], base: &str) -> Vec<Fault> {
+        if self.is_unlimited() {
+            return Vec::new();
+        }
+        let each = steps.iter().enumerate();
+        each.flat_map(|(at, step)| self.of_step(step, &format!("{base}/{at}"))).collect()
+    }
+
+    fn of_step(&self, step: &StepPlan, place: &str) -> Vec<Fault> {
+        let mut faults = self.of_ask(step, place);
+        let Uses::Handler(handler) = &step.uses else { return faults };
+        let check = step.effect.as_ref().and_then(|effect| effect.check.as_ref());
+        faults.extend(disallowed("handler", handler, &self.handlers, &format!("{place}/uses")));
+        faults.extend(disallowed("queue", &step.queue, &self.queues, &format!("{place}/queue")));
+        let class = step.effect_class();
+        faults.extend(disallowed(
+            "effect class",
+            &class,
+            &self.effects,
+            &format!("{place}/effect"),
+        ));
+        if let Some(check) = check {
+            let place = format!("{place}/effect/check/uses");
+            faults.extend(disallowed("handler", &check.uses, &self.handlers, &place));
+        }
+        if let Some(undo) = &step.undo {
+            faults.extend(self.of_undo(undo, &step.queue, &format!("{place}/undo")));
+        }
+        let found = step.retry.max_attempts;
+        if let Some(most) = self.limits.max_attempts.filter(|most| found > *most) {
+            let place = format!("{place}/retry/max_attempts");
+            faults.push(fault(place, format!("{found} attempts are beyond your {most}")));
+        }
+        faults.extend(self.too_long(step.timeout.attempt, place));
+        faults
+    }
+
+    /// Whom a step asks are approvers, as those that the plan names.
+    fn of_ask(&self, step: &StepPlan, at: &str) -> Vec<Fault> {
+        let (Some(ask), Some(allowed)) = (step.ask(), &self.approvers) else { return Vec::new() };
+        let place = if step.approval.is_some() { "approval" } else { "with" };
+        let beyond = ask.people().filter(|one| !allowed.iter().any(|naming| naming.matches(one)));
+        let message = |one| format!("you may not name `{one}` as approver; {}", list(allowed));
+        beyond.map(|one| fault(format!("{at}/{place}"), message(one))).collect()
+    }
+
+    fn of_undo(&self, undo: &UndoPlan, of_step: &Queue, place: &str) -> Vec<Fault> {
+        let queue = undo.queue.as_ref().unwrap_or(of_step);
+        let class = undo.effect.as_ref().map_or(EffectClass::None, |effect| effect.class);
+        let check = undo.effect.as_ref().and_then(|effect| effect.check.as_ref());
+        let mut faults = Vec::new();
+        faults.extend(disallowed("handler", &undo.uses, &self.handlers, &format!("{place}/uses")));
+        faults.extend(disallowed("queue", queue, &self.queues, &format!("{place}/queue")));
+        faults.extend(disallowed(
+            "effect class",
+            &class,
+            &self.effects,
+            &format!("{place}/effect"),
+        ));
+        if let Some(check) = check {
+            let place = format!("{place}/effect/check/uses");
+            faults.extend(disallowed("handler", &check.uses, &self.handlers, &place));
+        }
+        faults.extend(self.too_long(undo.timeout.attempt, place));
+        faults
+    }
+
+    fn too_long(&self, found: Span, place: &str) -> Option<Fault> {
+        let most = self.limits.attempt_timeout.filter(|most| found > *most)?;
+        let place = format!("{place}/timeout/attempt");
+        Some(fault(place, format!("{found} is beyond your {most}")))
+    }
+}
+
+fn disallowed<T: Ord + fmt::Display>(
+    what: &str,
+    found: &T,
+    allowed: &Option<BTreeSet<T>>,
+    place: &str,
+) -> Option<Fault> {
+    let allowed = allowed.as_ref().filter(|allowed| !allowed.contains(found))?;
+    Some(fault(place, format!("you may not use {what} `{found}`; {}", list(allowed))))
+}
+
+/// Names what is allowed, as far as a sentence holds it.
+fn list<T: fmt::Display>(allowed: &BTreeSet<T>) -> String {
+    const SHOWN: usize = 10;
+    if allowed.is_empty() {
+        return "your ceiling allows none".to_owned();
+    }
+    let shown: Vec<String> = allowed.iter().take(SHOWN).map(|one| format!("`{one}`")).collect();
+    let more = allowed.len().saturating_sub(SHOWN);
+    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+    format!("your ceiling allows {}{more}", shown.join(", "))
+}
+
+fn fault(pointer: impl Into<String>, message: impl Into<String>) -> Fault {
+    Fault { pointer: pointer.into(), message: message.into() }
+}
+
+#[cfg(test)]
+mod tests;

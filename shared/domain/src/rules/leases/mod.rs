@@ -1,0 +1,496 @@
+//! Holds the steps of a plan to its lease: whether an attempt may start, what happens instead, and
+//! how people change what the task may do. What undoes and cleans up is not held to it.
+//!
+//! A step of a child task is held to the leases of its ancestors too, by the same rules.
+
+pub mod ceiling;
+pub(crate) mod restricted;
+
+use std::collections::BTreeMap;
+
+use super::attempts::claim;
+use super::stop::pause;
+use super::{Decision, DecisionContext, stop};
+use crate::amounts::{ATTEMPTS, Amounts, ONE, SECONDS};
+use crate::error::{CommandRejection, DecideError};
+use crate::ids::{StepId, TaskId};
+use crate::plan::{ChildrenPlan, Join};
+use crate::rules::leases::ceiling::Ceiling;
+use crate::state::event::{Change, LeaseChange};
+use crate::state::hold::{Answer, HeldLimit, Hold, HoldReason};
+use crate::state::lease::{
+    Allowance, DeferredStart, Excess, Lease, LeaseState, LimitAction, Shortfall, WaitingStep,
+    is_shared,
+};
+use crate::state::outcome::truncate;
+use crate::state::record::{Definition, Key, Phase, StepGroup, StepState, StopMode};
+use crate::state::view::{Attempt, View};
+use crate::time::{Span, Time};
+
+/// What a person wants to do with a lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LeaseAction {
+    /// Let the task do more, or go on for longer.
+    Renew,
+    /// Let it do less.
+    Narrow,
+    /// Let it do nothing more.
+    Revoke,
+}
+
+/// What is to be otherwise about what a task may do.
+#[derive(Clone, Debug, PartialEq)]
+pub struct LeaseRequest {
+    /// What for.
+    pub action: LeaseAction,
+    /// The new terms; what they do not speak of stays.
+    pub terms: Lease,
+    /// What the actor may not go beyond.
+    pub ceiling: Ceiling,
+    /// In the actor's words.
+    pub reason: Option<String>,
+}
+
+/// What an attempt may start with.
+#[derive(Clone, Debug, Default)]
+pub(super) struct StartPermit {
+    /// What it reserves.
+    pub reserved: Amounts,
+    /// Its reservations in the budgets of ancestors.
+    pub reserved_above: BTreeMap<TaskId, Amounts>,
+    /// When it must have ended.
+    pub ends_at: Option<Time>,
+}
+
+/// Gives what an attempt may start with, or what happens instead.
+pub(super) fn permit_start(
+    view: &View,
+    definition: &Definition,
+    state: &StepState,
+    given: &DecisionContext,
+) -> Result<Result<StartPermit, Decision>, DecideError> {
+    let (leases, step) = (leases_of_step(view, definition)?, &definition.plan.id);
+    let has_ended = |lease: &LeaseState| lease.terms.ends_at.is_some_and(|at| at <= given.now);
+    if let Some((task, lease)) = leases.iter().find(|(_, lease)| has_ended(lease)) {
+        if *task == view.task() {
+            return Ok(Err(Change::TaskHeld { hold: expired_hold(lease, given) }.into()));
+        }
+        let why = "belongs to a task whose parent's lease has ended";
+        let rejection = CommandRejection::NotClaimable { step: step.clone(), why };
+        return refer_to_ancestor(view, task, rejection).map(Err);
+    }
+    if let Some(held) = forbidden(view, definition, given)? {
+        return Ok(Err(held.into()));
+    }
+    let mut granted = Vec::new();
+    for (budget, lease) in leases {
+        let (budget, task, step) = (budget.clone(), view.task().clone(), step.clone());
+        let applies = |meter: &str| budget == task || is_shared(meter);
+        match lease.allowance_of(&definition.plan.need(), applies) {
+            Allowance::Granted(reserved) => granted.push((budget, lease, reserved)),
+            Allowance::Wait(_) => {
+                let (task, queue) =
+                    ((task != budget).then_some(task), definition.plan.queue.clone());
+                let waiting = WaitingStep { task, step, queue, attempt: state.attempt };
+                return Ok(Err(Change::StartDeferred(DeferredStart { budget, waiting }).into()));
+            }
+            Allowance::Exceeded(excess) => {
+                let shortfall =
+                    Shortfall { budget, task, step, excess: *excess, is_running: false };
+                return exhausted(view, &shortfall, given).map(Err);
+            }
+        }
+    }
+    Ok(Ok(permit(view.task(), &granted, given.now)))
+}
+
+/// Combines the amounts that several leases grant. An attempt without an estimate cannot spend more
+/// than the tightest one allows, so it reserves no more in the others.
+fn permit(task: &TaskId, granted: &[(TaskId, &LeaseState, Amounts)], now: Time) -> StartPermit {
+    let least = |meter: &str| granted.iter().map(|it| it.2.get(meter)).filter(|it| *it > 0).min();
+    let out_of_time = least(SECONDS).map(|micros| now.after(Span(micros / 1_000)));
+    let ends_at = granted.iter().filter_map(|it| it.1.terms.ends_at).chain(out_of_time).min();
+    let mut permit = StartPermit { ends_at, ..StartPermit::default() };
+    for (budget, lease, most) in granted {
+        let mut reserved = Amounts::default();
+        most.iter().for_each(|(meter, most)| reserved.set(meter, least(meter).unwrap_or(most)));
+        if budget == task {
+            permit.reserved = reserved;
+        } else if lease.has_budget() {
+            permit.reserved_above.insert(budget.clone(), reserved);
+        }
+    }
+    permit
+}
+
+/// Rejects a command, leaving the question to the ancestor that owns the lease. An ancestor that is
+/// ending can no longer ask, so the task fails instead of waiting for ever.
+fn refer_to_ancestor(
+    view: &View,
+    ancestor: &TaskId,
+    rejection: CommandRejection,
+) -> Result<Decision, DecideError> {
+    let is_ending =
+        view.leased_ancestors()?.iter().any(|(it, gate)| *it == ancestor && gate.closed);
+    if !is_ending || view.header()?.phase != Phase::Main {
+        return Err(rejection.into());
+    }
+    let reason = format!("the lease of task {ancestor} is used up, and that task is ending");
+    Ok(Change::TaskFailing { reason }.into())
+}
+
+/// Handles an attempt that does not fit into a budget. The task that owns the limit asks once,
+/// however many of its descendants run short.
+pub(super) fn exhausted(
+    view: &View,
+    shortfall: &Shortfall,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let Shortfall { budget, task, step, excess, is_running } = shortfall;
+    if budget != view.task() {
+        let rejection = CommandRejection::BudgetExhausted(Box::new(shortfall.clone()));
+        return refer_to_ancestor(view, budget, rejection);
+    }
+    let limit = view.lease()?.and_then(|lease| lease.terms.limits.get(&excess.meter));
+    let is_held = view.gate()?.holds.iter().any(|hold| hold.reason == HoldReason::Limit);
+    if is_held || limit != Some(&excess.limit) || view.header()?.phase != Phase::Main {
+        return Ok(Decision::unchanged());
+    }
+    let mut changes = at_limit(view, excess, shortfall.message(), given)?;
+    if *is_running
+        && let [Change::TaskHeld { hold: Hold { limit: Some(limit), .. } }] = changes.as_mut_slice()
+    {
+        limit.asked_by = Some(step.clone());
+        limit.asked_in = (task != budget).then(|| task.clone());
+    }
+    Ok(changes.into())
+}
+
+/// Returns all leases that apply to a step, that of its own task first.
+pub(super) fn leases_of_step<'v>(
+    view: &'v View,
+    definition: &Definition,
+) -> Result<Vec<(&'v TaskId, &'v LeaseState)>, DecideError> {
+    match definition.step_group() {
+        StepGroup::Main => view.leases(),
+        StepGroup::Undo | StepGroup::Finally => Ok(Vec::new()),
+    }
+}
+
+/// Holds a step that would do what its lease does not allow.
+pub(super) fn forbidden(
+    view: &View,
+    definition: &Definition,
+    given: &DecisionContext,
+) -> Result<Option<Change>, DecideError> {
+    let leases = leases_of_step(view, definition)?;
+    Ok(leases.iter().find_map(|(_, lease)| lease.terms.violation(&definition.plan)).map(|what| {
+        let hold = Hold::new(HoldReason::Lease, format!("it needs {what}"), given.now);
+        Change::StepHeld { step: definition.plan.id.clone(), hold }
+    }))
+}
+
+/// Says what happens when a step is about to make a call that was made too often.
+pub(super) fn repeated_too_often(
+    view: &View,
+    definition: &Definition,
+    call: &str,
+    given: &DecisionContext,
+) -> Result<Option<Vec<Change>>, DecideError> {
+    let lease = view.lease()?.filter(|_| definition.step_group() == StepGroup::Main);
+    let excess = lease.and_then(|lease| lease.repeats_exceeded(call));
+    excess.map(|excess| step_at_limit(view, &excess, &definition.plan.id, given)).transpose()
+}
+
+/// Reserves what an attempt is about to cost, or says what happens instead.
+pub(super) fn reserve(
+    view: &View,
+    at: &Attempt,
+    cost: &Amounts,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let (claim, nothing) = (claim::held_claim(view, at)?, Amounts::default());
+    for (budget, lease) in leases_of_step(view, view.definition(&at.step)?)? {
+        let reserved = match budget == view.task() {
+            true => &claim.reserved,
+            false => claim.reserved_above.get(budget).unwrap_or(&nothing),
+        };
+        let missing = lease.not_reserved(reserved, cost);
+        let Some(excess) = missing.iter().find_map(|(meter, more)| lease.excess(meter, more))
+        else {
+            continue;
+        };
+        if excess.would_fit(cost.get(excess.meter.as_str())) {
+            return Ok(Decision::unchanged());
+        }
+        let (budget, task, step) = (budget.clone(), view.task().clone(), at.step.clone());
+        return exhausted(view, &Shortfall { budget, task, step, excess, is_running: true }, given);
+    }
+    claim::renew(view, at, (None, true, Some(cost.clone())), given)
+}
+
+/// A step has succeeded without the money that it had asked for: nobody needs to answer.
+pub(super) fn withdraw_question(view: &View, step: &StepId) -> Result<Option<Change>, DecideError> {
+    withdraw_question_of(view, None, step)
+}
+
+/// Like [`withdraw_question`], for a step that may belong to a descendant.
+pub(super) fn withdraw_question_of(
+    view: &View,
+    task: Option<&TaskId>,
+    step: &StepId,
+) -> Result<Option<Change>, DecideError> {
+    let is_asker =
+        |it: &HeldLimit| it.asked_by.as_ref() == Some(step) && it.asked_in.as_ref() == task;
+    let is_own = |hold: &Hold| hold.limit.as_ref().is_some_and(is_asker);
+    let own = view.gate()?.holds.into_iter().find(is_own);
+    Ok(own.map(|hold| Change::TaskReleased { reason: hold.reason, by: hold.by }))
+}
+
+fn does_not_start(step: &StepId) -> String {
+    format!("step `{step}` does not start")
+}
+
+/// Says what happens at a limit that is about one step: it is held, rather than the task.
+fn step_at_limit(
+    view: &View,
+    excess: &Excess,
+    step: &StepId,
+    given: &DecisionContext,
+) -> Result<Vec<Change>, DecideError> {
+    let mut changes = at_limit(view, excess, excess.message(&does_not_start(step)), given)?;
+    if let [Change::TaskHeld { hold }] = changes.as_slice() {
+        changes = vec![Change::StepHeld { step: step.clone(), hold: hold.clone() }];
+    }
+    Ok(changes)
+}
+
+/// Says what happens at a limit.
+fn at_limit(
+    view: &View,
+    excess: &Excess,
+    message: String,
+    given: &DecisionContext,
+) -> Result<Vec<Change>, DecideError> {
+    let limit = HeldLimit {
+        meter: excess.meter.clone(),
+        needed: excess.needed,
+        asked_by: None,
+        asked_in: None,
+    };
+    let hold = Hold { limit: Some(limit), ..Hold::new(HoldReason::Limit, message, given.now) };
+    Ok(match excess.limit.then.unwrap_or_default() {
+        LimitAction::Fail if !excess.asks => vec![Change::TaskFailing { reason: hold.message }],
+        LimitAction::Stop if !excess.asks => {
+            stop::decide(view, Some(hold.message), StopMode::Halt)?.changes
+        }
+        LimitAction::Pause | LimitAction::Fail | LimitAction::Stop => {
+            vec![Change::TaskHeld { hold }]
+        }
+    })
+}
+
+fn expired_hold(lease: &LeaseState, given: &DecisionContext) -> Hold {
+    let at = lease.terms.ends_at.unwrap_or(given.now).rfc3339();
+    Hold::new(HoldReason::LeaseExpired, format!("its lease ended {at}"), given.now)
+}
+
+/// The end of the lease has come.
+pub(super) fn expire(view: &View, given: &DecisionContext) -> Result<Decision, DecideError> {
+    let lease = view.lease()?.filter(|lease| lease.strikes_at().is_some_and(|at| at <= given.now));
+    let lease = lease.filter(|_| view.header().is_ok_and(|header| header.phase == Phase::Main));
+    Ok(match lease {
+        Some(lease) => Change::TaskHeld { hold: expired_hold(lease, given) }.into(),
+        None => Decision::unchanged(),
+    })
+}
+
+/// Says whether a step's attempts are to end since its lease is over.
+pub(super) fn is_over(
+    view: &View,
+    definition: &Definition,
+    now: Time,
+) -> Result<bool, DecideError> {
+    let ended = |lease: &LeaseState| lease.terms.ends_at.is_some_and(|at| at <= now);
+    let is_over = leases_of_step(view, definition)?.iter().any(|(_, lease)| ended(lease));
+    Ok(is_over && view.header()?.phase == Phase::Main)
+}
+
+/// Widens the lease by just what a hold is about.
+pub(super) fn grant(
+    view: &View,
+    step: Option<&StepId>,
+    hold: &Hold,
+    given: &DecisionContext,
+) -> Result<Change, DecideError> {
+    let refuse = |why: &str| {
+        let (answer, why) = (Answer::Grant, why.to_owned());
+        Err(CommandRejection::AnswerNotApplicable { answer, why }.into())
+    };
+    view.require([Key::Meta])?;
+    let mut terms = view.lease()?.map(|lease| lease.terms.clone()).unwrap_or_default();
+    let above = view.ancestor_leases()?;
+    match (&hold.limit, step) {
+        (Some(held), _) => {
+            let limit = terms.limits.get(&held.meter).copied().unwrap_or_default();
+            terms.limits.insert(held.meter.clone(), limit.granted(held.needed));
+        }
+        (None, Some(step)) => {
+            let plan = &view.definition(step)?.plan;
+            if let Some((task, _)) = above.iter().find(|it| it.1.terms.violation(plan).is_some()) {
+                return refuse(&format!(
+                    "the lease of parent task {task} does not allow this step; widen it first \
+                     with `standfast lease renew {task}`"
+                ));
+            }
+            terms.allow(plan);
+        }
+        (None, None) => terms.ends_at = terms.span.map(|span| given.now.after(span)),
+    }
+    // The leases above were checked against the ceiling, and still bound this one.
+    if above.is_empty()
+        && let Some(fault) = view.meta()?.ceiling.lease_violations(&terms).first()
+    {
+        return refuse(&fault.message);
+    }
+    changed(view, terms, None)
+}
+
+fn changed(view: &View, terms: Lease, reason: Option<String>) -> Result<Change, DecideError> {
+    let spent_usd_micros = if view.lease()?.is_none() { view.header()?.cost_usd_micros } else { 0 };
+    Ok(Change::LeaseChanged(LeaseChange { terms, spent_usd_micros, reason }))
+}
+
+/// Changes what a task may do. One without a lease gets one.
+pub(super) fn change(
+    view: &View,
+    wanted: &LeaseRequest,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    pause::require_live(view)?;
+    let (current, is_over) = match view.lease()? {
+        Some(lease) => (lease.terms.clone(), lease.is_over),
+        None => (Lease::default(), false),
+    };
+    let refuse = |why: String| Err(CommandRejection::LeaseRefused(why).into());
+    let mut terms = merged(&current, &wanted.terms, given.now);
+    let reason = wanted.reason.as_ref().map(|reason| truncate(reason, stop::NOTE_BYTES_MAX));
+    if wanted.action == LeaseAction::Revoke {
+        if !wanted.terms.is_empty() {
+            return refuse("`revoke` takes no terms; use `narrow` to change them".to_owned());
+        }
+        if is_over {
+            return Ok(Decision::unchanged());
+        }
+        terms.ends_at = Some(given.now);
+        let why = reason.as_ref().map_or_else(String::new, |reason| format!(": {reason}"));
+        let message = format!("its lease was revoked by {}{why}", given.actor);
+        let hold = Hold::new(HoldReason::LeaseExpired, message, given.now);
+        let changed = changed(view, terms, reason)?;
+        return Ok(vec![changed, Change::TaskHeld { hold }].into());
+    }
+    if wanted.action == LeaseAction::Narrow
+        && let Some(what) = terms.beyond(&current)
+    {
+        return refuse(format!("`{what}` would be wider than it is; renew the lease instead"));
+    }
+    if let Some(fault) = wanted.ceiling.lease_violations(&terms).into_iter().next() {
+        return refuse(format!("{}: {}", fault.pointer, fault.message));
+    }
+    if is_over && terms.ends_at.is_some_and(|at| at <= given.now) {
+        return refuse("it has ended; say for how long it is renewed".to_owned());
+    }
+    let holds = view.gate()?.holds.into_iter().filter(|hold| match hold.reason {
+        HoldReason::LeaseExpired => wanted.action == LeaseAction::Renew,
+        HoldReason::Limit => hold
+            .limit
+            .as_ref()
+            .is_some_and(|held| terms.limits.get(&held.meter) != current.limits.get(&held.meter)),
+        _ => false,
+    });
+    let released: Vec<Change> =
+        holds.map(|hold| Change::TaskReleased { reason: hold.reason, by: hold.by }).collect();
+    if terms == current && released.is_empty() {
+        return Ok(Decision::unchanged());
+    }
+    let changed = changed(view, terms, reason)?;
+    Ok(std::iter::once(changed).chain(released).collect::<Vec<_>>().into())
+}
+
+/// Puts new terms over the present ones.
+fn merged(current: &Lease, wanted: &Lease, now: Time) -> Lease {
+    let mut limits = current.limits.clone();
+    for (meter, limit) in &wanted.limits {
+        let own = limits.entry(meter.clone()).or_default();
+        *own = own.changed_by(*limit);
+    }
+    Lease {
+        span: wanted.span.or(current.span),
+        ends_at: wanted.span.map(|span| now.after(span)).or(current.ends_at),
+        tools: wanted.tools.clone().or_else(|| current.tools.clone()),
+        effects: wanted.effects.clone().or_else(|| current.effects.clone()),
+        limits,
+    }
+}
+
+/// Sets aside a fixed share of the limits for each child task that may outlive its parent. Other
+/// child tasks draw on the parent's budget directly, and get no share.
+pub(super) fn share(
+    view: &View,
+    definition: &Definition,
+    plan: &ChildrenPlan,
+    count: u32,
+    given: &DecisionContext,
+) -> Result<Result<Amounts, Decision>, DecideError> {
+    if !plan.may_outlive_parent() {
+        return Ok(Ok(Amounts::default()));
+    }
+    let (mut share, tasks) = (BTreeMap::new(), u64::from(count.max(1)));
+    for (budget, lease) in leases_of_step(view, definition)? {
+        for (meter, limit) in lease.terms.limits.iter().filter(|it| is_shared(it.0.as_str())) {
+            let Some((left, excess)) = lease.left(meter, limit) else { continue };
+            let unit = if meter.as_str() == ATTEMPTS { ONE } else { 1 };
+            let most = left / tasks / unit * unit;
+            let wanted = plan.plan.lease.limits.get(meter).and_then(|limit| limit.limit);
+            if budget == view.task() && wanted.map_or(most == 0, |wanted| wanted > most) {
+                let needed = excess.needed + wanted.unwrap_or(0).max(ONE).saturating_mul(tasks);
+                let excess = Excess { needed, ..excess };
+                return Ok(Err(step_at_limit(view, &excess, &definition.plan.id, given)?.into()));
+            }
+            let each = share.entry(meter.clone()).or_insert(wanted.unwrap_or(most));
+            *each = most.min(*each);
+        }
+    }
+    Ok(Ok(share.into_iter().collect()))
+}
+
+/// Returns the lease of a step's child tasks, and their `ParentLink::leases_from`.
+pub fn child_lease(
+    parent: &View,
+    plan: &ChildrenPlan,
+    share: &Amounts,
+) -> Result<(Lease, Option<u32>), DecideError> {
+    let share = (plan.join == Join::None || !share.is_empty()).then_some(share);
+    let above = parent.leases()?.into_iter();
+    let lease = above.fold(plan.plan.lease.clone(), |own, it| own.within(&it.1.terms, share));
+    let first = match &parent.meta()?.parent {
+        Some(link) if parent.header()?.is_child => {
+            link.leases_from.or(u32::try_from(link.ancestors.len()).ok())
+        }
+        _ => Some(0),
+    };
+    Ok((lease, first.filter(|_| share.is_none())))
+}
+
+/// Limits a task that leaves a shared budget to the amounts it has already drawn.
+pub(super) fn leave_budgets(view: &View) -> Result<Option<Change>, DecideError> {
+    let above = view.ancestor_leases()?;
+    if above.is_empty() || view.header()?.phase != Phase::Main {
+        return Ok(None);
+    }
+    let own = view.lease()?.cloned().unwrap_or_default();
+    let meters = own.terms.limits.keys();
+    let drawn = meters.map(|meter| (meter.clone(), own.total_spent(meter.as_str()))).collect();
+    let terms = above.iter().fold(own.terms, |own, it| own.within(&it.1.terms, Some(&drawn)));
+    changed(view, terms, Some("detached from its parent's budget".to_owned())).map(Some)
+}

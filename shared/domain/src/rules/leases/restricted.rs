@@ -1,0 +1,87 @@
+//! Applies a caller's ceiling to a command on an existing task.
+//!
+//! The check inspects the changes that the command causes, so it covers every command that leads to
+//! them. Changes that only hold a task back, and decisions that its plan asks for, always pass.
+
+use crate::error::{CommandRejection, DecideError};
+use crate::ids::StepId;
+use crate::rules::Decision;
+use crate::rules::leases::ceiling::Ceiling;
+use crate::state::event::Change;
+use crate::state::hold::Answer;
+use crate::state::record::Key;
+use crate::state::view::View;
+
+/// Rejects a decision that runs, feeds or permits something beyond the ceiling.
+pub(crate) fn check(
+    view: &View,
+    ceiling: &Ceiling,
+    decision: &Decision,
+) -> Result<(), DecideError> {
+    let reject = |why: String| Err(CommandRejection::BeyondCeiling(why).into());
+    for change in &decision.changes {
+        if let Change::LeaseChanged(change) = change
+            && let Some(current) = view.lease()?
+            && let Some(why) = ceiling.widening_violation(&current.terms, &change.terms)
+        {
+            return reject(why);
+        }
+        if !ceiling.restricts_tools() {
+            continue;
+        }
+        let steps = affected_steps(view, change)?;
+        view.require(steps.iter().cloned().map(Key::Definition))?;
+        for step in steps {
+            if let Some(why) = ceiling.tool_violation(&view.definition(&step)?.plan) {
+                return reject(format!("this affects step `{step}`, and {why}"));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the steps that a change runs again, or whose input it may alter.
+fn affected_steps(view: &View, change: &Change) -> Result<Vec<StepId>, DecideError> {
+    Ok(match change {
+        Change::TaskAmended(amendment) => {
+            amendment.inputs.iter().map(|input| input.step.clone()).collect()
+        }
+        // The input of a `uses: approval` step is its output, which later steps read.
+        Change::InputModified { step, .. } if view.definition(step)?.plan.approval.is_none() => {
+            unsettled_steps(view)?
+        }
+        Change::InputModified { step, .. }
+        | Change::HoldAnswered {
+            step: Some(step),
+            answer: Answer::Retry | Answer::SendAlso | Answer::NotHappened | Answer::Grant,
+            ..
+        } => vec![step.clone()],
+        // A receipt, or a value given in place of a handler's, becomes the step's output.
+        Change::HoldAnswered { answer: Answer::Happened, .. } => unsettled_steps(view)?,
+        Change::StepAnswered { step, .. } if !only_asks(view, step)? => unsettled_steps(view)?,
+        Change::TaskRewound(rewinding) if rewinding.left > 0 => {
+            view.step_ids()?.into_iter().cloned().collect()
+        }
+        Change::TaskRewound(rewinding) => {
+            let mut steps: Vec<StepId> = rewinding.steps.iter().map(|it| it.0.clone()).collect();
+            steps.extend_from_slice(&rewinding.added.withdrawn);
+            if rewinding.corrected.is_some() {
+                steps.extend(unsettled_steps(view)?);
+                steps.extend(view.meta()?.finally.iter().cloned());
+            }
+            steps
+        }
+        _ => Vec::new(),
+    })
+}
+
+/// Returns true for an approval, input or signal step.
+fn only_asks(view: &View, step: &StepId) -> Result<bool, DecideError> {
+    let plan = &view.definition(step)?.plan;
+    Ok(plan.ask().is_some() && plan.approval.is_none())
+}
+
+fn unsettled_steps(view: &View) -> Result<Vec<StepId>, DecideError> {
+    let steps = view.definitions()?.into_iter().map(|definition| &definition.plan.id);
+    Ok(steps.filter(|step| view.step(step).is_ok_and(|it| !it.is_settled())).cloned().collect())
+}

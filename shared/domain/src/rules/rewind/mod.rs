@@ -1,0 +1,366 @@
+//! Takes a task back to a step: the step and all that depends on it run again, in a new round.
+//!
+//! Nobody can take back what has happened outside. Effects stay, with their receipts: a step that
+//! would send the same again gets the receipt, and one that would send something else asks a
+//! person. Those that are named are undone first, and then sent anew. So whoever takes a task back
+//! is told first what runs again and what has happened, and confirms it by the digest of just that.
+//!
+//! A task that has completed or failed goes on by this. One that was stopped stays so.
+
+pub(crate) mod failed_steps;
+pub(crate) mod redo;
+pub(crate) mod rewind_parts;
+pub(crate) mod rewind_scope;
+pub(crate) mod rewound_steps;
+pub(crate) mod rewound_tasks;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+
+use super::effects::superseded;
+use super::effects::undo::{self, UndoProgress};
+use super::rewind::failed_steps::{FailureFilter, require_failure};
+use super::rewind::rewind_scope::{self, RewindScope};
+use super::rewind::rewound_steps::{check_step, first_steps};
+use super::rewind::rewound_tasks::{self, TasksSelection};
+use super::rewind::{redo, rewind_parts};
+use super::steps::step_tree::StepTree;
+use super::{Decision, DecisionContext, digest, stop};
+use crate::canonical::digest_hex;
+use crate::error::{CommandRejection, DecideError};
+use crate::ids::StepId;
+use crate::queries::rewind_plan::{RewindPlan, RewoundEffect};
+use crate::state::event::{Change, CorrectedValue, Rewinding, StepsRewound};
+use crate::state::hold::{Hold, HoldReason};
+use crate::state::outcome::{FailureClass, truncate};
+use crate::state::record::{Key, Payload, Phase, Record, RoundFailure, TaskOutcome};
+use crate::state::view::View;
+
+/// Characters of a digest that are enough.
+const DIGEST_CHARS_MIN: usize = 8;
+
+/// What is to run again.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub enum RewindTarget {
+    /// What has failed.
+    #[default]
+    Failed,
+    /// This step.
+    Step(StepId),
+    /// These steps, as far as they have run.
+    Steps(BTreeSet<StepId>),
+    /// What depends on this step, whose output is another one from now on.
+    Output(StepId, Payload),
+    /// The steps that read these input fields, which get new values. The batch finds those steps
+    /// and adds them to the set.
+    Input(Value, BTreeSet<StepId>),
+}
+
+/// Names a step's effects: one of them, or all.
+pub type EffectSelector = (StepId, Option<String>);
+
+/// Which effects that have happened are undone before their steps run again.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct UndoSelection {
+    /// True for all but those to keep.
+    pub all: bool,
+    /// These.
+    pub undo: BTreeSet<EffectSelector>,
+    /// Not these.
+    pub keep: BTreeSet<EffectSelector>,
+}
+
+impl UndoSelection {
+    fn contains(&self, step: &StepId, name: &str) -> bool {
+        let names = |set: &BTreeSet<EffectSelector>| {
+            set.iter().any(|(of, one)| of == step && one.as_ref().is_none_or(|one| one == name))
+        };
+        (self.all || names(&self.undo)) && !names(&self.keep)
+    }
+}
+
+/// How a task is to be taken back.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct RewindRequest {
+    /// What runs again; all that depends on it does too.
+    pub to: RewindTarget,
+    /// What is undone.
+    pub undo: UndoSelection,
+    /// What becomes of the tasks that steps have run.
+    pub tasks: TasksSelection,
+    /// Digest of the plan that was seen; without it, the plan is the answer.
+    pub digest: Option<String>,
+    /// In the asker's words.
+    pub reason: Option<String>,
+    /// Only if something has failed like this: for those who mean many tasks at once.
+    pub if_failed: Option<FailureFilter>,
+}
+
+pub(super) fn decide(
+    view: &View,
+    wanted: &RewindRequest,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    view.require([Key::Header, Key::Gate, Key::Meta])?;
+    if wanted.digest.is_some() && wanted.digest == last_confirmed(view)? {
+        return Ok(Decision::unchanged()); // the same request once more
+    }
+    if let Some(filter) = &wanted.if_failed {
+        require_failure(view, filter)?;
+    }
+    let reopens = check_phase(view)?;
+    let tree = StepTree::read(view)?;
+    let corrected = match &wanted.to {
+        RewindTarget::Output(step, _) => Some(step),
+        _ => None,
+    };
+    let first = first_steps(view, &tree, &wanted.to, reopens)?;
+    let scope = rewind_scope::compute(view, &tree, first, corrected)?;
+    view.require(scope.affected().cloned().map(Key::Claim))?;
+    let effects = confirmed_effects(view, &wanted.undo, &scope)?;
+    for step in scope.affected() {
+        check_step(view, step, given)?;
+    }
+    let plan = plan(view, wanted, &scope, effects, reopens)?;
+    let confirmed = wanted.digest.as_ref().is_some_and(|digest| {
+        digest.len() >= DIGEST_CHARS_MIN && plan.digest.starts_with(digest.as_str())
+    });
+    if !confirmed {
+        let plan = Box::new(in_plan_order(view, plan)?);
+        return Err(CommandRejection::RewindNotConfirmed(plan).into());
+    }
+    let superseded = superseded::list(view, &tree, scope.steps.keys())?;
+    let mut decision = open_round(view, wanted, scope, &plan, given)?;
+    decision.changes.splice(0..0, superseded);
+    Ok(decision)
+}
+
+fn last_confirmed(view: &View) -> Result<Option<String>, DecideError> {
+    Ok(match view.get(&Key::Failure(view.header()?.round))? {
+        Some(Record::Failure(round)) => round.rewind_sha256.clone(),
+        _ => None,
+    })
+}
+
+/// Says whether the task has ended; refuses one that cannot go on.
+fn check_phase(view: &View) -> Result<bool, DecideError> {
+    let header = view.header()?;
+    let refuse = |why: &str| Err(CommandRejection::RewindRefused(why.to_owned()).into());
+    match header.phase {
+        Phase::Main => Ok(false),
+        Phase::Ended { ending: TaskOutcome::Cancelled, .. } => {
+            refuse("the task was stopped, and stays so; submit it again")
+        }
+        Phase::Ended { .. } if header.is_child => {
+            refuse("the task that runs this one has gone on; take that one back")
+        }
+        Phase::Ended { .. } if header.has_stale_entries => {
+            refuse("its end is still being written; try again in a moment")
+        }
+        Phase::Ended { .. } => Ok(true),
+        Phase::Closing { .. } | Phase::Undoing { .. } | Phase::Finally { .. } => {
+            Err(CommandRejection::TaskEnding(header.state).into())
+        }
+    }
+}
+
+fn confirmed_effects(
+    view: &View,
+    selection: &UndoSelection,
+    scope: &RewindScope,
+) -> Result<Vec<RewoundEffect>, DecideError> {
+    let numbered = undo::progress_by_effect(view)?;
+    let mut with_effects = Vec::new();
+    for step in scope.affected() {
+        if view.step(step)?.effects > 0 {
+            with_effects.push(step);
+        }
+    }
+    view.require(with_effects.iter().map(|step| Key::Effects((*step).clone())))?;
+    let mut effects = Vec::new();
+    for step in with_effects {
+        for (name, effect) in view.effects(step)? {
+            let undo = match numbered.get(&(step, &name)) {
+                _ if effect.is_confirmed() => undo::progress(view, step, &effect)?,
+                // Earlier generations remain, although the latest one was not sent.
+                Some(Some(progress)) => *progress,
+                None if effect.generation > 1 => UndoProgress::Impossible,
+                Some(None) | None => continue,
+            };
+            let can_undo = undo != UndoProgress::Impossible;
+            // What an earlier rewind has begun to undo is undone, whatever this one says.
+            let is_undone = undo == UndoProgress::Begun || selection.contains(step, &name);
+            effects.push(RewoundEffect { step: step.clone(), name, is_undone, can_undo });
+        }
+    }
+    Ok(effects)
+}
+
+fn plan(
+    view: &View,
+    wanted: &RewindRequest,
+    scope: &RewindScope,
+    effects: Vec<RewoundEffect>,
+    reopens: bool,
+) -> Result<RewindPlan, DecideError> {
+    check_undo(&wanted.undo, &effects)?;
+    let tasks = rewound_tasks::plan(view, &wanted.tasks, scope)?;
+    let steps: Vec<StepId> = scope.steps.keys().cloned().collect();
+    let corrected = corrected(view, &wanted.to)?;
+    let mut kept = view.header()?.steps.saturating_sub(scope.affected().count() as u32);
+    for step in view.step_ids()? {
+        kept = kept.saturating_sub(u32::from(view.step(step)?.is_withdrawn()));
+    }
+    // Withdrawn steps count only through their effects and child tasks. Otherwise every turn of a
+    // running agent would invalidate the preview.
+    let mut known = json!([view.header()?.round, reopens, steps, effects, corrected]);
+    if let Value::Array(known) = &mut known
+        && !tasks.is_empty()
+    {
+        // How many are open changes by itself.
+        known.push(json!(tasks.iter().map(|it| (&it.step, it.choice)).collect::<Vec<_>>()));
+    }
+    let digest = digest_hex(&known);
+    let withdrawn = scope.added.withdrawn.clone();
+    Ok(RewindPlan { steps, withdrawn, kept, effects, tasks, reopens, digest })
+}
+
+/// Puts the steps and effects in the order that the task lists them in.
+fn in_plan_order(view: &View, mut plan: RewindPlan) -> Result<RewindPlan, DecideError> {
+    let places: BTreeMap<&StepId, usize> = view.step_ids()?.into_iter().zip(0..).collect();
+    plan.withdrawn.sort_by_cached_key(|step| places.get(step));
+    plan.steps.sort_by_cached_key(|step| places.get(step));
+    plan.effects.sort_by_cached_key(|effect| places.get(&effect.step));
+    plan.tasks.sort_by_key(|tasks| places.get(&tasks.step));
+    Ok(plan)
+}
+
+/// Refuses to undo what cannot be undone, or has not happened: all such effects at once.
+fn check_undo(wanted: &UndoSelection, effects: &[RewoundEffect]) -> Result<(), DecideError> {
+    let refuse = |why: String| Err(CommandRejection::RewindRefused(why).into());
+    let impossible: Vec<String> = effects
+        .iter()
+        .filter(|effect| effect.is_undone && !effect.can_undo)
+        .map(|effect| format!("{}/{}", effect.step, effect.name))
+        .collect();
+    if !impossible.is_empty() {
+        let names = impossible.join(", ");
+        return refuse(format!("these effects cannot be undone: {names}; keep them"));
+    }
+    for (step, name) in wanted.undo.iter().chain(&wanted.keep) {
+        let is_named = |effect: &RewoundEffect| {
+            effect.step == *step && name.as_ref().is_none_or(|name| *name == effect.name)
+        };
+        if !effects.iter().any(is_named) {
+            let name = name.as_ref().map_or_else(String::new, |name| format!("/{name}"));
+            return refuse(format!(
+                "no effect `{step}{name}` of a step that runs again has landed"
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn corrected(view: &View, target: &RewindTarget) -> Result<Option<CorrectedValue>, DecideError> {
+    Ok(match target {
+        RewindTarget::Failed | RewindTarget::Step(_) | RewindTarget::Steps(_) => None,
+        RewindTarget::Output(step, output) => {
+            Some(CorrectedValue::Output { step: step.clone(), output_sha256: digest(output) })
+        }
+        RewindTarget::Input(fields, _) => {
+            Some(CorrectedValue::Input { input_sha256: digest(&corrected_input(view, fields)?) })
+        }
+    })
+}
+
+fn corrected_input(view: &View, fields: &Value) -> Result<Value, DecideError> {
+    let mut input = view.input()?.as_object().cloned().unwrap_or_default();
+    input.extend(fields.as_object().cloned().unwrap_or_default());
+    Ok(Value::Object(input))
+}
+
+fn open_round(
+    view: &View,
+    wanted: &RewindRequest,
+    mut scope: RewindScope,
+    plan: &RewindPlan,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let round = view.header()?.round + 1;
+    let undone: Vec<&RewoundEffect> = plan.effects.iter().filter(|it| it.is_undone).collect();
+    let undos = undo::before_rewind(view, &undone, &mut scope.steps)?;
+    let steps: Vec<_> = scope.steps.iter().map(|(step, it)| (step.clone(), it.waits)).collect();
+    let to = match &wanted.to {
+        RewindTarget::Step(step) | RewindTarget::Output(step, _) => Some(step.clone()),
+        RewindTarget::Failed | RewindTarget::Steps(_) | RewindTarget::Input(..) => None,
+    };
+    let first = to.as_ref().or(plan.steps.first()).or(view.names(&Key::Order(0))?.first());
+    let first = first.cloned().expect("a plan has a step");
+    let message = format!("{} rewound the task to round {round}", given.actor);
+    let mut cause = RoundFailure {
+        steps: plan.steps.clone(),
+        skipped: redo::skipped(view, &steps)?,
+        rewind_sha256: wanted.digest.clone(),
+        confirmations: view.header()?.confirmations,
+        waits: steps.iter().map(|(_, waits)| *waits).collect(),
+        tasks: plan.tasks.iter().map(|tasks| (tasks.step.clone(), tasks.choice)).collect(),
+        added: scope.added.clone(),
+        notifies_all: true,
+        corrects_output: matches!(wanted.to, RewindTarget::Output(..)),
+        ..RoundFailure::new(first, FailureClass::Cancelled, message, round)
+    };
+    let part = rewind_parts::part(view, &cause, 0, given)?;
+    let StepsRewound { steps, adopted, added, left, .. } = part.rewound;
+    if left == 0 {
+        (cause.waits, cause.added) = Default::default();
+    }
+    let mut payloads = vec![(Key::Failure(round), Record::Failure(cause))];
+    payloads.extend(corrected_records(view, &wanted.to, round)?);
+    let mut changes = part.interrupted;
+    let ends = |hold: &Hold| {
+        hold.reason == HoldReason::Verification
+            || scope.affected().any(|step| hold.by.as_ref() == Some(step))
+    };
+    let holds = view.gate()?.holds.into_iter().filter(ends);
+    changes.extend(holds.map(|hold| Change::TaskReleased { reason: hold.reason, by: hold.by }));
+    if plan.reopens {
+        changes.push(Change::EpochRaised { epoch: view.gate()?.epoch + 1 });
+    }
+    let reason = wanted.reason.as_deref().map(|reason| truncate(reason, stop::NOTE_BYTES_MAX));
+    let corrected = corrected(view, &wanted.to)?;
+    let rewinding = Rewinding { to, round, steps, reason, corrected, adopted, added, left };
+    changes.push(Change::TaskRewound(rewinding));
+    changes.extend(part.children);
+    changes.extend(undos.changes);
+    payloads.extend(undos.payloads);
+    Ok(Decision { changes, payloads })
+}
+
+/// Gives the records of a corrected value. The output belongs to the new round, and with it what
+/// the step was asked to do.
+fn corrected_records(
+    view: &View,
+    target: &RewindTarget,
+    round: u32,
+) -> Result<Vec<(Key, Record)>, DecideError> {
+    let (step, output) = match target {
+        RewindTarget::Failed | RewindTarget::Step(_) | RewindTarget::Steps(_) => {
+            return Ok(Vec::new());
+        }
+        RewindTarget::Input(fields, _) => {
+            return Ok(vec![(Key::Input(round), Record::Value(corrected_input(view, fields)?))]);
+        }
+        RewindTarget::Output(step, output) => (step, output),
+    };
+    let before = view.step(step)?.round;
+    let of_round: [fn(StepId, u32) -> Key; 3] = [Key::Resolution, Key::Card, Key::Check];
+    view.require(of_round.map(|key| key(step.clone(), before)))?;
+    let mut records = vec![(Key::Output(step.clone(), round), Record::Payload(output.clone()))];
+    for key in of_round {
+        if let Some(record) = view.get(&key(step.clone(), before))? {
+            records.push((key(step.clone(), round), record.clone()));
+        }
+    }
+    Ok(records)
+}

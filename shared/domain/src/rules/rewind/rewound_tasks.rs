@@ -1,0 +1,73 @@
+//! What becomes of the tasks that steps have run when those steps run again.
+//!
+//! ```text
+//! stop ──▶ those that are open are stopped ──▶ all have ended ──▶ all are started anew
+//! keep ──▶ they go on as tasks of their own ─┘
+//! adopt ─▶ they count for the new course; only what did not complete is started anew
+//! ```
+//!
+//! A task that is started anew knows what the one before it has sent, and does not send it again.
+
+use std::collections::BTreeMap;
+
+use super::rewind_scope::RewindScope;
+use crate::error::{CommandRejection, DecideError};
+use crate::ids::StepId;
+use crate::plan::OnStop;
+use crate::queries::rewind_plan::{RewoundTasks, TasksChoice};
+use crate::state::event::Change;
+use crate::state::record::JoinStatus;
+use crate::state::view::View;
+
+/// What is chosen for the tasks of steps.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TasksSelection {
+    /// For those of all steps that are not named.
+    pub all: TasksChoice,
+    /// For those of these steps.
+    pub of: BTreeMap<StepId, TasksChoice>,
+}
+
+/// Says what becomes of the tasks that the steps have run.
+pub(crate) fn plan(
+    view: &View,
+    wanted: &TasksSelection,
+    scope: &RewindScope,
+) -> Result<Vec<RewoundTasks>, DecideError> {
+    let mut found = Vec::new();
+    for step in scope.affected() {
+        if let Some(children) = &view.step(step)?.children {
+            found.push(RewoundTasks {
+                step: step.clone(),
+                choice: wanted.of.get(step).copied().unwrap_or(wanted.all),
+                total: children.total,
+                open: children.open(),
+            });
+        }
+    }
+    match wanted.of.keys().find(|step| !found.iter().any(|tasks| tasks.step == **step)) {
+        None => Ok(found),
+        Some(step) => {
+            let why = format!("step `{step}` has run no tasks, or does not run again");
+            Err(CommandRejection::RewindRefused(why).into())
+        }
+    }
+}
+
+/// Parts the steps from those of their tasks that are open and do not count any more.
+pub(crate) fn part(view: &View, tasks: &[RewoundTasks]) -> Result<Vec<Change>, DecideError> {
+    let mut changes = Vec::new();
+    for RewoundTasks { step, choice, open, .. } in tasks {
+        let on_stop = match choice {
+            TasksChoice::Adopt => continue,
+            TasksChoice::Stop => OnStop::Stop,
+            TasksChoice::Keep => OnStop::Detach,
+        };
+        let join = view.step(step)?.children.as_ref().map(|children| children.join);
+        let is_parted = matches!(join, Some(JoinStatus::Stopping | JoinStatus::Detaching));
+        if *open > 0 && !is_parted {
+            changes.push(Change::ChildrenLeft { step: step.clone(), stopped: true, on_stop });
+        }
+    }
+    Ok(changes)
+}

@@ -1,0 +1,311 @@
+//! Takes a person's answer to a hold.
+
+use super::release;
+use super::release::ReadyReason;
+use crate::error::{CommandRejection, DecideError};
+use crate::ids::StepId;
+use crate::rules::approvals::ask;
+use crate::rules::effects::{superseded, undo};
+use crate::rules::tasks::verify;
+use crate::rules::{Decision, DecisionContext, approvals, children, digest, effects, leases, stop};
+use crate::state::event::{Change, EffectsSuperseded};
+use crate::state::hold::{Answer, Hold, HoldReason};
+use crate::state::outcome::truncate;
+use crate::state::record::{
+    Key, NotAppliedReason, Payload, Phase, Record, SkipReason, StepGroup, StepStatus, StopMode,
+    TaskOutcome,
+};
+use crate::state::view::View;
+
+/// What a person says.
+pub(crate) struct HoldAnswer<'a> {
+    pub answer: Answer,
+    pub note: Option<&'a str>,
+    /// Of which effect.
+    pub effect: Option<&'a str>,
+    /// What the outside world answered.
+    pub receipt: Option<&'a Payload>,
+}
+
+pub(crate) fn decide(
+    view: &View,
+    step: Option<&StepId>,
+    said: &HoldAnswer<'_>,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    view.require([Key::Header, Key::Gate])?;
+    let header = view.header()?;
+    let answer = said.answer;
+    if let (Some(step), Answer::Happened | Answer::NotHappened) = (step, answer) {
+        return settle_effect(view, step, said, given); // the truth is taken in every phase
+    }
+    if matches!(header.phase, Phase::Ended { .. }) {
+        return Err(CommandRejection::TaskEnded(header.state).into());
+    }
+    let unwanted = match step {
+        Some(step) => is_abandoned(view, step)?,
+        None => false,
+    };
+    if unwanted {
+        return ending(view, answer);
+    }
+    let note = said.note.map(|note| truncate(note, stop::NOTE_BYTES_MAX));
+    let hold = open_hold(view, step, answer)?;
+    if !hold.reason.answers().contains(&answer) {
+        return Err(CommandRejection::answer_not_applicable(answer, hold.reason).into());
+    }
+    if answer == Answer::Stop && matches!(header.phase, Phase::Undoing { .. }) {
+        let why = "the task is being stopped already, and this undoes what has landed".to_owned();
+        return Err(CommandRejection::AnswerNotApplicable { answer, why }.into());
+    }
+    let mut changes =
+        vec![Change::HoldAnswered { step: step.cloned(), reason: hold.reason, answer, note }];
+    changes.extend(restart_undo_allowance(view, given)?);
+    match (step, answer) {
+        (_, Answer::Stop) => {
+            let reason = Some(format!("answer to {}", hold.reason));
+            changes.extend(stop::decide(view, reason, StopMode::Halt)?.changes);
+        }
+        (Some(step), Answer::Retry) => {
+            changes.extend(retry(view, step, given)?);
+            changes.extend(unpause(view, step)?);
+        }
+        (Some(step), Answer::Skip) => {
+            changes.extend(children::leave(view, step, children::LeaveReason::Skipped)?);
+            changes.push(skipped(step, hold.reason));
+            changes.extend(unpause(view, step)?);
+        }
+        (Some(step), Answer::Keep | Answer::SendAlso) => {
+            return resolve_changed_request(view, step, (&hold, answer), changes, given);
+        }
+        (step, Answer::Grant) => {
+            changes.push(leases::grant(view, step, &hold, given)?);
+            match step {
+                Some(step) => changes.extend(retry(view, step, given)?),
+                None => changes.push(released(hold)),
+            }
+        }
+        // No hold of a task takes them, and those of a step were settled above.
+        (None, Answer::Keep | Answer::SendAlso) | (_, Answer::Happened | Answer::NotHappened) => {}
+        (_, Answer::Approve | Answer::Modify | Answer::Reject | Answer::Respond) => {
+            let why = "it must say for what, and by whom".to_owned();
+            return Err(CommandRejection::AnswerNotApplicable { answer, why }.into());
+        }
+        (None, Answer::Retry) => changes.push(released(hold)),
+        (None, Answer::Skip) if header.effects_unresolved > 0 => {
+            let why = verify::unresolved_message(header.effects_unresolved);
+            return Err(CommandRejection::AnswerNotApplicable { answer, why }.into());
+        }
+        (None, Answer::Skip) => {
+            view.require([Key::Meta])?;
+            let holds = view.gate()?.holds; // a task that ends has no use for the others either
+            changes.extend(holds.into_iter().map(released));
+            changes.extend(verify::finish(view, TaskOutcome::Completed, given)?);
+        }
+    }
+    Ok(changes.into())
+}
+
+/// Goes on without a step; a timer ends at once.
+fn skipped(step: &StepId, held: HoldReason) -> Change {
+    let (step, reason) = (step.clone(), SkipReason::Answer);
+    match held {
+        HoldReason::Timer => Change::TimerFired { step },
+        _ => Change::StepSkipped { step, reason },
+    }
+}
+
+/// Takes what a person found out about an effect.
+fn settle_effect(
+    view: &View,
+    step: &StepId,
+    said: &HoldAnswer<'_>,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    view.require([Key::Definition(step.clone()), Key::Step(step.clone())])?;
+    view.require([Key::Effects(step.clone()), Key::Claim(step.clone())])?;
+    view.definition(step)?;
+    let refuse = |why: String| {
+        Err(DecideError::from(CommandRejection::AnswerNotApplicable { answer: said.answer, why }))
+    };
+    if view.claim(step)?.is_some() {
+        return refuse(format!("an attempt of step `{step}` runs and may still find out"));
+    }
+    let mut effects = view.effects(step)?;
+    effects.retain(|_, effect| effect.is_open());
+    let name = match (said.effect, effects.len()) {
+        (Some(name), _) => name.to_owned(),
+        (None, 1) => effects.keys().next().cloned().unwrap_or_default(),
+        (None, 0) => return refuse(format!("no effect of step `{step}` is uncertain")),
+        (None, _) => {
+            let names: Vec<String> = effects.keys().map(|name| format!("`{name}`")).collect();
+            return refuse(format!("name the effect: {} are uncertain", names.join(", ")));
+        }
+    };
+    let Some(effect) = effects.get(&name) else {
+        return refuse(format!("effect `{name}` of step `{step}` is not uncertain"));
+    };
+    if said.answer == Answer::NotHappened && given.now < effect.settled_by {
+        let until = effect.settled_by.rfc3339();
+        return refuse(format!("the request may still be under way; say so again after {until}"));
+    }
+    let receipt = said.receipt.filter(|_| said.answer == Answer::Happened);
+    let receipt = receipt.cloned().unwrap_or(Payload::Inline(serde_json::Value::Null));
+    let note = said.note.map(|note| truncate(note, stop::NOTE_BYTES_MAX));
+    let answered = Change::HoldAnswered {
+        step: Some(step.clone()),
+        reason: HoldReason::UncertainEffect,
+        answer: said.answer,
+        note,
+    };
+    let generation = effect.generation;
+    let happened = said.answer == Answer::Happened;
+    let truth = effect_finding(step, &name, generation, happened.then(|| digest(&receipt)));
+    let mut changes = vec![answered];
+    if view.definition(step)?.step_group() == StepGroup::Undo {
+        changes.extend(restart_undo_allowance(view, given)?);
+    }
+    changes.push(truth);
+    changes.extend(effects::released(view, step, &name, happened, given)?);
+    let key = Key::Receipt(step.clone(), name, generation);
+    let payloads = happened.then_some((key, Record::Payload(receipt))).into_iter().collect();
+    Ok(Decision { changes, payloads })
+}
+
+/// Makes the fact that a person has found out; with the digest of a receipt it has happened.
+fn effect_finding(
+    step: &StepId,
+    name: &str,
+    generation: u32,
+    receipt_sha256: Option<String>,
+) -> Change {
+    let (step, name) = (step.clone(), name.to_owned());
+    match receipt_sha256 {
+        Some(receipt_sha256) => {
+            let (output_round, intent) = (None, None);
+            Change::EffectConfirmed { step, name, generation, receipt_sha256, output_round, intent }
+        }
+        None => {
+            let how = NotAppliedReason::Answered;
+            Change::EffectNotApplied { step, name, generation, how }
+        }
+    }
+}
+
+/// What follows when a person has said what becomes of a changed request.
+fn resolve_changed_request(
+    view: &View,
+    step: &StepId,
+    (hold, answer): (&Hold, Answer),
+    mut changes: Vec<Change>,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    view.require([Key::Effects(step.clone())])?;
+    let Some(held) = &hold.effect else { return Ok(changes.into()) };
+    let own = view.effects(step)?.remove(&held.name);
+    let (definition, state) = (view.definition(step)?, view.step(step)?);
+    let (step, name) = (step.clone(), held.name.clone());
+    let keeps_own = hold.repeats.is_none() && answer == Answer::Keep;
+    if let Some(own) = own.as_ref().filter(|own| own.is_confirmed() && !keeps_own) {
+        // The ledger forgets the earlier generation, and the new one may never be sent.
+        let earlier = EffectsSuperseded { steps: vec![step.clone()], inherited_sha256: None };
+        changes.push(Change::EffectsSuperseded(earlier));
+        let (step, name, generation) = (step.clone(), name.clone(), own.generation + 1);
+        changes.extend((answer == Answer::SendAlso).then_some(Change::EffectReopened {
+            step,
+            name,
+            generation,
+        }));
+    }
+    let request_sha256 = held.request_sha256.clone().unwrap_or_default();
+    let mut decision = match &hold.repeats {
+        Some(earlier) => superseded::decide(view, &step, (held, earlier), answer)?,
+        None if keeps_own => Change::ReceiptReused { step, name, request_sha256 }.into(),
+        None => Decision::unchanged(),
+    };
+    changes.append(&mut decision.changes);
+    let sent_at = hold.repeats.as_ref().map(|it| it.at).or(own.map(|it| it.intended_at));
+    if let (Answer::SendAlso, Some(sent_at)) = (answer, sent_at)
+        && let Some(renewal) = approvals::renewal_to_resend(view, (definition, &state), sent_at)?
+    {
+        changes.extend(ask::renew(view, (definition, &state), renewal, given)?);
+    } else {
+        changes.push(release::ready(view, definition, &state, given.now, ReadyReason::Restarted)?);
+    }
+    Ok(Decision { changes, ..decision })
+}
+
+/// Finds the hold that an answer is for.
+fn open_hold(view: &View, step: Option<&StepId>, answer: Answer) -> Result<Hold, DecideError> {
+    let Some(step) = step else {
+        let holds = view.gate()?.holds;
+        let takes = |hold: &&Hold| hold.reason.answers().contains(&answer);
+        // Its own first: those that steps made can also be answered at the step.
+        let own = holds.iter().filter(|hold| hold.by.is_none()).find(takes);
+        let hold = own.or_else(|| holds.iter().find(takes)).or(holds.first());
+        return hold.cloned().ok_or_else(|| {
+            let why = "the task itself is not held; name the step that is, as TASK/STEP";
+            CommandRejection::AnswerNotApplicable { answer, why: why.to_owned() }.into()
+        });
+    };
+    view.require([Key::Definition(step.clone()), Key::Step(step.clone())])?;
+    view.definition(step)?;
+    match &view.step(step)?.status {
+        StepStatus::Held { hold } => Ok((**hold).clone()),
+        StepStatus::Pending
+        | StepStatus::Ready { .. }
+        | StepStatus::Retrying { .. }
+        | StepStatus::Succeeded { .. }
+        | StepStatus::Failed { .. }
+        | StepStatus::Skipped { .. } => {
+            let why = format!("step `{step}` is not held");
+            Err(CommandRejection::AnswerNotApplicable { answer, why }.into())
+        }
+    }
+}
+
+/// Runs a step again, from its templates on if it never got that far.
+fn retry(view: &View, step: &StepId, given: &DecisionContext) -> Result<Vec<Change>, DecideError> {
+    let (definition, state) = (view.definition(step)?, view.step(step)?);
+    if state.first_ready_at.is_none() || ask::is_unapproved(definition, &state) {
+        return Ok(vec![Change::StepReopened { step: step.clone() }]);
+    }
+    Ok(vec![release::ready(view, definition, &state, given.now, ReadyReason::Restarted)?])
+}
+
+/// A person who settles what stood in the way of undos begins their allowance anew.
+fn restart_undo_allowance(
+    view: &View,
+    given: &DecisionContext,
+) -> Result<Option<Change>, DecideError> {
+    let undoing = matches!(view.header()?.phase, Phase::Undoing { .. });
+    Ok(undoing.then(|| undo::start_allowance(given.now)))
+}
+
+/// True for a step that does not move any more, since its task is ending.
+fn is_abandoned(view: &View, step: &StepId) -> Result<bool, DecideError> {
+    view.require([Key::Definition(step.clone()), Key::Step(step.clone())])?;
+    Ok(!release::may_progress(&view.header()?.phase, view.definition(step)?))
+}
+
+/// In a task that is ending, no answer lets a step of its plan start; it can only be stopped.
+fn ending(view: &View, answer: Answer) -> Result<Decision, DecideError> {
+    match answer {
+        Answer::Stop => stop::decide(view, None, StopMode::Halt),
+        _ => {
+            let why = "the task is ending, and the step with it".to_owned();
+            Err(CommandRejection::AnswerNotApplicable { answer, why }.into())
+        }
+    }
+}
+
+/// A pause that a step's failure made ends with the answer to that step; one that something
+/// else made, such as the deadline or another step, does not.
+pub(crate) fn unpause(view: &View, step: &StepId) -> Result<Option<Change>, DecideError> {
+    let holds = view.gate()?.holds;
+    Ok(holds.into_iter().find(|hold| hold.by.as_ref() == Some(step)).map(released))
+}
+
+fn released(hold: Hold) -> Change {
+    Change::TaskReleased { reason: hold.reason, by: hold.by }
+}

@@ -1,0 +1,49 @@
+//! Predicts what an answer does to a held step.
+
+use crate::ids::StepId;
+use crate::plan::{OnFailure, Uses};
+use crate::rules::children::usual_failure_policy;
+use crate::state::hold::Answer;
+use crate::state::record::{Definition, Header, StepState};
+
+/// What follows from an answer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Forecast {
+    /// The step runs, or asks, again. Its dependents follow.
+    Runs,
+    /// The step settles and its dependents follow.
+    Continues,
+    /// Only dependents whose `if` names the step can run. The others are skipped.
+    Branches,
+    /// A new round starts at this step.
+    Redoes(StepId),
+    /// The step waits for an operator.
+    Blocks,
+    /// The task fails.
+    Fails,
+}
+
+/// Predicts the outcome of an answer, or returns `None` for one that stops the task.
+pub fn forecast(
+    (definition, state): (&Definition, &StepState),
+    header: &Header,
+    answer: Answer,
+) -> Option<Forecast> {
+    let default = usual_failure_policy(header);
+    let is_approval = matches!(definition.plan.uses, Uses::Approval(_));
+    let without_step = if is_approval { Forecast::Branches } else { Forecast::Continues };
+    Some(match answer {
+        Answer::Reject => match definition.plan.on_failure.as_ref().or(default.as_ref()) {
+            Some(OnFailure::Continue) => without_step,
+            Some(OnFailure::Fail) => Forecast::Fails,
+            Some(OnFailure::Redo { step, max }) if state.redo_count < *max => {
+                Forecast::Redoes(step.clone())
+            }
+            Some(OnFailure::Redo { .. } | OnFailure::Pause) | None => Forecast::Blocks,
+        },
+        Answer::Skip => without_step,
+        Answer::Approve | Answer::Modify if is_approval => Forecast::Continues,
+        _ if answer.runs_again()? => Forecast::Runs,
+        _ => Forecast::Continues,
+    })
+}

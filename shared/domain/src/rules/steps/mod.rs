@@ -1,0 +1,10 @@
+//! Adding and releasing steps, and resolving their holds.
+
+pub(crate) mod added_steps;
+pub(crate) mod answer;
+pub(crate) mod forecast;
+pub(crate) mod release;
+pub(crate) mod repeated_steps;
+pub(crate) mod signal;
+pub(crate) mod step_tree;
+pub(crate) mod timer;

@@ -1,0 +1,239 @@
+//! What a due timer does. A timer that is early, late or spent does nothing.
+
+use super::release;
+use super::release::ReadyReason;
+use crate::error::DecideError;
+use crate::ids::StepId;
+use crate::plan::DeadlineAction;
+use crate::rules::approvals::ask;
+use crate::rules::attempts::end_attempt;
+use crate::rules::children::tree;
+use crate::rules::{Decision, DecisionContext, leases, stop};
+use crate::state::event::Change;
+use crate::state::hold::{Hold, HoldReason};
+use crate::state::record::{Gate, Key, Phase, StepState, StepStatus, StopMode};
+use crate::state::view::View;
+use crate::time::Time;
+
+/// The timers that exist.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TimerKind {
+    /// A step is tried again.
+    Retry,
+    /// A timer step's time has come.
+    Hold,
+    /// Whoever is asked about a step is reminded.
+    Remind,
+    /// A step's total time is used up.
+    GiveUp,
+    /// A step has been ready for too long without being started.
+    Queue,
+    /// The task's deadline.
+    Deadline,
+    /// The end of the task's lease.
+    Lease,
+    /// An ended task is removed; not a command, the scheduler erases.
+    Remove,
+    /// A submission that wrote ahead may have been given up.
+    Creation,
+}
+
+impl TimerKind {
+    /// All kinds.
+    pub const ALL: [Self; 9] = [
+        Self::Retry,
+        Self::Hold,
+        Self::Remind,
+        Self::GiveUp,
+        Self::Queue,
+        Self::Deadline,
+        Self::Lease,
+        Self::Remove,
+        Self::Creation,
+    ];
+
+    /// Gives the word in index entries.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Retry => "retry",
+            Self::Hold => "hold",
+            Self::Remind => "remind",
+            Self::GiveUp => "give_up",
+            Self::Queue => "queue",
+            Self::Deadline => "deadline",
+            Self::Lease => "lease",
+            Self::Remove => "remove",
+            Self::Creation => "birth",
+        }
+    }
+}
+
+/// `why` says of a step's queue time why no worker has started it, as far as that is known.
+pub(crate) fn fire(
+    view: &View,
+    step: Option<&StepId>,
+    (kind, why): (TimerKind, Option<&str>),
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    // The cascade of an ancestor's pause may not have arrived yet. The timer stays due.
+    if kind != TimerKind::Lease
+        && let Some(change) = tree::follow_pause(view, given)?
+    {
+        return Ok(change.into());
+    }
+    match (step, kind) {
+        (Some(step), TimerKind::Queue) => queue_timed_out(view, step, why, given),
+        (Some(step), _) => fire_step(view, step, kind, given),
+        (None, _) => fire_task(view, kind, given),
+    }
+}
+
+fn fire_step(
+    view: &View,
+    step: &StepId,
+    kind: TimerKind,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    view.require([Key::Header, Key::Gate, Key::Definition(step.clone()), Key::Step(step.clone())])?;
+    let (definition, state, gate) = (view.definition(step)?, view.step(step)?, view.gate()?);
+    if !release::may_progress(&view.header()?.phase, definition) {
+        return Ok(Decision::unchanged());
+    }
+    if is_suspended(&state, &gate) && !matches!(kind, TimerKind::Retry | TimerKind::Remind) {
+        return Ok(Decision::unchanged());
+    }
+    match (kind, &state.status) {
+        (TimerKind::Retry, StepStatus::Retrying { at }) if *at <= given.now => {
+            Ok(release::ready(view, definition, &state, given.now, ReadyReason::NextAttempt)?
+                .into())
+        }
+        (TimerKind::Hold, StepStatus::Held { hold })
+            if hold.due.is_some_and(|due| due <= given.now) =>
+        {
+            let due = gate.hold_ends_at(hold, given.now);
+            match (postponed(step, due, &gate, given.now), hold.reason) {
+                (Some(later), _) => Ok(later.into()),
+                (None, HoldReason::Timer) => Ok(Change::TimerFired { step: step.clone() }.into()),
+                (None, _) => ask::expired(view, (definition, &state), hold, given),
+            }
+        }
+        (TimerKind::Remind, StepStatus::Held { hold })
+            if hold.remind_at.is_some_and(|at| at <= given.now) =>
+        {
+            Ok(ask::reminded(definition, hold, given).into())
+        }
+        (TimerKind::GiveUp, StepStatus::Ready { .. } | StepStatus::Retrying { .. })
+            if state.give_up_at.is_some_and(|at| at <= given.now) =>
+        {
+            view.require([Key::Claim(step.clone())])?;
+            if view.claim(step)?.is_some() {
+                return Ok(Decision::unchanged()); // the attempt ends by then, or its claim dies
+            }
+            let due = state.total_deadline(&gate, given.now);
+            if let Some(later) = postponed(step, due, &gate, given.now) {
+                return Ok(later.into());
+            }
+            let message = "its total time is used up";
+            end_attempt::fail_timed_out(view, definition, &state, message, given)
+        }
+        (
+            TimerKind::Retry
+            | TimerKind::Hold
+            | TimerKind::Remind
+            | TimerKind::GiveUp
+            | TimerKind::Queue
+            | TimerKind::Deadline
+            | TimerKind::Lease
+            | TimerKind::Remove
+            | TimerKind::Creation,
+            _,
+        ) => Ok(Decision::unchanged()),
+    }
+}
+
+/// True for a timer that waits for the end of a pause.
+fn is_suspended(state: &StepState, gate: &Gate) -> bool {
+    state.timer_suspended && gate.paused_at.is_some()
+}
+
+/// Says what becomes of a timer that came due too early, since it stood still in a pause. While
+/// the pause lasts nobody knows when it is due.
+fn postponed(step: &StepId, due: Option<Time>, gate: &Gate, now: Time) -> Option<Change> {
+    let (step, recheck_at) = (step.clone(), due.filter(|due| *due > now)?);
+    Some(match gate.paused_at {
+        Some(_) => Change::TimerSuspended { step },
+        None => Change::TimerPostponed { step, recheck_at },
+    })
+}
+
+/// Fails a step that no worker has started within its queue time. Another wait would be no
+/// better, so it is not tried again: that is for whoever sees to the workers. Time under a
+/// hold of the task does not count: the queue time begins anew when the last hold ends.
+fn queue_timed_out(
+    view: &View,
+    step: &StepId,
+    why: Option<&str>,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    view.require([Key::Header, Key::Gate, Key::Definition(step.clone()), Key::Step(step.clone())])?;
+    let (definition, state) = (view.definition(step)?, view.step(step)?);
+    let wanted = release::may_progress(&view.header()?.phase, definition);
+    let over = matches!(state.status, StepStatus::Ready { .. })
+        && state.start_by.is_some_and(|at| at <= given.now);
+    let Some(most) = definition.plan.timeout.queue.filter(|_| wanted && over) else {
+        return Ok(Decision::unchanged());
+    };
+    view.require([Key::Claim(step.clone())])?;
+    if view.claim(step)?.is_some() {
+        return Ok(Decision::unchanged());
+    }
+    let gate = view.gate()?;
+    if is_suspended(&state, &gate) {
+        return Ok(Decision::unchanged());
+    }
+    if gate.paused_at.is_some() {
+        return Ok(Change::TimerSuspended { step: step.clone() }.into());
+    }
+    let held_until = if gate.holds.is_empty() { gate.released_at } else { Some(given.now) };
+    let start_by = held_until.map(|until| until.after(most)).filter(|by| *by > given.now);
+    if let Some(start_by) = start_by {
+        return Ok(Change::StartPostponed { step: step.clone(), start_by }.into());
+    }
+    let why = why.map_or_else(String::new, |why| format!(": {why}"));
+    let message = format!("no worker started it within its queue time of {most}{why}");
+    end_attempt::fail_timed_out(view, definition, &state, &message, given)
+}
+
+fn fire_task(
+    view: &View,
+    kind: TimerKind,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    view.require([Key::Header, Key::Gate, Key::Meta])?;
+    if kind == TimerKind::Lease {
+        return leases::expire(view, given);
+    }
+    let header = view.header()?;
+    let due = header.deadline_at.is_some_and(|at| at <= given.now);
+    let paused = view.gate()?.paused_at.is_some();
+    if kind != TimerKind::Deadline || header.phase != Phase::Main || !due || paused {
+        return Ok(Decision::unchanged());
+    }
+    let then = view.meta()?.deadline.map_or(DeadlineAction::Pause, |deadline| deadline.then);
+    let mut changes = vec![Change::DeadlinePassed];
+    match then {
+        DeadlineAction::Pause => {
+            let message = "its deadline has passed and its plan pauses it".to_owned();
+            let hold = Hold::new(HoldReason::Paused, message, given.now);
+            changes.push(Change::TaskHeld { hold });
+        }
+        DeadlineAction::Fail => {
+            changes.push(Change::TaskFailing { reason: "its deadline has passed".to_owned() });
+        }
+        DeadlineAction::Stop => {
+            let reason = Some("its deadline has passed".to_owned());
+            changes.extend(stop::decide(view, reason, StopMode::Halt)?.changes);
+        }
+    }
+    Ok(changes.into())
+}

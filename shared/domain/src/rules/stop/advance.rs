@@ -1,0 +1,70 @@
+//! Goes on with ending a task: once no attempt runs, the epoch rises, what a stop undoes is
+//! undone, `finally` runs, and the end is written.
+
+use crate::error::DecideError;
+use crate::ids::StepId;
+use crate::queries::stop_plan::CLAIMS_COVERED_MAX;
+use crate::rules::effects::undo;
+use crate::rules::tasks::verify;
+use crate::rules::{Decision, DecisionContext};
+use crate::state::event::Change;
+use crate::state::record::{Key, Phase, TaskOutcome};
+use crate::state::view::View;
+
+pub(crate) fn decide(
+    view: &View,
+    claimed: &[StepId],
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    view.require([Key::Header, Key::Gate, Key::Meta])?;
+    let header = view.header()?;
+    if undo::awaited_children(view)?.is_some() {
+        return Ok(Decision::unchanged());
+    }
+    match header.phase {
+        Phase::Closing { ending } => close(view, claimed, ending, given),
+        Phase::Undoing { .. } if header.undo_open == 0 => {
+            advance_stage(view, TaskOutcome::Cancelled, given)
+        }
+        Phase::Finally { ending } if header.finally_open == 0 => advance_stage(view, ending, given),
+        Phase::Main | Phase::Undoing { .. } | Phase::Finally { .. } | Phase::Ended { .. } => {
+            Ok(Decision::unchanged())
+        }
+    }
+}
+
+/// Ends the epoch if no attempt of it runs any more, and no task below is open. More attempts than
+/// a commit can guard wait for the next look: those that have ended are not named again.
+fn close(
+    view: &View,
+    claimed: &[StepId],
+    ending: TaskOutcome,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    if claimed.len() > CLAIMS_COVERED_MAX || view.header()?.children_open > 0 {
+        return Ok(Decision::unchanged());
+    }
+    view.require(claimed.iter().map(|step| Key::Claim(step.clone())))?;
+    for step in claimed {
+        if view.claim(step)?.is_some() {
+            return Ok(Decision::unchanged());
+        }
+    }
+    let mut decision = advance_stage(view, ending, given)?;
+    decision.changes.insert(0, Change::EpochRaised { epoch: view.gate()?.epoch + 1 });
+    Ok(decision)
+}
+
+/// Takes the next step towards the end, once no attempt runs: what is left to undo, the
+/// `finally` steps, the end. An effect that turns out to be confirmed while `finally` steps ran
+/// is undone after them.
+fn advance_stage(
+    view: &View,
+    ending: TaskOutcome,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    if let Some(undo) = undo::next_undo(view, ending, given)? {
+        return Ok(undo);
+    }
+    Ok(verify::finish(view, ending, given)?.into())
+}

@@ -1,0 +1,78 @@
+//! Stops a task: nothing of its plan starts any more. Attempts that run are told to end, or may
+//! finish (`drain`); confirmed effects stay, or are undone (`undo`).
+//!
+//! A stop is write-once: asking again for the same or less changes nothing. Asking for more is
+//! heard while attempts still run; afterwards it is refused, since they have ended as they were
+//! told to.
+
+pub(crate) mod advance;
+pub(crate) mod pause;
+
+use super::Decision;
+use crate::error::{CommandRejection, DecideError};
+use crate::queries::stop_plan::{self, StopPlanBasis};
+use crate::state::event::Change;
+use crate::state::outcome::truncate;
+use crate::state::record::{Key, Phase, StopMode, TaskOutcome};
+use crate::state::view::View;
+
+/// Bytes of a reason or note in a person's words.
+pub const NOTE_BYTES_MAX: usize = 1024;
+
+pub(super) fn decide(
+    view: &View,
+    reason: Option<String>,
+    mode: StopMode,
+) -> Result<Decision, DecideError> {
+    view.require([Key::Header, Key::Gate])?;
+    let header = view.header()?;
+    let reason = reason.map(|reason| truncate(&reason, NOTE_BYTES_MAX));
+    let known = view.gate()?.stop.map(|stop| stop.mode);
+    let stronger = known.is_some_and(|known| mode > known);
+    match header.phase {
+        Phase::Main | Phase::Closing { ending: TaskOutcome::Failed } => {
+            Ok(Change::StopRequested { reason, mode, plan_sha256: None }.into())
+        }
+        Phase::Closing { ending: TaskOutcome::Cancelled } if stronger => {
+            Ok(Change::StopStrengthened { reason, mode, plan_sha256: None }.into())
+        }
+        Phase::Closing { ending: TaskOutcome::Cancelled | TaskOutcome::Completed } => {
+            Ok(Decision::unchanged())
+        }
+        // What runs now cleans up after the end that was decided: there is nothing to stop.
+        Phase::Finally { ending: ending @ (TaskOutcome::Completed | TaskOutcome::Failed) } => {
+            Err(CommandRejection::OutcomeDecided(ending).into())
+        }
+        Phase::Undoing { .. } | Phase::Finally { ending: TaskOutcome::Cancelled } => match stronger
+        {
+            true => Err(CommandRejection::OutcomeDecided(TaskOutcome::Cancelled).into()),
+            false => Ok(Decision::unchanged()),
+        },
+        Phase::Ended { ending: TaskOutcome::Cancelled, .. } if !stronger => {
+            Ok(Decision::unchanged())
+        }
+        Phase::Ended { .. } => Err(CommandRejection::TaskEnded(header.state).into()),
+    }
+}
+
+/// Stops a task, or strengthens its stop, only if what a stop plan was made on still stands. One
+/// that was stopped as hard already stays as it is, whoever asked and by which plan.
+pub(super) fn as_planned(
+    view: &View,
+    reason: Option<String>,
+    mode: StopMode,
+    basis: &StopPlanBasis,
+) -> Result<Decision, DecideError> {
+    let mut decision = decide(view, reason, mode)?;
+    if !decision.changes.is_empty() && !stop_plan::is_current(view, basis)? {
+        return Err(CommandRejection::StopPlanOutdated.into());
+    }
+    for change in &mut decision.changes {
+        if let Change::StopRequested { plan_sha256, .. }
+        | Change::StopStrengthened { plan_sha256, .. } = change
+        {
+            *plan_sha256 = Some(basis.digest.clone());
+        }
+    }
+    Ok(decision)
+}

@@ -1,0 +1,81 @@
+//! Pauses a task and resumes it. While it is paused nothing new starts and its clocks stand
+//! still: the deadline if it was given as a span, the total times of steps, waits for a span.
+//! Attempts that run go on. Twice is once, either way.
+
+use crate::error::{CommandRejection, DecideError};
+use crate::rules::{Decision, DecisionContext, stop};
+use crate::state::event::Change;
+use crate::state::evolve::header_follow_up;
+use crate::state::hold::{Answer, Hold, HoldReason};
+use crate::state::outcome::truncate;
+use crate::state::record::{Key, Phase};
+use crate::state::view::{FollowUp, View};
+
+/// Timers that one commit sets anew: each writes the state of its step and removes a record.
+const TIMERS_RESUMED_MAX: u32 = 100;
+
+pub(crate) fn pause(
+    view: &View,
+    reason: Option<&str>,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    require_live(view)?;
+    let own = |hold: &Hold| hold.reason == HoldReason::Paused && hold.by.is_none();
+    if view.gate()?.holds.iter().any(own) {
+        return Ok(Decision::unchanged());
+    }
+    let why = reason.map_or_else(String::new, |reason| format!(": {}", truncate_reason(reason)));
+    let message = format!("paused by {}{why}", given.actor);
+    Ok(Change::TaskHeld { hold: Hold::new(HoldReason::Paused, message, given.now) }.into())
+}
+
+/// Ends the pauses of the task, whoever or whatever made them. A step whose failure made one
+/// stays held: that is a question of its own.
+pub(crate) fn resume(view: &View, reason: Option<&str>) -> Result<Decision, DecideError> {
+    require_live(view)?;
+    let mut holds = view.gate()?.holds;
+    holds.retain(|hold| hold.reason == HoldReason::Paused);
+    if holds.is_empty() {
+        return Ok(Decision::unchanged());
+    }
+    let reason_held = HoldReason::Paused;
+    let note = reason.map(truncate_reason);
+    let answered =
+        Change::HoldAnswered { step: None, reason: reason_held, answer: Answer::Retry, note };
+    let released =
+        holds.into_iter().map(|hold| Change::TaskReleased { reason: hold.reason, by: hold.by });
+    Ok(std::iter::once(answered).chain(released).collect::<Vec<_>>().into())
+}
+
+/// Sets timers anew that came due in a pause, as many as one commit takes.
+pub(crate) fn resume_timers(view: &View) -> Result<Decision, DecideError> {
+    let header = view.header()?;
+    if header_follow_up(header) != Some(FollowUp::ResumeTimers) {
+        return Ok(Decision::unchanged());
+    }
+    let left = header.suspended_timers.saturating_sub(TIMERS_RESUMED_MAX);
+    let numbers = left + 1..=header.suspended_timers;
+    view.require(numbers.clone().map(Key::SuspendedTimer))?;
+    for number in numbers {
+        // A step that is claimed by now waits in no queue any more.
+        view.require(view.names(&Key::SuspendedTimer(number))?.iter().cloned().map(Key::Claim))?;
+    }
+    Ok(Change::TimersResumed { left }.into())
+}
+
+fn truncate_reason(text: &str) -> String {
+    truncate(text, stop::NOTE_BYTES_MAX)
+}
+
+/// Refuses what is ending: it cannot be kept from its end.
+pub(crate) fn require_live(view: &View) -> Result<(), DecideError> {
+    view.require([Key::Header, Key::Gate])?;
+    let header = view.header()?;
+    match header.phase {
+        Phase::Main => Ok(()),
+        Phase::Closing { .. } | Phase::Undoing { .. } | Phase::Finally { .. } => {
+            Err(CommandRejection::TaskEnding(header.state).into())
+        }
+        Phase::Ended { .. } => Err(CommandRejection::TaskEnded(header.state).into()),
+    }
+}

@@ -1,0 +1,43 @@
+//! Gives a task to another owner. Twice is once.
+
+use crate::error::{CommandRejection, DecideError};
+use crate::ids::Principal;
+use crate::rules::{Decision, stop};
+use crate::state::event::{Change, HandOver};
+use crate::state::outcome::truncate;
+use crate::state::record::{Key, Phase};
+use crate::state::view::View;
+
+/// `from` is who owned the task when the asker was found to have the right: if somebody else
+/// owns it by now, that right is gone.
+pub(crate) fn decide(
+    view: &View,
+    from: &Principal,
+    to: &Principal,
+    reason: &Option<String>,
+) -> Result<Decision, DecideError> {
+    view.require([Key::Header, Key::Owner])?;
+    let header = view.header()?;
+    let owner = view.owner()?.owner;
+    if owner == *to {
+        return Ok(Decision::unchanged());
+    }
+    match header.phase {
+        Phase::Main | Phase::Closing { .. } | Phase::Undoing { .. } | Phase::Finally { .. } => {}
+        // Nothing waits for its owner any more, and what has ended stays as it is.
+        Phase::Ended { .. } => return Err(CommandRejection::TaskEnded(header.state).into()),
+    }
+    if owner != *from {
+        return Err(CommandRejection::OwnerChanged(owner).into());
+    }
+    let reason = reason.as_deref().map(|reason| truncate(reason, stop::NOTE_BYTES_MAX));
+    let remembers_owner = owner != view.meta()?.owner;
+    Ok(Change::HandedOver(HandOver {
+        from: owner,
+        remembers_owner,
+        with_ancestor: false,
+        to: to.clone(),
+        reason,
+    })
+    .into())
+}

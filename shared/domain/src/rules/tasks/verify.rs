@@ -1,0 +1,66 @@
+//! Completes a task whose steps are all settled, if all its checks hold.
+
+use serde_json::Value;
+
+use super::results;
+use crate::error::DecideError;
+use crate::rules::{Decision, DecisionContext};
+use crate::state::event::Change;
+use crate::state::hold::{Hold, HoldReason};
+use crate::state::record::{Key, Payload, Phase, TaskOutcome};
+use crate::state::view::View;
+
+pub(crate) fn decide(
+    view: &View,
+    fault: &Option<String>,
+    output: &Option<Result<Payload, String>>,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    view.require([Key::Header, Key::Meta])?;
+    let header = view.header()?;
+    if header.phase != Phase::Main || !header.is_done() {
+        return Ok(Decision::unchanged());
+    }
+    let unresolved = Some(header.effects_unresolved)
+        .filter(|unresolved| *unresolved > 0)
+        .map(unresolved_message);
+    let mut errors: Vec<String> = unresolved.or_else(|| fault.clone()).into_iter().collect();
+    let mut decision = Decision::default();
+    // The result is set even if the task is held: `skip` completes it without evaluating again.
+    match output {
+        Some(Ok(value)) => results::set(view, None, value, &mut decision)?,
+        Some(Err(error)) => {
+            results::set(view, None, &Payload::Inline(Value::Null), &mut decision)?;
+            errors.push(format!("{error}; `skip` completes the task with a null result"));
+        }
+        None => {}
+    }
+    if errors.is_empty() {
+        decision.changes.extend(finish(view, TaskOutcome::Completed, given)?);
+    } else {
+        let hold = Hold::new(HoldReason::Verification, errors.join("; "), given.now);
+        decision.changes.push(Change::TaskHeld { hold });
+    }
+    Ok(decision)
+}
+
+/// Says that effects keep a task from completing, and what ends that.
+pub(crate) fn unresolved_message(count: u32) -> String {
+    format!(
+        "of {count} effect(s) nobody knows whether they have happened: `standfast effects` names \
+         them; answer each with TASK/STEP happened or not_happened"
+    )
+}
+
+/// Begins the `finally` steps, or ends the task if it has none left.
+pub(crate) fn finish(
+    view: &View,
+    ending: TaskOutcome,
+    given: &DecisionContext,
+) -> Result<Vec<Change>, DecideError> {
+    if view.header()?.finally_open > 0 || view.header()?.cleans_again {
+        return Ok(vec![Change::FinallyStarted { ending }]);
+    }
+    let remove_at = given.now.after(view.meta()?.retention);
+    Ok(vec![Change::TaskEnded { ending, remove_at }])
+}

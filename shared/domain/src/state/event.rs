@@ -1,0 +1,78 @@
+//! What has happened: the facts a task's log is made of, and three that are not logged.
+
+mod change;
+mod codec;
+mod parts;
+mod tree;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::Principal;
+use crate::time::Time;
+
+pub use change::Change;
+pub use parts::AmendedInput;
+pub use parts::Amendment;
+pub use parts::ClaimRenewal;
+pub use parts::CorrectedValue;
+pub use parts::EndedChildren;
+pub use parts::Forking;
+pub use parts::HandOver;
+pub use parts::Inheriting;
+pub use parts::IntentRecord;
+pub use parts::LateResult;
+pub use parts::LeaseChange;
+pub use parts::ReceivedSignal;
+pub use parts::Rewinding;
+pub use parts::SetResult;
+pub use parts::SettledState;
+pub use parts::StepsRewound;
+pub use parts::{EffectsSuperseded, RepeatDecided, StepsRevised, TakenSignal};
+pub use tree::TreeChange;
+
+pub use crate::state::outcome::ArtifactSummary;
+pub use codec::{StoredEvent, decode_event, encode_event, verify_event};
+
+/// A pattern for the events that record what became of an effect.
+macro_rules! effect_outcome {
+    () => {
+        Change::EffectUncertain { .. }
+            | Change::EffectConfirmed { .. }
+            | Change::EffectNotApplied { .. }
+            | Change::ReceiptReused { .. }
+            | Change::EffectReopened { .. }
+            | Change::RepeatDecided { .. }
+    };
+}
+pub(crate) use effect_outcome;
+
+impl Change {
+    /// True if the change goes into the log and so moves the header.
+    pub fn is_logged(&self) -> bool {
+        !matches!(
+            self,
+            Self::StepClaimed { .. } | Self::StartDeferred(_) | Self::ClaimRenewed { .. }
+        )
+    }
+
+    /// Gives the event's type, as the log and the API name it.
+    pub fn type_name(&self) -> String {
+        let value = serde_json::to_value(self).expect("events are plain data");
+        value["type"].as_str().unwrap_or_default().to_owned()
+    }
+}
+
+/// One entry of a task's log.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Event {
+    /// Its number; the first is 0. It is not stored with it: its place in the log is its number.
+    #[serde(skip)]
+    pub sequence: u64,
+    /// When, by the store's clock; never before the event before it.
+    pub at: Time,
+    /// Who caused it.
+    pub actor: Principal,
+    /// What happened.
+    #[serde(flatten)]
+    pub change: Change,
+}

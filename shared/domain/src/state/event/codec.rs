@@ -1,0 +1,161 @@
+//! Events as bytes: commit id, hash, the format's number, a space, and JSON.
+
+use std::io::Write;
+
+use sha2::{Digest, Sha256};
+
+use super::{Change, Event};
+use crate::canonical::base64url;
+use crate::commit::CommitId;
+use crate::plan::OnStop;
+use crate::state::hold::{Answer, Hold, HoldReason};
+use crate::state::outcome::FailureClass;
+use crate::state::record::{
+    CHILDREN_FORMAT, DecodeError, FIRST_FORMAT, FIRST_HASH, FORK_FORMAT, FORMAT, GUARDS_FORMAT,
+    LEASE_FORMAT, PEOPLE_FORMAT, RESULTS_FORMAT, SUSPENDED_TIMERS_FORMAT, SkipReason,
+};
+
+impl Change {
+    /// The lowest format that knows it.
+    fn format(&self) -> u32 {
+        match self {
+            Self::StepsRevised(_) | Self::EffectsSuperseded(_) | Self::RepeatDecided(_) => {
+                GUARDS_FORMAT
+            }
+            Self::TaskRewound(part) if !part.added.is_empty() => GUARDS_FORMAT,
+            Self::StepsRewound(part) if !part.added.is_empty() => GUARDS_FORMAT,
+            Self::HandedOver(hand_over) if hand_over.remembers_owner => GUARDS_FORMAT,
+            Self::PeopleAsked { ask, .. } if ask.needs_guards_format() => GUARDS_FORMAT,
+            Self::StepHeld { hold, .. } if hold.unapproved || hold.repeats.is_some() => {
+                GUARDS_FORMAT
+            }
+            Self::ResultSet(_)
+            | Self::ResultRequested(_)
+            | Self::ChildBlocked(_)
+            | Self::AttemptFailed { error: Some(_), .. } => RESULTS_FORMAT,
+            Self::StepInherited(_) | Self::TaskForked(_) | Self::StepsRewound(_) => FORK_FORMAT,
+            Self::TaskRewound(rewinding) if !rewinding.adopted.is_empty() || rewinding.left > 0 => {
+                FORK_FORMAT
+            }
+            Self::TreeChanged(_) => GUARDS_FORMAT,
+            Self::HandedOver(change) if change.with_ancestor => GUARDS_FORMAT,
+            Self::LeaseChanged(change) if change.spent_usd_micros > 0 => GUARDS_FORMAT,
+            Self::LeaseChanged(_)
+            | Self::TaskRewound(_)
+            | Self::UndoAdded { by_rewind: true, .. } => LEASE_FORMAT,
+            Self::TimerSuspended { .. } | Self::TimersResumed { .. } => SUSPENDED_TIMERS_FORMAT,
+            Self::PeopleAsked { .. }
+            | Self::InputModified { .. }
+            | Self::Escalated { .. }
+            | Self::TaskAmended(_)
+            | Self::StepAnswered { .. }
+            | Self::SignalReceived(_)
+            | Self::SignalTaken { .. }
+            | Self::StepSkipped { reason: SkipReason::Expired, .. }
+            | Self::StepFailed { class: FailureClass::Rejected, .. }
+            | Self::ChildrenDetached { .. }
+            | Self::Detached { .. }
+            | Self::ChildrenStarted { detached: true, .. }
+            | Self::ChildrenLeft { on_stop: OnStop::Wait | OnStop::Detach, .. } => PEOPLE_FORMAT,
+            Self::ChildrenPlanned { .. }
+            | Self::ChildrenRestarted { .. }
+            | Self::ChildrenStarted { .. }
+            | Self::ChildrenCut { .. }
+            | Self::ChildrenEnded { .. }
+            | Self::ChildrenLeft { .. }
+            | Self::ChildrenJoined { .. } => CHILDREN_FORMAT,
+            Self::HoldAnswered { answer: Answer::Respond, .. } => PEOPLE_FORMAT,
+            Self::StepHeld { hold: Hold { reason, .. }, .. }
+            | Self::TaskHeld { hold: Hold { reason, .. } }
+            | Self::HoldAnswered { reason, .. } => match reason {
+                HoldReason::Lease | HoldReason::Limit | HoldReason::LeaseExpired => LEASE_FORMAT,
+                HoldReason::Approval
+                | HoldReason::Input
+                | HoldReason::Signal
+                | HoldReason::Taken => PEOPLE_FORMAT,
+                HoldReason::Task => CHILDREN_FORMAT,
+                _ => FIRST_FORMAT,
+            },
+            _ => FIRST_FORMAT,
+        }
+    }
+}
+
+/// An event as it is stored: commit id, hash, format and JSON.
+#[derive(Clone, Debug, PartialEq)]
+pub struct StoredEvent {
+    /// The commit that wrote it.
+    pub commit: CommitId,
+    /// SHA-256 over the hash before it, its commit's id and its own JSON, in base64url.
+    pub hash: String,
+    /// The event.
+    pub event: Event,
+}
+
+/// Room that most encoded events fit into.
+const ENCODED_BYTES: usize = 448;
+/// Characters of a hash in base64url: a third less than in hex, in every event and header.
+const HASH_CHARS: usize = FIRST_HASH.len();
+
+/// Chains one event's commit id and JSON to the hash before it, and so the event to its place.
+fn chain_hash(before: &str, commit: CommitId, json: &[u8]) -> String {
+    let mut hash = Sha256::new();
+    hash.update(before.as_bytes());
+    hash.update(commit.text());
+    hash.update(json);
+    base64url(&hash.finalize())
+}
+
+/// Encodes an event behind the one with hash `before`; gives the bytes and its own hash.
+pub fn encode_event(event: &Event, commit: CommitId, before: &str) -> (Vec<u8>, String) {
+    let mut bytes = Vec::with_capacity(ENCODED_BYTES);
+    bytes.extend_from_slice(&commit.text());
+    bytes.extend_from_slice(FIRST_HASH.as_bytes()); // its place
+    write!(bytes, "{} ", event.change.format()).expect("memory takes all");
+    let json = bytes.len();
+    serde_json::to_writer(&mut bytes, event).expect("events are plain data");
+    let hash = chain_hash(before, commit, &bytes[json..]);
+    bytes[CommitId::CHARS..][..HASH_CHARS].copy_from_slice(hash.as_bytes());
+    (bytes, hash)
+}
+
+/// Decodes the stored event with this number, without checking its hash.
+pub fn decode_event(number: u64, bytes: &[u8]) -> Result<StoredEvent, DecodeError> {
+    let (commit, hash, json) = split_event(number, bytes)?;
+    let event: Event = serde_json::from_slice(json).map_err(|error| malformed(number, &error))?;
+    let event = Event { sequence: number, ..event };
+    Ok(StoredEvent { commit, hash: hash.to_owned(), event })
+}
+
+/// Checks that the stored event with this number follows the one with hash `before`; gives its
+/// hash.
+pub fn verify_event(number: u64, bytes: &[u8], before: &str) -> Result<String, DecodeError> {
+    let (commit, hash, json) = split_event(number, bytes)?;
+    if chain_hash(before, commit, json) != hash {
+        return Err(malformed(number, &"its content does not match its hash"));
+    }
+    Ok(hash.to_owned())
+}
+
+fn malformed(number: u64, reason: &dyn std::fmt::Display) -> DecodeError {
+    DecodeError::Malformed { field: format!("event {number}"), reason: reason.to_string() }
+}
+
+fn split_event(number: u64, bytes: &[u8]) -> Result<(CommitId, &str, &[u8]), DecodeError> {
+    let fault = || malformed(number, &"it does not start with a commit id, a hash and a format");
+    let (commit, rest) = CommitId::parse_prefix(bytes).ok_or_else(fault)?;
+    let (hash, rest) = rest.split_at_checked(HASH_CHARS).ok_or_else(fault)?;
+    let hash = std::str::from_utf8(hash).map_err(|_| fault())?;
+    let space = rest.iter().position(|byte| *byte == b' ').ok_or_else(fault)?;
+    let found: u32 = std::str::from_utf8(&rest[..space])
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .ok_or_else(fault)?;
+    if found > FORMAT {
+        return Err(DecodeError::Newer { field: format!("event {number}"), found });
+    }
+    Ok((commit, hash, &rest[space + 1..]))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,69 @@
+//! What people were asked about a step, and what they have said.
+
+use super::{owner, settle};
+use crate::error::DecideError;
+use crate::state::event::{Change, Event};
+use crate::state::hold::{Answer, HoldReason};
+use crate::state::record::{StepStatus, Vote};
+use crate::state::view::View;
+
+pub(super) fn people_asked(view: &mut View, event: &Event) -> Result<(), DecideError> {
+    let Change::PeopleAsked { step, with_sha256, ask, .. } = &event.change else { return Ok(()) };
+    view.edit_step(step, |state| {
+        state.resolved |= with_sha256.is_some();
+        state.ask = Some(ask.clone());
+    })
+}
+
+/// Counts an approval; of other answers, what follows has its own events.
+pub(super) fn hold_answered(view: &mut View, event: &Event) -> Result<(), DecideError> {
+    let Change::HoldAnswered {
+        step: Some(step),
+        reason: HoldReason::Approval,
+        answer: Answer::Approve,
+        ..
+    } = &event.change
+    else {
+        return Ok(());
+    };
+    let vote = Vote { by: event.actor.clone(), at: event.at };
+    view.edit_step(step, |state| {
+        if let Some(ask) = &mut state.ask {
+            ask.votes.push(vote);
+        }
+    })
+}
+
+/// Puts another input in place. Who does so approves it; approvals of the former one are void.
+pub(super) fn input_modified(view: &mut View, event: &Event) -> Result<(), DecideError> {
+    let Change::InputModified { step, number, digest, .. } = &event.change else { return Ok(()) };
+    let vote = Vote { by: event.actor.clone(), at: event.at };
+    view.edit_step(step, |state| {
+        if let Some(ask) = &mut state.ask {
+            ask.digest.clone_from(digest);
+            ask.modified_inputs = *number;
+            ask.modified_by = Some(vote.by.clone());
+            ask.votes = vec![vote];
+        }
+    })
+}
+
+/// Asks somebody else, whom the step's next hold names. Approvals of a former quorum are void.
+pub(super) fn escalated(view: &mut View, event: &Event) -> Result<(), DecideError> {
+    let Change::Escalated { step, to, quorum, .. } = &event.change else { return Ok(()) };
+    owner::asked(view, to)?;
+    view.edit_step(step, |state| {
+        if let Some(ask) = state.ask.as_mut().filter(|ask| ask.quorum != *quorum) {
+            ask.quorum = *quorum;
+            ask.votes.clear();
+        }
+    })
+}
+
+pub(super) fn step_answered(view: &mut View, event: &Event) -> Result<(), DecideError> {
+    let Change::StepAnswered { step, checkpoint, .. } = &event.change else { return Ok(()) };
+    if let Some(name) = checkpoint {
+        view.edit_header(|header| header.checkpoint = Some(name.clone()))?;
+    }
+    settle(view, step, StepStatus::Succeeded { at: event.at })
+}

@@ -1,0 +1,321 @@
+//! Changes of a step's effects, and of the counts that follow from them.
+
+use super::superseded;
+use crate::error::DecideError;
+use crate::ids::StepId;
+use crate::state::event::{Change, Event, IntentRecord, RepeatDecided};
+use crate::state::record::{
+    Confirmation, Effect, EffectCounts, EffectStatus, Effects, Key, MAIN_EFFECT, NotAppliedReason,
+    Record, UndoOf,
+};
+use crate::state::view::View;
+use crate::time::Time;
+
+/// An attempt is about to change something outside.
+pub(super) fn effect_intended(view: &mut View, event: &Event) -> Result<(), DecideError> {
+    let Change::EffectIntended { step, name, generation, intent, window, request_timeout } =
+        &event.change
+    else {
+        return Ok(());
+    };
+    let send_before = event.at.after(*window);
+    let times = [send_before, send_before.after(*request_timeout)];
+    let intended_after_stop = view.gate()?.stop.is_some();
+    let effect = intended(event.at, *generation, intent, times);
+    let repeated = view.effects(step)?.get(name).is_some_and(Effect::is_open);
+    put(view, step, name, Effect { repeated, intended_after_stop, ..effect })
+}
+
+/// Applies an event that records what became of an effect.
+pub(super) fn outcome(view: &mut View, event: &Event) -> Result<(), DecideError> {
+    match &event.change {
+        Change::RepeatDecided(decided) => superseded::decided(view, event.at, decided),
+        Change::EffectUncertain { .. } => effect_uncertain(view, event),
+        Change::EffectConfirmed { .. } => effect_confirmed(view, event),
+        Change::EffectNotApplied { .. } => effect_not_applied(view, event),
+        Change::ReceiptReused { .. } => receipt_reused(view, event),
+        Change::EffectReopened { .. } => effect_reopened(view, event),
+        _ => Ok(()),
+    }
+}
+
+/// The attempt whose claim was the intent has ended without a word about the effect.
+pub(super) fn effect_uncertain(view: &mut View, event: &Event) -> Result<(), DecideError> {
+    let Change::EffectUncertain { step, generation, intent } = &event.change else {
+        return Ok(());
+    };
+    let at = event.at;
+    let effect = intended(at, *generation, intent, [at, at]);
+    let status = EffectStatus::Uncertain { since: at };
+    put(view, step, MAIN_EFFECT, Effect { status, ..effect })
+}
+
+/// It is known that an effect has happened.
+pub(super) fn effect_confirmed(view: &mut View, event: &Event) -> Result<(), DecideError> {
+    let Change::EffectConfirmed { step, name, generation, receipt_sha256, output_round, intent } =
+        &event.change
+    else {
+        return Ok(());
+    };
+    let at = event.at;
+    if let Some(intent) = intent {
+        let effect = intended(at, *generation, intent, [at, at]);
+        put(view, step, name, effect)?;
+    }
+    let (generation, output_round) = (*generation, *output_round);
+    let new = Confirmation {
+        step: step.clone(),
+        name: name.clone(),
+        generation,
+        at,
+        output_round,
+        previous: 0,
+        revised: view.definition(step)?.revised,
+    };
+    let confirmation = confirmed(view, new)?;
+    edit(view, (step, name), |effect| {
+        let receipt_sha256 = receipt_sha256.clone();
+        effect.status = EffectStatus::Confirmed { at, receipt_sha256, output_round, confirmation };
+        if effect.origin.is_some() {
+            effect.inherited = effect.generation;
+        }
+    })
+}
+
+/// It is known that an effect has not happened.
+pub(super) fn effect_not_applied(view: &mut View, event: &Event) -> Result<(), DecideError> {
+    let Change::EffectNotApplied { step, name, how, generation } = &event.change else {
+        return Ok(());
+    };
+    superseded::remove(view, (step, name), *generation)?;
+    let (at, how) = (event.at, *how);
+    edit(view, (step, name), |effect| effect.status = EffectStatus::NotApplied { at, how })
+}
+
+/// The receipt of what was sent counts for another request too.
+pub(super) fn receipt_reused(view: &mut View, event: &Event) -> Result<(), DecideError> {
+    let Change::ReceiptReused { step, name, request_sha256 } = &event.change else { return Ok(()) };
+    superseded::reused(view, step, name)?;
+    edit(view, (step, name), |effect| effect.request_sha256.clone_from(request_sha256))
+}
+
+/// What has happened may be sent once more, under another key.
+pub(super) fn effect_reopened(view: &mut View, event: &Event) -> Result<(), DecideError> {
+    let Change::EffectReopened { step, name, generation } = &event.change else { return Ok(()) };
+    let (at, generation) = (event.at, *generation);
+    superseded::sent_also(view, (step, name), (step, name, generation - 1))?;
+    edit(view, (step, name), |effect| {
+        effect.generation = generation;
+        effect.origin = None;
+        effect.status = EffectStatus::NotApplied { at, how: NotAppliedReason::NotSent };
+    })
+}
+
+/// What had happened is undone, so that its step sends it anew, under another key.
+pub(super) fn effect_undone(view: &mut View, of: &UndoOf, at: Time) -> Result<(), DecideError> {
+    superseded::remove(view, (&of.step, &of.name), of.generation)?;
+    edit(view, (&of.step, &of.name), |effect| {
+        if effect.is_confirmed() && effect.generation == of.generation {
+            effect.generation += 1;
+            effect.origin = None;
+            effect.status = EffectStatus::NotApplied { at, how: NotAppliedReason::Undone };
+        }
+    })
+}
+
+/// Starts a new generation of a step's confirmed effects, because its ID now calls another
+/// handler, which must not get their receipts. They remain listed as superseded.
+pub(super) fn retire(view: &mut View, step: &StepId, at: Time) -> Result<(), DecideError> {
+    update(view, step, |effects| {
+        for effect in effects.values_mut().filter(|effect| effect.is_confirmed()) {
+            effect.generation += 1;
+            effect.origin = None;
+            effect.status = EffectStatus::NotApplied { at, how: NotAppliedReason::NotSent };
+        }
+    })
+}
+
+/// Confirms an effect with the receipt of a superseded one. It is counted and undone only there.
+pub(super) fn adopt(
+    view: &mut View,
+    at: Time,
+    event: &RepeatDecided,
+    receipt_sha256: &str,
+) -> Result<(), DecideError> {
+    let RepeatDecided { step, name, generation, earlier, .. } = event;
+    let intent = IntentRecord {
+        class: earlier.class,
+        request_sha256: event.request_sha256.clone(),
+        stored: false,
+        attempt: 0,
+        worker: earlier.worker.clone(),
+        principal: None,
+        target: None,
+        says: Some(format!("reuses the receipt of {}", earlier.key)),
+    };
+    let (receipt_sha256, origin) = (receipt_sha256.to_owned(), Some(view.task().clone()));
+    let status =
+        EffectStatus::Confirmed { at, receipt_sha256, output_round: None, confirmation: None };
+    update(view, step, |effects| {
+        let inherited = effects.get(name).map_or(0, |was| was.inherited) + 1;
+        let effect = intended(earlier.at, *generation, &intent, [earlier.at; 2]);
+        effects.insert(name.clone(), Effect { status, origin, inherited, ..effect });
+    })
+}
+
+/// Puts what can be undone on top of the others, so that a stop finds the last one first and
+/// never looks for it. Gives its number. What another task has sent is undone there.
+fn confirmed(view: &mut View, confirmation: Confirmation) -> Result<Option<u32>, DecideError> {
+    let step = &confirmation.step;
+    let is_own = view.effects(step)?.get(&confirmation.name).is_none_or(|it| it.origin.is_none());
+    if !is_own || view.definition(step)?.plan.undo.is_none() {
+        return Ok(None);
+    }
+    let header = view.header()?;
+    let (number, below) = (header.confirmations + 1, header.undo_top);
+    view.create(
+        Key::Confirmation(number),
+        Record::Confirmation(Confirmation { previous: below, ..confirmation }),
+    );
+    view.edit_header(|header| {
+        header.confirmations = number;
+        header.undo_top = number;
+    })?;
+    Ok(Some(number))
+}
+
+/// Makes an effect of an intent; `times` are when it may last be sent and when its request is
+/// settled.
+fn intended(at: Time, generation: u32, intent: &IntentRecord, times: [Time; 2]) -> Effect {
+    let [send_before, settled_by] = times;
+    Effect {
+        class: intent.class,
+        generation,
+        status: EffectStatus::InFlight,
+        request_sha256: intent.request_sha256.clone(),
+        request_attempt: intent.stored.then_some(intent.attempt),
+        attempt: intent.attempt,
+        worker: intent.worker.clone(),
+        principal: intent.principal.clone(),
+        intended_at: at,
+        send_before,
+        settled_by,
+        repeated: false,
+        target: intent.target.clone(),
+        says: intent.says.clone(),
+        after_stop: false,
+        intended_after_stop: false,
+        uncertain_at_stop: None,
+        origin: None,
+        inherited: 0,
+    }
+}
+
+/// Writes an effect, new or once more. What another task may have sent keeps the key that it has
+/// there.
+fn put(view: &mut View, step: &StepId, name: &str, effect: Effect) -> Result<(), DecideError> {
+    update(view, step, |effects| {
+        let same = effects.get(name).filter(|was| was.generation == effect.generation);
+        let origin = same.and_then(|was| was.origin.clone());
+        let inherited = effects.get(name).map_or(0, |was| was.inherited);
+        effects.insert(name.to_owned(), Effect { origin, inherited, ..effect });
+    })
+}
+
+/// Writes what another task has sent, or may have.
+pub(super) fn inherit(
+    view: &mut View,
+    step: &StepId,
+    inherited: &Effects,
+) -> Result<(), DecideError> {
+    update(view, step, |effects| effects.extend(inherited.clone()))
+}
+
+/// Changes an effect in place; one that is not there stays so.
+fn edit(
+    view: &mut View,
+    (step, name): (&StepId, &str),
+    edit: impl FnOnce(&mut Effect),
+) -> Result<(), DecideError> {
+    update(view, step, |effects| {
+        if let Some(effect) = effects.get_mut(name) {
+            edit(effect);
+        }
+    })
+}
+
+/// An attempt has ended: what it had in flight is uncertain.
+pub(super) fn mark_uncertain(
+    view: &mut View,
+    step: &StepId,
+    attempt: u32,
+    since: Time,
+) -> Result<(), DecideError> {
+    if view.step(step)?.effects == 0 {
+        return Ok(());
+    }
+    update(view, step, |effects| {
+        let in_flight = |effect: &&mut Effect| {
+            effect.attempt == attempt && effect.status == EffectStatus::InFlight
+        };
+        for effect in effects.values_mut().filter(in_flight) {
+            effect.status = EffectStatus::Uncertain { since };
+        }
+    })
+}
+
+/// Carries out a change and moves the counts of step and header by what it has changed.
+fn update(
+    view: &mut View,
+    step: &StepId,
+    change: impl FnOnce(&mut Effects),
+) -> Result<(), DecideError> {
+    let before = view.effects(step)?;
+    let mut effects = before.clone();
+    change(&mut effects);
+    if effects == before {
+        return Ok(());
+    }
+    if view.gate()?.stop.is_some() {
+        mark_after_stop(&before, &mut effects);
+    }
+    let (was, now) = (EffectCounts::of(&before), EffectCounts::of(&effects));
+    view.put(Key::Effects(step.clone()), Some(Record::Effects(effects)))?;
+    if was == now {
+        return Ok(());
+    }
+    view.edit_step(step, |state| {
+        state.effects = now.all;
+        state.effects_unresolved = now.unresolved;
+    })?;
+    view.edit_header(|header| {
+        header.effects = (header.effects + now.all).saturating_sub(was.all);
+        header.effects_unresolved =
+            (header.effects_unresolved + now.unresolved).saturating_sub(was.unresolved);
+        header.effects_confirmed =
+            (header.effects_confirmed + now.confirmed).saturating_sub(was.confirmed);
+    })
+}
+
+/// Marks what came to stand where it stands after the task was stopped.
+fn mark_after_stop(before: &Effects, effects: &mut Effects) {
+    for (name, effect) in effects {
+        let was = before.get(name);
+        let same = was.filter(|was| was.generation == effect.generation);
+        effect.uncertain_at_stop = match same.map(|was| (&was.status, was.after_stop)) {
+            Some((EffectStatus::Uncertain { since }, false)) if was != Some(&*effect) => {
+                Some(*since)
+            }
+            _ => same.and_then(|was| was.uncertain_at_stop),
+        };
+        effect.after_stop |= was.is_none_or(|was| was.status != effect.status);
+        // An intent that is renewed was there before. What was known not to have happened was no
+        // item of the stop, whether it is intended anew or turns out to have happened after all;
+        // but it was one if a later attempt's claim let it fly then, of which this is the end.
+        let by_claim = |was: &Effect| was.attempt != effect.attempt && !effect.intended_after_stop;
+        let reopened =
+            |was: &Effect| was.was_ruled_out() && was.status != effect.status && !by_claim(was);
+        effect.intended_after_stop = was.is_some_and(reopened)
+            || (effect.intended_after_stop && was.is_none_or(|was| was.intended_after_stop));
+    }
+}

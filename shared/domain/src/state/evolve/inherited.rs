@@ -1,0 +1,60 @@
+//! Takes over what another task has done, and notes which tasks were forked from this one.
+
+use super::{effects, settle};
+use crate::error::DecideError;
+use crate::state::event::{Forking, Inheriting};
+use crate::state::record::{FORKS_KEPT_MAX, Fork, Key, Record, StepStatus};
+use crate::state::view::{FollowUp, View};
+use crate::time::Time;
+
+/// The step settles as it had there, or is released once more, with what it has sent.
+pub(super) fn step_inherited(
+    view: &mut View,
+    at: Time,
+    inheriting: &Inheriting,
+) -> Result<(), DecideError> {
+    let step = &inheriting.step;
+    let Some(inherited) = view.inherited(step)?.cloned() else { return Ok(()) };
+    effects::inherit(view, step, &inherited.effects)?;
+    view.edit_step(step, |state| {
+        state.has_inherited = true;
+        state.amended = state.amended.take().or(inherited.amended.map(Box::new));
+    })?;
+    let Some(result) =
+        inherited.result.filter(|_| inheriting.settled.is_some()).map(|result| *result)
+    else {
+        view.follow_ups.push_back(FollowUp::Release(step.clone()));
+        return Ok(());
+    };
+    if let Some(name) = &inheriting.checkpoint {
+        view.edit_header(|header| header.checkpoint = Some(name.clone()))?;
+    }
+    view.edit_step(step, |state| {
+        state.resolved = result.with_sha256.is_some();
+        state.result = result.task_result.map_or(0, |(number, _)| number);
+        state.failure = result.failure.map(Box::new);
+    })?;
+    settle(view, step, settled_now(result.status, at))
+}
+
+/// Settles it here and now: a task's own history tells when.
+fn settled_now(status: StepStatus, at: Time) -> StepStatus {
+    match status {
+        StepStatus::Failed { class, .. } => StepStatus::Failed { at, class },
+        StepStatus::Skipped { reason, .. } => StepStatus::Skipped { at, reason },
+        StepStatus::Succeeded { .. }
+        | StepStatus::Pending
+        | StepStatus::Ready { .. }
+        | StepStatus::Retrying { .. }
+        | StepStatus::Held { .. } => StepStatus::Succeeded { at },
+    }
+}
+
+pub(super) fn task_forked(view: &mut View, at: Time, fork: &Forking) -> Result<(), DecideError> {
+    let Forking { task, checkpoint } = fork.clone();
+    let mut forks = view.forks()?.to_vec();
+    forks.push(Fork { task, at, checkpoint });
+    let excess = forks.len().saturating_sub(FORKS_KEPT_MAX);
+    forks.drain(..excess);
+    view.put(Key::Forks, Some(Record::Forks(forks)))
+}

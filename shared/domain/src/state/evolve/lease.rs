@@ -1,0 +1,250 @@
+//! What a task has spent of its lease, and what people have changed of it.
+
+use crate::amounts::{ATTEMPTS, Amounts, FAILURES, IDLE_STEPS, ONE, SECONDS, USD};
+use crate::canonical::digest_of;
+use crate::error::DecideError;
+use crate::ids::{StepId, TaskId};
+use crate::plan::Uses;
+use crate::state::event::LeaseChange;
+use crate::state::lease::{DeferredStart, Lease, LeaseState, call_digest};
+use crate::state::record::{Claim, Key, Record, StepGroup};
+use crate::state::view::View;
+use crate::time::Time;
+
+/// An attempt that has ended, as its lease counts it.
+pub(super) struct SpentAttempt<'a> {
+    /// What it cost.
+    pub cost: &'a Amounts,
+    /// When it started.
+    pub started_at: Time,
+    /// When it ended.
+    pub ended_at: Time,
+    /// Whether it counts, and failed.
+    pub result: AttemptResult,
+}
+
+/// How an attempt counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum AttemptResult {
+    Succeeded,
+    Failed,
+    /// It failed and is not charged.
+    Uncharged,
+}
+
+/// A task is accepted: its lease begins.
+pub(super) fn begin(view: &mut View, now: Time) -> Result<(), DecideError> {
+    let planned = view.meta()?.lease.clone();
+    match planned.is_empty() {
+        true => Ok(()),
+        false => create(view, LeaseState::new(&planned, now)),
+    }
+}
+
+fn create(view: &mut View, lease: LeaseState) -> Result<(), DecideError> {
+    view.edit_gate(|gate| gate.is_leased = true)?;
+    view.put(Key::Lease, Some(Record::Lease(Box::new(lease))))
+}
+
+pub(super) fn changed(view: &mut View, change: &LeaseChange) -> Result<(), DecideError> {
+    let terms: Lease = change.terms.clone();
+    if view.lease()?.is_none() {
+        let spent = Amounts::of(USD, change.spent_usd_micros);
+        return create(view, LeaseState { terms, spent, ..LeaseState::default() });
+    }
+    view.edit_lease(|lease| {
+        lease.terms = terms;
+        lease.is_over = false;
+    })
+}
+
+/// Its end has struck, or does not matter any more.
+pub(super) fn end(view: &mut View) -> Result<(), DecideError> {
+    view.edit_lease(|lease| {
+        lease.is_over = true;
+        lease.waiting.clear();
+        lease.overflow.clear();
+    })
+}
+
+/// The task goes on after its end.
+pub(super) fn go_on(view: &mut View) -> Result<(), DecideError> {
+    view.edit_lease(|lease| lease.is_over = false)
+}
+
+pub(super) fn start_deferred(view: &mut View, start: &DeferredStart) -> Result<(), DecideError> {
+    let wait = |lease: &mut LeaseState| lease.wait(start.waiting.clone());
+    match start.budget == *view.task() {
+        true => view.edit_lease(wait),
+        false => view.edit_ancestor_lease(&start.budget, wait),
+    }
+}
+
+/// An attempt has started. The next step that waits may fit beside it.
+pub(super) fn reserve(view: &mut View, step: &StepId, claim: &Claim) -> Result<(), DecideError> {
+    for (ancestor, reserved) in &claim.reserved_above {
+        let task = view.task().clone();
+        view.edit_ancestor_lease(ancestor, |lease| {
+            lease.below.reserved.add(reserved);
+            lease.stop_waiting(Some(&task), step);
+            lease.wake_next();
+        })?;
+    }
+    view.edit_lease(|lease| {
+        lease.reserved.add(&claim.reserved);
+        lease.stop_waiting(None, step);
+        lease.wake_next();
+    })
+}
+
+/// Returns the ancestors on whose budgets the task draws.
+fn budgets_above(view: &View) -> Result<Vec<TaskId>, DecideError> {
+    let budgets = view.ancestor_leases()?.into_iter().filter(|(_, lease)| lease.has_budget());
+    Ok(budgets.map(|(task, _)| task.clone()).collect())
+}
+
+fn edit_budgets_above(view: &mut View, edit: impl Fn(&mut LeaseState)) -> Result<(), DecideError> {
+    budgets_above(view)?.iter().try_for_each(|task| view.edit_ancestor_lease(task, &edit))
+}
+
+/// Returns true if a step's attempt must end because an ancestor's lease has expired.
+pub(super) fn has_ended_above(view: &View, step: &StepId) -> Result<bool, DecideError> {
+    let has_ended = view.leased_ancestors()?.iter().any(|it| it.1.lease_over_since().is_some());
+    Ok(has_ended && view.definition(step)?.step_group() == StepGroup::Main)
+}
+
+/// An attempt that runs has told what it has cost so far: it reserves at least that.
+pub(super) fn grow(
+    view: &mut View,
+    step: &StepId,
+    claim: &mut Claim,
+    cost: &Amounts,
+) -> Result<(), DecideError> {
+    let mut is_over_limit = false;
+    let mut grow = |lease: &LeaseState, reserved: &mut Amounts| {
+        let more = lease.not_reserved(reserved, cost);
+        is_over_limit |= more.iter().any(|(meter, more)| lease.excess(meter, more).is_some());
+        reserved.add(&more);
+        more
+    };
+    view.edit_lease(|lease| {
+        let more = grow(lease, &mut claim.reserved);
+        lease.reserved.add(&more);
+    })?;
+    for task in budgets_above(view)? {
+        if view.definition(step)?.step_group() == StepGroup::Main {
+            view.edit_ancestor_lease(&task, |lease| {
+                let more = grow(lease, claim.reserved_above.entry(task.clone()).or_default());
+                lease.below.reserved.add(&more);
+            })?;
+        }
+    }
+    claim.is_over_limit = is_over_limit;
+    Ok(())
+}
+
+/// An attempt has ended. What it had reserved is free again, for the next step that waits.
+pub(super) fn settle(
+    view: &mut View,
+    step: &StepId,
+    ran: &SpentAttempt<'_>,
+) -> Result<(), DecideError> {
+    let claimed = view.claim(step)?.map(|it| (it.reserved.clone(), it.reserved_above.clone()));
+    let (reserved, mut above) = claimed.unwrap_or_default();
+    for task in budgets_above(view)? {
+        above.entry(task).or_default();
+    }
+    if view.lease()?.is_none() && above.is_empty() {
+        return Ok(());
+    }
+    let mut spent = ran.cost.clone();
+    spent.set(SECONDS, ran.ended_at.since(ran.started_at).0 * 1_000);
+    match ran.result {
+        AttemptResult::Succeeded => spent.set(ATTEMPTS, ONE),
+        AttemptResult::Failed => {
+            spent.set(ATTEMPTS, ONE);
+            spent.set(FAILURES, ONE);
+        }
+        AttemptResult::Uncharged => {}
+    }
+    for (task, reserved) in &above {
+        view.edit_ancestor_lease(task, |lease| {
+            lease.below.settle(reserved, &spent);
+            lease.wake_next();
+        })?;
+    }
+    view.edit_lease(|lease| {
+        lease.settle(&reserved, &spent);
+        lease.wake_next();
+    })
+}
+
+/// What an attempt has cost is known better by now.
+pub(super) fn correct(
+    view: &mut View,
+    counted: &Amounts,
+    cost: &Amounts,
+) -> Result<(), DecideError> {
+    edit_budgets_above(view, |lease| {
+        lease.below.spent.subtract(counted);
+        lease.below.spent.add(cost);
+    })?;
+    view.edit_lease(|lease| {
+        lease.spent.subtract(counted);
+        lease.spent.add(cost);
+    })
+}
+
+/// A step has succeeded: with a checkpoint, or one more without.
+pub(super) fn count_idle(view: &mut View, has_checkpoint: bool) -> Result<(), DecideError> {
+    view.edit_lease(|lease| match has_checkpoint {
+        true => lease.spent.set(IDLE_STEPS, 0),
+        false => lease.spent.add(&Amounts::of(IDLE_STEPS, ONE)),
+    })
+}
+
+/// A step is about to make a call.
+pub(super) fn count_call(
+    view: &mut View,
+    step: &StepId,
+    input_sha256: Option<&str>,
+) -> Result<(), DecideError> {
+    let plan = &view.definition(step)?.plan;
+    let Uses::Handler(handler) = &plan.uses else { return Ok(()) };
+    let input_sha256 = input_sha256.map_or_else(|| digest_of(&plan.with), str::to_owned);
+    let call = call_digest(handler.as_str(), &input_sha256);
+    view.edit_lease(|lease| lease.count_call(&call))
+}
+
+/// Tasks that a step runs have reserved their shares.
+pub(super) fn share_out(view: &mut View, share: &Amounts, tasks: u32) -> Result<(), DecideError> {
+    let all = share.times(tasks);
+    if !all.is_empty() {
+        edit_budgets_above(view, |lease| lease.below.reserved.add(&all))?;
+    }
+    view.edit_lease(|lease| lease.reserved_below.add(&all))
+}
+
+/// Child tasks have ended after spending this. The rest of a fixed share is free again.
+pub(super) fn take_back(
+    view: &mut View,
+    share: &Amounts,
+    tasks: u32,
+    spent: &Amounts,
+) -> Result<(), DecideError> {
+    let all = share.times(tasks);
+    if !share.is_empty() {
+        edit_budgets_above(view, |lease| {
+            lease.below.settle(&all, spent);
+            lease.wake_next();
+        })?;
+    }
+    view.edit_lease(|lease| {
+        lease.reserved_below.subtract(&all);
+        if share.is_empty() {
+            lease.below.spent.subtract(spent); // counted attempt by attempt until now
+        }
+        lease.spent.add(spent);
+        lease.wake_next();
+    })
+}

@@ -1,0 +1,40 @@
+//! Who owns a task: set when it is created, changed by hand-overs. And who else has come to see it.
+
+use crate::error::DecideError;
+use crate::ids::Principal;
+use crate::state::event::HandOver;
+use crate::state::record::{Key, Ownership, Record};
+use crate::state::view::View;
+
+/// Gives a task that is born its first owner. That of a child is found by its parent, so it gets no
+/// record of its own before it is handed over.
+pub(super) fn set_first_owner(view: &mut View) -> Result<(), DecideError> {
+    if view.meta()?.was_child() {
+        return Ok(());
+    }
+    let first = Ownership::initial(view.meta()?);
+    view.put(Key::Owner, Some(Record::Owner(first)))
+}
+
+/// Gives a task to another owner.
+pub(super) fn handed_over(view: &mut View, change: &HandOver) -> Result<(), DecideError> {
+    let mut owner = Ownership { owner: change.to.clone(), ..view.owner()? };
+    if change.remembers_owner && !owner.former.contains(&change.from) {
+        owner.former.push(change.from.clone());
+    }
+    let was_listed = view.get(&Key::Owner)?.is_some() && !owner.is_unlisted;
+    owner.is_unlisted = change.with_ancestor && !was_listed;
+    view.put(Key::Owner, Some(Record::Owner(owner)))
+}
+
+/// Lets somebody see the task who is asked about it, unless its plan names them.
+pub(super) fn asked(view: &mut View, who: &Principal) -> Result<(), DecideError> {
+    let (mut owner, meta) = (view.owner()?, view.meta()?);
+    let named = [&meta.operators, &meta.approvers, &meta.viewers, &owner.asked];
+    if *who == owner.submitted_by || named.into_iter().any(|named| named.contains(who)) {
+        return Ok(());
+    }
+    owner.asked.push(who.clone());
+    owner.is_unlisted = false;
+    view.put(Key::Owner, Some(Record::Owner(owner)))
+}

@@ -1,0 +1,65 @@
+//! Signals that a task keeps, and the steps that wait for some.
+
+use crate::error::DecideError;
+use crate::ids::StepId;
+use crate::state::event::{Change, Event, ReceivedSignal, TakenSignal};
+use crate::state::record::{Key, Record, SIGNAL_IDS_MAX, Signals, StepStatus};
+use crate::state::view::View;
+
+pub(super) fn changed(view: &mut View, event: &Event) -> Result<(), DecideError> {
+    match event.change {
+        Change::SignalTaken(TakenSignal { number, .. }) => taken(view, number),
+        _ => received(view, event),
+    }
+}
+
+fn edit(view: &mut View, edit: impl FnOnce(&mut Signals)) -> Result<(), DecideError> {
+    let mut signals = view.signals()?;
+    edit(&mut signals);
+    view.put(Key::Signals, Some(Record::Signals(signals)))
+}
+
+/// Notes that a step begins to wait for a signal, if it does.
+pub(super) fn begin_wait(
+    view: &mut View,
+    step: &StepId,
+    status: &StepStatus,
+) -> Result<(), DecideError> {
+    let StepStatus::Held { hold } = status else { return Ok(()) };
+    let Some(signal) = hold.signal.clone() else { return Ok(()) };
+    edit(view, |signals| signals.waits.push((signal, step.clone())))
+}
+
+/// Notes that a step waits for its signal no more, if it did.
+pub(super) fn end_wait(view: &mut View, step: &StepId) -> Result<(), DecideError> {
+    let waits = match &view.step(step)?.status {
+        StepStatus::Held { hold } => hold.signal.is_some(),
+        _ => false,
+    };
+    match waits {
+        true => edit(view, |signals| signals.waits.retain(|(_, other)| other != step)),
+        false => Ok(()),
+    }
+}
+
+fn received(view: &mut View, event: &Event) -> Result<(), DecideError> {
+    let Change::SignalReceived(ReceivedSignal { id, kept, .. }) = &event.change else {
+        return Ok(());
+    };
+    edit(view, |signals| {
+        if let Some(id) = id {
+            let excess = (signals.ids.len() + 1).saturating_sub(SIGNAL_IDS_MAX);
+            signals.ids.drain(..excess);
+            signals.ids.push(id.clone());
+        }
+        if let Some(kept) = kept {
+            signals.last_number = kept.number;
+            signals.kept.push((**kept).clone());
+        }
+    })
+}
+
+fn taken(view: &mut View, number: u32) -> Result<(), DecideError> {
+    edit(view, |signals| signals.kept.retain(|kept| kept.number != number))?;
+    view.put(Key::Signal(number), None)
+}

@@ -1,0 +1,112 @@
+//! Maintains a task's list of superseded work.
+
+use std::collections::BTreeMap;
+
+use super::effects;
+use crate::error::DecideError;
+use crate::ids::StepId;
+use crate::state::event::{EffectsSuperseded, RepeatDecided};
+use crate::state::record::{Key, Record};
+use crate::state::superseded::{Superseded, shard_of};
+use crate::state::view::View;
+use crate::time::Time;
+
+pub(super) fn listed(view: &mut View, event: &EffectsSuperseded) -> Result<(), DecideError> {
+    let inherited = event.inherited_sha256.as_ref().map(|_| view.get(&Key::InheritedEffects));
+    let work = match inherited.transpose()?.flatten() {
+        Some(Record::Superseded(work)) => work.clone(),
+        _ => view.work_of(&event.steps)?,
+    };
+    let mut shards: BTreeMap<u32, Superseded> = BTreeMap::new();
+    for effect in work.effects {
+        shards.entry(shard_of(&effect.step)).or_default().effects.push(effect);
+    }
+    for children in work.children {
+        shards.entry(shard_of(&children.parent.step)).or_default().children.push(children);
+    }
+    view.require(shards.keys().copied().map(Key::Superseded))?;
+    view.edit_header(|header| header.has_superseded = true)?;
+    for (shard, new) in shards {
+        edit(view, shard, |list| {
+            list.effects.retain(|old| new.effects.iter().all(|it| it.key != old.key));
+            list.children.retain(|old| new.children.iter().all(|it| it.parent != old.parent));
+            list.effects.extend(new.effects);
+            list.children.extend(new.children);
+        })?;
+    }
+    Ok(())
+}
+
+fn edit(
+    view: &mut View,
+    shard: u32,
+    edit: impl FnOnce(&mut Superseded),
+) -> Result<(), DecideError> {
+    if !view.header()?.has_superseded {
+        return Ok(());
+    }
+    let mut list = view.superseded_shard(shard)?.cloned().unwrap_or_default();
+    edit(&mut list);
+    view.put(Key::Superseded(shard), (!list.is_empty()).then_some(Record::Superseded(list)))
+}
+
+/// Removes an effect that was undone, did not happen, or whose receipt was reused.
+pub(super) fn remove(
+    view: &mut View,
+    (step, name): (&StepId, &str),
+    generation: u32,
+) -> Result<(), DecideError> {
+    edit(view, shard_of(step), |list| list.effects.retain(|it| !it.is(step, name, generation)))
+}
+
+/// Removes a step's current effect, because the step has reused its receipt.
+pub(super) fn reused(view: &mut View, step: &StepId, name: &str) -> Result<(), DecideError> {
+    if !view.header()?.has_superseded || view.step(step)?.effects == 0 {
+        return Ok(());
+    }
+    match view.effects(step)?.get(name) {
+        Some(effect) => remove(view, (step, name), effect.generation),
+        None => Ok(()),
+    }
+}
+
+/// Records that a step may send an effect in addition to an earlier one with another request.
+pub(super) fn sent_also(
+    view: &mut View,
+    (step, name): (&StepId, &str),
+    (earlier_step, earlier_name, generation): (&StepId, &str, u32),
+) -> Result<(), DecideError> {
+    if !view.header()?.has_superseded {
+        return Ok(());
+    }
+    view.edit_step(step, |state| state.allowed_repeats.push(name.to_owned()))?;
+    edit(view, shard_of(earlier_step), |list| {
+        for effect in &mut list.effects {
+            effect.exact_only |= effect.is(earlier_step, earlier_name, generation);
+        }
+    })
+}
+
+pub(super) fn decided(view: &mut View, at: Time, event: &RepeatDecided) -> Result<(), DecideError> {
+    let RepeatDecided { step, name, earlier, .. } = event;
+    match &event.receipt_sha256 {
+        Some(receipt_sha256) => effects::adopt(view, at, event, receipt_sha256)?,
+        None => sent_also(view, (step, name), (&earlier.step, &earlier.name, earlier.generation))?,
+    }
+    if event.receipt_sha256.is_some() || event.request_sha256 == earlier.request_sha256 {
+        edit(view, shard_of(&earlier.step), |list| {
+            list.effects.retain(|it| it.key != earlier.key)
+        })?;
+    }
+    Ok(())
+}
+
+/// Removes the child tasks from which those of a newly added step inherit.
+pub(super) fn children_replaced(view: &mut View, step: &StepId) -> Result<(), DecideError> {
+    let definition = view.definition(step)?;
+    if definition.plan.uses.children().is_none() {
+        return Ok(());
+    }
+    let step = definition.replaces.as_ref().map_or(step, |parent| &parent.step).clone();
+    edit(view, shard_of(&step), |list| list.children.retain(|it| it.parent.step != step))
+}

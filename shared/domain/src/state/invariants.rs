@@ -1,0 +1,442 @@
+//! What holds of every task after every commit, checked over all of its records at once. The
+//! product never does this, since it would cost as much as the task is large; tests do, after
+//! each commit, and so may whoever repairs a store.
+
+mod children;
+mod lease;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::ids::StepId;
+use crate::state::evolve::header_follow_up;
+use crate::state::hold::HoldClass;
+use crate::state::record::{
+    Claim, Confirmation, Definition, Dependent, EffectCounts, EffectStatus, Effects, Gate, Header,
+    Key, Phase, Record, StepGroup, StepState, StepStatus, StopMode, TaskOutcome,
+};
+
+/// All records of one task, by their keys.
+pub type Records = BTreeMap<Key, Record>;
+
+/// Says what does not hold, a sentence each. `records` are all records of one task.
+pub fn violations(records: &Records) -> Vec<String> {
+    let Some(Record::Header(header)) = records.get(&Key::Header) else {
+        return Vec::new(); // not born yet, or about to be erased
+    };
+    if header.rewinding > 0 {
+        return Vec::new(); // nobody decides anything on what is half done
+    }
+    let task = InvariantCheck { records, header };
+    let mut faults = Vec::new();
+    task.counts(&mut faults);
+    task.holds(&mut faults);
+    task.claims(&mut faults);
+    task.effects(&mut faults);
+    task.confirmations(&mut faults);
+    task.suspended_timers(&mut faults);
+    children::check(records, header, &mut faults);
+    lease::check(records, header, &task.gate(), &mut faults);
+    let (waits, added) = (task.unsettled_needs(), task.open_added_steps());
+    let count = |counts: &BTreeMap<&StepId, u32>, step| counts.get(step).copied().unwrap_or(0);
+    for (step, definition) in task.definitions() {
+        let state = task.state(step, definition);
+        task.remaining(step, &state, count(&waits, step), &mut faults);
+        task.approval(step, definition, &state, &mut faults);
+        if task.is_wanted(definition) {
+            task.check_progress(step, &state, count(&added, step), &mut faults);
+        }
+    }
+    task.end(&mut faults);
+    faults
+}
+
+struct InvariantCheck<'r> {
+    records: &'r Records,
+    header: &'r Header,
+}
+
+impl<'r> InvariantCheck<'r> {
+    fn definitions(&self) -> impl Iterator<Item = (&'r StepId, &'r Definition)> {
+        self.records.iter().filter_map(|(key, record)| match (key, record) {
+            (Key::Definition(step), Record::Definition(definition)) => Some((step, &**definition)),
+            _ => None,
+        })
+    }
+
+    fn state(&self, step: &StepId, definition: &Definition) -> StepState {
+        match self.records.get(&Key::Step(step.clone())) {
+            Some(Record::Step(state)) => state.clone(),
+            _ => StepState::pending(definition.needs_count),
+        }
+    }
+
+    fn gate(&self) -> Gate {
+        match self.records.get(&Key::Gate) {
+            Some(Record::Gate(gate)) => gate.clone(),
+            _ => Gate::default(),
+        }
+    }
+
+    fn claim(&self, step: &StepId) -> Option<&'r Claim> {
+        match self.records.get(&Key::Claim(step.clone())) {
+            Some(Record::Claim(claim)) => Some(claim),
+            _ => None,
+        }
+    }
+
+    fn is_wanted(&self, definition: &Definition) -> bool {
+        self.header.phase.allows(definition.step_group())
+    }
+
+    /// What people must approve runs only once they have.
+    fn approval(
+        &self,
+        step: &StepId,
+        definition: &Definition,
+        state: &StepState,
+        faults: &mut Vec<String>,
+    ) {
+        let runs = matches!(state.status, StepStatus::Ready { .. } | StepStatus::Retrying { .. });
+        let is_approved = state.ask.as_ref().is_some_and(|ask| ask.is_approved());
+        let asks = definition.plan.ask().is_some() || state.ask.is_some();
+        if asks && !is_approved && (runs || self.claim(step).is_some()) {
+            faults.push(format!("`{step}` may run, and nobody has approved it"));
+        }
+    }
+
+    /// The counts of the header equal a recount.
+    fn counts(&self, faults: &mut Vec<String>) {
+        let mut found: BTreeMap<&str, u32> = BTreeMap::new();
+        let mut count = |name| *found.entry(name).or_default() += 1;
+        for (step, definition) in self.definitions() {
+            let state = self.state(step, definition);
+            let (all, open) = match definition.step_group() {
+                StepGroup::Main => (Some("steps"), "open"),
+                StepGroup::Undo => (Some("undos"), "undo_open"),
+                StepGroup::Finally => (None, "finally_open"),
+            };
+            all.into_iter().for_each(&mut count);
+            if !state.is_settled() {
+                count(open);
+            }
+            match &state.status {
+                StepStatus::Pending => {}
+                StepStatus::Ready { .. } | StepStatus::Retrying { .. } => count("active"),
+                StepStatus::Held { hold } => match hold.reason.class() {
+                    HoldClass::Waiting => count("waiting"),
+                    HoldClass::Blocked => count("blocked"),
+                },
+                StepStatus::Succeeded { .. } => count("succeeded"),
+                StepStatus::Failed { .. } => count("failed"),
+                StepStatus::Skipped { .. } => count("skipped"),
+            }
+        }
+        let header = self.header;
+        for (name, said) in [
+            ("steps", header.steps),
+            ("open", header.open),
+            ("undos", header.undos),
+            ("undo_open", header.undo_open),
+            ("finally_open", header.finally_open),
+            ("active", header.active),
+            ("waiting", header.waiting),
+            ("blocked", header.blocked),
+            ("succeeded", header.succeeded),
+            ("failed", header.failed),
+            ("skipped", header.skipped),
+        ] {
+            let counted = found.get(name).copied().unwrap_or(0);
+            if counted != said {
+                faults.push(format!("the header says {name} is {said}, counted are {counted}"));
+            }
+        }
+        if header.state != header.shown() {
+            let (state, right) = (header.state, header.shown());
+            faults.push(format!("the header shows {state}, from its fields follows {right}"));
+        }
+    }
+
+    /// Holds of the task stand in the gate, and the header counts them.
+    fn holds(&self, faults: &mut Vec<String>) {
+        let holds = self.gate().holds.len();
+        if holds as u64 != u64::from(self.header.task_holds) {
+            let said = self.header.task_holds;
+            faults.push(format!("the header says {said} holds of the task, the gate has {holds}"));
+        }
+        if holds > 0 && !matches!(self.header.phase, Phase::Main) {
+            faults.push("the task is ending and held".to_owned());
+        }
+    }
+
+    /// Suspended timers are numbered without a gap, and a step without its timer is among them.
+    fn suspended_timers(&self, faults: &mut Vec<String>) {
+        let said = self.header.suspended_timers;
+        let mut named = BTreeSet::new();
+        for (key, record) in self.records {
+            let (Key::SuspendedTimer(number), Record::Names(steps)) = (key, record) else {
+                continue;
+            };
+            if *number > said {
+                faults
+                    .push(format!("{said} timers are suspended, and there is one more: {number}"));
+            }
+            named.extend(steps);
+        }
+        for (step, definition) in self.definitions() {
+            let suspended = self.state(step, definition).timer_suspended;
+            if suspended && self.is_wanted(definition) && !named.contains(step) {
+                faults.push(format!("nothing will set the timer of step `{step}` again"));
+            }
+        }
+    }
+
+    /// A claim stands only over a ready step, with its attempt and the task's epoch.
+    fn claims(&self, faults: &mut Vec<String>) {
+        for (step, definition) in self.definitions() {
+            let Some(claim) = self.claim(step) else { continue };
+            let state = self.state(step, definition);
+            if !matches!(state.status, StepStatus::Ready { .. }) {
+                faults.push(format!("step `{step}` has a claim and is not ready"));
+            }
+            if state.attempt != claim.attempt {
+                let (attempt, claimed) = (state.attempt, claim.attempt);
+                faults.push(format!("step `{step}` is at attempt {attempt}, claimed is {claimed}"));
+            }
+            if claim.epoch != self.gate().epoch {
+                faults.push(format!("step `{step}` has a claim of epoch {}", claim.epoch));
+            }
+        }
+    }
+
+    /// The counts of effects equal a recount; what is in flight has an attempt that runs; a task
+    /// completes only once it is known of each what became of it.
+    fn effects(&self, faults: &mut Vec<String>) {
+        let (mut all, mut confirmed, mut owed) = (0, 0, 0);
+        for (step, definition) in self.definitions() {
+            let none = Effects::new();
+            let effects = match self.records.get(&Key::Effects(step.clone())) {
+                Some(Record::Effects(effects)) => effects,
+                _ => &none,
+            };
+            let (state, counts) = (self.state(step, definition), EffectCounts::of(effects));
+            if (state.effects, state.effects_unresolved) != (counts.all, counts.unresolved) {
+                faults.push(format!("step `{step}` counts its effects wrongly: {counts:?}"));
+            }
+            all += counts.all;
+            confirmed += counts.confirmed;
+            owed += counts.unresolved;
+            for (name, effect) in effects {
+                let claim = self.claim(step).filter(|claim| claim.attempt == effect.attempt);
+                if effect.status == EffectStatus::InFlight && claim.is_none() {
+                    faults.push(format!("effect `{name}` of step `{step}` flies without attempt"));
+                }
+            }
+        }
+        let header = &self.header;
+        let (said, are) = (
+            (header.effects, header.effects_confirmed, header.effects_unresolved),
+            (all, confirmed, owed),
+        );
+        if said != are {
+            faults.push(format!("the header counts effects {said:?}, there are {are:?}"));
+        }
+        let completed =
+            matches!(self.header.phase, Phase::Ended { ending: TaskOutcome::Completed, .. });
+        if completed && owed > 0 {
+            faults.push(format!("the task has completed with {owed} effects unknown"));
+        }
+    }
+
+    /// Confirmed effects that can be undone are numbered without a gap, each once. The run of each
+    /// was added, or it lies on the pile of those to come, the last on top; a stop that undoes ends
+    /// only with an empty pile, but for what was known to be confirmed after that.
+    fn confirmations(&self, faults: &mut Vec<String>) {
+        let mut confirmations: BTreeMap<u32, &Confirmation> = BTreeMap::new();
+        let mut due = 0;
+        for (key, record) in self.records {
+            match (key, record) {
+                (Key::Confirmation(number), Record::Confirmation(confirmation)) => {
+                    confirmations.insert(*number, confirmation);
+                }
+                (Key::Effects(step), Record::Effects(effects)) if self.has_undo(step) => {
+                    due += EffectCounts::of(effects).confirmed;
+                }
+                _ => {}
+            }
+        }
+        let last = confirmations.keys().last().copied().unwrap_or(0);
+        let (said, found) = (self.header.confirmations, confirmations.len() as u64);
+        if u64::from(said) != found || last != said || (due != said && self.header.revised == 0) {
+            faults.push(format!("{said} landings are said, {found} found up to {last}, {due} due"));
+        }
+        let mut open: BTreeSet<u32> = confirmations.keys().copied().collect();
+        for (step, definition) in self.definitions() {
+            let Some(of) = &definition.undo_of else { continue };
+            if !open.remove(&of.confirmation) {
+                faults.push(format!("`{step}` undoes what has not landed, or again"));
+            }
+        }
+        let mut next = self.header.undo_top;
+        while let Some(confirmation) = confirmations.get(&next) {
+            // A rewind undoes single ones, wherever they are on the pile.
+            let is_undone = !open.remove(&next);
+            let run = confirmation.step.undo_run(next);
+            let by_rewind = is_undone && self.records.contains_key(&Key::Step(run));
+            if (is_undone && !by_rewind) || confirmation.previous >= next {
+                faults.push(format!("landing {next} is on the pile out of its order"));
+                break;
+            }
+            let asked = self.gate().stop.is_some_and(|stop| stop.mode == StopMode::Undo);
+            if let Phase::Ended { ending: TaskOutcome::Cancelled, at } = self.header.phase
+                && asked
+                && !is_undone
+                && confirmation.at < at
+            {
+                faults.push(format!("landing {next} was never undone"));
+            }
+            next = confirmation.previous;
+        }
+        if next != 0 || !open.is_empty() {
+            faults.push(format!("of the landings {open:?} nobody knows, after {next}"));
+        }
+    }
+
+    fn has_undo(&self, step: &StepId) -> bool {
+        match self.records.get(&Key::Definition(step.clone())) {
+            Some(Record::Definition(definition)) => definition.plan.undo.is_some(),
+            _ => false,
+        }
+    }
+
+    /// Counts, for each step, its needs that have not told it in its round.
+    fn unsettled_needs(&self) -> BTreeMap<&'r StepId, u32> {
+        let mut waits = BTreeMap::new();
+        for (need, definition) in self.definitions() {
+            let of = self.state(need, definition);
+            for (list, dependent) in self.dependents(need, definition) {
+                let left = of.notifying_chunk.map_or(of.blocks_dependents(), |chunk| chunk < list);
+                let again = left && of.round == self.round(&dependent.step);
+                if of.notified_chunks <= list || again {
+                    *waits.entry(&dependent.step).or_default() += 1;
+                }
+            }
+        }
+        waits
+    }
+
+    fn round(&self, step: &StepId) -> u32 {
+        match self.records.get(&Key::Step(step.clone())) {
+            Some(Record::Step(state)) => state.round,
+            _ => 1,
+        }
+    }
+
+    /// Gives the dependents of a step, each with the place of its list.
+    fn dependents(
+        &self,
+        step: &StepId,
+        definition: &'r Definition,
+    ) -> impl Iterator<Item = (u32, &'r Dependent)> {
+        let further = (0..definition.dependents_chunks).flat_map(|chunk| {
+            let list = match self.records.get(&Key::Dependents(step.clone(), chunk)) {
+                Some(Record::Dependents(list)) => &list[..],
+                _ => &[],
+            };
+            list.iter().map(move |dependent| (chunk + 1, dependent))
+        });
+        definition.dependents.iter().map(|dependent| (0, dependent)).chain(further)
+    }
+
+    /// A step waits for exactly those of its needs that have not told it.
+    fn remaining(&self, step: &StepId, state: &StepState, waits: u32, faults: &mut Vec<String>) {
+        let waits = waits + state.awaits.len() as u32;
+        if waits != state.remaining {
+            let said = state.remaining;
+            faults.push(format!("step `{step}` says {said} needs are left, there are {waits}"));
+        }
+        if state.remaining > 0 && state.status != StepStatus::Pending {
+            faults.push(format!("step `{step}` moves while needs are left"));
+        }
+    }
+
+    /// Counts, for each step, the steps that it has added and that are not done.
+    fn open_added_steps(&self) -> BTreeMap<&'r StepId, u32> {
+        let mut added = BTreeMap::new();
+        for (step, definition) in self.definitions() {
+            if let Some(by) = definition.waiter()
+                && !self.state(step, definition).dependents_notified
+            {
+                *added.entry(by).or_default() += 1;
+            }
+        }
+        added
+    }
+
+    /// Something will move every step that is not settled: a need that is not, an entry of the
+    /// work index, a worker, a clock or a person.
+    fn check_progress(
+        &self,
+        step: &StepId,
+        state: &StepState,
+        open: u32,
+        faults: &mut Vec<String>,
+    ) {
+        let stored = self.records.contains_key(&Key::Step(step.clone()));
+        let moves = match &state.status {
+            StepStatus::Pending if state.remaining > 0 => true,
+            StepStatus::Pending => stored || self.header.roots_from.is_some(),
+            StepStatus::Ready { .. } | StepStatus::Retrying { .. } => true,
+            StepStatus::Held { hold } => hold.due.is_some() || !hold.reason.answers().is_empty(),
+            StepStatus::Succeeded { .. }
+            | StepStatus::Failed { .. }
+            | StepStatus::Skipped { .. } => {
+                state.dependents_notified || state.added_open > 0 || state.notifying_chunk.is_some()
+            }
+        };
+        if !moves {
+            faults.push(format!("nothing will move step `{step}` on"));
+        }
+        if open != state.added_open {
+            let said = state.added_open;
+            faults
+                .push(format!("step `{step}` says {said} added steps are open, there are {open}"));
+        }
+    }
+
+    /// An end leaves no claim and no hold, and no deadline from its decision on; before it, the
+    /// header names what moves a task without open steps.
+    fn end(&self, faults: &mut Vec<String>) {
+        let header = self.header;
+        let claimed = || self.records.keys().filter(|key| matches!(key, Key::Claim(_)));
+        match header.phase {
+            Phase::Ended { .. } => {
+                for claim in claimed() {
+                    faults.push(format!("the task has ended, and `{}` is left", claim.field()));
+                }
+                if header.remove_at.is_none() {
+                    faults.push("the ended task has no time of removal".to_owned());
+                }
+            }
+            Phase::Main if header.open + header.children_open == 0 => {
+                if header_follow_up(header).is_none() && header.task_holds == 0 {
+                    faults.push("no step is open, and nothing completes the task".to_owned());
+                }
+            }
+            Phase::Finally { .. } if header.finally_open == 0 => {
+                if header_follow_up(header).is_none() {
+                    faults.push("no `finally` step is open, and nothing ends the task".to_owned());
+                }
+            }
+            Phase::Undoing { .. } if header.undo_open == 0 => {
+                if header_follow_up(header).is_none() {
+                    faults.push("nothing is being undone, and nothing goes on".to_owned());
+                }
+            }
+            Phase::Main | Phase::Closing { .. } | Phase::Undoing { .. } | Phase::Finally { .. } => {
+            }
+        }
+        if header.deadline_at.is_some() && header.phase != Phase::Main {
+            faults.push("the task is ending, and its deadline may still strike".to_owned());
+        }
+    }
+}

@@ -1,0 +1,13 @@
+//! The state of a task: its records, its events, and the function that applies an event.
+
+pub mod event;
+pub mod evolve;
+pub mod hold;
+pub mod index;
+pub mod invariants;
+pub mod lease;
+pub mod notification;
+pub mod outcome;
+pub mod record;
+pub mod superseded;
+pub mod view;

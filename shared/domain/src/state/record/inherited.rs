@@ -1,0 +1,112 @@
+//! What a task takes over from another one: from the task that it was forked from, or from the one
+//! whose place among its parent's tasks it has taken.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Definition, Dependent, Effect, Effects, GivenInput, LastFailure, StepStatus, is_zero};
+use crate::ids::{StepId, TaskId};
+use crate::state::outcome::ArtifactSummary;
+use crate::time::Time;
+
+/// Forks of a task that its record names; the log names all.
+pub const FORKS_KEPT_MAX: usize = 100;
+
+/// Where a task was forked from another one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ForkOrigin {
+    /// The other task.
+    pub task: TaskId,
+    /// The number of its checkpoint; 0: before its first step.
+    pub checkpoint: u64,
+    /// The step that had settled there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub step: Option<StepId>,
+}
+
+/// A task that was forked from this one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fork {
+    /// The new task.
+    pub task: TaskId,
+    /// When.
+    pub at: Time,
+    /// The number of the checkpoint.
+    pub checkpoint: u64,
+}
+
+/// What one step takes over.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct InheritedStep {
+    /// The task from which.
+    pub task: TaskId,
+    /// How it had settled there; none: it runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub result: Option<Box<InheritedResult>>,
+    /// What it has changed outside there, or may have.
+    #[serde(default, skip_serializing_if = "Effects::is_empty")]
+    pub effects: Effects,
+    /// The input that a person had given it before it started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub amended: Option<GivenInput>,
+}
+
+/// How a step had settled in another task.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct InheritedResult {
+    /// How.
+    #[serde(flatten)]
+    pub status: StepStatus,
+    /// Digest of its input, if templates were resolved or a person had given it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub with_sha256: Option<String>,
+    /// Digest of its output, if it gave one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub output_sha256: Option<String>,
+    /// The number and digest of the task result that its handler had set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub task_result: Option<(u32, String)>,
+    /// Why it had failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<LastFailure>,
+    /// Digest, name and size of what it had left.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub artifacts: Vec<ArtifactSummary>,
+    /// The checkpoint that it makes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checkpoint: Option<String>,
+    /// The steps that its outcomes had added.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub added: Vec<InheritedDefinition>,
+}
+
+/// A step that another one had added in another task.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct InheritedDefinition {
+    /// Its definition, without its dependents.
+    pub definition: Definition,
+    /// All that it needs.
+    pub needs: Vec<StepId>,
+    /// How many of them were added with it.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub waits: u32,
+    /// What waits for it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dependents: Vec<Dependent>,
+}
+
+impl Effect {
+    /// Makes it the effect of another task, which has neither its attempts nor its rounds.
+    pub(crate) fn handed_down(self, from: &TaskId) -> Self {
+        let inherited = self.generation - u32::from(!self.is_confirmed());
+        Self {
+            inherited,
+            request_attempt: self.request_attempt.map(|_| 0),
+            attempt: 0,
+            after_stop: false,
+            intended_after_stop: false,
+            uncertain_at_stop: None,
+            origin: self.origin.or_else(|| Some(from.clone())),
+            ..self
+        }
+    }
+}

@@ -1,0 +1,419 @@
+//! The state of a step.
+
+use serde::{Deserialize, Serialize};
+
+use super::{AskState, ChildrenState, Gate, Key, is_one, is_zero, is_zero_u64, one};
+use crate::amounts::Amounts;
+use crate::ids::{Principal, Queue, StepId, WorkerId};
+use crate::state::hold::Hold;
+use crate::state::outcome::{ErrorDetails, FailureClass};
+use crate::time::{Span, Time};
+
+/// What a step is doing.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", tag = "status")]
+pub enum StepStatus {
+    /// Its needs are not settled, or it is about to be made ready.
+    Pending,
+    /// A worker may claim it, or has.
+    Ready {
+        /// Since when.
+        since: Time,
+        /// Where.
+        queue: Queue,
+    },
+    /// The last attempt failed; the next may start at `at`.
+    Retrying {
+        /// When it becomes ready again.
+        at: Time,
+    },
+    /// It does not move for a reason.
+    Held {
+        /// Why, and what ends it.
+        hold: Box<Hold>,
+    },
+    /// Done.
+    Succeeded {
+        /// When.
+        at: Time,
+    },
+    /// Failed for good, and settled (`on_failure: continue`, or the task has failed).
+    Failed {
+        /// When.
+        at: Time,
+        /// What kind of failure settled it: that of its last attempt, unless its time was over
+        /// without one.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        class: Option<FailureClass>,
+    },
+    /// Not run.
+    Skipped {
+        /// When.
+        at: Time,
+        /// Why.
+        reason: SkipReason,
+    },
+}
+
+impl StepStatus {
+    /// Returns why the step was skipped, if it was.
+    pub fn skip_reason(&self) -> Option<SkipReason> {
+        if let Self::Skipped { reason, .. } = self { Some(*reason) } else { None }
+    }
+
+    /// Gives when the step was settled, if it was.
+    pub fn settled_at(&self) -> Option<Time> {
+        match self {
+            Self::Succeeded { at } | Self::Failed { at, .. } | Self::Skipped { at, .. } => {
+                Some(*at)
+            }
+            Self::Pending | Self::Ready { .. } | Self::Retrying { .. } | Self::Held { .. } => None,
+        }
+    }
+}
+
+/// Why a step was skipped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SkipReason {
+    /// Its `if` was false.
+    Condition,
+    /// A step that it needs was skipped.
+    Need,
+    /// A person said so.
+    Answer,
+    /// Nobody answered in time.
+    Expired,
+    /// The step that added it was rewound.
+    Withdrawn,
+}
+
+impl SkipReason {
+    /// Returns the name used in storage and in the API.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Condition => "condition",
+            Self::Need => "need",
+            Self::Answer => "answer",
+            Self::Expired => "expired",
+            Self::Withdrawn => "withdrawn",
+        }
+    }
+}
+
+/// How the last ended attempt failed, or why the step failed before any.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastFailure {
+    /// Its class.
+    pub class: FailureClass,
+    /// Its text, cut to a limit.
+    pub message: String,
+    /// The exception that the handler raised.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<Box<ErrorDetails>>,
+    /// The attempt's number; of a step that failed before any, 1.
+    pub attempt: u32,
+    /// When.
+    pub at: Time,
+}
+
+/// The last ended attempt of a step.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastAttempt {
+    /// Who ran it.
+    pub worker: WorkerId,
+    /// When it started.
+    pub started_at: Time,
+    /// When it ended.
+    pub ended_at: Time,
+    /// Its number.
+    #[serde(default = "one", skip_serializing_if = "is_one")]
+    pub attempt: u32,
+    /// The epoch it ran in.
+    #[serde(default = "one", skip_serializing_if = "is_one")]
+    pub epoch: u32,
+    /// As whom it was claimed, if it was taken from its worker: who may still tell, once, what
+    /// it came to and what it cost.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub taken_from: Option<Principal>,
+    /// True once its worker told a result all the same, after the attempt was taken from it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub late: bool,
+    /// True if it ran when the task was stopped.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub after_stop: bool,
+    /// What was counted as its cost, if it was taken from its worker, which may still tell more.
+    #[serde(default, skip_serializing_if = "Amounts::is_empty")]
+    pub counted: Amounts,
+}
+
+/// How a step settled in an earlier round.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RoundResult {
+    /// How.
+    pub status: StepStatus,
+    /// In which round; the output of that round belongs to it.
+    pub round: u32,
+}
+
+/// An input that a person has given.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GivenInput {
+    /// Its number.
+    pub number: u32,
+    /// Who has given it.
+    pub by: Principal,
+}
+
+/// A step's state.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct StepState {
+    /// What it is doing.
+    #[serde(flatten)]
+    pub status: StepStatus,
+    /// The round it is in; 1 until a `redo`.
+    #[serde(default = "one", skip_serializing_if = "is_one")]
+    pub round: u32,
+    /// How it last settled, while a later round has it open again: what steps outside of that
+    /// round go by, since they were told of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "earlier")]
+    pub previous_result: Option<Box<RoundResult>>,
+    /// Needs not settled.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub remaining: u32,
+    /// True if a need was skipped that its `if` does not name.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub need_skipped: bool,
+    /// The number that the next start gets or the running attempt has: the fence.
+    #[serde(default = "one", skip_serializing_if = "is_one")]
+    pub attempt: u32,
+    /// Charged attempts that have ended in this round.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub charged: u32,
+    /// When it was first ready in this round.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_ready_at: Option<Time>,
+    /// When all its attempts must have ended (`timeout.total`).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub give_up_at: Option<Time>,
+    /// How long its task had been paused before it was first ready, in milliseconds: each pause
+    /// since then gives it as much longer.
+    #[serde(default, skip_serializing_if = "is_zero_u64")]
+    pub paused_ms: u64,
+    /// When its timer comes due, if that is later than it was first set to: the task was paused
+    /// meanwhile.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "look_at")]
+    pub recheck_at: Option<Time>,
+    /// True if its timer came due while the task was paused: it has none until that is over.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub timer_suspended: bool,
+    /// While it is ready: when a worker must have started it (`timeout.queue`).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start_by: Option<Time>,
+    /// What a handler last said of its progress in this round, for the next attempt.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub details: Option<String>,
+    /// True once its dependents outside a redone round have been told.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(rename = "told")]
+    pub dependents_notified: bool,
+    /// Lists of dependents (the definition's own, then chunk by chunk) that were told at least
+    /// once; in a later round they are told again only where they take part in it.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(rename = "told_lists")]
+    pub notified_chunks: u32,
+    /// Steps it has added that are not settled; its dependents wait for them.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub added_open: u32,
+    /// The chunk of dependents to be told next, while that is under way.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "telling")]
+    pub notifying_chunk: Option<u32>,
+    /// Rounds that this step's failures have opened.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(rename = "redone")]
+    pub redo_count: u32,
+    /// True if it came to be open only after the task was stopped: it never starts.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub after_stop: bool,
+    /// True if a resolution record exists for this round.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub resolved: bool,
+    /// How the last failed attempt ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<Box<LastFailure>>,
+    /// The last ended attempt.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last: Option<LastAttempt>,
+    /// Attempts that have ended, over all rounds.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub attempts: u32,
+    /// What its attempts have cost, in micro-dollars.
+    #[serde(default, skip_serializing_if = "is_zero_u64")]
+    pub cost_usd_micros: u64,
+    /// Of a step that runs tasks: how far they are, once it was released.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub children: Option<Box<ChildrenState>>,
+    /// What it has asked people.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ask: Option<Box<AskState>>,
+    /// The input that a person has given before it started, instead of the plan's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub amended: Option<Box<GivenInput>>,
+    /// Effects that it has recorded, by name.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub effects: u32,
+    /// Of them, those that keep the task from completing: nobody knows what became of them.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(rename = "effects_owed")]
+    pub effects_unresolved: u32,
+    /// True once it has taken over what it was in another task.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_inherited: bool,
+    /// The number of the task result that its handler set; 0 if none, or once it is reopened.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub result: u32,
+    /// Open needs that do not list this added step as a dependent. They count in `remaining`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub awaits: Vec<StepId>,
+    /// The added approval steps that guard its dependents.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub added_guards: Vec<StepId>,
+    /// The `added_guards` of the steps upstream, newest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub upstream_guards: Vec<StepId>,
+    /// The steps that await this one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub awaited_by: Vec<StepId>,
+    /// Effects that an operator has allowed in this round, although they may be repeats.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub allowed_repeats: Vec<String>,
+    /// The round in which a renewed approval was last requested, once the step is reopened.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub renewed_in: u32,
+    /// The number of the last modified input, once `ask` and `amended` no longer hold it.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub inputs_given: u32,
+}
+
+impl StepState {
+    /// Makes the state of a step that nothing has happened to.
+    pub fn pending(remaining: u32) -> Self {
+        Self {
+            status: StepStatus::Pending,
+            round: 1,
+            previous_result: None,
+            remaining,
+            need_skipped: false,
+            attempt: 1,
+            charged: 0,
+            first_ready_at: None,
+            give_up_at: None,
+            paused_ms: 0,
+            recheck_at: None,
+            timer_suspended: false,
+            start_by: None,
+            details: None,
+            dependents_notified: false,
+            notified_chunks: 0,
+            added_open: 0,
+            notifying_chunk: None,
+            redo_count: 0,
+            after_stop: false,
+            resolved: false,
+            failure: None,
+            last: None,
+            attempts: 0,
+            cost_usd_micros: 0,
+            children: None,
+            ask: None,
+            amended: None,
+            effects: 0,
+            effects_unresolved: 0,
+            has_inherited: false,
+            result: 0,
+            awaits: Vec::new(),
+            upstream_guards: Vec::new(),
+            added_guards: Vec::new(),
+            awaited_by: Vec::new(),
+            allowed_repeats: Vec::new(),
+            renewed_in: 0,
+            inputs_given: 0,
+        }
+    }
+
+    /// Gives when all its attempts must have ended, pauses of the task since then included.
+    pub fn total_deadline(&self, gate: &Gate, now: Time) -> Option<Time> {
+        let still = gate.total_paused_ms(now).saturating_sub(self.paused_ms);
+        self.give_up_at.map(|at| at.after(Span(still)))
+    }
+
+    /// Names the record of its input; `None`: the input stands in its definition.
+    pub fn input_key(&self, step: &StepId) -> Option<Key> {
+        match &self.ask {
+            Some(ask) if ask.modified_by.is_some() => {
+                Some(Key::ModifiedInput(step.clone(), ask.modified_inputs))
+            }
+            Some(_) | None => self.resolved.then(|| Key::Resolution(step.clone(), self.round)),
+        }
+    }
+
+    /// Gives the number of the last input that a person has put in place of another.
+    pub fn last_modified_input(&self) -> u32 {
+        let asked = self.ask.as_ref().map_or(0, |ask| ask.modified_inputs);
+        self.amended.as_ref().map_or(0, |given| given.number).max(asked).max(self.inputs_given)
+    }
+
+    /// Names who has given the input that would run, if the plan has not.
+    pub fn input_modified_by(&self) -> Option<&Principal> {
+        let asked = self.ask.as_ref().and_then(|ask| ask.modified_by.as_ref());
+        asked.or_else(|| self.amended.as_ref().map(|given| &given.by))
+    }
+
+    /// Gives the status and the round that expressions read: those in which it last settled, or
+    /// the present ones of a step that never has.
+    pub fn last_settled(&self) -> (&StepStatus, u32) {
+        match &self.previous_result {
+            Some(earlier) => (&earlier.status, earlier.round),
+            None => (&self.status, self.round),
+        }
+    }
+
+    /// Returns the round that planned its child tasks. After a rewind, that is an earlier round.
+    pub fn children_round(&self) -> u32 {
+        let rewound = self.children.as_ref().filter(|children| children.rewound.is_some());
+        rewound.map_or(self.round, |children| children.round_before)
+    }
+
+    /// Records added approvals that guard this step.
+    pub(crate) fn add_upstream_guards(&mut self, guards: &[StepId]) {
+        self.upstream_guards.retain(|guard| !guards.contains(guard));
+        self.upstream_guards.splice(0..0, guards.iter().cloned());
+        self.upstream_guards.truncate(super::GUARDS_MAX);
+    }
+
+    /// Returns true if a rewind withdrew the step and it was not added again.
+    pub fn is_withdrawn(&self) -> bool {
+        self.status.skip_reason() == Some(SkipReason::Withdrawn)
+    }
+
+    /// True while its dependents still wait for it: it runs, or telling them is not done.
+    pub fn blocks_dependents(&self) -> bool {
+        !self.is_settled() || self.added_open > 0 || self.notifying_chunk.is_some()
+    }
+
+    /// True once the step will not run again in this round.
+    pub fn is_settled(&self) -> bool {
+        match self.status {
+            StepStatus::Succeeded { .. }
+            | StepStatus::Failed { .. }
+            | StepStatus::Skipped { .. } => true,
+            StepStatus::Pending
+            | StepStatus::Ready { .. }
+            | StepStatus::Retrying { .. }
+            | StepStatus::Held { .. } => false,
+        }
+    }
+}

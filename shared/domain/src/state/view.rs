@@ -1,0 +1,596 @@
+//! What is known of one task at one header version: records that were loaded (missing means
+//! unknown, `None` means absent), changed in place while a batch of commands is decided.
+
+mod ancestors;
+mod follow_up;
+mod inherited;
+mod slots;
+mod steps;
+mod superseded;
+
+use std::borrow::Cow;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use crate::commit::CommitId;
+use crate::error::{CommandRejection, DecideError};
+use crate::ids::{StepId, TaskId};
+use crate::state::lease::LeaseState;
+use crate::state::outcome::Artifact;
+use crate::state::record::{
+    CHILDREN_CHUNK, ChildOutcomes, Claim, Confirmation, Definition, Dependent, Effects, Gate,
+    Header, Key, Meta, Ownership, Payload, Record, Signals, StepState,
+};
+use crate::time::Time;
+
+pub use self::follow_up::FollowUp;
+use self::slots::{Slot, Slots, StepRecordKind};
+pub(crate) use self::superseded::{call_digest, receipt_key};
+
+/// A point to go back to.
+#[derive(Clone, Copy, Debug)]
+pub struct Savepoint {
+    undo: usize,
+}
+
+/// The records of one task that are known.
+#[derive(Clone, Debug)]
+pub struct View {
+    task: TaskId,
+    slots: Slots,
+    /// Records whose slots are marked as changed, as they were before the batch. By key once
+    /// `settled`, else as they came.
+    changed: Vec<(Key, Option<Arc<Record>>)>,
+    /// What stood there before each change; `None`: nothing was known.
+    undo: Vec<(Key, Option<Slot>)>,
+    /// Rises with each savepoint and each commit.
+    savepoints: u64,
+    /// True while the header is known to be absent: then everything unknown is absent too.
+    task_missing: bool,
+    /// False while a change may have left its record as it was.
+    changes_pruned: bool,
+    /// True from a creation that this view has seen on, as long as it sees all that follows: then
+    /// everything unknown is absent, but for what changes without the header.
+    complete: bool,
+    /// The creation time and revision of the task to which the retained immutable records belong.
+    /// A task ID is reused when its idempotency key is submitted again after retention.
+    retained_from: Option<(Time, u32)>,
+    /// What evolving has made necessary, in order.
+    pub follow_ups: VecDeque<FollowUp>,
+}
+
+impl View {
+    /// Makes a view that knows nothing.
+    pub fn new(task: TaskId) -> Self {
+        Self {
+            task,
+            slots: Slots::default(),
+            changed: Vec::new(),
+            undo: Vec::new(),
+            savepoints: 1,
+            changes_pruned: true,
+            task_missing: false,
+            complete: false,
+            retained_from: None,
+            follow_ups: VecDeque::new(),
+        }
+    }
+
+    /// Makes a view of a task that does not exist: all its records are known to be absent.
+    pub fn for_missing_task(task: TaskId) -> Self {
+        let mut view = Self::new(task);
+        view.load(Key::Header, None, None);
+        view
+    }
+
+    /// Gives the task's id.
+    pub fn task(&self) -> &TaskId {
+        &self.task
+    }
+
+    /// Takes in a loaded record, or its absence.
+    pub fn load(&mut self, key: Key, record: Option<Record>, version: Option<CommitId>) {
+        if key == Key::Header {
+            self.task_missing = record.is_none();
+            if self.retained_from.take().is_some_and(|from| Some(from) != identity(record.as_ref()))
+            {
+                self.slots = Slots::default();
+            }
+        }
+        let record = record.map(Arc::new);
+        self.slots.insert(key, Slot { record, version, ..Slot::default() });
+    }
+
+    /// Takes in that a record is absent, and nothing more: unlike [`View::load`], an absent
+    /// header says nothing of the rest. For folding a log from its beginning.
+    pub fn load_absent(&mut self, key: Key) {
+        self.slots.insert(key, Slot::default());
+    }
+
+    /// Takes in that a record is absent unless something is known of it: also long after
+    /// the task's creation, when what is unknown may exist.
+    pub fn assume_absent(&mut self, key: Key) {
+        if !self.slots.contains(&key) {
+            self.load_absent(key);
+        }
+    }
+
+    /// Gives a view of some of the records, as far as they are known. It shares them.
+    #[must_use]
+    pub fn subset(&self, keys: impl IntoIterator<Item = Key>) -> Self {
+        let mut part = Self::new(self.task.clone());
+        for key in keys {
+            match self.slots.get(&key) {
+                Some(slot) => part.slots.insert(key, slot.clone()),
+                None if self.is_known_absent(&key) => part.load_absent(key),
+                None => {}
+            }
+        }
+        part
+    }
+
+    /// Forgets a record.
+    pub fn forget(&mut self, key: &Key) {
+        self.slots.remove(key);
+    }
+
+    /// Forgets what may have changed elsewhere: everything but immutable records that exist.
+    pub fn forget_mutable(&mut self) {
+        self.retained_from = identity(self.get(&Key::Header).ok().flatten()).or(self.retained_from);
+        (self.task_missing, self.complete) = (false, false);
+        self.slots.retain(|key, slot| key.is_immutable() && slot.record.is_some());
+    }
+
+    /// Counts the records known.
+    pub fn len(&self) -> usize {
+        self.slots.len()
+    }
+
+    /// True if nothing is known.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// True if the record is known, be it as absent.
+    pub fn knows(&self, key: &Key) -> bool {
+        self.slots.contains(key) || self.is_known_absent(key)
+    }
+
+    /// True if everything unknown is known to be absent, but for what changes without the header.
+    pub fn is_complete(&self) -> bool {
+        self.task_missing || self.complete
+    }
+
+    /// True if a record that stands in no slot is known to be absent.
+    fn is_known_absent(&self, key: &Key) -> bool {
+        key.other_task().is_none()
+            && (self.task_missing || (self.complete && !key.is_self_guarded()))
+    }
+
+    /// Walks the keys of all records that are known.
+    pub fn known(&self) -> impl Iterator<Item = Key> {
+        self.slots.keys()
+    }
+
+    /// Gives the version at which a record is known.
+    pub fn version(&self, key: &Key) -> Option<CommitId> {
+        self.slots.get(key).and_then(|slot| slot.version)
+    }
+
+    /// Halts with all of `keys` that are not known.
+    pub fn require(&self, keys: impl IntoIterator<Item = Key>) -> Result<(), DecideError> {
+        let missing: Vec<Key> = keys.into_iter().filter(|key| !self.knows(key)).collect();
+        if missing.is_empty() { Ok(()) } else { Err(DecideError::MissingRecords(missing)) }
+    }
+
+    /// Gives a record: unknown halts, absent is `None`.
+    pub fn get(&self, key: &Key) -> Result<Option<&Record>, DecideError> {
+        match self.slots.get(key) {
+            Some(slot) => Ok(slot.record.as_deref()),
+            None if self.is_known_absent(key) => Ok(None),
+            None => Err(DecideError::MissingRecords(vec![key.clone()])),
+        }
+    }
+
+    /// Gives one of a step's records: unknown halts, absent is `None`.
+    fn of_step(&self, step: &StepId, row: StepRecordKind) -> Result<Option<&Record>, DecideError> {
+        match self.slots.of_step(step, row) {
+            Some(slot) => Ok(slot.record.as_deref()),
+            None => self.get(&row.key(step)),
+        }
+    }
+
+    /// Gives the header; absent means that there is no such task.
+    pub fn header(&self) -> Result<&Header, DecideError> {
+        match self.get(&Key::Header)? {
+            Some(Record::Header(header)) => Ok(header),
+            _ => Err(CommandRejection::TaskNotFound(self.task.clone()).into()),
+        }
+    }
+
+    /// Gives the gate; absent means an open one.
+    pub fn gate(&self) -> Result<Gate, DecideError> {
+        match self.get(&Key::Gate)? {
+            Some(Record::Gate(gate)) => Ok(gate.clone()),
+            _ => Ok(Gate::default()),
+        }
+    }
+
+    /// Gives what was submitted.
+    pub fn meta(&self) -> Result<&Meta, DecideError> {
+        match self.get(&Key::Meta)? {
+            Some(Record::Meta(meta)) => Ok(meta),
+            _ => Err(CommandRejection::TaskNotFound(self.task.clone()).into()),
+        }
+    }
+
+    /// Gives who owns the task.
+    pub fn owner(&self) -> Result<Ownership, DecideError> {
+        match self.get(&Key::Owner)? {
+            Some(Record::Owner(owner)) => Ok(owner.clone()),
+            _ => Ok(Ownership::initial(self.meta()?)),
+        }
+    }
+
+    /// Gives a step's definition; absent means that the task has no such step.
+    pub fn definition(&self, step: &StepId) -> Result<&Definition, DecideError> {
+        match self.of_step(step, StepRecordKind::Definition)? {
+            Some(Record::Definition(definition)) => Ok(definition),
+            _ => Err(CommandRejection::StepNotFound(step.clone()).into()),
+        }
+    }
+
+    /// Gives a step's state; absent means pending with all needs left.
+    pub fn step(&self, step: &StepId) -> Result<Cow<'_, StepState>, DecideError> {
+        match self.of_step(step, StepRecordKind::Step)? {
+            Some(Record::Step(state)) => Ok(Cow::Borrowed(state)),
+            _ => Ok(Cow::Owned(StepState::pending(self.definition(step)?.needs_count))),
+        }
+    }
+
+    /// Gives the claim on a step, if there is one.
+    pub fn claim(&self, step: &StepId) -> Result<Option<&Claim>, DecideError> {
+        match self.of_step(step, StepRecordKind::Claim)? {
+            Some(Record::Claim(claim)) => Ok(Some(claim)),
+            _ => Ok(None),
+        }
+    }
+
+    /// Says whether the attempts of a step are to end: those of `finally` and `undo` go on.
+    pub fn must_end(&self, step: &StepId) -> Result<bool, DecideError> {
+        self.require([Key::Gate, Key::Definition(step.clone())])?;
+        let is_over = self.claim(step)?.is_some_and(|claim| claim.is_over_limit);
+        Ok(is_over || self.gate()?.cancels(self.definition(step)?.step_group()))
+    }
+
+    /// Gives the task's lease, if it has one.
+    pub fn lease(&self) -> Result<Option<&LeaseState>, DecideError> {
+        match self.get(&Key::Gate)? {
+            Some(Record::Gate(gate)) if gate.is_leased => {}
+            _ => return Ok(None),
+        }
+        match self.get(&Key::Lease)? {
+            Some(Record::Lease(lease)) => Ok(Some(lease)),
+            _ => Ok(None),
+        }
+    }
+
+    /// Gives one chunk of a step's further dependents.
+    pub fn dependents(&self, step: &StepId, chunk: u32) -> Result<&[Dependent], DecideError> {
+        match self.get(&Key::Dependents(step.clone(), chunk))? {
+            Some(Record::Dependents(dependents)) => Ok(dependents),
+            _ => Ok(&[]),
+        }
+    }
+
+    /// Gives a record that lists names.
+    pub fn names(&self, key: &Key) -> Result<&[StepId], DecideError> {
+        match self.get(key)? {
+            Some(Record::Names(names)) => Ok(names),
+            _ => Ok(&[]),
+        }
+    }
+
+    /// Gives a step's output of one round.
+    pub fn output(&self, step: &StepId, round: u32) -> Result<Option<&Payload>, DecideError> {
+        match self.get(&Key::Output(step.clone(), round))? {
+            Some(Record::Payload(payload)) => Ok(Some(payload)),
+            _ => Ok(None),
+        }
+    }
+
+    /// Gives the artifacts of a step.
+    pub fn artifacts(&self, step: &StepId) -> Result<&[Artifact], DecideError> {
+        match self.get(&Key::Artifacts(step.clone()))? {
+            Some(Record::Artifacts(artifacts)) => Ok(artifacts),
+            _ => Ok(&[]),
+        }
+    }
+
+    /// Gives a step's effects, by name.
+    pub fn effects(&self, step: &StepId) -> Result<Effects, DecideError> {
+        match self.get(&Key::Effects(step.clone()))? {
+            Some(Record::Effects(effects)) => Ok(effects.clone()),
+            _ => Ok(Effects::new()),
+        }
+    }
+
+    /// Gives the signals that the task keeps, and who waits for some.
+    pub fn signals(&self) -> Result<Signals, DecideError> {
+        match self.get(&Key::Signals)? {
+            Some(Record::Signals(signals)) => Ok(signals.clone()),
+            _ => Ok(Signals::default()),
+        }
+    }
+
+    /// Gives how the children of a step have ended whose chunk holds this index.
+    pub fn child_outcomes(&self, step: &StepId, index: u32) -> Result<ChildOutcomes, DecideError> {
+        match self.get(&Key::Children(step.clone(), index / CHILDREN_CHUNK))? {
+            Some(Record::Children(outcomes)) => Ok(outcomes.clone()),
+            _ => Ok(ChildOutcomes::default()),
+        }
+    }
+
+    /// Gives the gates of all tasks above this one, the root's first. What one of them forbids is
+    /// forbidden here.
+    pub fn ancestor_gates(&self) -> Result<Vec<(TaskId, Gate)>, DecideError> {
+        if !self.header()?.is_child {
+            return Ok(Vec::new());
+        }
+        self.require([Key::Meta])?;
+        let Some(parent) = &self.meta()?.parent else { return Ok(Vec::new()) };
+        self.require(parent.ancestors.iter().cloned().map(Key::AncestorGate))?;
+        let mut gates = Vec::new();
+        for task in &parent.ancestors {
+            let gate = match self.get(&Key::AncestorGate(task.clone()))? {
+                Some(Record::Gate(gate)) => gate.clone(),
+                _ => Gate::default(),
+            };
+            if gate.left_tree {
+                gates.clear();
+            }
+            if !gate.closed || parent.is_stopped_by(task) {
+                gates.push((task.clone(), gate));
+            }
+        }
+        Ok(gates)
+    }
+
+    /// Gives a confirmed effect, by its number in the order of confirmation.
+    pub fn confirmation(&self, number: u32) -> Result<&Confirmation, DecideError> {
+        match self.get(&Key::Confirmation(number))? {
+            Some(Record::Confirmation(confirmation)) => Ok(confirmation),
+            _ => Err(CommandRejection::TaskNotFound(self.task.clone()).into()),
+        }
+    }
+
+    /// The one fence test: gives header and step if `attempt` of `step` in `epoch` is still
+    /// the one that `worker` may end.
+    pub fn attempt(&self, at: &Attempt) -> Result<(&Header, Cow<'_, StepState>), DecideError> {
+        let claim_key = Key::Claim(at.step.clone());
+        self.require([Key::Header, Key::Gate, Key::Step(at.step.clone()), claim_key])?;
+        self.require([Key::Definition(at.step.clone())])?;
+        let header = self.header()?;
+        let state = self.step(&at.step)?;
+        let held = self.claim(&at.step)?.is_some_and(|claim| {
+            claim.attempt == at.attempt && claim.worker == at.worker && claim.epoch == at.epoch
+        });
+        if held && state.attempt == at.attempt && self.gate()?.epoch == at.epoch {
+            return Ok((header, state));
+        }
+        Err(CommandRejection::Fenced { step: at.step.clone(), attempt: at.attempt }.into())
+    }
+
+    /// Marks a point to go back to if a command fails half-way.
+    pub fn savepoint(&mut self) -> Savepoint {
+        self.savepoints += 1;
+        Savepoint { undo: self.undo.len() }
+    }
+
+    /// Takes back all changes since the savepoint. What must follow is computed anew by the
+    /// caller, who keeps its own copy of `todo`.
+    pub fn rollback(&mut self, savepoint: Savepoint) {
+        while self.undo.len() > savepoint.undo {
+            let (key, slot) = self.undo.pop().expect("longer than the savepoint");
+            if !slot.as_ref().is_some_and(|slot| slot.changed) {
+                let place = self.changed.iter().rposition(|(changed, _)| *changed == key);
+                place.map(|place| self.changed.remove(place));
+            }
+            self.restore(key, slot);
+        }
+    }
+
+    /// Puts back what was known; what was not known is unknown again, not absent.
+    fn restore(&mut self, key: Key, slot: Option<Slot>) {
+        match slot {
+            Some(slot) => self.slots.insert(key, slot),
+            None => self.slots.remove(&key),
+        }
+    }
+
+    /// Writes or removes a record. It must be known.
+    pub fn put(&mut self, key: Key, record: Option<Record>) -> Result<(), DecideError> {
+        if !self.knows(&key) {
+            return Err(DecideError::MissingRecords(vec![key]));
+        }
+        self.set(key, record);
+        Ok(())
+    }
+
+    /// Writes a record that is new by construction (an immutable one), known or not.
+    pub fn create(&mut self, key: Key, record: Record) {
+        self.set(key, Some(record));
+    }
+
+    fn set(&mut self, key: Key, record: Option<Record>) {
+        self.changes_pruned = false;
+        let record = record.map(Arc::new);
+        let noted = self.savepoints;
+        let before = match self.slots.get_mut(&key) {
+            Some(slot) if slot.is_saved(noted) => {
+                slot.record = record;
+                return;
+            }
+            Some(slot) => {
+                let version = slot.version;
+                Some(std::mem::replace(
+                    slot,
+                    Slot { record, version, saved_at: noted, changed: true },
+                ))
+            }
+            None => {
+                let slot = Slot { record, version: None, saved_at: noted, changed: true };
+                self.slots.insert(key.clone(), slot);
+                None
+            }
+        };
+        self.save_previous(key, before);
+    }
+
+    /// Notes what stood under a key before it was first changed after a savepoint.
+    fn save_previous(&mut self, key: Key, before: Option<Slot>) {
+        if !before.as_ref().is_some_and(|slot| slot.changed) {
+            let record = before.as_ref().and_then(|slot| slot.record.clone());
+            self.changed.push((key.clone(), record));
+        }
+        self.undo.push((key, before));
+    }
+
+    /// Gives a record that is there, to be changed in place.
+    fn record_mut(&mut self, key: Key) -> Option<&mut Record> {
+        self.changes_pruned = false;
+        let slot = self.slots.get_mut(&key).filter(|slot| slot.record.is_some())?;
+        if !slot.is_saved(self.savepoints) {
+            let before = slot.clone();
+            (slot.saved_at, slot.changed) = (self.savepoints, true);
+            self.save_previous(key.clone(), Some(before));
+        }
+        self.slots.get_mut(&key)?.record.as_mut().map(Arc::make_mut)
+    }
+
+    /// Changes the header in place.
+    pub fn edit_header(&mut self, edit: impl FnOnce(&mut Header)) -> Result<(), DecideError> {
+        self.header()?;
+        if let Some(Record::Header(header)) = self.record_mut(Key::Header) {
+            edit(header);
+        }
+        Ok(())
+    }
+
+    /// Changes the gate in place.
+    pub fn edit_gate(&mut self, edit: impl FnOnce(&mut Gate)) -> Result<(), DecideError> {
+        let mut gate = self.gate()?;
+        edit(&mut gate);
+        self.put(Key::Gate, Some(Record::Gate(gate)))
+    }
+
+    /// Changes the task's lease in place, if it has one.
+    pub fn edit_lease(&mut self, edit: impl FnOnce(&mut LeaseState)) -> Result<(), DecideError> {
+        if self.lease()?.is_some()
+            && let Some(Record::Lease(lease)) = self.record_mut(Key::Lease)
+        {
+            edit(lease);
+        }
+        Ok(())
+    }
+
+    /// Changes a step's state in place.
+    pub fn edit_step(
+        &mut self,
+        step: &StepId,
+        edit: impl FnOnce(&mut StepState),
+    ) -> Result<(), DecideError> {
+        if let Some(Record::Step(state)) = self.record_mut(Key::Step(step.clone())) {
+            edit(state);
+            return Ok(());
+        }
+        let mut state = self.step(step)?.into_owned();
+        edit(&mut state);
+        self.put(Key::Step(step.clone()), Some(Record::Step(state)))
+    }
+
+    /// Walks what has changed: key, record before, record now. By key once idle changes are
+    /// dropped, else as they came.
+    pub fn changes(&self) -> impl Iterator<Item = (&Key, Option<&Record>, Option<&Record>)> {
+        self.changed.iter().map(|(key, before)| {
+            let now = self.slots.get(key).and_then(|slot| slot.record.as_deref());
+            (key, before.as_deref(), now)
+        })
+    }
+
+    /// Forgets of the changes those that have left a record as it was, and puts the rest in the
+    /// order of their keys.
+    pub fn drop_unchanged(&mut self) {
+        if std::mem::replace(&mut self.changes_pruned, true) {
+            return;
+        }
+        let slots = &mut self.slots;
+        self.changed.retain(|(key, before)| {
+            let Some(slot) = slots.get_mut(key) else { return before.is_some() };
+            slot.changed = match (before, &slot.record) {
+                (Some(before), Some(now)) => !Arc::ptr_eq(before, now) && before != now,
+                (before, now) => before.is_some() || now.is_some(),
+            };
+            slot.changed
+        });
+        self.changed.sort_by(|(one, _), (other, _)| one.cmp(other));
+    }
+
+    /// True if the batch may have changed a record.
+    pub fn has_changed(&self, key: &Key) -> bool {
+        self.slots.get(key).is_some_and(|slot| slot.changed)
+    }
+
+    /// Counts the records that have changed.
+    pub fn changes_len(&self) -> usize {
+        self.changed.len()
+    }
+
+    /// Ends a batch: what has changed is now what is stored, under the commit's id.
+    pub fn commit_applied(&mut self, id: CommitId) {
+        self.drop_unchanged();
+        for (key, _) in self.changed.drain(..) {
+            if let Some(slot) = self.slots.get_mut(&key) {
+                slot.changed = false;
+                slot.version = slot.record.is_some().then_some(id);
+            }
+        }
+        self.complete |= self.task_missing && self.slots.contains(&Key::Header);
+        self.task_missing = false;
+        self.undo.clear();
+        self.savepoints += 1;
+        self.follow_ups.clear();
+    }
+
+    /// Ends a batch that was refused: nothing that was known can be relied on but immutable
+    /// records.
+    pub fn commit_refused(&mut self) {
+        while let Some((key, slot)) = self.undo.pop() {
+            self.restore(key, slot);
+        }
+        self.changed.clear();
+        self.follow_ups.clear();
+        self.forget_mutable();
+    }
+}
+
+fn identity(header: Option<&Record>) -> Option<(Time, u32)> {
+    let Some(Record::Header(header)) = header else { return None };
+    Some((header.created_at, header.revised))
+}
+
+/// Names an attempt and who claims to hold it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Attempt {
+    /// The step.
+    pub step: StepId,
+    /// The attempt's number.
+    pub attempt: u32,
+    /// The epoch it started in.
+    pub epoch: u32,
+    /// The worker.
+    pub worker: crate::ids::WorkerId,
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,74 @@
+//! The leases of a task's ancestors, which its commits read and update.
+
+use super::View;
+use crate::error::DecideError;
+use crate::ids::TaskId;
+use crate::state::lease::LeaseState;
+use crate::state::record::{Gate, Key, Record};
+
+impl View {
+    /// Returns the ancestors whose leases would apply to this task, the root first.
+    fn binding_ancestors(&self) -> Result<&[TaskId], DecideError> {
+        if !self.header()?.is_child {
+            return Ok(&[]);
+        }
+        let link = self.meta()?.parent.as_ref();
+        Ok(link.and_then(|it| it.ancestors.get(it.leases_from? as usize..)).unwrap_or_default())
+    }
+
+    /// Returns the ancestors that have a lease which applies to this task, the nearest first.
+    pub fn leased_ancestors(&self) -> Result<Vec<(&TaskId, &Gate)>, DecideError> {
+        let (ancestors, mut found) = (self.binding_ancestors()?, Vec::new());
+        self.require(ancestors.iter().cloned().map(Key::AncestorGate))?;
+        for task in ancestors.iter().rev() {
+            if let Some(Record::Gate(gate)) = self.get(&Key::AncestorGate(task.clone()))? {
+                found.extend(gate.is_leased.then_some((task, gate)));
+                if gate.left_tree {
+                    break;
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns the leases of ancestors that apply to this task, the nearest first.
+    pub fn ancestor_leases(&self) -> Result<Vec<(&TaskId, &LeaseState)>, DecideError> {
+        let (ancestors, mut found) = (self.leased_ancestors()?, Vec::new());
+        self.require(ancestors.iter().map(|(task, _)| Key::AncestorLease((*task).clone())))?;
+        for (task, _) in ancestors {
+            if let Some(Record::Lease(lease)) = self.get(&Key::AncestorLease(task.clone()))? {
+                found.push((task, &**lease));
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns all leases that apply to this task, its own first.
+    pub fn leases(&self) -> Result<Vec<(&TaskId, &LeaseState)>, DecideError> {
+        let own = self.lease()?.map(|lease| (self.task(), lease));
+        Ok(own.into_iter().chain(self.ancestor_leases()?).collect())
+    }
+
+    /// Changes an ancestor's lease in place, unless that task has been removed.
+    pub fn edit_ancestor_lease(
+        &mut self,
+        task: &TaskId,
+        edit: impl FnOnce(&mut LeaseState),
+    ) -> Result<(), DecideError> {
+        let key = Key::AncestorLease(task.clone());
+        self.get(&key)?;
+        if let Some(Record::Lease(lease)) = self.record_mut(key) {
+            edit(lease);
+        }
+        Ok(())
+    }
+
+    /// Returns the keys of the loaded gates and leases of ancestors whose budget the task shares.
+    pub fn shared_keys(&self) -> Vec<Key> {
+        let meta = self.knows(&Key::Meta).then(|| self.meta().ok()).flatten();
+        let link = meta.and_then(|it| it.parent.as_ref()).filter(|it| it.leases_from.is_some());
+        let keys = |it: &TaskId| [Key::AncestorGate(it.clone()), Key::AncestorLease(it.clone())];
+        let ancestors = link.into_iter().flat_map(|link| &link.ancestors);
+        ancestors.flat_map(keys).filter(|key| self.knows(key)).collect()
+    }
+}

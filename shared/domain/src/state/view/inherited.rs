@@ -1,0 +1,24 @@
+//! What a view knows of other tasks: the one that was forked, and its forks.
+
+use super::View;
+use crate::error::DecideError;
+use crate::ids::StepId;
+use crate::state::record::{Fork, InheritedStep, Key, Record};
+
+impl View {
+    /// Gives what a step takes over from another task.
+    pub fn inherited(&self, step: &StepId) -> Result<Option<&InheritedStep>, DecideError> {
+        match self.get(&Key::Inherited(step.clone()))? {
+            Some(Record::Inherited(inherited)) => Ok(Some(inherited)),
+            _ => Ok(None),
+        }
+    }
+
+    /// Gives the tasks that were forked from this one, the last ones.
+    pub fn forks(&self) -> Result<&[Fork], DecideError> {
+        match self.get(&Key::Forks)? {
+            Some(Record::Forks(forks)) => Ok(forks),
+            _ => Ok(&[]),
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! Tasks that steps of other tasks run: creates them, takes in their ends, joins them, and stops
+//! them where their parent does without them.
+//!
+//! ```text
+//! parent:  step released ─▶ create 100, note it, create 100 … ─▶ take ends ─▶ write the output
+//! child:                       └─▶ runs ─▶ ends, with a notice in its parent's inbox ─▶┘
+//! ```
+//!
+//! Each part is found again by an index after a crash, and doing it twice changes nothing: a
+//! child's id follows from its place, and its place ends once.
+
+mod below;
+mod budget;
+mod cascade;
+mod creation;
+mod drivers;
+mod notices;
+mod parting;
+mod predecessors;
+mod results;
+mod undo;
+
+use standfast_domain::commit::IndexScope;
+use standfast_domain::ids::{Principal, StepId, TaskId};
+use standfast_domain::rules::{ChildrenCommand, Command};
+use standfast_domain::state::index::{CHILDREN, parse_step_member, task_range};
+use standfast_domain::state::record::{
+    ChildrenState, Gate, Header, JoinStatus, Key, Phase, Record,
+};
+
+pub use self::below::TasksBelow;
+pub(crate) use self::drivers::ActiveDrivers;
+pub use self::results::ChildResult;
+use crate::ports::{BATCH_MAX, IndexRange};
+use crate::{Engine, EngineError};
+
+/// What changes of a step whose children are moved on.
+struct ChildrenStep {
+    header: Header,
+    gate: Gate,
+    children: ChildrenState,
+    /// The round that planned them.
+    round: u32,
+}
+
+impl ChildrenStep {
+    /// Restricts a command to these child tasks, in case a rewind replaces them first.
+    fn fence(&self, command: ChildrenCommand) -> ChildrenCommand {
+        ChildrenCommand::InRound(self.round, Box::new(command))
+    }
+}
+
+impl Engine {
+    /// Does what a step's children call for. Gives false if there is nothing to be done.
+    pub(crate) async fn move_children(
+        &self,
+        task: &TaskId,
+        step: &StepId,
+    ) -> Result<bool, EngineError> {
+        let Some(_driver) = self.core.drivers.start(task, Some(step)) else { return Ok(true) };
+        // The input may hold a long list, so it is read once for each round.
+        let (mut planned, mut family, mut moved) = (None, None, false);
+        loop {
+            let Some(own) = self.read_children_step(task, step).await? else { return Ok(moved) };
+            if !own.children.needs_work() {
+                return Ok(moved);
+            }
+            if planned.as_ref().is_none_or(|(round, _)| *round != own.round) {
+                let definition =
+                    self.query(task, |view| view.definition_at(step, own.round).cloned());
+                (planned, family) = (Some((own.round, definition.await?)), None);
+            }
+            let Some((_, definition)) = &planned else { return Ok(moved) };
+            let goes_on = match (own.header.phase, own.children.join) {
+                (Phase::Main, JoinStatus::Waiting) => {
+                    self.start_children(task, definition, &own, &mut family).await?
+                }
+                (Phase::Main, JoinStatus::Reached) => self.join_children(task, step, &own).await?,
+                (Phase::Main, JoinStatus::Left | JoinStatus::Stopping | JoinStatus::Detaching)
+                    if own.children.started < own.children.total =>
+                {
+                    // Whoever was creating some may still be at it: they must exist to be stopped.
+                    self.command_children(task, step, ChildrenCommand::Cut).await?
+                        || self.start_children(task, definition, &own, &mut family).await?
+                }
+                (_, JoinStatus::Stopping | JoinStatus::Finishing | JoinStatus::Detaching) => {
+                    self.part_with_children(task, step, &own).await?;
+                    return Ok(true); // they end by themselves; the sweep looks again
+                }
+                _ => self.command_children(task, step, ChildrenCommand::Leave).await?,
+            };
+            moved |= goes_on;
+            if !goes_on {
+                return Ok(moved);
+            }
+        }
+    }
+
+    async fn command_children(
+        &self,
+        task: &TaskId,
+        step: &StepId,
+        command: ChildrenCommand,
+    ) -> Result<bool, EngineError> {
+        let command = Command::Children { step: step.clone(), command };
+        Ok(self.execute(task, command, Principal::system(), Vec::new()).await?.changed)
+    }
+
+    /// Returns true if a rewind or retry may have replaced the child tasks since `own` was read.
+    async fn is_replaced(
+        &self,
+        task: &TaskId,
+        step: &StepId,
+        own: &ChildrenStep,
+    ) -> Result<bool, EngineError> {
+        let now = self.read_children_step(task, step).await?;
+        Ok(now.is_none_or(|now| (now.round, now.children.join) != (own.round, own.children.join)))
+    }
+
+    async fn read_children_step(
+        &self,
+        task: &TaskId,
+        step: &StepId,
+    ) -> Result<Option<ChildrenStep>, EngineError> {
+        let keys = [Key::Header, Key::Gate, Key::Step(step.clone())];
+        let mut found = self.read(task, &keys).await?;
+        let mut take = |key: &Key| found.remove(key).flatten();
+        let (header, gate) = (take(&keys[0]), take(&keys[1]));
+        let (Some(Record::Header(header)), Some(Record::Step(state))) = (header, take(&keys[2]))
+        else {
+            return Ok(None);
+        };
+        let gate = match gate {
+            Some(Record::Gate(gate)) => gate,
+            _ => Gate::default(),
+        };
+        let round = state.children_round();
+        let own = |children: Box<ChildrenState>| ChildrenStep {
+            header,
+            gate,
+            children: *children,
+            round,
+        };
+        Ok(state.children.map(own))
+    }
+
+    /// Writes the output of a step of which enough children have completed.
+    async fn join_children(
+        &self,
+        task: &TaskId,
+        step: &StepId,
+        own: &ChildrenStep,
+    ) -> Result<bool, EngineError> {
+        let output = self.joined_output(task, step, &own.children).await?;
+        self.command_children(task, step, own.fence(ChildrenCommand::Join(output))).await
+    }
+
+    /// Lists the steps of a task of which a child is open.
+    pub async fn steps_with_children(&self, task: &TaskId) -> Result<Vec<StepId>, EngineError> {
+        let (mut after, before) = task_range(task);
+        let mut steps = Vec::new();
+        loop {
+            let range = IndexRange {
+                index_scope: IndexScope::Partition(task.partition()),
+                index: CHILDREN.to_owned(),
+                after: after.clone(),
+                before: Some(before.clone()),
+                limit: BATCH_MAX,
+                reverse: false,
+            };
+            let page = self.store().read_ranges(&[range]).await?.pop().unwrap_or_default();
+            let Some(last) = page.last() else { return Ok(steps) };
+            after.clone_from(last);
+            steps.extend(page.iter().filter_map(|member| parse_step_member(member)?.1));
+        }
+    }
+
+    /// Lets the steps of a task that is ending leave their children, which are stopped then.
+    pub(crate) async fn leave_children(&self, task: &TaskId) -> Result<(), EngineError> {
+        for step in self.steps_with_children(task).await? {
+            self.command_children(task, &step, ChildrenCommand::Leave).await?;
+        }
+        Ok(())
+    }
+
+    /// Moves on the children of all steps of a task.
+    pub(crate) async fn move_all_children(&self, task: &TaskId) -> Result<(), EngineError> {
+        for step in self.steps_with_children(task).await? {
+            self.move_children(task, &step).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Awaits all of `futures`, at most some at a time.
+async fn buffered<F: Future>(futures: impl Iterator<Item = F>, at_once: usize) -> Vec<F::Output> {
+    use futures::StreamExt;
+    futures::stream::iter(futures).buffer_unordered(at_once).collect().await
+}

@@ -1,0 +1,223 @@
+//! Creates the children of a step, some between two commits of their parent.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+use standfast_domain::canonical::digest_hex;
+use standfast_domain::error::CommandRejection;
+use standfast_domain::ids::{Principal, TaskId};
+use standfast_domain::plan::{ChildrenInput, ChildrenPlan, Fault, Join, OnStop, Plan, Uses};
+use standfast_domain::rules::{
+    ChildrenCommand, Submission, TreeCommand, child_guards, child_lease,
+};
+use standfast_domain::state::lease::Lease;
+use standfast_domain::state::record::{
+    ApprovalGuard, CHILDREN_STARTED_MAX, ChildPosition, Definition, Key, Meta, Ownership,
+    ParentLink, Record,
+};
+use standfast_domain::state::view::View;
+use standfast_expressions::json_bytes;
+
+use super::predecessors::EarlierTasks;
+use super::{ChildrenStep, buffered};
+use crate::ports::StoreError;
+use crate::{Engine, EngineError};
+
+/// Bytes of input in the children that are being created at one time. Each has its own copy.
+const COPIED_INPUT_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// What all children of a step have in common.
+pub(super) struct Family {
+    meta: Meta,
+    owner: Principal,
+    former_owners: Vec<Principal>,
+    guards: Vec<ApprovalGuard>,
+    ancestors: Vec<TaskId>,
+    /// The first of `ancestors` whose stop reaches their parent.
+    stops_from: u32,
+    plan: ChildrenPlan,
+    /// What each may do.
+    lease: Lease,
+    /// The first of `ancestors` whose lease applies to them.
+    leases_from: Option<u32>,
+    sha256: String,
+    input: ChildrenInput,
+    /// Those of an earlier course, whose places they take.
+    earlier: Option<EarlierTasks>,
+}
+
+impl Engine {
+    /// Creates the next children of a step and notes that they exist. False if there is nothing to
+    /// go on with: another process is ahead, or a task above forbids it.
+    pub(super) async fn start_children(
+        &self,
+        task: &TaskId,
+        definition: &Definition,
+        own: &ChildrenStep,
+        cached: &mut Option<Family>,
+    ) -> Result<bool, EngineError> {
+        let step = &definition.plan.id;
+        if cached.is_none() {
+            *cached = self.read_family(task, definition, own).await?;
+        }
+        let Some(family) = cached.as_ref() else { return Ok(false) };
+        let from = own.children.started;
+        let through = own.children.total.min(from + CHILDREN_STARTED_MAX);
+        let places = self.open_children(task, step, from, CHILDREN_STARTED_MAX as usize).await?;
+        if places.iter().any(|it| it.start > 1) && self.is_replaced(task, step, own).await? {
+            return Ok(true);
+        }
+        let places: Vec<_> = places.into_iter().filter(|it| it.index < through).collect();
+        let command = own.fence(ChildrenCommand::Created(through, places.clone()));
+        let births = places.into_iter().map(|position| {
+            let child = position.task(task);
+            let submission = family.submission(position.clone());
+            async move {
+                let item = submission.parent.as_ref().and_then(|parent| parent.item.as_ref());
+                let earlier = family.earlier.as_ref();
+                let inherited = self.inherited_by(task, &position, item, earlier).await?;
+                let submission = Submission { inherited, ..submission };
+                self.create(&child, submission, Principal::system(), Vec::new()).await
+            }
+        });
+        let input_bytes: usize = family.input.input.values().map(json_bytes).sum();
+        let at_once = COPIED_INPUT_BYTES_MAX.div_ceil(input_bytes.max(1));
+        for created in buffered(births, at_once).await {
+            match created {
+                Ok(_) => {}
+                Err(EngineError::Refused(CommandRejection::ParentNotOpen(..))) => return Ok(false),
+                Err(error) => return Err(error),
+            }
+        }
+        // A hand-over in the meantime may have missed these tasks.
+        let created = TreeCommand::FinishCascade { number: None, owner: family.owner.clone() };
+        if self.command_tree(task, created).await?.changed {
+            *cached = None;
+        }
+        self.command_children(task, step, command).await
+    }
+
+    async fn read_family(
+        &self,
+        task: &TaskId,
+        definition: &Definition,
+        own: &ChildrenStep,
+    ) -> Result<Option<Family>, EngineError> {
+        let step = &definition.plan.id;
+        let Uses::Task(plan) = &definition.plan.uses else { return Ok(None) };
+        self.register_queues_of(&plan.plan.steps).await?;
+        let resolution = definition.templated.then(|| Key::Resolution(step.clone(), own.round));
+        let keys = [Key::Meta, Key::Owner].into_iter().chain(resolution);
+        let keys: Vec<Key> = keys.collect();
+        let mut found = self.read(task, &keys).await?;
+        let mut take = |key: &Key| found.remove(key).flatten();
+        let Some(Record::Meta(meta)) = take(&Key::Meta) else { return Ok(None) };
+        let ownership = match take(&Key::Owner) {
+            Some(Record::Owner(ownership)) => ownership,
+            _ => Ownership::initial(&meta),
+        };
+        let owner = ownership.owner.clone();
+        let former_owners =
+            ownership.all_owners(&meta).filter(|it| **it != owner).cloned().collect();
+        let guards = child_guards(definition, &meta.approvers);
+        let mut view = View::new(task.clone());
+        view.load(Key::Header, Some(Record::Header(own.header.clone())), None);
+        view.load(Key::Gate, Some(Record::Gate(own.gate.clone())), None);
+        view.load(Key::Meta, Some(Record::Meta(meta.clone())), None);
+        let lease = |view: &View| child_lease(view, plan, &own.children.share);
+        let (lease, leases_from) = self.query_tree(&mut view, lease).await?;
+        let with = match keys.get(2).and_then(take) {
+            Some(Record::Value(with)) => with,
+            _ => definition.plan.with.clone(),
+        };
+        let unreadable = |fault: Fault| {
+            let place = format!("the tasks of step `{step}`{}", fault.pointer);
+            StoreError::Corrupt(format!("{place}: {}", fault.message))
+        };
+        let input = ChildrenInput::read(&with).map_err(unreadable)?;
+        // One that has become a task of its own has nothing above it.
+        let parent = meta.parent.as_ref().filter(|_| own.header.is_child);
+        let (mut ancestors, stops_from) = match parent {
+            Some(parent) if parent.outlives_parent => {
+                (parent.ancestors.clone(), u32::try_from(parent.ancestors.len()).unwrap_or(0))
+            }
+            Some(parent) => (parent.ancestors.clone(), parent.stops_from),
+            None => (Vec::new(), 0),
+        };
+        ancestors.push(task.clone());
+        let sha256 = digest_hex(&json!(plan.plan));
+        let meta = *meta;
+        let earlier = self.earlier_tasks(task, definition, own, input.items.as_deref()).await?;
+        Ok(Some(Family {
+            meta,
+            owner,
+            former_owners,
+            guards,
+            ancestors,
+            stops_from,
+            plan: ChildrenPlan::clone(plan),
+            lease,
+            leases_from,
+            sha256,
+            input,
+            earlier,
+        }))
+    }
+}
+
+impl Family {
+    fn link(&self, position: ChildPosition) -> ParentLink {
+        let items = self.input.items.as_ref();
+        let last_step = self.plan.plan.steps.last().expect("a plan has a step");
+        ParentLink {
+            ancestors: self.ancestors.clone(),
+            item: items.and_then(|items| items.get(position.index as usize).cloned()),
+            output_step: last_step.id.clone(),
+            stops_from: self.stops_from,
+            leases_from: self.leases_from,
+            outlives_parent: self.plan.on_stop != OnStop::Stop,
+            detached: self.plan.join == Join::None,
+            guards: self.guards.clone(),
+            former_owners: self.former_owners.clone(),
+            position,
+        }
+    }
+
+    /// Makes the submission of one child. What its plan does not say of people is its parent's.
+    fn submission(&self, position: ChildPosition) -> Submission {
+        let (meta, plan) = (&self.meta, &self.plan.plan);
+        let mut input = plan.input.clone();
+        if let Value::Object(own) = &mut input {
+            own.extend(self.input.input.clone());
+        }
+        let inherit = |own: &Vec<Principal>, parents: &Vec<Principal>| match own.is_empty() {
+            true => parents.clone(),
+            false => own.clone(),
+        };
+        Submission {
+            plan: Plan {
+                input,
+                owner: plan.owner.clone().or_else(|| Some(self.owner.clone())),
+                viewers: inherit(&plan.viewers, &meta.viewers),
+                operators: inherit(&plan.operators, &meta.operators),
+                approvers: inherit(&plan.approvers, &meta.approvers),
+                lease: self.lease.clone(),
+                ..plan.clone()
+            },
+            sha256: self.sha256.clone(),
+            plan_dir: meta.plan_dir.clone(),
+            submitted_by: meta.submitted_by.clone(),
+            parent: Some(self.link(position)),
+            idempotency_key: None,
+            ceiling: meta.ceiling.clone(),
+            retention: meta.retention,
+            templated: self.plan.templated.clone(),
+            named_in_if: self.plan.named_in_if.clone(),
+            traceparent: meta.traceparent.clone(),
+            inherited: None,
+            outgoing: BTreeMap::new(),
+            result_to: None,
+            prewritten: false,
+        }
+    }
+}

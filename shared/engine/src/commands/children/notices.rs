@@ -1,0 +1,94 @@
+//! Takes in what children have told their parent, many at a time.
+
+use std::collections::BTreeMap;
+
+use standfast_domain::commit::{IndexChange, IndexScope, Scope};
+use standfast_domain::error::CommandRejection;
+use standfast_domain::ids::{StepId, TaskId};
+use standfast_domain::rules::{ChildrenCommand, EndedChild};
+use standfast_domain::state::index::{INBOX, notice_member, parse_notice_member, task_range};
+use standfast_domain::state::record::{Key, Record};
+
+use super::buffered;
+use crate::ports::{BATCH_MAX, IndexRange};
+use crate::{Engine, EngineError};
+
+impl Engine {
+    /// Takes in all that stands in a parent's inbox.
+    pub async fn take_notices(&self, parent: &TaskId) -> Result<(), EngineError> {
+        let Some(driver) = self.core.drivers.start(parent, None) else { return Ok(()) };
+        loop {
+            while self.take_some_notices(parent).await? {}
+            if !driver.is_wanted_again() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Puts what open children of a task have told back into its inbox: while its records were
+    /// damaged, it may have been taken out for nothing.
+    pub(crate) async fn return_notices(&self, parent: &TaskId) -> Result<(), EngineError> {
+        for step in self.steps_with_children(parent).await? {
+            let mut from = 0;
+            loop {
+                let places = self.open_children(parent, &step, from, BATCH_MAX).await?;
+                let Some(last) = places.last() else { break };
+                from = last.index + 1;
+                let children = places.iter().map(|position| (position.task(parent), Key::Notice));
+                let wants: Vec<(TaskId, Key)> = children.collect();
+                let told = wants.iter().zip(self.read_each(&wants).await?);
+                let told = told.filter_map(|((child, _), notice)| notice.map(|_| child));
+                let entries =
+                    told.map(|child| IndexChange::add((INBOX, notice_member(parent, child))));
+                self.change_indexes(Scope::Task(parent.clone()), entries.collect()).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes in one page of notices; true if there may be more.
+    async fn take_some_notices(&self, parent: &TaskId) -> Result<bool, EngineError> {
+        let (after, before) = task_range(parent);
+        let range = IndexRange {
+            index_scope: IndexScope::Partition(parent.partition()),
+            index: INBOX.to_owned(),
+            after,
+            before: Some(before),
+            limit: BATCH_MAX,
+            reverse: false,
+        };
+        let page = self.store().read_ranges(&[range]).await?.pop().unwrap_or_default();
+        if page.is_empty() {
+            return Ok(false);
+        }
+        let children = page.iter().filter_map(|member| parse_notice_member(member));
+        let wants: Vec<_> = children.map(|(_, child)| (child, Key::Notice)).collect();
+        let mut ended: BTreeMap<StepId, Vec<EndedChild>> = BTreeMap::new();
+        for record in self.read_each(&wants).await? {
+            let Some(Record::Notice(notice)) = record else { continue };
+            ended.entry(notice.position.step.clone()).or_default().push(EndedChild {
+                position: notice.position,
+                outcome: notice.outcome,
+                message: notice.message,
+                cost_usd_micros: notice.cost_usd_micros,
+                meters: notice.meters,
+            });
+        }
+        let steps = ended.into_iter().map(|(step, ended)| async move {
+            self.command_children(parent, &step, ChildrenCommand::End(ended)).await
+        });
+        for taken in buffered(steps, BATCH_MAX).await {
+            match taken {
+                Ok(_)
+                | Err(EngineError::Refused(
+                    CommandRejection::TaskNotFound(_) | CommandRejection::StepNotFound(_),
+                )) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let more = page.len() == BATCH_MAX;
+        let gone = page.into_iter().map(|member| IndexChange::remove((INBOX, member)));
+        self.change_indexes(Scope::Task(parent.clone()), gone.collect()).await?;
+        Ok(more)
+    }
+}

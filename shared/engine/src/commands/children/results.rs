@@ -1,0 +1,255 @@
+//! What the children of a step have given, in the order of their places.
+
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use standfast_domain::ids::{StepId, TaskId};
+use standfast_domain::json::OUTPUT_INLINE_BYTES_MAX;
+use standfast_domain::rules::join_output;
+use standfast_domain::state::outcome::Payload;
+use standfast_domain::state::record::{
+    CHILDREN_CHUNK, ChildNotice, ChildOutcomes, ChildPosition, ChildrenState, Key, Record,
+    TaskOutcome,
+};
+use standfast_expressions::json_bytes;
+
+use crate::ports::StoreError;
+use crate::{Engine, EngineError};
+
+/// Children whose results are read at a time.
+const PAGE: u32 = 100;
+/// Bytes of results that a page should have. Pages grow towards [`PAGE`] while they are smaller.
+const PAGE_BYTES: usize = 4 * 1024 * 1024;
+/// Bytes of all results in a step's output: as much as any other output may have.
+const RESULTS_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// One child as its parent knows it.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ChildResult {
+    /// Its id, whether or not it exists yet.
+    pub task: TaskId,
+    /// Which it is.
+    pub position: ChildPosition,
+    /// How it ended, if its parent has noted that.
+    pub outcome: Option<TaskOutcome>,
+    /// What it told with its end.
+    pub notice: Option<ChildNotice>,
+    /// Its result.
+    pub output: Option<Payload>,
+}
+
+impl Engine {
+    /// Gives the places from an index on whose children are open, in order, up to `limit`.
+    pub async fn open_children(
+        &self,
+        task: &TaskId,
+        step: &StepId,
+        from: u32,
+        limit: usize,
+    ) -> Result<Vec<ChildPosition>, EngineError> {
+        let state = self.read(task, &[Key::Step(step.clone())]).await?.into_values().flatten();
+        let total = state.last().map_or(0, |record| match record {
+            Record::Step(state) => state.children.map_or(0, |children| children.total),
+            _ => 0,
+        });
+        let (mut open, mut index) = (Vec::new(), from);
+        while index < total && open.len() < limit {
+            let outcomes = self.child_outcomes(task, step, index).await?;
+            let end = total.min((index / CHILDREN_CHUNK + 1) * CHILDREN_CHUNK);
+            let places = (index..end).filter(|at| outcomes.get(at % CHILDREN_CHUNK).is_none());
+            open.extend(places.take(limit - open.len()).map(|at| position(step, at, &outcomes)));
+            index = end;
+        }
+        Ok(open)
+    }
+
+    /// Names the last task that was started in a place, whether or not it exists.
+    pub(super) async fn child_place(
+        &self,
+        task: &TaskId,
+        step: &StepId,
+        index: u32,
+    ) -> Result<ChildPosition, EngineError> {
+        Ok(position(step, index, &self.child_outcomes(task, step, index).await?))
+    }
+
+    async fn child_outcomes(
+        &self,
+        task: &TaskId,
+        step: &StepId,
+        index: u32,
+    ) -> Result<ChildOutcomes, EngineError> {
+        let key = Key::Children(step.clone(), index / CHILDREN_CHUNK);
+        Ok(match self.read(task, std::slice::from_ref(&key)).await?.remove(&key).flatten() {
+            Some(Record::Children(outcomes)) => outcomes,
+            _ => ChildOutcomes::default(),
+        })
+    }
+
+    /// Names the children of a step in some places, whether or not they exist.
+    pub async fn child_tasks(
+        &self,
+        task: &TaskId,
+        step: &StepId,
+        places: std::ops::Range<u32>,
+    ) -> Result<Vec<TaskId>, EngineError> {
+        let named = self.child_places(task, step, places).await?;
+        Ok(named.into_iter().map(|child| child.task).collect())
+    }
+
+    /// Names all tasks that were ever started in some places: an answer may have started another
+    /// one where the first did not complete.
+    pub async fn tasks_ever_started(
+        &self,
+        task: &TaskId,
+        step: &StepId,
+        places: std::ops::Range<u32>,
+    ) -> Result<Vec<TaskId>, EngineError> {
+        let named = self.child_places(task, step, places).await?;
+        let starts = |child: ChildResult| {
+            let last = child.position.start;
+            (1..=last).map(move |start| ChildPosition { start, ..child.position.clone() })
+        };
+        Ok(named.into_iter().flat_map(starts).map(|position| position.task(task)).collect())
+    }
+
+    /// Reads children of a step in order, from a place on; those that may not exist yet included.
+    pub async fn children_page(
+        &self,
+        task: &TaskId,
+        step: &StepId,
+        places: std::ops::Range<u32>,
+    ) -> Result<Vec<ChildResult>, EngineError> {
+        let mut results = self.child_places(task, step, places).await?;
+        let wants: Vec<_> = results.iter().map(|it| (it.task.clone(), Key::Notice)).collect();
+        let mut outputs = Vec::new();
+        for (place, record) in self.read_each(&wants).await?.into_iter().enumerate() {
+            let Some(Record::Notice(notice)) = record else { continue };
+            if let Some(key) = notice.result_key() {
+                outputs.push((place, (results[place].task.clone(), key)));
+            }
+            results[place].notice = Some(notice);
+        }
+        let (places, wants): (Vec<usize>, Vec<_>) = outputs.into_iter().unzip();
+        for (place, record) in places.into_iter().zip(self.read_each(&wants).await?) {
+            if let Some(Record::Payload(output)) = record {
+                results[place].output = Some(output);
+            }
+        }
+        Ok(results)
+    }
+
+    async fn child_places(
+        &self,
+        task: &TaskId,
+        step: &StepId,
+        places: std::ops::Range<u32>,
+    ) -> Result<Vec<ChildResult>, EngineError> {
+        let mut results = Vec::with_capacity(places.len());
+        let mut index = places.start;
+        while index < places.end {
+            let outcomes = self.child_outcomes(task, step, index).await?;
+            let end = places.end.min((index / CHILDREN_CHUNK + 1) * CHILDREN_CHUNK);
+            results.extend((index..end).map(|at| {
+                let position = position(step, at, &outcomes);
+                let outcome = outcomes.get(at % CHILDREN_CHUNK);
+                let task = position.task(task);
+                ChildResult { task, position, outcome, notice: None, output: None }
+            }));
+            index = end;
+        }
+        Ok(results)
+    }
+
+    /// Builds the output of a step whose children have joined, and stores it if it is large.
+    pub(super) async fn joined_output(
+        &self,
+        task: &TaskId,
+        step: &StepId,
+        children: &ChildrenState,
+    ) -> Result<Payload, EngineError> {
+        let output = match self.collect_results(task, step, children).await? {
+            Ok(results) => join_output(children, Some(results)),
+            // The step still succeeds: only an expression that reads the results fails.
+            Err(why) => {
+                let mut output = join_output(children, None);
+                output["results_omitted"] = why.into();
+                output
+            }
+        };
+        let json = output.to_string();
+        if json.len() <= OUTPUT_INLINE_BYTES_MAX {
+            return Ok(Payload::Inline(output));
+        }
+        let blobs = self.core.large_records.blobs()?;
+        let blob = blobs.put(task, json.into()).await.map_err(StoreError::from)?;
+        Ok(Payload::Blob { name: blob.name, bytes: blob.bytes, sha256: blob.sha256 })
+    }
+
+    /// Returns the results of a step's children. The inner error says why they are unavailable.
+    async fn collect_results(
+        &self,
+        task: &TaskId,
+        step: &StepId,
+        children: &ChildrenState,
+    ) -> Result<Result<Vec<Value>, String>, EngineError> {
+        let (mut results, mut bytes) = (Vec::new(), 0);
+        let (mut from, mut page) = (0, PAGE / 10);
+        while from < children.total {
+            let (to, bytes_before) = (children.total.min(from + page), bytes);
+            for mut child in self.children_page(task, step, from..to).await? {
+                let output = match child.output.take() {
+                    Some(Payload::Blob { name, .. }) => match self.blob_value(task, &name).await? {
+                        None => return Ok(Err(format!("blob `{name}` is missing or damaged"))),
+                        output => output,
+                    },
+                    Some(Payload::Inline(output)) => Some(output),
+                    None => None,
+                };
+                let value = result(child, output, children.detached > 0);
+                bytes += json_bytes(&value);
+                results.push(value);
+                if bytes > RESULTS_BYTES_MAX {
+                    return Ok(Err(format!(
+                        "the first {} of {} results have {bytes} bytes, and the limit is \
+                         {RESULTS_BYTES_MAX}; return less from each child task, or list them with \
+                         `standfast children {task} {step}`",
+                        results.len(),
+                        children.total
+                    )));
+                }
+            }
+            if bytes - bytes_before < PAGE_BYTES {
+                page = PAGE.min(2 * page);
+            }
+            from = to;
+        }
+        Ok(Ok(results))
+    }
+
+    async fn blob_value(&self, task: &TaskId, name: &str) -> Result<Option<Value>, EngineError> {
+        let found = self.read(task, Key::blob(name).as_slice()).await?;
+        Ok(match found.into_values().flatten().next() {
+            Some(Record::Blob(value)) => Some(Arc::unwrap_or_clone(value)),
+            _ => None,
+        })
+    }
+}
+
+fn position(step: &StepId, index: u32, outcomes: &ChildOutcomes) -> ChildPosition {
+    ChildPosition { step: step.clone(), index, start: outcomes.start(index % CHILDREN_CHUNK) }
+}
+
+/// Shows a child as templates of its parent read it.
+fn result(child: ChildResult, output: Option<Value>, is_detached: bool) -> Value {
+    let unended = if is_detached { "started" } else { "open" };
+    let status = child.outcome.map_or(unended.to_owned(), |outcome| outcome.to_string());
+    let mut result = json!({ "task": child.task, "status": status });
+    if let Some(output) = output {
+        result["output"] = output;
+    }
+    if let Some(message) = child.notice.and_then(|notice| notice.message) {
+        result["error"] = Value::String(message);
+    }
+    result
+}

@@ -1,0 +1,147 @@
+//! Forks a task: reads where it stood at a checkpoint, and creates another one that goes on from
+//! there.
+//!
+//! The log is folded up to the checkpoint, so the fork begins with exactly what there was then,
+//! whatever has run again since. The first task notes the fork before it is created: a crash leaves
+//! a note of a task that never came, and not a task that nobody knows the origin of.
+
+use standfast_domain::error::CommandRejection;
+use standfast_domain::ids::{StepId, TaskId};
+use standfast_domain::plan::Plan;
+use standfast_domain::rules::fork::{Inheritance, PlanOfTask, plan_of, require_root};
+use standfast_domain::rules::leases::ceiling::Ceiling;
+use standfast_domain::rules::{Command, Submission};
+use standfast_domain::state::event::ArtifactSummary;
+use standfast_domain::state::outcome::Artifact;
+use standfast_domain::state::record::{ForkOrigin, Key, Record};
+use standfast_domain::state::view::View;
+
+use crate::blobs::{BlobError, BlobStore};
+use crate::queries::verify::LogFold;
+use crate::runtime::creation;
+use crate::{Engine, EngineError};
+
+/// Why a task was not forked.
+#[derive(Debug, thiserror::Error)]
+pub enum ForkError {
+    /// It was refused, or the store did not answer.
+    #[error(transparent)]
+    Engine(#[from] EngineError),
+    /// What its steps had left could not be shared.
+    #[error(transparent)]
+    Blobs(#[from] BlobError),
+}
+
+/// A task as it stood at a checkpoint.
+pub struct ForkPoint<'e> {
+    engine: &'e Engine,
+    origin: ForkOrigin,
+    then: LogFold<'e>,
+}
+
+impl<'e> ForkPoint<'e> {
+    /// Reads the log of a task up to the event of its checkpoint.
+    pub async fn read(engine: &'e Engine, origin: ForkOrigin) -> Result<Self, EngineError> {
+        engine.query(&origin.task, |view| Ok(require_root(view.meta()?)?)).await?;
+        let mut then = LogFold::new(engine, &origin.task);
+        // The first event is the submission: before it, there is nothing to fork.
+        then.advance(Some(origin.checkpoint.max(1))).await?;
+        let point = Self { engine, origin, then };
+        match point.then.faults.is_empty() {
+            true => Ok(point),
+            false => Err(point.damaged()),
+        }
+    }
+
+    fn damaged(&self) -> EngineError {
+        let task = &self.origin.task;
+        let why = format!("its records are damaged; see `standfast verify {task}`");
+        CommandRejection::ForkRefused(why).into()
+    }
+
+    /// Gives the plan that the task had, without what outcomes have added to it.
+    pub async fn plan(&mut self) -> Result<PlanOfTask, EngineError> {
+        self.then.ask(plan_of).await?.ok_or_else(|| self.damaged())
+    }
+
+    /// Gives what a new task with this plan takes over.
+    pub async fn inheritance(
+        &mut self,
+        new: &TaskId,
+        plan: &Plan,
+        ceiling: &Ceiling,
+    ) -> Result<Inheritance, EngineError> {
+        let (origin, effects) = (self.origin.clone(), ceiling.effects.clone());
+        let begun = Inheritance::of_fork(new.clone(), origin, effects);
+        let sent = self.engine.with_effects_of(&self.origin.task, begun).await?;
+        let settled = self.then.ask(|task| {
+            let mut all = sent.clone();
+            all.add_results(task, plan)?;
+            Ok(all)
+        });
+        let mut all = settled.await?.ok_or_else(|| self.damaged())?;
+        let kept = all.steps().filter(|(_, inherited)| inherited.result.is_some());
+        let left = kept.filter_map(|(step, _)| Some((step, self.then.artifacts.get(step)?)));
+        let left: Vec<(StepId, Vec<ArtifactSummary>)> =
+            left.map(|(step, artifacts)| (step.clone(), artifacts.clone())).collect();
+        let keys: Vec<Key> = left.iter().map(|(step, _)| Key::Artifacts(step.clone())).collect();
+        let now = self.engine.read(&self.origin.task, &keys).await?;
+        for ((step, summaries), key) in left.into_iter().zip(&keys) {
+            let known = match now.get(key) {
+                Some(Some(Record::Artifacts(artifacts))) => artifacts.as_slice(),
+                _ => &[],
+            };
+            let artifacts = summaries.into_iter().map(|it| self.artifact(it, known)).collect();
+            all.add_artifacts(&self.origin.task, &step, artifacts);
+        }
+        Ok(all)
+    }
+
+    /// Finds an artifact by its content. `known` are those that its step has left last.
+    fn artifact(&self, summary: ArtifactSummary, known: &[Artifact]) -> Artifact {
+        let ArtifactSummary { name, bytes, sha256, directory } = summary;
+        let same_name = known.iter().find(|artifact| artifact.name == name);
+        let directory = directory || same_name.is_some_and(|artifact| artifact.directory);
+        let blob = format!("{}/{sha256}", self.origin.task);
+        Artifact { name, blob, bytes, sha256, directory }
+    }
+}
+
+impl Engine {
+    /// Adds what the steps of a task have changed outside, as it stands now.
+    pub(crate) async fn with_effects_of(
+        &self,
+        task: &TaskId,
+        begun: Inheritance,
+    ) -> Result<Inheritance, EngineError> {
+        let add = |view: &View| {
+            let mut all = begun.clone();
+            all.add_effects(view).map(|()| all)
+        };
+        self.query(task, add).await
+    }
+
+    /// Creates a fork under an id, unless it exists; says whether it is new.
+    pub async fn create_fork(
+        &self,
+        new: &TaskId,
+        submission: Submission,
+        blobs: &BlobStore,
+    ) -> Result<bool, ForkError> {
+        self.prepare(&submission).await?;
+        let by = submission.submitted_by.clone();
+        if let Some(inherited) = &submission.inherited
+            && let Some(ForkOrigin { task, checkpoint, .. }) = &inherited.forked_from
+        {
+            let note = Command::NoteFork { task: new.clone(), checkpoint: *checkpoint };
+            self.execute(task, note, by.clone(), Vec::new()).await?;
+        }
+        creation::prewrite_records(self, new, &submission).await?;
+        for (to, from) in submission.inherited.iter().flat_map(|inherited| inherited.blobs()) {
+            blobs.link(from, to).await?;
+        }
+        let submission = Submission { prewritten: true, ..submission };
+        let command = Command::Submit(Box::new(submission));
+        Ok(self.execute(new, command, by, Vec::new()).await?.changed)
+    }
+}

@@ -1,0 +1,259 @@
+//! Puts right what follows from a task's log: its header, its gate, the states of its steps, and
+//! the index entries of all of them.
+//!
+//! Each commit guards the header and writes it again. So it is refused if the task has moved on,
+//! and no process goes on with what it had read before. A crash leaves the rest for the next try.
+//!
+//! Claims do not stand in the log. Where one is damaged, nobody knows which worker runs the
+//! attempt. It gets a claim that no worker can renew: the worker hears so and ends the attempt, and
+//! a scheduler takes it over as usual.
+
+mod changes;
+mod copies;
+
+use std::collections::BTreeSet;
+
+use standfast_domain::amounts::Amounts;
+use standfast_domain::commit::{Commit, Scope};
+use standfast_domain::ids::{Principal, StepId, TaskId, WorkerId};
+use standfast_domain::state::index::{IndexEntry, entries_beside_claim};
+use standfast_domain::state::record::{Claim, Key, ParentLink, Record, StepStatus};
+use standfast_domain::time::{Span, Time};
+
+use self::changes::RecordChanges;
+use self::copies::RecordCopies;
+use crate::blobs::{BlobError, BlobStore};
+use crate::ports::{BATCH_MAX, StoreError};
+use crate::queries::verify::{self, FoundRecord, TaskCheck, TaskVerification};
+use crate::runtime::core::DeferredWork;
+use crate::{Engine, EngineError};
+
+/// Records that one commit looks after: each step has a claim and a handful of index entries.
+const RECORDS_AT_A_TIME: usize = 50;
+/// How often a commit is tried anew because the task has moved on.
+const TRIES_MAX: u32 = 64;
+/// The worker of a claim that takes the place of a damaged one: there is none of this name.
+const UNKNOWN_WORKER: &str = "unknown";
+
+/// Who wants a task repaired, and how.
+#[derive(Clone, Debug)]
+pub struct RepairRequest {
+    /// The task.
+    pub task: TaskId,
+    /// Who asks.
+    pub by: Principal,
+    /// How long a claim lasts unless renewed.
+    pub claim_length: Span,
+}
+
+/// What a repair has done.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TaskRepair {
+    /// The names of the records that were put right.
+    pub restored: Vec<String>,
+    /// The blobs that hold what stood there before.
+    pub copies: Vec<String>,
+    /// What a check has found afterwards.
+    pub verification: TaskVerification,
+}
+
+/// Why a repair broke off. What it has written stands; another one goes on with the rest.
+#[derive(Debug, thiserror::Error)]
+pub enum RepairError {
+    /// There is no such task, or the store did not answer.
+    #[error(transparent)]
+    Engine(#[from] EngineError),
+    /// What stands there could not be kept, and so was not replaced.
+    #[error(transparent)]
+    Blobs(#[from] BlobError),
+}
+
+/// Repairs a task as far as its log allows, and lets it go on.
+pub async fn repair(
+    engine: &Engine,
+    blobs: &BlobStore,
+    request: &RepairRequest,
+) -> Result<TaskRepair, RepairError> {
+    let RepairRequest { task, by, .. } = request;
+    let check = verify::check(engine, task).await?;
+    let now = engine.now().await?;
+    let (restored, copies) = (Vec::new(), Vec::new());
+    let mut repair = Repair { engine, blobs, request, now, check, restored, copies };
+    if !repair.check.is_log_unusable() {
+        repair.restore_all().await?;
+        repair.go_on().await?;
+    }
+    let Repair { restored, copies, .. } = repair;
+    let verification = verify::verify(engine, task).await?;
+    let (records, left) = (restored.join(" "), verification.faults.len());
+    tracing::warn!(%task, %by, records, copies = copies.join(" "), left, "a task was repaired");
+    Ok(TaskRepair { restored, copies, verification })
+}
+
+/// A repair under way.
+struct Repair<'e> {
+    engine: &'e Engine,
+    blobs: &'e BlobStore,
+    request: &'e RepairRequest,
+    now: Time,
+    check: TaskCheck<'e>,
+    restored: Vec<String>,
+    copies: Vec<String>,
+}
+
+impl Repair<'_> {
+    /// Puts all records and index entries right. The header comes first, with the records that
+    /// share index entries; then the claims, on which the entries of steps depend.
+    async fn restore_all(&mut self) -> Result<(), RepairError> {
+        let mut keys = vec![Key::Meta, Key::Owner, Key::Listing];
+        self.restore(&keys).await?;
+        while let Some(step) = self.check.damaged_claims.last().cloned() {
+            self.restore(&[Key::Claim(step)]).await?;
+            self.check.damaged_claims.pop();
+        }
+        let mut done = BTreeSet::from([Key::Header]);
+        loop {
+            done.extend(keys);
+            let open = self.check.folded_keys().into_iter().filter(|key| !done.contains(key));
+            keys = open.take(RECORDS_AT_A_TIME).collect();
+            if keys.is_empty() {
+                return Ok(());
+            }
+            self.restore(&keys).await?;
+        }
+    }
+
+    async fn restore(&mut self, keys: &[Key]) -> Result<(), RepairError> {
+        for _ in 0..TRIES_MAX {
+            if self.try_restore(keys).await? {
+                return Ok(());
+            }
+        }
+        let text = "the task changes all the time; pause it, and try again".to_owned();
+        Err(EngineError::from(StoreError::Unavailable(text)).into())
+    }
+
+    /// Puts some records and their index entries right, and the header with them. Gives false if
+    /// the task has moved on.
+    async fn try_restore(&mut self, keys: &[Key]) -> Result<bool, RepairError> {
+        let claims = keys.iter().filter_map(|key| match key {
+            Key::Step(step) => Some(Key::Claim(step.clone())),
+            _ => None,
+        });
+        let keys: Vec<Key> = keys.iter().cloned().chain(claims).collect();
+        let found = self.check.read(&keys).await?;
+        if self.check.is_log_unusable() {
+            return Ok(true); // the check afterwards says why
+        }
+        let unclaimed: BTreeSet<&Key> = keys
+            .iter()
+            .zip(&found.records)
+            .filter_map(|(key, found)| matches!(found.content, Ok(None)).then_some(key))
+            .collect();
+        let mut changes = RecordChanges::default();
+        let header = std::iter::once((&Key::Header, &found.header));
+        for (key, found) in header.chain(keys.iter().zip(&found.records)) {
+            let wanted = self.wanted(key, found).await?;
+            let is_claimed = match key {
+                Key::Step(step) => !unclaimed.contains(&Key::Claim(step.clone())),
+                _ => false,
+            };
+            changes.add(key, found, wanted, |record| self.entries(key, record, is_claimed));
+        }
+        self.commit(changes).await
+    }
+
+    /// Gives what is to stand under a key.
+    async fn wanted(&self, key: &Key, found: &FoundRecord) -> Result<Option<Record>, EngineError> {
+        let expected = self.check.expected(key, found);
+        Ok(match (key, expected) {
+            // Who starts or ends an attempt meanwhile changes the lease or the header too.
+            (Key::Lease, Some(Record::Lease(mut lease))) => {
+                lease.reserved = self.check.reserved().await?;
+                Some(Record::Lease(lease))
+            }
+            (Key::Claim(step), None)
+                if found.content.is_err() || self.check.damaged_claims.contains(step) =>
+            {
+                self.replacement(step).map(Record::Claim)
+            }
+            (_, expected) => expected,
+        })
+    }
+
+    /// Makes the claim that takes the place of a damaged one. None if its attempt has ended.
+    fn replacement(&self, step: &StepId) -> Option<Claim> {
+        let view = &self.check.log.view;
+        let state = view.step(step).ok()?;
+        let StepStatus::Ready { .. } = state.status else { return None };
+        let length = self.request.claim_length;
+        let expires_at = self.now.after(length);
+        Some(Claim {
+            worker: WorkerId::new(UNKNOWN_WORKER).expect("a name"),
+            principal: self.request.by.clone(),
+            attempt: state.attempt,
+            epoch: view.gate().ok()?.epoch,
+            started_at: self.now,
+            expires_at,
+            ends_at: expires_at,
+            length,
+            details: None,
+            last_alive_at: None,
+            heartbeat: None,
+            request: None,
+            reserved: Amounts::default(),
+            cost: None,
+            is_over_limit: false,
+            reserved_above: Default::default(),
+        })
+    }
+
+    /// Gives the index entries of a record. Those of steps go with the end of their task.
+    fn entries(&self, key: &Key, record: &Record, is_claimed: bool) -> Vec<IndexEntry> {
+        let has_ended = self.check.log.view.header().is_ok_and(|header| header.state.is_final());
+        match key {
+            Key::Step(_) if has_ended => Vec::new(),
+            _ => entries_beside_claim(&self.request.task, key, record, is_claimed),
+        }
+    }
+
+    /// Writes changes, once what stood there is kept. Gives false if the task has moved on.
+    async fn commit(&mut self, changes: RecordChanges) -> Result<bool, RepairError> {
+        let RepairRequest { task, by, .. } = self.request;
+        let (at, scope) = (self.now.rfc3339(), Scope::Task(task.clone()));
+        let indexes = changes.index_changes();
+        let RecordChanges { guards, writes, copies: records, restored, .. } = changes;
+        let copy = match records.is_empty() {
+            true => None,
+            false => Some(RecordCopies { task, at, by, records }.keep(self.blobs).await?),
+        };
+        let (with, after) = indexes.split_at(indexes.len().min(BATCH_MAX));
+        let commit = self.engine.new_commit(scope.clone()).change_indexes(with.iter().cloned());
+        if !self.engine.commit_raw(Commit { guards, writes, ..commit }).await? {
+            return Ok(false);
+        }
+        for part in after.chunks(BATCH_MAX) {
+            self.engine.change_indexes(scope.clone(), part.to_vec()).await?;
+        }
+        self.restored.extend(restored);
+        self.copies.extend(copy);
+        Ok(true)
+    }
+
+    /// Does what may have been left since the damage: wakes workers, goes on with the task and its
+    /// children, and tells its parent.
+    async fn go_on(&self) -> Result<(), EngineError> {
+        let (core, task) = (self.engine.core(), &self.request.task);
+        self.engine.return_notices(task).await?;
+        core.defer(DeferredWork::Continue(task.clone()));
+        core.defer(DeferredWork::WakeReadySteps(task.clone()));
+        core.defer(DeferredWork::MoveAllChildren(task.clone()));
+        core.defer(DeferredWork::TakeNotices(task.clone()));
+        let link = self.check.log.view.meta().ok().and_then(|meta| meta.parent.as_ref());
+        if let Some(parent) = link.map(ParentLink::parent) {
+            core.defer(DeferredWork::TakeNotices(parent.clone()));
+        }
+        core.notify_changed(task);
+        Ok(())
+    }
+}

@@ -1,0 +1,149 @@
+//! Signals from other programs: to one task, or to all that wait for one.
+
+use futures::StreamExt;
+use serde_json::Value;
+use standfast_domain::commit::IndexScope;
+use standfast_domain::error::CommandRejection;
+use standfast_domain::ids::{Partition, TaskId};
+use standfast_domain::plan::Fault;
+use standfast_domain::rules::permissions::{Identity, Permission, TaskPrincipals};
+use standfast_domain::rules::{Command, Signal};
+use standfast_domain::state::hold::SignalName;
+use standfast_domain::state::index::{SEPARATOR, SIGNALS, parse_signal_member, signal_prefix};
+use standfast_domain::state::record::{Key, Record};
+
+use crate::ports::{BATCH_MAX, IndexRange};
+use crate::{Engine, EngineError};
+
+/// Tasks that are signalled concurrently, so that their commits share round trips.
+const CONCURRENT_SIGNALS_MAX: usize = 256;
+
+/// Bytes of what a signal is about, and of its id.
+const KEY_BYTES_MAX: usize = 255;
+/// Bytes of what a signal says.
+const PAYLOAD_BYTES_MAX: usize = 64 * 1024;
+
+/// A signal as it came.
+#[derive(Clone, Debug, PartialEq)]
+pub struct NewSignal {
+    /// What it is matched by.
+    pub signal: SignalName,
+    /// Tells a repeat from another one.
+    pub id: Option<String>,
+    /// What it says.
+    pub payload: Value,
+}
+
+impl NewSignal {
+    /// Names the field that is longer than it may be, if one is.
+    pub fn fault(&self) -> Option<Fault> {
+        let bytes = |text: &Option<String>| text.as_ref().map_or(0, String::len);
+        let sizes = [
+            ("/name", self.signal.name.len(), KEY_BYTES_MAX),
+            ("/key", bytes(&self.signal.key), KEY_BYTES_MAX),
+            ("/id", bytes(&self.id), KEY_BYTES_MAX),
+            ("/payload", self.payload.to_string().len(), PAYLOAD_BYTES_MAX),
+        ];
+        let (pointer, found, most) = sizes.into_iter().find(|(_, found, most)| found > most)?;
+        let message = format!("expected at most {most} bytes, found {found}");
+        Some(Fault { pointer: pointer.to_owned(), message })
+    }
+}
+
+/// What became of a signal to one task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SignalResult {
+    /// A step had waited for it.
+    Taken,
+    /// The task keeps it until a step waits for it.
+    Kept,
+    /// It has come before.
+    Known,
+}
+
+impl Engine {
+    /// Sends a signal to a task. To those who may not see the task, it does not exist.
+    pub async fn send_signal(
+        &self,
+        by: &Identity,
+        task: &TaskId,
+        new: &NewSignal,
+        keep: bool,
+    ) -> Result<SignalResult, EngineError> {
+        let absent = || EngineError::Refused(CommandRejection::TaskNotFound(task.clone()));
+        let mut found = self.read(task, &[Key::Meta, Key::Owner]).await?;
+        let meta = match found.remove(&Key::Meta).flatten() {
+            Some(Record::Meta(meta)) => meta,
+            _ => return Err(absent()),
+        };
+        let owner = match found.remove(&Key::Owner).flatten() {
+            Some(Record::Owner(now)) => now.owner,
+            _ => meta.owner.clone(),
+        };
+        let people = TaskPrincipals::of(&owner, &meta);
+        if !by.has_task_permission(Permission::View, &people) {
+            return Err(absent());
+        }
+        let sent = Signal {
+            signal: new.signal.clone(),
+            id: new.id.clone(),
+            payload: new.payload.clone(),
+            groups: by.groups.clone(),
+            may_answer: by.has_task_permission(Permission::Answer, &people),
+            keep,
+        };
+        let command = Command::Signal(Box::new(sent));
+        let done = self.execute(task, command, by.principal.clone(), vec![Key::Signals]).await?;
+        let kept = done
+            .records
+            .signals()
+            .is_ok_and(|signals| signals.kept.iter().any(|kept| kept.signal == new.signal));
+        Ok(match (done.changed, keep && kept) {
+            (false, _) => SignalResult::Known,
+            (true, true) => SignalResult::Kept,
+            (true, false) => SignalResult::Taken,
+        })
+    }
+
+    /// Sends a signal to all tasks that wait for it and that its sender may see; gives those that
+    /// have taken it.
+    pub async fn broadcast_signal(
+        &self,
+        by: &Identity,
+        new: &NewSignal,
+    ) -> Result<Vec<TaskId>, EngineError> {
+        let mut taken = Vec::new();
+        let tasks = self.tasks_waiting_for(&new.signal).await?;
+        let send = |task| async move { (self.send_signal(by, &task, new, false).await, task) };
+        let mut sent = futures::stream::iter(tasks).map(send).buffered(CONCURRENT_SIGNALS_MAX);
+        while let Some((result, task)) = sent.next().await {
+            match result {
+                Ok(SignalResult::Taken) => taken.push(task),
+                // It has moved on, or is not the sender's to signal.
+                Ok(SignalResult::Kept | SignalResult::Known) | Err(EngineError::Refused(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(taken)
+    }
+
+    async fn tasks_waiting_for(&self, signal: &SignalName) -> Result<Vec<TaskId>, EngineError> {
+        let prefix = format!("{}{SEPARATOR}", signal_prefix(signal));
+        let after_all =
+            format!("{}{}", signal_prefix(signal), char::from(SEPARATOR.as_bytes()[0] + 1));
+        let range = |partition| IndexRange {
+            index_scope: IndexScope::Partition(partition),
+            index: SIGNALS.to_owned(),
+            after: prefix.clone(),
+            before: Some(after_all.clone()),
+            limit: BATCH_MAX,
+            reverse: false,
+        };
+        let ranges: Vec<IndexRange> = Partition::all().map(range).collect();
+        let mut tasks = Vec::new();
+        self.visit_ranges(ranges, |member| tasks.extend(parse_signal_member(member))).await?;
+        tasks.sort();
+        tasks.dedup();
+        Ok(tasks)
+    }
+}

@@ -1,0 +1,588 @@
+//! Turns a submitted body into a [`Submission`], or into the list of all its faults: those of
+//! the grammar, of expressions, of what they refer to, and of handlers.
+
+mod upstream;
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+use standfast_domain::canonical::digest_hex;
+use standfast_domain::ids::{HandlerName, Principal, StepId};
+use standfast_domain::plan::faults::sort;
+use standfast_domain::plan::{
+    ChildrenPlan, EffectPlan, Fault, LiteralInput, Plan, StepPlan, UndoPlan, Uses, read,
+};
+use standfast_domain::rules::leases::ceiling::Ceiling;
+use standfast_domain::rules::permissions::Identity;
+use standfast_domain::rules::{AddedStepInfo, Submission};
+use standfast_domain::state::record::EffectClass;
+use standfast_domain::time::Span;
+use standfast_expressions::{Expression, References, find_faults_and_references};
+
+use self::upstream::UpstreamIndex;
+use crate::commands::answer_schema::schema_fault;
+use crate::commands::trace_context;
+
+/// How long an ended task is kept unless the plan or the operator says otherwise.
+pub const RETENTION_DEFAULT: Span = Span::from_secs(30 * 24 * 60 * 60);
+
+/// What is known of handlers when a plan is checked.
+pub trait HandlerCatalog: Send + Sync {
+    /// Checks a step's `with` against a built-in handler; `None`: it is not a built-in one.
+    /// Values that hold templates are left alone. Gives pointers within `with`.
+    fn check(&self, handler: &str, with: &Value) -> Option<Vec<(String, String)>>;
+
+    /// Gives the class of what a step of this handler changes outside unless its plan says
+    /// otherwise; an error where the plan must say it. Handlers that are not built in declare
+    /// their effects themselves, so theirs is `none`.
+    fn effect_class(&self, handler: &str, with: &Value) -> Result<EffectClass, String>;
+
+    /// Checks what a person gives as the receipt of a step's effect, since later steps read it
+    /// as the step's output; says what was expected. Other handlers' receipts are theirs to know.
+    fn check_receipt(&self, _handler: &str, _receipt: &Value) -> Result<(), String> {
+        Ok(())
+    }
+}
+
+/// What comes with a submitted body.
+#[derive(Clone, Debug)]
+pub struct SubmissionInput {
+    /// The plan as it came.
+    pub body: Value,
+    /// The plan file's folder, where the submitter may name it.
+    pub plan_dir: Option<String>,
+    /// Who submits.
+    pub by: Principal,
+    /// The key from a header or message id; must agree with the plan's own.
+    pub key: Option<String>,
+    /// W3C trace context; one that is malformed is left out, as its standard asks.
+    pub traceparent: Option<String>,
+}
+
+/// Reads and checks a body; all faults at once.
+pub fn prepare_submission(
+    submitted: SubmissionInput,
+    retention: Span,
+    handlers: &dyn HandlerCatalog,
+    announced: &BTreeSet<String>,
+) -> Result<Submission, Vec<Fault>> {
+    let draft = read::read(&submitted.body);
+    let mut faults = draft.faults;
+    let mut plan = draft.plan;
+    let sha256 = digest_hex(&json!({ "plan": submitted.body, "dir": submitted.plan_dir }));
+    let plan_dir = submitted.plan_dir.is_some();
+    let check = PlanChecker {
+        handlers,
+        announced,
+        plan_dir,
+        has_each: false,
+        added_by: None,
+        wait_for_handlers: plan.wait_for_handlers,
+    };
+    let expressions = check.plan(&mut plan, "", &mut faults);
+    let key = reconcile_keys(submitted.key, plan.idempotency_key.clone(), &mut faults);
+    if !faults.is_empty() {
+        faults.sort();
+        faults.dedup();
+        return Err(faults);
+    }
+    Ok(Submission {
+        plan,
+        sha256,
+        plan_dir: submitted.plan_dir,
+        submitted_by: submitted.by,
+        parent: None,
+        ceiling: Ceiling::default(),
+        idempotency_key: key,
+        retention,
+        templated: expressions.templated,
+        named_in_if: expressions.named_in_if,
+        traceparent: submitted.traceparent.as_deref().and_then(trace_context::read),
+        inherited: None,
+        outgoing: BTreeMap::new(),
+        result_to: None,
+        prewritten: false,
+    })
+}
+
+/// Why a body is not accepted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PlanRejection {
+    /// All that is wrong with it, sorted by place.
+    pub faults: Vec<Fault>,
+    /// True if it is a good plan, and only beyond what its submitter may.
+    pub forbidden: bool,
+}
+
+/// Reads and checks a body, and holds it to what its submitter may; all faults at once.
+pub fn prepare_authorized(
+    who: &Identity,
+    submitted: SubmissionInput,
+    retention: Span,
+    handlers: &dyn HandlerCatalog,
+    announced: &BTreeSet<String>,
+) -> Result<Submission, PlanRejection> {
+    let body = submitted.body.clone();
+    match prepare_submission(submitted, retention, handlers, announced) {
+        Ok(submission) => {
+            let faults = who.plan_violations(&submission.plan);
+            match faults.is_empty() {
+                true => Ok(Submission { ceiling: (*who.ceiling).clone(), ..submission }),
+                false => Err(plan_rejection(faults, true)),
+            }
+        }
+        Err(mut faults) => {
+            faults.extend(who.plan_violations(&read::read(&body).plan));
+            Err(plan_rejection(faults, false))
+        }
+    }
+}
+
+fn plan_rejection(mut faults: Vec<Fault>, forbidden: bool) -> PlanRejection {
+    faults.sort();
+    faults.dedup();
+    PlanRejection { faults, forbidden }
+}
+
+/// What is known of the task whose plan grows.
+#[derive(Clone, Debug)]
+pub struct AddedStepsContext {
+    /// The step whose outcome adds others.
+    pub by: StepId,
+    /// True if the task has a plan file's folder.
+    pub plan_dir: bool,
+    /// True if it runs for an item of a list.
+    pub has_each: bool,
+    /// Whether its plan accepts handlers that no worker has announced.
+    pub wait_for_handlers: bool,
+    /// What its submitter may not go beyond.
+    pub ceiling: Ceiling,
+    /// Classes of effects that a person must approve.
+    pub approve: BTreeSet<EffectClass>,
+    /// Who can see the task: nobody else can be asked.
+    pub people: BTreeSet<Principal>,
+}
+
+/// Checks the steps that an outcome adds; `then` is the raw array.
+pub fn prepare_added_steps(
+    then: &Value,
+    of: &AddedStepsContext,
+    handlers: &dyn HandlerCatalog,
+    announced: &BTreeSet<String>,
+) -> Result<(Vec<StepPlan>, Vec<AddedStepInfo>), Vec<Fault>> {
+    let (mut steps, mut faults) = read::read_added_steps(then, "/then");
+    let (plan_dir, added_by) = (of.plan_dir, Some(of.by.clone()));
+    let check = PlanChecker {
+        handlers,
+        announced,
+        plan_dir,
+        has_each: of.has_each,
+        added_by,
+        wait_for_handlers: of.wait_for_handlers,
+    };
+    let additions = check.steps(&steps, "/then", &mut faults);
+    check.effects(&mut steps, "/then", &mut faults);
+    add_approvals(&mut steps, &of.approve);
+    for (n, step) in steps.iter().enumerate() {
+        let unseeing = step.ask().into_iter().flat_map(|ask| ask.people());
+        faults.extend(unseeing.filter(|one| !of.people.contains(one)).map(|one| {
+            let message = format!("`{one}` cannot see the task: name it in `viewers` of the plan");
+            fault_at(format!("/then/{n}"), message)
+        }));
+    }
+    check.children(&mut steps, "/then", &mut faults);
+    faults.extend(of.ceiling.step_violations(&steps, "/then"));
+    faults.extend(of.ceiling.owner_violations(&steps, "/then", &of.people));
+    if faults.is_empty() {
+        return Ok((steps, additions));
+    }
+    sort(&mut faults);
+    Err(faults)
+}
+
+fn reconcile_keys(
+    outer: Option<String>,
+    inner: Option<String>,
+    faults: &mut Vec<Fault>,
+) -> Option<String> {
+    if let (Some(outer), Some(inner)) = (&outer, &inner)
+        && outer != inner
+    {
+        let message = "differs from the key that the request or message carries";
+        faults.push(fault_at("/idempotency_key", message));
+    }
+    let key = outer.or(inner);
+    if let Some(key) = &key
+        && (key.is_empty() || key.len() > read::IDEMPOTENCY_KEY_BYTES_MAX)
+    {
+        let most = read::IDEMPOTENCY_KEY_BYTES_MAX;
+        let message = format!("expected 1 to {most} bytes, found {}", key.len());
+        faults.push(fault_at("/idempotency_key", message));
+    }
+    key
+}
+
+pub(crate) fn fault_at(pointer: impl Into<String>, message: impl Into<String>) -> Fault {
+    Fault { pointer: pointer.into(), message: message.into() }
+}
+
+/// Prepares an input for [`HandlerCatalog`], which skips strings that contain `${{`. Literal
+/// strings are final and must be checked, so that sequence is broken up in them.
+pub fn checkable_input<'a>(input: &'a Value, literal: &LiteralInput) -> Cow<'a, Value> {
+    fn break_up(value: &mut Value) {
+        match value {
+            Value::String(text) => *text = text.replace("${{", "${ {"),
+            Value::Array(items) => items.iter_mut().for_each(break_up),
+            Value::Object(fields) => fields.values_mut().for_each(break_up),
+            Value::Null | Value::Bool(_) | Value::Number(_) => {}
+        }
+    }
+    if literal.is_none() || !standfast_expressions::has_templates(input) {
+        return Cow::Borrowed(input);
+    }
+    let mut plain = input.clone();
+    break_up(&mut plain);
+    Cow::Owned(literal.merge(&plain, literal.templates(input).into_owned()))
+}
+
+/// Lets people approve the steps whose effects the plan has approved, whatever the steps say.
+fn add_approvals(steps: &mut [StepPlan], approve: &BTreeSet<EffectClass>) {
+    for step in steps {
+        if let Uses::Task(children) = &mut step.uses {
+            children.plan.approve.extend(approve);
+        } else if approve.contains(&step.effect_class()) {
+            step.approval.get_or_insert_default();
+        }
+    }
+}
+
+struct PlanChecker<'a> {
+    handlers: &'a dyn HandlerCatalog,
+    announced: &'a BTreeSet<String>,
+    plan_dir: bool,
+    /// True in the plan of tasks that run for the items of a list.
+    has_each: bool,
+    added_by: Option<StepId>,
+    wait_for_handlers: bool,
+}
+
+/// What the expressions of a plan are, step by step.
+#[derive(Default)]
+struct PlanExpressions {
+    templated: BTreeSet<StepId>,
+    named_in_if: BTreeMap<StepId, BTreeSet<StepId>>,
+}
+
+impl PlanChecker<'_> {
+    /// Checks a plan and those that its steps run; `base` is where it stands.
+    fn plan(&self, plan: &mut Plan, base: &str, faults: &mut Vec<Fault>) -> PlanExpressions {
+        let lists = [format!("{base}/steps"), format!("{base}/finally")];
+        let steps = self.steps(&plan.steps, &lists[0], faults);
+        let finally = self.finally(plan, &lists[1], faults);
+        for (steps, base) in [&mut plan.steps, &mut plan.finally].into_iter().zip(&lists) {
+            self.effects(steps, base, faults);
+            add_approvals(steps, &plan.approve);
+            self.children(steps, base, faults);
+        }
+        self.complete_when(plan, format!("{base}/complete_when"), faults);
+        self.output(plan, &format!("{base}/output"), faults);
+        let mut found = PlanExpressions::default();
+        let all = plan.steps.iter().zip(steps).chain(plan.finally.iter().zip(finally));
+        for (step, addition) in all {
+            if addition.templated {
+                found.templated.insert(step.id.clone());
+            }
+            if !addition.named_in_if.is_empty() {
+                found.named_in_if.insert(step.id.clone(), addition.named_in_if);
+            }
+        }
+        found
+    }
+
+    /// Checks the plans that steps run, and notes in each what its expressions are.
+    fn children(&self, steps: &mut [StepPlan], base: &str, faults: &mut Vec<Fault>) {
+        for (n, step) in steps.iter_mut().enumerate() {
+            let has_each = step.with.get("each").is_some();
+            let Uses::Task(children) = &mut step.uses else { continue };
+            children.plan.wait_for_handlers |= self.wait_for_handlers;
+            let wait_for_handlers = children.plan.wait_for_handlers;
+            let check = PlanChecker { has_each, added_by: None, wait_for_handlers, ..*self };
+            let ChildrenPlan { plan, templated, named_in_if, .. } = &mut **children;
+            let found = check.plan(plan, &format!("{base}/{n}/with/plan"), faults);
+            (*templated, *named_in_if) = (found.templated, found.named_in_if);
+        }
+    }
+
+    fn complete_when(&self, plan: &Plan, place: String, faults: &mut Vec<Fault>) {
+        let Some(text) = &plan.complete_when else { return };
+        let all: BTreeSet<&str> = plan.steps.iter().map(|step| step.id.as_str()).collect();
+        let known =
+            |step: &str| all.contains(step).then_some(()).ok_or("is not a step of the plan");
+        match Expression::parse(text) {
+            Ok(expression) => self.references(expression.references(), &place, known, faults),
+            Err(fault) => faults.push(fault_at(place, fault.message)),
+        }
+    }
+
+    fn output(&self, plan: &Plan, place: &str, faults: &mut Vec<Fault>) {
+        let Some(output) = &plan.output else { return };
+        let all: BTreeSet<&str> = plan.steps.iter().map(|step| step.id.as_str()).collect();
+        let known = |step: &str| all.contains(step).then_some(()).ok_or("is not in `steps`");
+        let references = self.input(output, place, &known, faults);
+        if references.effect {
+            faults.push(fault_at(place, "`effect` is only available in an `undo`"));
+        }
+        if !references.secrets.is_empty() {
+            faults.push(fault_at(place, "a result is stored, so it cannot contain secrets"));
+        }
+    }
+
+    fn finally(&self, plan: &Plan, base: &str, faults: &mut Vec<Fault>) -> Vec<AddedStepInfo> {
+        let main: BTreeSet<&str> = plan.steps.iter().map(|step| step.id.as_str()).collect();
+        let index = UpstreamIndex::new(&plan.finally);
+        let each = plan.finally.iter().enumerate();
+        each.map(|(n, step)| {
+            let reachable = |name: &str| {
+                let known = main.contains(name) || index.reaches(step, name);
+                known.then_some(()).ok_or("is neither a step of the plan nor upstream")
+            };
+            self.step(step, &format!("{base}/{n}"), &reachable, faults)
+        })
+        .collect()
+    }
+
+    fn steps(&self, steps: &[StepPlan], base: &str, faults: &mut Vec<Fault>) -> Vec<AddedStepInfo> {
+        let index = UpstreamIndex::new(steps);
+        let each = steps.iter().enumerate();
+        each.map(|(n, step)| {
+            let reachable = |name: &str| {
+                let by = self.added_by.as_ref();
+                let outside = by.is_some_and(|by| {
+                    by.as_str() == name
+                        || step.needs.iter().any(|need| {
+                            need.as_str() == name && !index.needs.contains_key(need.as_str())
+                        })
+                });
+                let known = outside || index.reaches(step, name);
+                known.then_some(()).ok_or("is not upstream: add it to `needs`")
+            };
+            self.step(step, &format!("{base}/{n}"), &reachable, faults)
+        })
+        .collect()
+    }
+
+    fn step(
+        &self,
+        step: &StepPlan,
+        base: &str,
+        reachable: &dyn Fn(&str) -> Result<(), &'static str>,
+        faults: &mut Vec<Fault>,
+    ) -> AddedStepInfo {
+        let mut addition = AddedStepInfo::default();
+        if let Some(text) = &step.condition {
+            let place = format!("{base}/if");
+            match Expression::parse(text) {
+                Ok(expression) => {
+                    let references = expression.references();
+                    self.references(references, &place, reachable, faults);
+                    let named = references.steps.iter().filter_map(|n| StepId::new(n).ok());
+                    addition.named_in_if = named.collect();
+                    addition.templated = true;
+                }
+                Err(fault) => faults.push(fault_at(place, fault.message)),
+            }
+        }
+        let check = step.effect.as_ref().and_then(|effect| effect.check.as_ref());
+        let check = check.map(|check| (&check.with, format!("{base}/effect/check/with")));
+        let templates = step.templates();
+        for (input, place) in [(&*templates, format!("{base}/with"))].into_iter().chain(check) {
+            addition.templated |= standfast_expressions::has_templates(input);
+            let references = self.input(input, &place, reachable, faults);
+            if references.effect {
+                faults.push(fault_at(
+                    &place,
+                    "`effect` is known only in an `undo`: it is what is undone",
+                ));
+            }
+        }
+        if let Some(ask) = step.ask() {
+            let place =
+                format!("{base}/{}", if step.approval.is_some() { "approval" } else { "with" });
+            addition.templated |= standfast_expressions::has_templates(&ask.card);
+            self.input(&ask.card, &place, reachable, faults);
+        }
+        if let (Uses::Input(_), Some(schema)) = (&step.uses, step.with.get("schema"))
+            && !templates.get("schema").is_some_and(standfast_expressions::has_templates)
+        {
+            let place = format!("{base}{}", step.literal.locate("/schema"));
+            faults.extend(schema_fault(schema).map(|message| fault_at(place, message)));
+        }
+        if let Some(undo) = &step.undo {
+            self.undo(step, undo, &format!("{base}/undo"), reachable, faults);
+        }
+        if let Uses::Handler(handler) = &step.uses {
+            self.handler(handler.as_str(), &step.with, &step.literal, base, faults);
+        }
+        addition
+    }
+
+    /// Checks the templates of an input, and what they name; gives that.
+    fn input(
+        &self,
+        input: &Value,
+        place: &str,
+        reachable: &dyn Fn(&str) -> Result<(), &'static str>,
+        faults: &mut Vec<Fault>,
+    ) -> References {
+        let (references, found) = find_faults_and_references(input, place);
+        faults.extend(found.into_iter().map(|(pointer, fault)| fault_at(pointer, fault.message)));
+        self.references(&references, place, reachable, faults);
+        references
+    }
+
+    /// Checks an undo: it runs after its step, so its input may name that too.
+    fn undo(
+        &self,
+        step: &StepPlan,
+        undo: &UndoPlan,
+        place: &str,
+        reachable: &dyn Fn(&str) -> Result<(), &'static str>,
+        faults: &mut Vec<Fault>,
+    ) {
+        let reachable = |name: &str| match name == step.id.as_str() {
+            true => Ok(()),
+            false => reachable(name),
+        };
+        let check = undo.effect.as_ref().and_then(|effect| effect.check.as_ref());
+        let check = check.map(|check| (&check.with, format!("{place}/effect/check/with")));
+        for (input, place) in [(&undo.with, format!("{place}/with"))].into_iter().chain(check) {
+            self.input(input, &place, &reachable, faults);
+        }
+        self.handler(undo.uses.as_str(), &undo.with, &LiteralInput::None, place, faults);
+    }
+
+    /// Fills in what each step changes outside, and checks what its author says of that.
+    fn effects(&self, steps: &mut [StepPlan], base: &str, faults: &mut Vec<Fault>) {
+        for (n, step) in steps.iter_mut().enumerate() {
+            let place = format!("{base}/{n}/effect");
+            if let Some(undo) = &mut step.undo {
+                let place = format!("{base}/{n}/undo/effect");
+                self.effect(&undo.uses, &undo.with, &mut undo.effect, &place, faults);
+            }
+            let Uses::Handler(handler) = &step.uses else { continue };
+            let input = checkable_input(&step.with, &step.literal);
+            self.effect(handler, &input, &mut step.effect, &place, faults);
+        }
+    }
+
+    fn effect(
+        &self,
+        handler: &HandlerName,
+        with: &Value,
+        effect: &mut Option<EffectPlan>,
+        place: &str,
+        faults: &mut Vec<Fault>,
+    ) {
+        if let Some(effect) = effect {
+            let built_in = self.handlers.check(handler.as_str(), with).is_some();
+            return self.check_plan(effect, built_in, place, faults);
+        }
+        match self.handlers.effect_class(handler.as_str(), with) {
+            Ok(EffectClass::None) => {}
+            Ok(class) => {
+                *effect = Some(EffectPlan { class, target: None, says: None, check: None });
+            }
+            Err(why) => faults.push(fault_at(place, why)),
+        }
+    }
+
+    /// The check of an effect: of a step whose handler cannot check by itself, by a handler
+    /// that is built in too and changes nothing.
+    fn check_plan(
+        &self,
+        effect: &EffectPlan,
+        built_in: bool,
+        place: &str,
+        faults: &mut Vec<Fault>,
+    ) {
+        let Some(check) = &effect.check else {
+            if built_in && effect.class == EffectClass::Checkable {
+                faults.push(fault_at(place, "a `checkable` effect needs a `check`"));
+            }
+            return;
+        };
+        let place = format!("{place}/check");
+        if !built_in {
+            faults.push(fault_at(
+                place,
+                "only steps of built-in handlers have one: others check \
+                                   their effects themselves",
+            ));
+            return;
+        }
+        let name = check.uses.as_str();
+        match self.handlers.check(name, &check.with) {
+            Some(found) => faults.extend(
+                found.into_iter().map(|(at_, why)| fault_at(format!("{place}/with{at_}"), why)),
+            ),
+            None => {
+                let message = format!("expected `exec` or `http`, found `{name}`");
+                faults.push(fault_at(format!("{place}/uses"), message));
+                return;
+            }
+        }
+        if self.handlers.effect_class(name, &check.with) != Ok(EffectClass::None) {
+            faults.push(fault_at(place, "a check must not change anything: use GET or HEAD"));
+        }
+    }
+
+    fn handler(
+        &self,
+        name: &str,
+        with: &Value,
+        literal: &LiteralInput,
+        base: &str,
+        faults: &mut Vec<Fault>,
+    ) {
+        match self.handlers.check(name, &checkable_input(with, literal)) {
+            Some(found) => faults.extend(found.into_iter().map(|(pointer, message)| {
+                fault_at(format!("{base}{}", literal.locate(&pointer)), message)
+            })),
+            None if self.wait_for_handlers || self.announced.contains(name) => {}
+            None => {
+                let message = format!(
+                    "unknown handler `{name}`; known are the built-in ones (`exec`, `http`, \
+                     `timer`) and those that a worker has announced: start a worker that has it, \
+                     or set `wait_for_handlers: true` in the plan"
+                );
+                faults.push(fault_at(format!("{base}/uses"), message));
+            }
+        }
+    }
+
+    fn references(
+        &self,
+        references: &References,
+        place: &str,
+        reachable: impl Fn(&str) -> Result<(), &'static str>,
+        faults: &mut Vec<Fault>,
+    ) {
+        let files = references.artifacts.iter().filter_map(|name| name.split_once('/'));
+        let steps = references.steps.iter().map(String::as_str).chain(files.map(|(step, _)| step));
+        for step in steps.collect::<BTreeSet<&str>>() {
+            if let Err(why) = reachable(step) {
+                faults.push(fault_at(place, format!("step `{step}` {why}")));
+            }
+        }
+        if references.each && !self.has_each {
+            let message = "`each` is known only in tasks that a step runs for the items of a list";
+            faults.push(fault_at(place, message));
+        }
+        if references.plan_dir && !self.plan_dir {
+            let message = "`plan.dir` exists only for plans submitted from a file on the machine \
+                           of a loopback api (`standfast run` and `standfast submit`)";
+            faults.push(fault_at(place, message));
+        }
+    }
+}

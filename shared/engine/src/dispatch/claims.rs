@@ -1,0 +1,326 @@
+//! What a worker does with an attempt: claim, renew, complete, hand back. The shipped worker
+//! and the api, for workers outside, both go through here.
+
+mod claimed_attempt;
+pub mod effects;
+mod log;
+mod outcome;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use serde_json::Value;
+use standfast_domain::amounts::Amounts;
+use standfast_domain::commit::IndexScope;
+use standfast_domain::commit::batch::claim_keys;
+use standfast_domain::error::{CommandRejection, DecideError};
+use standfast_domain::ids::{HandlerName, Partition, Principal, StepId, TaskId, WorkerId};
+use standfast_domain::plan::LiteralInput;
+use standfast_domain::rules::Command;
+use standfast_domain::state::hold::HoldReason;
+use standfast_domain::state::index::{
+    CLAIM_REQUESTS, claim_request_range, parse_claim_request_member,
+};
+use standfast_domain::state::outcome::Artifact;
+use standfast_domain::state::record::{ClaimRequestId, Key, Record};
+use standfast_domain::state::view::{Attempt, View};
+use standfast_domain::time::{Span, Time};
+
+pub use standfast_domain::commit::batch::ChainedClaim;
+
+use self::effects::ClaimedEffect;
+pub use self::outcome::OUTPUT_BYTES_MAX;
+pub use self::outcome::OutcomeReport;
+use crate::blobs::BlobStore;
+use crate::commands::submission::HandlerCatalog;
+use crate::dispatch::registry::WorkerRegistry;
+use crate::ports::{IndexRange, StoreError};
+use crate::{Engine, EngineError};
+
+/// How long a claim lasts unless renewed; a heartbeat comes each third of it.
+pub const CLAIM_DURATION: Span = Span::from_secs(30);
+/// Bytes of what a handler says of its progress.
+pub const DETAILS_BYTES_MAX: usize = 4 * 1024;
+
+/// Who wants which attempt.
+#[derive(Clone, Debug)]
+pub struct StepClaimRequest {
+    /// The task.
+    pub task: TaskId,
+    /// The step.
+    pub step: StepId,
+    /// The attempt that a message spoke of.
+    pub attempt: Option<u32>,
+    /// The worker's id.
+    pub worker: WorkerId,
+    /// As whom it acts.
+    pub principal: Principal,
+    /// How long the claim lasts unless renewed.
+    pub length: Span,
+    /// The handlers that the worker has; `None`: not to be checked.
+    pub handlers: Option<Arc<BTreeSet<HandlerName>>>,
+    /// Names the request: repeated after a lost answer, it gets the same claim.
+    pub request: Option<ClaimRequestId>,
+}
+
+/// An attempt that was given to a worker, with all it needs.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ClaimedAttempt {
+    /// The task.
+    pub task: TaskId,
+    /// The step.
+    pub step: StepId,
+    /// What runs.
+    pub handler: HandlerName,
+    /// The attempt's number.
+    pub attempt: u32,
+    /// The epoch.
+    pub epoch: u32,
+    /// The round.
+    pub round: u32,
+    /// The resolved input.
+    pub with: Value,
+    /// The step's `with` before evaluation, which names the secrets that it may use.
+    pub defined_with: Value,
+    /// The part of the input that came from `args`.
+    pub literal: LiteralInput,
+    /// Why the round was opened.
+    pub failure: Option<Value>,
+    /// When it started.
+    pub started_at: Time,
+    /// When it must have ended.
+    pub ends_at: Time,
+    /// When the claim dies unless renewed.
+    pub expires_at: Time,
+    /// How long a renewal lasts.
+    pub length: Span,
+    /// How often its worker renews the claim.
+    pub interval: Span,
+    /// The longest silence of its handler.
+    pub heartbeat: Option<Span>,
+    /// What the attempt before it last said of its progress, in the same round.
+    pub last_details: Option<String>,
+    /// What must exist after a success.
+    pub artifact: Option<String>,
+    /// Artifacts of the steps it needs.
+    pub inputs: Vec<(StepId, Artifact)>,
+    /// What it changes outside.
+    pub effect: Option<ClaimedEffect>,
+    /// W3C trace context of the submission.
+    pub traceparent: Option<String>,
+}
+
+impl ClaimedAttempt {
+    /// Names the attempt for later commands of its worker.
+    pub fn at(&self, worker: &WorkerId) -> Attempt {
+        Attempt {
+            step: self.step.clone(),
+            attempt: self.attempt,
+            epoch: self.epoch,
+            worker: worker.clone(),
+        }
+    }
+}
+
+/// What a renewal tells of the handler since the last one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ProgressUpdate {
+    /// What it says of its progress, if that is new.
+    pub details: Option<String>,
+    /// True if it gave a sign of life.
+    pub is_alive: bool,
+    /// What the attempt has cost so far, if its worker says it.
+    pub cost: Option<Amounts>,
+}
+
+/// The answer to a renewal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClaimRenewal {
+    /// When the claim dies unless renewed again.
+    pub expires_at: Time,
+    /// True if the attempt is to end: its task is ending.
+    pub should_stop: bool,
+}
+
+/// Gives attempts to workers and takes their results.
+pub struct ClaimService {
+    engine: Engine,
+    blobs: BlobStore,
+    handlers: Arc<dyn HandlerCatalog>,
+    registry: Arc<WorkerRegistry>,
+}
+
+impl ClaimService {
+    /// Makes the workers' side of an engine, and lets the engine keep large records in `blobs`.
+    pub fn new(
+        engine: Engine,
+        blobs: BlobStore,
+        handlers: Arc<dyn HandlerCatalog>,
+        registry: Arc<WorkerRegistry>,
+    ) -> Self {
+        engine.core.large_records.attach(&blobs);
+        Self { engine, blobs, handlers, registry }
+    }
+
+    /// Gives the engine.
+    pub fn engine(&self) -> &Engine {
+        &self.engine
+    }
+
+    /// Gives the blobs.
+    pub fn blobs(&self) -> &BlobStore {
+        &self.blobs
+    }
+
+    /// Claims an attempt. A claim is given once, also to the same worker, since giving it again
+    /// could start the step twice; but to each try of the same request.
+    pub async fn claim(&self, ask: &StepClaimRequest) -> Result<ClaimedAttempt, EngineError> {
+        let command = Command::ClaimStep {
+            step: ask.step.clone(),
+            attempt: ask.attempt,
+            worker: ask.worker.clone(),
+            length: ask.length,
+            handlers: ask.handlers.clone(),
+            request: ask.request.clone(),
+        };
+        let wants = claim_keys(&ask.step);
+        let done = self.engine.execute(&ask.task, command, ask.principal.clone(), wants).await?;
+        self.assemble_attempt(ask, done.records).await
+    }
+
+    /// Finds the step whose claim answers a request that named none, if there is one.
+    pub async fn find_claimed(
+        &self,
+        request: &ClaimRequestId,
+    ) -> Result<Option<(TaskId, StepId)>, EngineError> {
+        let (after, before) = claim_request_range(&request.id);
+        let ranges: Vec<IndexRange> = Partition::all()
+            .map(|partition| IndexRange {
+                index_scope: IndexScope::Partition(partition),
+                index: CLAIM_REQUESTS.to_owned(),
+                after: after.clone(),
+                before: Some(before.clone()),
+                limit: 1,
+                reverse: false,
+            })
+            .collect();
+        let pages = self.engine.store().read_ranges(&ranges).await?;
+        for member in pages.iter().flatten() {
+            let Some((task, step)) = parse_claim_request_member(member, &request.id) else {
+                continue;
+            };
+            let key = Key::Claim(step.clone());
+            let found = self.engine.read(&task, std::slice::from_ref(&key)).await?.remove(&key);
+            if let Some(Some(Record::Claim(claim))) = found
+                && claim.request.as_ref() == Some(request)
+            {
+                return Ok(Some((task, step)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Keeps a claim alive and hears whether the attempt is to end.
+    pub async fn renew(
+        &self,
+        task: &TaskId,
+        at: Attempt,
+        news: ProgressUpdate,
+        actor: Principal,
+    ) -> Result<ClaimRenewal, EngineError> {
+        let step = at.step.clone();
+        let (details, alive) = (news.details.map(|text| truncate_details(&text)), news.is_alive);
+        let command = Command::RenewClaim { at, details, alive, cost: news.cost };
+        let wants = vec![Key::Gate, Key::Claim(step.clone()), Key::Definition(step.clone())];
+        let done = self.engine.execute(task, command, actor, wants).await?;
+        let view = done.records;
+        let claim = view.claim(&step).map_err(view_error)?;
+        let expires_at = claim.map_or(done.now, |claim| claim.expires_at);
+        Ok(ClaimRenewal { expires_at, should_stop: view.must_end(&step).map_err(view_error)? })
+    }
+
+    /// Reserves what an attempt will have cost in all after its next call. Says why not, if its
+    /// lease has no room for it.
+    pub async fn reserve(
+        &self,
+        task: &TaskId,
+        at: Attempt,
+        cost: Amounts,
+        actor: Principal,
+    ) -> Result<Result<ClaimRenewal, String>, EngineError> {
+        let step = at.step.clone();
+        let wants = vec![Key::Gate, Key::Claim(step.clone()), Key::Definition(step.clone())];
+        let command = Command::ReserveCost { at, cost: cost.clone() };
+        let done = match self.engine.execute(task, command, actor, wants).await {
+            Err(EngineError::Refused(CommandRejection::BudgetExhausted(shortfall))) => {
+                return Ok(Err(shortfall.message()));
+            }
+            other => other?,
+        };
+        let view = done.records;
+        let claim = view.claim(&step).map_err(view_error)?;
+        let told = claim.and_then(|claim| claim.cost.as_ref());
+        if told.is_some_and(|told| cost.iter().all(|(meter, amount)| told.get(meter) >= amount)) {
+            let expires_at = claim.map_or(done.now, |claim| claim.expires_at);
+            let should_stop = view.must_end(&step).map_err(view_error)?;
+            return Ok(Ok(ClaimRenewal { expires_at, should_stop }));
+        }
+        let holds = view.gate().map_err(view_error)?.holds;
+        let held = holds.into_iter().find(|hold| hold.reason == HoldReason::Limit);
+        let others = || "attempts that run have reserved the rest; it may fit later".to_owned();
+        Ok(Err(held.map_or_else(others, |hold| hold.message)))
+    }
+
+    /// Says whether an attempt should end, as a renewal would, and changes nothing; fenced unless
+    /// it holds its step for this principal, or for any with `None`.
+    pub async fn should_stop(
+        &self,
+        task: &TaskId,
+        at: &Attempt,
+        principal: Option<&Principal>,
+    ) -> Result<bool, EngineError> {
+        let step = &at.step;
+        let keys = [Key::Gate, Key::Claim(step.clone()), Key::Definition(step.clone())];
+        let mut view = View::new(task.clone());
+        for (key, record) in self.engine.read(task, &keys).await? {
+            view.load(key, record, None);
+        }
+        let holds = view.claim(step).map_err(view_error)?.is_some_and(|claim| {
+            claim.worker == at.worker
+                && (claim.attempt, claim.epoch) == (at.attempt, at.epoch)
+                && principal.is_none_or(|principal| claim.principal == *principal)
+        });
+        if !holds {
+            return Err(CommandRejection::Fenced { step: step.clone(), attempt: at.attempt }.into());
+        }
+        view.must_end(step).map_err(view_error)
+    }
+
+    /// Takes an attempt back uncharged; another worker may start the step at once.
+    pub async fn hand_back(
+        &self,
+        task: &TaskId,
+        at: Attempt,
+        why: String,
+        actor: Principal,
+    ) -> Result<(), EngineError> {
+        self.engine.execute(task, Command::HandBack { at, why }, actor, Vec::new()).await?;
+        Ok(())
+    }
+}
+
+/// Cuts what a handler says of its progress at a character's edge. Nothing is added, since
+/// the next attempt may read it.
+fn truncate_details(text: &str) -> String {
+    text[..text.floor_char_boundary(DETAILS_BYTES_MAX)].to_owned()
+}
+
+pub(crate) fn view_error(halt: DecideError) -> EngineError {
+    match halt {
+        DecideError::Rejected(refusal) => refusal.into(),
+        DecideError::MissingRecords(keys) => {
+            let names: Vec<String> = keys.iter().map(Key::field).collect();
+            StoreError::Corrupt(format!("records {} are not known", names.join(", "))).into()
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Puts together what a worker needs for an attempt, from the records that came with its claim
+//! and some more.
+
+use standfast_domain::error::{CommandRejection, DecideError};
+use standfast_domain::ids::StepId;
+use standfast_domain::plan::Uses;
+use standfast_domain::state::outcome::Artifact;
+use standfast_domain::state::record::{Key, LIST_CHUNK, Record};
+use standfast_domain::state::view::View;
+
+use super::{ClaimService, ClaimedAttempt, StepClaimRequest, view_error};
+use crate::EngineError;
+use crate::runtime::resolve;
+
+impl ClaimService {
+    /// Puts together what a worker needs for an attempt that it has claimed.
+    pub(super) async fn assemble_attempt(
+        &self,
+        ask: &StepClaimRequest,
+        mut view: View,
+    ) -> Result<ClaimedAttempt, EngineError> {
+        let state = view.step(&ask.step).map_err(view_error)?;
+        let (round, input) = (state.round, state.input_key(&ask.step));
+        let needs_count = view.definition(&ask.step).map_err(view_error)?.needs_count;
+        let more = additional_keys(&ask.step, needs_count, round, input);
+        self.complete_view(&mut view, more).await?;
+        let inputs = self.read_input_artifacts(&mut view, &ask.step, needs_count).await?;
+        let mut claimed = build_claimed_attempt(&view, ask, inputs).map_err(view_error)?;
+        let definition = view.definition(&ask.step).map_err(view_error)?;
+        if definition.plan.effect.is_some() {
+            let declared = self.declared_effect(&ask.task, definition, round);
+            claimed.effect = Box::pin(declared).await?;
+        }
+        Ok(claimed)
+    }
+
+    /// Reads what a view does not know yet.
+    async fn complete_view(&self, view: &mut View, keys: Vec<Key>) -> Result<(), EngineError> {
+        let missing: Vec<Key> = keys.into_iter().filter(|key| !view.knows(key)).collect();
+        if missing.is_empty() {
+            return Ok(());
+        }
+        for (key, record) in Box::pin(self.engine.read(view.task(), &missing)).await? {
+            view.load(key, record, None);
+        }
+        Ok(())
+    }
+
+    /// Gives the artifacts of all steps that a step needs.
+    async fn read_input_artifacts(
+        &self,
+        view: &mut View,
+        step: &StepId,
+        needs_count: u32,
+    ) -> Result<Vec<(StepId, Artifact)>, EngineError> {
+        let chunks = needs_count.div_ceil(LIST_CHUNK as u32);
+        let mut needs = Vec::new();
+        for chunk in 0..chunks {
+            let names = view.names(&Key::Needs(step.clone(), chunk)).map_err(view_error)?;
+            needs.extend(names.iter().cloned());
+        }
+        needs.sort();
+        let keys = needs.iter().cloned().map(Key::Artifacts).collect();
+        self.complete_view(view, keys).await?;
+        let mut inputs = Vec::new();
+        for step in needs {
+            let artifacts = view.artifacts(&step).map_err(view_error)?;
+            inputs.extend(artifacts.iter().cloned().map(|artifact| (step.clone(), artifact)));
+        }
+        Ok(inputs)
+    }
+}
+
+/// Names the records that an attempt needs besides those that come with every claim.
+fn additional_keys(step: &StepId, needs_count: u32, round: u32, input: Option<Key>) -> Vec<Key> {
+    let mut keys: Vec<Key> = input.into_iter().collect();
+    if round > 1 {
+        keys.push(Key::Failure(round));
+    }
+    let chunks = needs_count.div_ceil(LIST_CHUNK as u32);
+    keys.extend((0..chunks).map(|chunk| Key::Needs(step.clone(), chunk)));
+    keys
+}
+
+/// Gives the attempt that `ask` has claimed.
+fn build_claimed_attempt(
+    view: &View,
+    ask: &StepClaimRequest,
+    inputs: Vec<(StepId, Artifact)>,
+) -> Result<ClaimedAttempt, DecideError> {
+    let step = &ask.step;
+    let (definition, state) = (view.definition(step)?, view.step(step)?);
+    // Other commands of the same commit may have passed the step on.
+    let claim = view.claim(step)?.filter(|claim| claim.worker == ask.worker).cloned();
+    let fenced = CommandRejection::Fenced { step: step.clone(), attempt: state.attempt };
+    let claim = claim.ok_or(fenced)?;
+    let resolved = state.input_key(step).map(|key| view.get(&key)).transpose()?.flatten();
+    let with = match resolved {
+        Some(Record::Value(with)) => with.clone(),
+        _ => definition.plan.with.clone(),
+    };
+    let failure = match state.round {
+        1 => None,
+        round => resolve::failure_value(view, round)?,
+    };
+    let Uses::Handler(handler) = definition.plan.uses.clone() else {
+        return Err(CommandRejection::StepNotFound(step.clone()).into());
+    };
+    Ok(ClaimedAttempt {
+        task: view.task().clone(),
+        step: step.clone(),
+        handler,
+        attempt: claim.attempt,
+        epoch: claim.epoch,
+        round: state.round,
+        with,
+        defined_with: definition.plan.templates().into_owned(),
+        literal: definition.plan.literal.clone(),
+        failure,
+        started_at: claim.started_at,
+        ends_at: claim.ends_at,
+        expires_at: claim.expires_at,
+        length: claim.length,
+        interval: claim.heartbeat_interval(),
+        heartbeat: claim.heartbeat,
+        last_details: state.details.clone(),
+        artifact: definition.plan.artifact.clone(),
+        inputs,
+        effect: None,
+        traceparent: view.meta()?.traceparent.clone(),
+    })
+}

@@ -1,0 +1,303 @@
+//! Takes what an attempt has come to, once it is checked.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use serde_json::Value;
+use standfast_domain::amounts::{Amounts, USD};
+use standfast_domain::commit::batch::ChainedClaim;
+use standfast_domain::error::CommandRejection;
+use standfast_domain::ids::{Principal, StepId, TaskId, check_name};
+use standfast_domain::json::{DEPTH_MAX, OUTPUT_INLINE_BYTES_MAX, check_value};
+use standfast_domain::plan::faults::added_steps_message;
+use standfast_domain::plan::{Fault, StepPlan, nested_steps};
+use standfast_domain::rules::leases::ceiling::Ceiling;
+use standfast_domain::rules::{AddedStepInfo, Command};
+use standfast_domain::state::outcome::{
+    ARTIFACTS_MAX, Artifact, ErrorDetails, Failure, FailureClass, Outcome, Success,
+};
+use standfast_domain::state::record::{Key, LastAttempt, Payload, Record};
+use standfast_domain::state::view::Attempt;
+use standfast_domain::time::{SPAN_MAX, Span};
+
+use super::effects::ReportedEffect;
+use super::{ClaimService, ClaimedAttempt, StepClaimRequest};
+use crate::EngineError;
+use crate::commands::submission::{AddedStepsContext, prepare_added_steps};
+use crate::ports::StoreError;
+
+/// Bytes of an output that is kept as a blob.
+pub const OUTPUT_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// What a handler reports, before the engine has checked it.
+#[derive(Clone, Debug, PartialEq)]
+pub enum OutcomeReport {
+    /// It worked.
+    Succeeded {
+        /// What it gave.
+        output: Value,
+        /// What it left, already in the blobs.
+        artifacts: Vec<Artifact>,
+        /// What it cost.
+        cost: Amounts,
+        /// A checkpoint's name.
+        checkpoint: Option<String>,
+        /// Steps to add, as an array; null for none.
+        then: Value,
+        /// Sets the task's result.
+        result: Option<Value>,
+    },
+    /// It did not.
+    Failed {
+        /// How.
+        class: FailureClass,
+        /// Why.
+        message: String,
+        /// Not again before this span has passed.
+        retry_after: Option<Span>,
+        /// What it gave all the same.
+        output: Value,
+        /// What it cost.
+        cost: Amounts,
+        /// What is known of the effect that the step declares.
+        effect: ReportedEffect,
+        /// The exception that the handler raised.
+        error: Option<Box<ErrorDetails>>,
+    },
+}
+
+impl OutcomeReport {
+    /// Makes a failure with nothing but a class and a text.
+    pub fn failed(class: FailureClass, message: impl Into<String>) -> Self {
+        Self::Failed {
+            class,
+            message: message.into(),
+            retry_after: None,
+            output: Value::Null,
+            cost: Amounts::default(),
+            effect: ReportedEffect::Unknown,
+            error: None,
+        }
+    }
+}
+
+impl ClaimService {
+    /// Takes an attempt's outcome. Telling it again after a lost answer is accepted; from
+    /// anyone but the holder of the attempt it is refused as fenced; that the last holder told
+    /// it too late is recorded, and what it cost counts.
+    pub async fn complete(
+        &self,
+        task: &TaskId,
+        at: Attempt,
+        report: OutcomeReport,
+        actor: Principal,
+    ) -> Result<(), EngineError> {
+        self.complete_and_claim_next(task, at, report, actor, None).await.map(|_| ())
+    }
+
+    /// Takes an attempt's outcome as [`ClaimService::complete`] does, and gives its worker a step
+    /// of the same queue that this has released, claimed in the same commit. An answer that was
+    /// lost leaves that claim to expire, as with [`ClaimService::claim`].
+    pub async fn complete_and_claim_next(
+        &self,
+        task: &TaskId,
+        at: Attempt,
+        report: OutcomeReport,
+        actor: Principal,
+        stay: Option<ChainedClaim>,
+    ) -> Result<Option<ClaimedAttempt>, EngineError> {
+        let (outcome, added, cost) = self.check_report(task, &at.step, report).await?;
+        let (outcome, usd_micros) = (Box::new(outcome), cost.get(USD));
+        let (step, attempt, worker) = (at.step.clone(), at.attempt, at.worker.clone());
+        let command = Command::CompleteAttempt { at, outcome, added, cost };
+        let wants = vec![Key::Step(step.clone())];
+        let ask = stay.clone().map(|stay| (stay, task.clone()));
+        let mut done =
+            self.engine.execute_with_chained_claim(task, command, actor, wants, stay).await?;
+        if done.changed {
+            self.engine.counters().count_cost(usd_micros);
+        }
+        let last = match done.records.get(&Key::Step(step.clone())) {
+            Ok(Some(Record::Step(state))) => state.last.clone(),
+            _ => None,
+        };
+        let late =
+            |last: LastAttempt| last.late && last.attempt == attempt && last.worker == worker;
+        if last.is_some_and(late) {
+            return Err(CommandRejection::Fenced { step, attempt }.into());
+        }
+        let (Some((stay, task)), Some(step)) = (ask, done.chained_step.take()) else {
+            return Ok(None);
+        };
+        let ChainedClaim { worker, principal, length, handlers, .. } = stay;
+        let ask = StepClaimRequest {
+            task,
+            step,
+            attempt: None,
+            worker,
+            principal,
+            length,
+            handlers: Some(handlers),
+            request: None,
+        };
+        match Box::pin(self.assemble_attempt(&ask, done.records)).await {
+            Ok(claimed) => Ok(Some(claimed)),
+            // The lease deferred the start, so nothing was claimed.
+            Err(EngineError::Refused(CommandRejection::Fenced { .. })) => Ok(None),
+            Err(error) => {
+                // The outcome is stored; what cannot be read of the next step must not hide that.
+                tracing::warn!(task = %ask.task, step = %ask.step, %error, "step left to expire");
+                Ok(None)
+            }
+        }
+    }
+
+    /// Checks a report; what breaks a limit becomes a permanent failure that names it.
+    async fn check_report(
+        &self,
+        task: &TaskId,
+        step: &StepId,
+        report: OutcomeReport,
+    ) -> Result<(Outcome, Vec<AddedStepInfo>, Amounts), EngineError> {
+        let refuse = |message: String, cost| {
+            let failure = Failure::new(FailureClass::Permanent, message);
+            Ok((Outcome::Failed(failure), Vec::new(), cost))
+        };
+        match report {
+            OutcomeReport::Failed { class, message, retry_after, output, cost, effect, error } => {
+                let effect = Box::pin(self.effect_end(task, effect)).await?;
+                let (message, output) = limit_failure_output(message, output);
+                // A wait beyond what timers may take has no date that can be shown.
+                let retry_after = retry_after.map(|wait| wait.min(SPAN_MAX));
+                let failure = Failure { class, message, retry_after, output, effect, error };
+                Ok((Outcome::Failed(failure), Vec::new(), cost))
+            }
+            OutcomeReport::Succeeded { output, artifacts, cost, checkpoint, then, result } => {
+                if let Some(fault) = report_fault(&artifacts, checkpoint.as_deref()) {
+                    return refuse(fault, cost);
+                }
+                let adds = !then.is_null() && then.as_array().is_none_or(|steps| !steps.is_empty());
+                let (then, added) = match adds {
+                    true => match Box::pin(self.check_added_steps(&then, task, step)).await? {
+                        Ok(added) => added,
+                        Err(fault) => return refuse(fault, cost),
+                    },
+                    false => (Vec::new(), Vec::new()),
+                };
+                let output = match self.accept_value(task, "output", output).await? {
+                    Ok(output) => output,
+                    Err(fault) => return refuse(fault, cost),
+                };
+                let result = match result {
+                    Some(result) => match self.accept_value(task, "result", result).await? {
+                        Ok(result) => Some(result),
+                        Err(fault) => return refuse(fault, cost),
+                    },
+                    None => None,
+                };
+                let success = Success { output, artifacts, checkpoint, added_steps: then, result };
+                Ok((Outcome::Succeeded(success), added, cost))
+            }
+        }
+    }
+
+    /// Checks and stores an output or result. The inner error names the limit that it exceeds.
+    async fn accept_value(
+        &self,
+        task: &TaskId,
+        name: &str,
+        value: Value,
+    ) -> Result<Result<Payload, String>, EngineError> {
+        if let Some(Fault { pointer, message }) = check_value(&value, DEPTH_MAX).first() {
+            return Ok(Err(format!("its {name} is not accepted: {pointer}: {message}")));
+        }
+        let bytes = serde_json::to_vec(&value).expect("values are JSON");
+        if bytes.len() > OUTPUT_BYTES_MAX {
+            let size = bytes.len();
+            return Ok(Err(format!(
+                "its {name} has {size} bytes; at most {OUTPUT_BYTES_MAX} are kept, so store the \
+                 data as an artifact"
+            )));
+        }
+        self.store_payload(task, value, bytes).await.map(Ok)
+    }
+
+    async fn check_added_steps(
+        &self,
+        then: &Value,
+        task: &TaskId,
+        step: &StepId,
+    ) -> Result<Result<(Vec<StepPlan>, Vec<AddedStepInfo>), String>, EngineError> {
+        let handlers = &*self.handlers;
+        let meta = self.engine.read(task, &[Key::Meta]).await?.remove(&Key::Meta).flatten();
+        let mut of = AddedStepsContext {
+            by: step.clone(),
+            plan_dir: false,
+            has_each: false,
+            wait_for_handlers: false,
+            ceiling: Ceiling::default(),
+            approve: BTreeSet::new(),
+            people: BTreeSet::new(),
+        };
+        if let Some(Record::Meta(meta)) = meta {
+            of.plan_dir = meta.plan_dir.is_some();
+            of.approve.clone_from(&meta.approve);
+            let named = [&meta.viewers, &meta.operators, &meta.approvers].into_iter().flatten();
+            of.people = named.chain([&meta.owner, &meta.submitted_by]).cloned().collect();
+            of.has_each = meta.parent.is_some_and(|parent| parent.item.is_some());
+            of.wait_for_handlers = meta.wait_for_handlers;
+            of.ceiling = meta.ceiling;
+        }
+        let check = |announced: &_| prepare_added_steps(then, &of, handlers, announced);
+        let mut prepared = self.registry.check(check).await?;
+        if let Ok((steps, _)) = &prepared {
+            let faults = self.engine.durability_faults(&nested_steps(steps, "/then")).await?;
+            if !faults.is_empty() {
+                prepared = Err(faults);
+            }
+        }
+        if let Ok((steps, _)) = &prepared {
+            self.engine.register_queues_of(steps).await?;
+        }
+        Ok(prepared.map_err(|faults| added_steps_message(&faults)))
+    }
+
+    pub(crate) async fn store_payload(
+        &self,
+        task: &TaskId,
+        output: Value,
+        bytes: Vec<u8>,
+    ) -> Result<Payload, EngineError> {
+        if bytes.len() <= OUTPUT_INLINE_BYTES_MAX {
+            return Ok(Payload::Inline(output));
+        }
+        let kept = Box::pin(self.blobs.put(task, Bytes::from(bytes)))
+            .await
+            .map_err(|error| StoreError::Unavailable(error.to_string()))?;
+        Ok(Payload::Blob { name: kept.name, bytes: kept.bytes, sha256: kept.sha256 })
+    }
+}
+
+/// Drops a failure's output if it is too large for its record, and says so in the message.
+fn limit_failure_output(message: String, output: Value) -> (String, Value) {
+    let bytes = standfast_expressions::json_bytes(&output);
+    if bytes <= OUTPUT_INLINE_BYTES_MAX {
+        return (message, output);
+    }
+    let note = format!(
+        "its output of {bytes} bytes was not stored: the limit for a failure is \
+         {OUTPUT_INLINE_BYTES_MAX}, so write details to the log"
+    );
+    (format!("{message} ({note})"), Value::Null)
+}
+
+fn report_fault(artifacts: &[Artifact], checkpoint: Option<&str>) -> Option<String> {
+    if artifacts.len() > ARTIFACTS_MAX {
+        return Some(format!(
+            "it left {} artifacts; at most {ARTIFACTS_MAX} are kept",
+            artifacts.len()
+        ));
+    }
+    let fault = check_name(checkpoint?).err()?;
+    Some(format!("its checkpoint's name is not accepted: {fault}"))
+}

@@ -1,0 +1,153 @@
+//! Signatures: who sent a message that could not be accepted, in words that nobody else can write.
+//!
+//! A rejected message keeps neither its token nor, once an operator sends it again, the user
+//! that the broker has validated. A signature takes their place: it names the sender, and is an
+//! HMAC (RFC 2104, with SHA-256) over that name and the message, under a key that only the store
+//! has. It is good for this message alone, which leads to the same task as often as it comes; so
+//! whoever reads one has gained nothing.
+
+use std::sync::{Mutex, PoisonError};
+
+use subtle::ConstantTimeEq;
+
+use crate::installation::hmac::hmac_sha256;
+use crate::{Engine, EngineError};
+
+const KEY_FIELD: &str = "seal-key";
+
+/// By what a sender was known.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MessageSender {
+    /// A token, by its id.
+    Token(String),
+    /// A user of the broker.
+    User(String),
+}
+
+impl MessageSender {
+    fn to_text(&self) -> String {
+        match self {
+            Self::Token(id) => format!("token:{id}"),
+            Self::User(name) => format!("user:{name}"),
+        }
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        match text.split_once(':')? {
+            ("token", id) => Some(Self::Token(id.to_owned())),
+            ("user", name) => Some(Self::User(name.to_owned())),
+            _ => None,
+        }
+    }
+}
+
+/// What a seal is for.
+#[derive(Clone, Copy, Debug)]
+pub struct SignedMessage<'a> {
+    /// The message's id.
+    pub message_id: &'a str,
+    /// Where it was sent.
+    pub routing_key: &'a str,
+    /// What it says.
+    pub body: &'a [u8],
+}
+
+/// Makes and checks seals.
+#[derive(Debug, Default)]
+pub(crate) struct SenderSignatures(Mutex<Option<Vec<u8>>>);
+
+impl SenderSignatures {
+    /// Seals a message as sent by somebody.
+    pub async fn sign(
+        &self,
+        engine: &Engine,
+        sender: &MessageSender,
+        of: &SignedMessage<'_>,
+    ) -> Result<String, EngineError> {
+        let (key, name) = (self.key(engine).await?, sender.to_text());
+        Ok(format!("{} {name}", hex::encode(hmac(&key, &name, of))))
+    }
+
+    /// Says who sent a message by its seal; nothing if it is not one of this installation for
+    /// this message.
+    pub async fn verify(
+        &self,
+        engine: &Engine,
+        seal: &str,
+        of: &SignedMessage<'_>,
+    ) -> Result<Option<MessageSender>, EngineError> {
+        let Some((found, name)) = seal.split_once(' ') else { return Ok(None) };
+        let right = hex::encode(hmac(&self.key(engine).await?, name, of));
+        let same = bool::from(found.as_bytes().ct_eq(right.as_bytes()));
+        Ok(MessageSender::parse(name).filter(|_| same))
+    }
+
+    /// Reads the installation's key; of processes that make one at once, one does.
+    async fn key(&self, engine: &Engine) -> Result<Vec<u8>, EngineError> {
+        if let Some(key) = &*self.0.lock().unwrap_or_else(PoisonError::into_inner) {
+            return Ok(key.clone());
+        }
+        let fresh = || [engine.random(), engine.random(), engine.random()].concat();
+        let key = engine.load_or_create(KEY_FIELD, fresh).await?;
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(key.clone());
+        Ok(key)
+    }
+}
+
+/// Authenticates a sender's name and a message, each part behind its length.
+fn hmac(key: &[u8], name: &str, of: &SignedMessage<'_>) -> [u8; 32] {
+    let mut data = Vec::with_capacity(of.body.len() + 512);
+    for part in [name.as_bytes(), of.message_id.as_bytes(), of.routing_key.as_bytes(), of.body] {
+        data.extend_from_slice(&(part.len() as u64).to_be_bytes());
+        data.extend_from_slice(part);
+    }
+    hmac_sha256(key, &data)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_authentication_is_that_of_the_standard() {
+        for (key, data, right) in [
+            // RFC 4231, cases 1 and 2.
+            (
+                &[0x0b; 20][..],
+                "Hi There",
+                "b0344c61d8db38535ca8afceaf0bf12b881dc200c9833da726e9376c2e32cff7",
+            ),
+            (
+                b"Jefe",
+                "what do ya want for nothing?",
+                "5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843",
+            ),
+        ] {
+            assert_eq!(hex::encode(hmac_sha256(key, data.as_bytes())), right);
+        }
+    }
+
+    #[test]
+    fn a_seal_is_of_every_part_and_of_none_shifted() {
+        let of = |message_id, routing_key, body| SignedMessage { message_id, routing_key, body };
+        let one = hmac(b"k", "user:a", &of("m", "submit", b"{}"));
+        for other in [
+            hmac(b"l", "user:a", &of("m", "submit", b"{}")),
+            hmac(b"k", "user:b", &of("m", "submit", b"{}")),
+            hmac(b"k", "user:a", &of("n", "submit", b"{}")),
+            hmac(b"k", "user:a", &of("m", "stop", b"{}")),
+            hmac(b"k", "user:a", &of("m", "submit", b"[]")),
+            hmac(b"k", "user:am", &of("", "submit", b"{}")),
+        ] {
+            assert_ne!(one, other);
+        }
+    }
+
+    #[test]
+    fn senders_read_back() {
+        for sender in [MessageSender::Token("k1".into()), MessageSender::User("a:b".into())] {
+            assert_eq!(MessageSender::parse(&sender.to_text()), Some(sender));
+        }
+        assert_eq!(MessageSender::parse("x"), None);
+    }
+}

@@ -1,0 +1,192 @@
+//! Tokens as they are stored: a record for each, their count, and an index by id.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer, Serialize};
+use standfast_domain::commit::{Commit, CommitId, IndexScope, Scope};
+use standfast_domain::ids::Principal;
+use standfast_domain::rules::leases::ceiling::Ceiling;
+use standfast_domain::rules::permissions::{Groups, Identity, Role};
+use standfast_domain::time::Time;
+
+use super::{TokenService, lock};
+use crate::EngineError;
+use crate::ports::{BATCH_MAX, IndexRange, LoadRequest, StoreError};
+
+/// What stands in the place of a digest for a user of the broker.
+pub(super) const AMQP_PREFIX: &str = "amqp/";
+const INDEX: &str = "tokens";
+const COUNT: &str = "tokens";
+
+/// A token as it is kept.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccessToken {
+    /// Names the token without giving it away.
+    pub id: String,
+    /// Whom it names.
+    pub principal: Principal,
+    /// What it allows. Tokens of the first kind have one, as `role`.
+    #[serde(deserialize_with = "one_or_more", alias = "role")]
+    pub roles: BTreeSet<Role>,
+    /// The groups that it stands for.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub groups: BTreeSet<Principal>,
+    /// What its principal may not go beyond with it.
+    #[serde(default, skip_serializing_if = "Ceiling::is_unlimited")]
+    pub ceiling: Ceiling,
+    /// When it ends by itself, by the store's clock.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires_at: Option<Time>,
+    /// What it is for, in the words of who made it.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub label: String,
+    /// When it was made, by the store's clock.
+    pub created_at: Time,
+    /// SHA-256 of the secret, in hex; `amqp/USER` for a user of the broker, who has none here.
+    pub(super) sha256: String,
+}
+
+impl AccessToken {
+    /// Gives the broker's user that it is for, if it is for one.
+    pub fn amqp_user(&self) -> Option<&str> {
+        self.sha256.strip_prefix(AMQP_PREFIX)
+    }
+
+    pub(super) fn index_entry(&self) -> (&'static str, String) {
+        (INDEX, format!("{}|{}", self.id, self.sha256))
+    }
+
+    pub(super) fn identity(&self) -> Identity {
+        Identity {
+            principal: self.principal.clone(),
+            roles: self.roles.clone(),
+            groups: Groups::Named(self.groups.clone()),
+            ceiling: Arc::new(self.ceiling.clone()),
+        }
+    }
+}
+
+/// Reads one role, as the first tokens had it, or several.
+fn one_or_more<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeSet<Role>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged)]
+    enum Roles {
+        One(Role),
+        More(BTreeSet<Role>),
+    }
+    Ok(match Roles::deserialize(from)? {
+        Roles::One(role) => BTreeSet::from([role]),
+        Roles::More(roles) => roles,
+    })
+}
+
+/// How many tokens there are; guarded by every change.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct TokenCount {
+    pub made: u64,
+    pub alive: u64,
+}
+
+impl TokenService {
+    pub(super) async fn count(&self) -> Result<(TokenCount, Option<CommitId>), EngineError> {
+        Ok(match self.load::<TokenCount>(COUNT).await? {
+            Some((count, version)) => (count, Some(version)),
+            None => (TokenCount::default(), None),
+        })
+    }
+
+    /// Writes or removes a token, with the count that follows, if nobody was faster.
+    pub(super) async fn change(
+        &self,
+        token: Commit,
+        count: TokenCount,
+        version: Option<CommitId>,
+    ) -> Result<bool, EngineError> {
+        let commit = token.guard(COUNT, version).put(COUNT, encode(&count));
+        let applied = self.engine.commit_raw(commit).await?;
+        if applied {
+            *lock(&self.any_issued_cache) = None;
+        }
+        Ok(applied)
+    }
+
+    /// Loads the tokens whose index entries start with `prefix`.
+    pub(super) async fn read_tokens(&self, prefix: &str) -> Result<Vec<AccessToken>, EngineError> {
+        let mut tokens = Vec::new();
+        let mut after = prefix.to_owned();
+        loop {
+            let range = IndexRange {
+                index_scope: IndexScope::Installation,
+                index: INDEX.to_owned(),
+                after: after.clone(),
+                before: None,
+                limit: if prefix.is_empty() { BATCH_MAX } else { 1 },
+                reverse: false,
+            };
+            let page = self.engine.store().read_ranges(&[range]).await?.pop().unwrap_or_default();
+            let Some(last) = page.last().cloned() else { return Ok(tokens) };
+            let hashes = page.iter().filter_map(|member| member.split_once('|'));
+            let fields = hashes.map(|(_, sha256)| field(sha256)).collect();
+            let load = LoadRequest { scope: Scope::Installation, fields };
+            let (_, records) = self.engine.store().load(&[load]).await?;
+            for stored in records.into_iter().flatten().flatten() {
+                tokens.push(decode(&stored.bytes)?);
+            }
+            if !prefix.is_empty() {
+                return Ok(tokens);
+            }
+            after = last;
+        }
+    }
+
+    pub(super) async fn load<T: DeserializeOwned>(
+        &self,
+        field: &str,
+    ) -> Result<Option<(T, CommitId)>, EngineError> {
+        let [stored] = self.engine.load_stored(Scope::Installation, [field.to_owned()]).await?;
+        let Some(stored) = stored else { return Ok(None) };
+        Ok(Some((decode(&stored.bytes)?, stored.version)))
+    }
+}
+
+pub(super) fn field(sha256: &str) -> String {
+    format!("token/{sha256}")
+}
+
+pub(super) fn encode(record: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(record).expect("plain data")
+}
+
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, EngineError> {
+    let corrupt = |error| StoreError::Corrupt(format!("a token's record: {error}"));
+    Ok(serde_json::from_slice(bytes).map_err(corrupt)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn tokens_of_the_first_kind_are_read_and_new_ones_read_back() {
+        let old = json!({
+            "id": "k1", "principal": "user:ana", "role": "publisher", "label": "x",
+            "created_at": 5, "sha256": "ab",
+        });
+        let token: AccessToken = decode(old.to_string().as_bytes()).unwrap();
+        assert_eq!(token.roles, BTreeSet::from([Role::Publisher]));
+        assert!(
+            token.groups.is_empty() && token.ceiling.is_unlimited() && token.expires_at.is_none()
+        );
+        let more = AccessToken {
+            roles: [Role::Publisher, Role::Worker].into(),
+            groups: [Principal::new("group:g").unwrap()].into(),
+            expires_at: Some(Time(9)),
+            ..token
+        };
+        assert_eq!(decode::<AccessToken>(&encode(&more)).unwrap(), more);
+    }
+}

@@ -1,0 +1,4 @@
+//! Use cases that read tasks.
+
+pub mod results;
+pub mod verify;

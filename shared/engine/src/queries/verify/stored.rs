@@ -1,0 +1,128 @@
+//! Reads records of which some may be damaged: one that cannot be read hides no other.
+
+use standfast_domain::commit::{CommitId, Scope, StoredRecord};
+use standfast_domain::ids::TaskId;
+use standfast_domain::state::record::{DecodeError, Key, Record};
+
+use crate::ports::{BATCH_MAX, LoadRequest, StoreError};
+use crate::runtime::engine::READ_RETRY_TIMEOUT;
+use crate::{Engine, EngineError};
+
+/// What stands under a record's name.
+#[derive(Clone, Debug)]
+pub(crate) struct FoundRecord {
+    /// The commit that has written it. `None`: it is absent, or does not begin with its version.
+    pub version: Option<CommitId>,
+    /// What stands there, without the version; with what stands in its place if it has none.
+    pub bytes: Option<Vec<u8>>,
+    /// What it says; `None`: it is absent.
+    pub content: Result<Option<Record>, RecordDamage>,
+}
+
+/// Why a record cannot be read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct RecordDamage {
+    /// In words, without the record's name.
+    pub reason: String,
+    /// False if writing it anew would be wrong or futile: a newer program may have written it, or
+    /// the store cannot give it at all.
+    pub is_replaceable: bool,
+}
+
+impl FoundRecord {
+    fn new(key: &Key, stored: Option<StoredRecord>) -> Self {
+        let Some(StoredRecord { version, bytes }) = stored else {
+            return Self { version: None, bytes: None, content: Ok(None) };
+        };
+        let content = Record::decode(key, &bytes).map(Some).map_err(RecordDamage::from);
+        Self { version: Some(version), bytes: Some(bytes), content }
+    }
+
+    /// Makes one of what a store says instead of giving a record; other errors are the caller's.
+    fn damaged(error: StoreError) -> Result<Self, StoreError> {
+        let reason = match &error {
+            StoreError::Corrupt(reason) => format!("the store cannot give it: {reason}"),
+            StoreError::Unversioned(_) => "it does not begin with its version".to_owned(),
+            StoreError::Unavailable(_) | StoreError::ReadOnly(_) => return Err(error),
+        };
+        let bytes = match error {
+            StoreError::Unversioned(bytes) => Some(bytes),
+            _ => None,
+        };
+        let is_replaceable = bytes.is_some();
+        Ok(Self { version: None, bytes, content: Err(RecordDamage { reason, is_replaceable }) })
+    }
+
+    /// Gives the record, if it is there and can be read.
+    pub fn record(&self) -> Option<&Record> {
+        self.content.as_ref().ok()?.as_ref()
+    }
+
+    /// True if something stands there of which no guard can name the version.
+    pub fn is_unversioned(&self) -> bool {
+        self.version.is_none() && self.content.is_err()
+    }
+}
+
+impl From<DecodeError> for RecordDamage {
+    fn from(error: DecodeError) -> Self {
+        match error {
+            DecodeError::Malformed { reason, .. } => {
+                Self { reason: format!("it cannot be read: {reason}"), is_replaceable: true }
+            }
+            DecodeError::Newer { found, .. } => {
+                let reason = format!("it is of format {found}, which this program does not know");
+                Self { reason, is_replaceable: false }
+            }
+        }
+    }
+}
+
+/// Reads records of a task, in their order. Up to [`BATCH_MAX`] are read at one moment, unless the
+/// store cannot give one of them: then each is read by itself.
+pub(crate) async fn read_found(
+    engine: &Engine,
+    task: &TaskId,
+    keys: &[Key],
+) -> Result<Vec<FoundRecord>, EngineError> {
+    let mut found = Vec::with_capacity(keys.len());
+    for part in keys.chunks(BATCH_MAX) {
+        match load(engine, task, part).await {
+            Ok(loaded) => {
+                let loaded = part.iter().zip(loaded);
+                found.extend(loaded.map(|(key, stored)| FoundRecord::new(key, stored)));
+            }
+            Err(StoreError::Corrupt(_) | StoreError::Unversioned(_)) => {
+                for key in part {
+                    found.push(match load(engine, task, std::slice::from_ref(key)).await {
+                        Ok(mut loaded) => FoundRecord::new(key, loaded.pop().flatten()),
+                        Err(error) => FoundRecord::damaged(error)?,
+                    });
+                }
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(found)
+}
+
+/// Reads one record of a task.
+pub(crate) async fn read_one(
+    engine: &Engine,
+    task: &TaskId,
+    key: &Key,
+) -> Result<FoundRecord, EngineError> {
+    let found = read_found(engine, task, std::slice::from_ref(key)).await?.pop();
+    Ok(found.expect("as many as were asked for"))
+}
+
+async fn load(
+    engine: &Engine,
+    task: &TaskId,
+    keys: &[Key],
+) -> Result<Vec<Option<StoredRecord>>, StoreError> {
+    let scope = Scope::Task(task.clone());
+    let load = LoadRequest { scope, fields: keys.iter().map(Key::field).collect() };
+    let loaded = engine.core().load(&[load], READ_RETRY_TIMEOUT).await?;
+    Ok(loaded.into_iter().next().unwrap_or_default())
+}

@@ -1,0 +1,212 @@
+//! Hears at once what heartbeats would tell later: that attempts are to end.
+//!
+//! ```text
+//! whoever commits a stop ── Broker::tell ──▶ this ──▶ those that wait for the task's attempts
+//!                                                       │ look now, not in ten seconds
+//!                                                       ▼
+//!                                             store: go on, end, or lost
+//! ```
+//!
+//! A message is never believed. It makes an attempt send a heartbeat at once, or the api look
+//! for a worker outside, and what the store answers is what counts. A message about a task of
+//! which nobody waits here costs a look at a table in memory, so a flood of them harms nobody.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use standfast_domain::commit::stage::CancelNotice;
+use standfast_domain::ids::{StepId, TaskId};
+use tokio::sync::Notify;
+
+/// The attempts that somebody in this process waits for.
+#[derive(Default)]
+pub struct CancelNoticeDispatcher(Mutex<BTreeMap<TaskId, Vec<CancelListenerEntry>>>);
+
+struct CancelListenerEntry {
+    /// The step and its attempt; `None` while it is not known which comes.
+    at: Option<(StepId, u32)>,
+    notify: Arc<Notify>,
+}
+
+/// What a message says: all attempts of a task, or one.
+#[derive(Debug, Serialize, Deserialize)]
+struct CancelMessage {
+    /// Why, for people who watch the broker.
+    #[serde(default)]
+    what: String,
+    task: TaskId,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    step: Option<StepId>,
+    #[serde(default)]
+    epoch: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    attempt: Option<u32>,
+}
+
+impl CancelMessage {
+    fn matches(&self, step: &StepId, attempt: u32) -> bool {
+        self.step.as_ref().is_none_or(|said| said == step)
+            && self.attempt.is_none_or(|said| said == attempt)
+    }
+}
+
+/// Writes the message that tells all listeners to look at attempts.
+pub(crate) fn message(notice: &CancelNotice) -> Bytes {
+    let what = if notice.attempt.is_some() { "attempt_taken" } else { "task_ending" };
+    let (step, attempt) = notice.attempt.clone().unzip();
+    let (task, epoch) = (notice.task.clone(), notice.epoch);
+    let word = CancelMessage { what: what.to_owned(), task, step, epoch, attempt };
+    Bytes::from(serde_json::to_vec(&word).expect("names and numbers are JSON"))
+}
+
+/// One attempt's place in the table, for as long as it lives.
+pub struct CancelListener<'r> {
+    dispatcher: &'r CancelNoticeDispatcher,
+    task: TaskId,
+    /// Told when it is to be looked now. What was said before the waiting began is kept.
+    pub notify: Arc<Notify>,
+}
+
+impl Drop for CancelListener<'_> {
+    fn drop(&mut self) {
+        let mut table = self.dispatcher.lock();
+        let Some(of_task) = table.get_mut(&self.task) else { return };
+        of_task.retain(|other| !Arc::ptr_eq(&other.notify, &self.notify));
+        if of_task.is_empty() {
+            table.remove(&self.task);
+        }
+    }
+}
+
+impl CancelListener<'_> {
+    /// Says which attempt it has listened for.
+    pub fn set_attempt(&self, step: &StepId, attempt: u32) {
+        let mut table = self.dispatcher.lock();
+        for listening in table.get_mut(&self.task).into_iter().flatten() {
+            if Arc::ptr_eq(&listening.notify, &self.notify) {
+                listening.at = Some((step.clone(), attempt));
+            }
+        }
+    }
+}
+
+impl CancelNoticeDispatcher {
+    /// Begins to listen for an attempt. Called before it is claimed: a stop may come right after.
+    pub fn listen(&self, task: &TaskId, step: &StepId, attempt: u32) -> CancelListener<'_> {
+        self.add(task, Some((step.clone(), attempt)))
+    }
+
+    /// Begins to listen for an attempt that is claimed with another's outcome: which one it is,
+    /// [`CancelListener::set_attempt`] says afterwards. Until then it hears all that is said of the
+    /// task.
+    pub fn listen_for_next(&self, task: &TaskId) -> CancelListener<'_> {
+        self.add(task, None)
+    }
+
+    fn add(&self, task: &TaskId, at: Option<(StepId, u32)>) -> CancelListener<'_> {
+        let beat = Arc::new(Notify::new());
+        let listening = CancelListenerEntry { at, notify: beat.clone() };
+        self.lock().entry(task.clone()).or_default().push(listening);
+        CancelListener { dispatcher: self, task: task.clone(), notify: beat }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<TaskId, Vec<CancelListenerEntry>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Takes what was said. Whoever says nothing wants everything looked at.
+    pub(crate) fn dispatch(&self, body: &[u8]) {
+        let table = self.lock();
+        if body.is_empty() {
+            table.values().flatten().for_each(|listening| listening.notify.notify_one());
+            return;
+        }
+        let Ok(word) = serde_json::from_slice::<CancelMessage>(body) else {
+            tracing::debug!("a control message cannot be read");
+            return;
+        };
+        for listening in table.get(&word.task).into_iter().flatten() {
+            let at = listening.at.as_ref();
+            if at.is_none_or(|(step, attempt)| word.matches(step, *attempt)) {
+                listening.notify.notify_one();
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    fn id(byte: u8) -> TaskId {
+        TaskId::random([byte; 16])
+    }
+
+    fn is_notified(listener: &CancelListener<'_>) -> bool {
+        listener.notify.notified().now_or_never().is_some()
+    }
+
+    #[test]
+    fn a_word_reaches_those_it_means_and_is_kept_until_they_look() {
+        let recalls = CancelNoticeDispatcher::default();
+        let (a, b) = (StepId::new("a").unwrap(), StepId::new("b").unwrap());
+        let first = recalls.listen(&id(1), &a, 1);
+        let second = recalls.listen(&id(1), &b, 2);
+        let other = recalls.listen(&id(2), &a, 1);
+        let cases: [(String, [bool; 3]); 7] = [
+            (format!(r#"{{"task": "{}"}}"#, id(1)), [true, true, false]),
+            (format!(r#"{{"task": "{}", "step": "b"}}"#, id(1)), [false, true, false]),
+            (format!(r#"{{"task": "{}", "step": "b", "attempt": 1}}"#, id(1)), [false; 3]),
+            (format!(r#"{{"task": "{}", "more": [1]}}"#, id(2)), [false, false, true]),
+            (format!(r#"{{"task": "{}"}}"#, id(3)), [false; 3]),
+            ("{".to_owned(), [false; 3]),
+            (String::new(), [true; 3]),
+        ];
+        for (body, expected) in cases {
+            recalls.dispatch(body.as_bytes());
+            assert_eq!([&first, &second, &other].map(is_notified), expected, "{body}");
+        }
+        drop((first, second));
+        assert_eq!(recalls.lock().len(), 1, "a task without attempts here leaves the table");
+    }
+
+    #[test]
+    fn what_is_written_is_read() {
+        let recalls = CancelNoticeDispatcher::default();
+        let step = StepId::new("a").unwrap();
+        let (first, second) = (recalls.listen(&id(1), &step, 1), recalls.listen(&id(1), &step, 2));
+        let (task, epoch) = (id(1), 7);
+        for (attempt, text, expected) in [
+            (None, r#"{"what":"task_ending","task":"TASK","epoch":7}"#, [true, true]),
+            (
+                Some((step.clone(), 2)),
+                r#"{"what":"attempt_taken","task":"TASK","step":"a","epoch":7,"attempt":2}"#,
+                [false, true],
+            ),
+        ] {
+            let written = message(&CancelNotice { task: task.clone(), epoch, attempt });
+            assert_eq!(written, text.replace("TASK", task.as_str()));
+            recalls.dispatch(&written);
+            assert_eq!([&first, &second].map(is_notified), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn what_is_said_before_it_is_known_which_attempt_comes_is_kept() {
+        let recalls = CancelNoticeDispatcher::default();
+        let step = StepId::new("b").unwrap();
+        let ahead = recalls.listen_for_next(&id(1));
+        let word = |step| format!(r#"{{"task": "{}", "step": "{step}", "attempt": 1}}"#, id(1));
+        recalls.dispatch(word("b").as_bytes());
+        ahead.set_attempt(&step, 1);
+        assert!(is_notified(&ahead), "a stop may come between the claim and its answer");
+        recalls.dispatch(word("c").as_bytes());
+        assert!(!is_notified(&ahead), "now it is known whom it means");
+        recalls.dispatch(word("b").as_bytes());
+        assert!(is_notified(&ahead));
+    }
+}

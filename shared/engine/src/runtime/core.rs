@@ -1,0 +1,384 @@
+//! What the lanes of one process share: ports, time, and what follows a commit.
+
+mod outbox_sender;
+mod webhook_deliveries;
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use standfast_domain::commit::stage::{CancelNotice, Wake};
+use standfast_domain::commit::{Commit, CommitId, CommitResult, StoredRecord};
+use standfast_domain::ids::{Queue, StepId, TaskId};
+use standfast_domain::queries::results::may_have_result;
+use standfast_domain::rules::TreeCommand;
+use standfast_domain::state::view::View;
+use standfast_domain::time::Time;
+use tokio::sync::{broadcast, mpsc, watch};
+
+use crate::blobs::BlobBackedStore;
+use crate::commands::children::ActiveDrivers;
+use crate::dispatch::claims::effects::DurabilityCache;
+use crate::installation::webhooks::KnownWebhooks;
+use crate::ports::{
+    Broker, BrokerMessage, Clock, LoadRequest, MessageDestination, RandomSource, Store, StoreError,
+    Topic,
+};
+use crate::runtime::cancel_notices;
+use crate::runtime::crash;
+use crate::runtime::outbox::{Outbox, OutboxSummary};
+use crate::runtime::result_notices::ResultNotices;
+use crate::runtime::statistics::AttemptStatistics;
+use crate::runtime::store_monitor::{MonitoredStore, StoreMonitor};
+use crate::runtime::time::StoreClock;
+
+/// How long a publish may wait for the broker's confirms.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(10);
+/// The wait between two tries of the store.
+const STORE_RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// Notices of changed tasks that a slow listener may fall behind; it then looks by itself.
+const CHANGED_BUFFER: usize = 1_024;
+
+/// What follows a commit and is done outside of the lane.
+#[derive(Debug)]
+pub(crate) enum DeferredWork {
+    /// Go on with ending the task, or clear its index entries.
+    Continue(TaskId),
+    /// Wake workers for all ready steps of a task whose hold has ended.
+    WakeReadySteps(TaskId),
+    /// Go on with the children of a step.
+    MoveChildren(TaskId, StepId),
+    /// Go on with the children of all steps of a task.
+    MoveAllChildren(TaskId),
+    /// Take in what children have told a task.
+    TakeNotices(TaskId),
+    /// Wake steps that wait for a task's budget and did not fit into its waiting list.
+    WakeOverflow(TaskId, Queue),
+    /// Send a command to another task of the tree.
+    Tell(TaskId, TreeCommand),
+}
+
+/// Counts since the process started, for metrics.
+#[derive(Debug, Default)]
+pub struct EngineCounters {
+    commits: AtomicU64,
+    refused: AtomicU64,
+    wakes: AtomicU64,
+    wakes_failed: AtomicU64,
+    outgoing_confirmed: AtomicU64,
+    outgoing_unconfirmed: AtomicU64,
+    outgoing_dropped: AtomicU64,
+    cost_usd_micros: AtomicU64,
+}
+
+impl EngineCounters {
+    /// Gives commits tried, commits refused, wakes sent, wakes not confirmed.
+    pub fn read(&self) -> [u64; 4] {
+        let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        [read(&self.commits), read(&self.refused), read(&self.wakes), read(&self.wakes_failed)]
+    }
+
+    /// Gives outgoing messages confirmed, tries that were not, and messages dropped since nobody
+    /// waits for them.
+    pub fn read_outgoing(&self) -> [u64; 3] {
+        let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        let unconfirmed = read(&self.outgoing_unconfirmed);
+        [read(&self.outgoing_confirmed), unconfirmed, read(&self.outgoing_dropped)]
+    }
+
+    /// Gives what attempts have cost whose outcomes came through here, in micro-dollars.
+    pub fn cost_usd_micros(&self) -> u64 {
+        self.cost_usd_micros.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn count_cost(&self, usd_micros: u64) {
+        self.cost_usd_micros.fetch_add(usd_micros, Ordering::Relaxed);
+    }
+
+    pub(crate) fn count_outgoing(&self, sent: OutboxSummary) {
+        let add = |counter: &AtomicU64, count: usize| {
+            counter.fetch_add(count as u64, Ordering::Relaxed);
+        };
+        add(&self.outgoing_confirmed, sent.confirmed);
+        add(&self.outgoing_unconfirmed, sent.unconfirmed);
+        add(&self.outgoing_dropped, sent.dropped);
+    }
+}
+
+pub(crate) struct EngineCore {
+    pub store: Arc<dyn Store>,
+    pub large_records: Arc<BlobBackedStore>,
+    pub store_monitor: Arc<StoreMonitor>,
+    pub broker: Arc<dyn Broker>,
+    pub clock: Arc<dyn Clock>,
+    ids: Arc<dyn RandomSource>,
+    time: StoreClock,
+    /// Wakes that are not sent and confirmed yet.
+    pub pending_wakes: watch::Sender<usize>,
+    deferred_work: mpsc::UnboundedSender<DeferredWork>,
+    /// Deferred work that is not done yet.
+    pub pending_work: watch::Sender<usize>,
+    changed_tasks: broadcast::Sender<TaskId>,
+    pub result_notices: ResultNotices,
+    pub outbox: Outbox,
+    pub counters: EngineCounters,
+    /// How the attempts ended that this process has stored.
+    pub statistics: AttemptStatistics,
+    pub durability: DurabilityCache,
+    pub drivers: ActiveDrivers,
+    /// True if others are told what happens to tasks.
+    pub notifies: AtomicBool,
+    pub webhooks: Mutex<KnownWebhooks>,
+}
+
+impl EngineCore {
+    pub fn start(
+        store: Arc<dyn Store>,
+        broker: Arc<dyn Broker>,
+        clock: Arc<dyn Clock>,
+        ids: Arc<dyn RandomSource>,
+    ) -> (Arc<Self>, mpsc::UnboundedReceiver<DeferredWork>) {
+        let (later, later_receiver) = mpsc::unbounded_channel();
+        let (changed, _) = broadcast::channel(CHANGED_BUFFER);
+        let (time, counters) = (StoreClock::default(), EngineCounters::default());
+        let (durability, (outbox, promises)) = (DurabilityCache::default(), Outbox::new());
+        let standing = Arc::new(StoreMonitor::default());
+        let large_records = Arc::new(BlobBackedStore::new(store));
+        let store = large_records.clone();
+        let noted = MonitoredStore { store, clock: clock.clone(), monitor: standing.clone() };
+        let core = Self {
+            store: Arc::new(noted),
+            large_records,
+            store_monitor: standing,
+            result_notices: ResultNotices::start(broker.clone(), ids.clone()),
+            broker,
+            clock,
+            ids,
+            time,
+            pending_wakes: watch::Sender::new(0),
+            deferred_work: later,
+            pending_work: watch::Sender::new(0),
+            changed_tasks: changed,
+            outbox,
+            counters,
+            statistics: AttemptStatistics::default(),
+            durability,
+            drivers: ActiveDrivers::default(),
+            notifies: AtomicBool::new(false),
+            webhooks: Mutex::default(),
+        };
+        let core = Arc::new(core);
+        tokio::spawn(outbox_sender::run_outbox_sender(Arc::downgrade(&core), promises));
+        (core, later_receiver)
+    }
+
+    pub fn clock(&self) -> &dyn Clock {
+        &*self.clock
+    }
+
+    pub fn now(&self) -> Option<Time> {
+        self.time.now(&*self.clock)
+    }
+
+    pub fn observe_time(&self, now: Time) {
+        self.time.observe(now, &*self.clock);
+    }
+
+    pub fn random(&self) -> [u8; 16] {
+        self.ids.random()
+    }
+
+    pub fn commit_id(&self) -> CommitId {
+        let random = self.ids.random();
+        CommitId(random.iter().fold(0, |sum: u64, byte| sum.rotate_left(8) ^ u64::from(*byte)))
+    }
+
+    pub fn count_refused(&self) {
+        self.counters.refused.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub fn subscribe_changes(&self) -> broadcast::Receiver<TaskId> {
+        self.changed_tasks.subscribe()
+    }
+
+    pub fn notify_changed(&self, task: &TaskId) {
+        let _ = self.changed_tasks.send(task.clone()); // nobody may be listening
+    }
+
+    /// Notifies waiters after a commit to a task.
+    pub fn notify_committed(&self, view: &View) {
+        self.notify_changed(view.task());
+        if view.header().is_ok_and(may_have_result) {
+            self.result_notices.notify(view.task());
+        }
+    }
+
+    /// Sends wakes beside what its caller does. One that is not confirmed is left to the sweep of
+    /// the ready index: the message only wakes, what is ready is in the store.
+    pub fn wake(self: &Arc<Self>, wakes: Vec<Wake>) {
+        if wakes.is_empty() {
+            return;
+        }
+        self.pending_wakes.send_modify(|count| *count += wakes.len());
+        let core = self.clone();
+        tokio::spawn(async move {
+            let confirmed = core.publish_steps(&wakes).await;
+            core.pending_wakes.send_modify(|count| *count -= wakes.len());
+            let failed = confirmed.iter().filter(|confirmed| !**confirmed).count();
+            if failed > 0 {
+                tracing::debug!(failed, "step messages not confirmed; the sweep sends them again");
+            }
+        });
+    }
+
+    /// Tells all workers at once. What is lost they learn by their next heartbeat.
+    pub fn send_cancel_notices(&self, recalls: &[CancelNotice]) {
+        recalls.iter().for_each(|notice| {
+            self.broker.notify_listeners(Topic::Cancellations, cancel_notices::message(notice))
+        });
+    }
+
+    /// Leaves something to be done outside of the lane. What is lost with the process, the indexes
+    /// still name.
+    pub fn defer(&self, work: DeferredWork) {
+        self.pending_work.send_modify(|count| *count += 1);
+        if self.deferred_work.send(work).is_err() {
+            self.pending_work.send_modify(|count| *count -= 1);
+        }
+    }
+
+    /// Loads, trying again for `patience` while the store does not answer.
+    pub async fn load(
+        &self,
+        loads: &[LoadRequest],
+        patience: Duration,
+    ) -> Result<Vec<Vec<Option<StoredRecord>>>, StoreError> {
+        let start = self.clock.monotonic();
+        loop {
+            match self.store.load(loads).await {
+                Ok((now, records)) => {
+                    self.observe_time(now);
+                    return Ok(records);
+                }
+                Err(error) => self.retry_or_fail(error, start, patience).await?,
+            }
+        }
+    }
+
+    /// Commits, trying again under the same ids for `patience` while the store does not
+    /// answer. What the outbox has to clear rides along. Only commits that the first try has
+    /// stored return records.
+    pub async fn commit(
+        &self,
+        commits: &[Commit],
+        patience: Duration,
+    ) -> Result<(Time, Vec<CommitResult>), StoreError> {
+        let riders = self.outbox.take_clears(commits);
+        match riders.is_empty() {
+            true => self.commit_alone(commits, patience).await,
+            false => self.commit_with_clears(commits, riders, patience).await,
+        }
+    }
+
+    /// Commits with riders; gives the answers to the commits alone.
+    pub async fn commit_with_clears(
+        &self,
+        commits: &[Commit],
+        riders: Vec<Commit>,
+        patience: Duration,
+    ) -> Result<(Time, Vec<CommitResult>), StoreError> {
+        let all = [commits, &riders].concat();
+        match self.commit_alone(&all, patience).await {
+            Ok((now, mut answers)) => {
+                answers.truncate(commits.len());
+                Ok((now, answers))
+            }
+            Err(error) => {
+                self.outbox.restore_clears(riders);
+                Err(error)
+            }
+        }
+    }
+
+    async fn commit_alone(
+        &self,
+        commits: &[Commit],
+        patience: Duration,
+    ) -> Result<(Time, Vec<CommitResult>), StoreError> {
+        let tried = commits.len() as u64;
+        self.counters.commits.fetch_add(tried, Ordering::Relaxed);
+        let start = self.clock.monotonic();
+        let mut again = false;
+        loop {
+            match self.store.commit(commits).await {
+                Ok((now, mut answers)) => {
+                    self.observe_time(now);
+                    if again {
+                        // They may have stood for a while: what they return may be newer.
+                        answers.iter_mut().for_each(|answer| answer.records.clear());
+                    }
+                    return Ok((now, answers));
+                }
+                Err(error) => self.retry_or_fail(error, start, patience).await?,
+            }
+            again = true;
+        }
+    }
+
+    async fn retry_or_fail(
+        &self,
+        error: StoreError,
+        start: Duration,
+        patience: Duration,
+    ) -> Result<(), StoreError> {
+        let waited = self.clock.monotonic().saturating_sub(start);
+        match error {
+            StoreError::Unavailable(_) if waited < patience => {
+                self.clock.sleep(STORE_RETRY_PAUSE).await;
+                Ok(())
+            }
+            error => Err(error),
+        }
+    }
+
+    /// Publishes step messages and waits for their confirms; says of each whether the broker
+    /// has it.
+    pub async fn publish_steps(&self, wakes: &[Wake]) -> Vec<bool> {
+        let messages = wakes.iter().map(step_message).collect();
+        let results = self.broker.publish(messages, PUBLISH_TIMEOUT).await;
+        crash::point("publish.confirmed");
+        let taken: Vec<bool> = results.iter().map(Result::is_ok).collect();
+        let failed = taken.iter().filter(|taken| !**taken).count();
+        self.counters.wakes.fetch_add(wakes.len() as u64, Ordering::Relaxed);
+        self.counters.wakes_failed.fetch_add(failed as u64, Ordering::Relaxed);
+        taken
+    }
+}
+
+/// Writes the message that wakes a worker for a step.
+fn step_message(wake: &Wake) -> BrokerMessage {
+    let (task, step, epoch, attempt) = (&wake.task, &wake.step, wake.epoch, wake.attempt);
+    let (task, step) = (task.as_str(), step.as_str());
+    let (epoch, attempt) = (&*epoch.to_string(), &*attempt.to_string());
+    // Names need no escapes, and this is written once a step.
+    let body = [
+        r#"{"task":""#,
+        task,
+        r#"","step":""#,
+        step,
+        r#"","epoch":"#,
+        epoch,
+        r#","attempt":"#,
+        attempt,
+        "}",
+    ];
+    let body = body.concat();
+    BrokerMessage {
+        destination: MessageDestination::Steps(wake.queue.clone()),
+        message_id: [task, step, epoch, attempt].join("/"),
+        correlation_id: None,
+        headers: Vec::new(),
+        body: Bytes::from(body),
+    }
+}

@@ -1,0 +1,315 @@
+//! Sends what commits have promised, and clears what has arrived. See [`crate::runtime::outbox`].
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures::future::join_all;
+use serde::Deserialize;
+use standfast_domain::commit::{Commit, CommitId, IndexChange, IndexScope, Scope, StoredRecord};
+use standfast_domain::ids::{Partition, TaskId};
+use standfast_domain::state::index::{OUTBOX, entries, parse_outbox_member};
+use standfast_domain::state::record::{Key, Outgoing, Record};
+use tokio::sync::mpsc;
+
+use super::EngineCore;
+use crate::ports::{BrokerError, BrokerMessage, LoadRequest, StoreError};
+use crate::runtime::crash;
+use crate::runtime::outbox::{
+    OUTBOX_MAX, OutboxEntry, OutboxSummary, OutgoingMessage, StoredPromise,
+};
+use crate::{Engine, EngineError};
+
+/// How long a message may wait for the broker's confirm.
+const SEND_TIMEOUT: Duration = Duration::from_secs(10);
+/// Messages that one publish call takes.
+const SEND_BATCH_MAX: usize = 256;
+/// Under load, how long messages gather for the next batch: each batch wakes the broker.
+const GATHER_DELAY: Duration = Duration::from_millis(5);
+/// How long the clearing of entries waits for another write to ride on.
+const CLEAR_DELAY: Duration = Duration::from_secs(1);
+/// How long a count of the outbox is believed.
+const COUNT_CACHE_TTL: Duration = Duration::from_secs(1);
+/// How long writing or reading goes on when the store does not answer.
+const STORE_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl EngineCore {
+    /// Sends what a commit has promised, outside of whoever committed.
+    pub fn queue_outgoing(
+        &self,
+        task: &TaskId,
+        version: CommitId,
+        promised: Vec<(String, Outgoing)>,
+    ) {
+        for (id, outgoing) in promised {
+            self.outbox.in_flight.send_modify(|count| *count += 1);
+            let promise = OutboxEntry { task: task.clone(), id, version, outgoing };
+            let _ = self.outbox.sending.send(promise); // the process is ending; the entry remains
+        }
+    }
+
+    /// Sends entries, and lines up the clearing of those that need not be sent again.
+    async fn send(&self, promises: &[OutboxEntry]) -> OutboxSummary {
+        let mut sent = OutboxSummary::default();
+        let mut messages = Vec::new();
+        let mut of = Vec::new();
+        let prepared = join_all(promises.iter().map(|entry| self.prepare_entry(entry))).await;
+        for (promise, prepared) in promises.iter().zip(prepared) {
+            match prepared {
+                Ok((stored, Some(message))) => {
+                    messages.push(message);
+                    of.push((promise, stored));
+                }
+                // A rejection means that the task has been removed.
+                Ok((_, None)) | Err(EngineError::Refused(_)) => {
+                    let commit = clear_commit(self.commit_id(), promise);
+                    self.outbox.pending_clears.lock().expect("no panic while held").push(commit);
+                }
+                Err(error) => {
+                    if !error.is_outage() {
+                        tracing::error!(task = %promise.task, id = promise.id, %error,
+                            "outgoing message cannot be read; it stays in the outbox");
+                    }
+                    sent.unconfirmed += 1;
+                }
+            }
+        }
+        let webhooks = match of.iter().any(|(_, stored)| stored.notification().is_some()) {
+            true => self.known_webhooks().await,
+            false => Ok(Arc::default()),
+        };
+        crash::point("outbox.before");
+        let results = self.broker.publish(messages, SEND_TIMEOUT).await;
+        crash::point("outbox.confirmed");
+        for ((promise, stored), result) in of.into_iter().zip(results) {
+            match result {
+                Ok(()) => sent.confirmed += 1,
+                Err(BrokerError::Refused(reason)) => {
+                    tracing::info!(task = %promise.task, reason,
+                        "outgoing message dropped: the broker refused it");
+                    sent.dropped += 1;
+                }
+                Err(error) => {
+                    tracing::debug!(task = %promise.task, %error, "outgoing message not confirmed");
+                    sent.unconfirmed += 1;
+                    continue;
+                }
+            }
+            let mut commit = clear_commit(self.commit_id(), promise);
+            if let Some(notification) = stored.notification() {
+                let Ok(webhooks) = &webhooks else { continue }; // the sweep sends it again
+                commit = self.hand_to_webhooks(commit, &promise.task, notification, webhooks);
+            }
+            self.outbox.pending_clears.lock().expect("no panic while held").push(commit);
+        }
+        self.counters.count_outgoing(sent);
+        sent
+    }
+
+    async fn prepare_entry(
+        &self,
+        entry: &OutboxEntry,
+    ) -> Result<(StoredPromise, Option<BrokerMessage>), EngineError> {
+        let stored = StoredPromise::deserialize(&entry.outgoing.message)
+            .map_err(|error| StoreError::Corrupt(error.to_string()))?;
+        let message = stored.message(&entry.task, &self.outbox).await?;
+        Ok((stored, message))
+    }
+
+    /// Clears entries with a call of their own, as far as no other write has taken them along.
+    pub async fn clear_sent(&self) -> Result<(), StoreError> {
+        loop {
+            let riders = self.outbox.take_clears(&[]);
+            if riders.is_empty() {
+                return Ok(());
+            }
+            self.commit_with_clears(&[], riders, STORE_RETRY_TIMEOUT).await?;
+        }
+    }
+
+    /// Refuses, for want of room, what would promise one more message.
+    pub async fn check_outbox_capacity(&self) -> Result<(), StoreError> {
+        let now = self.clock().monotonic();
+        let known = *self.outbox.count_cache.lock().expect("no panic while held");
+        let count = match known.filter(|(at, _)| now.saturating_sub(*at) < COUNT_CACHE_TTL) {
+            Some((at, count)) => {
+                let more = Some((at, count + 1));
+                *self.outbox.count_cache.lock().expect("no panic while held") = more;
+                count
+            }
+            None => {
+                let homes: Vec<(IndexScope, String)> = Partition::all()
+                    .map(|p| (IndexScope::Partition(p), OUTBOX.to_owned()))
+                    .collect();
+                let count = self.store.count_entries(&homes).await?.iter().sum();
+                *self.outbox.count_cache.lock().expect("no panic while held") = Some((now, count));
+                count
+            }
+        };
+        if count < OUTBOX_MAX {
+            return Ok(());
+        }
+        let full = format!(
+            "the outbox is full: {count} messages wait for the broker, at most {OUTBOX_MAX} may"
+        );
+        Err(StoreError::ReadOnly(full))
+    }
+
+    /// Reads what stands under these ids. One that cannot be read is said, and strands no other.
+    async fn read_outbox_entries(
+        &self,
+        of: &[(TaskId, String)],
+    ) -> Result<Vec<OutboxLookup>, StoreError> {
+        let load = |(task, id): &(TaskId, String)| LoadRequest {
+            scope: Scope::Task(task.clone()),
+            fields: vec![Key::Outgoing(id.clone()).field()],
+        };
+        let loads: Vec<LoadRequest> = of.iter().map(load).collect();
+        let loaded = self.load(&loads, STORE_RETRY_TIMEOUT).await?;
+        let stored = loaded.into_iter().map(|records| records.into_iter().flatten().next());
+        Ok(of
+            .iter()
+            .zip(stored)
+            .map(|((task, id), stored)| decode_entry(task, id, stored))
+            .collect())
+    }
+}
+
+/// What stands under an id.
+enum OutboxLookup {
+    Missing,
+    Unreadable,
+    Entry(OutboxEntry),
+}
+
+fn decode_entry(task: &TaskId, id: &str, stored: Option<StoredRecord>) -> OutboxLookup {
+    let Some(stored) = stored else { return OutboxLookup::Missing };
+    let (task, version) = (task.clone(), stored.version);
+    match Record::decode(&Key::Outgoing(id.to_owned()), &stored.bytes) {
+        Ok(Record::Outgoing(outgoing)) => {
+            OutboxLookup::Entry(OutboxEntry { task, id: id.to_owned(), version, outgoing })
+        }
+        Ok(_) => OutboxLookup::Unreadable,
+        Err(error) => {
+            tracing::error!(%task, %error, "entry of the outbox left alone; a person must look");
+            OutboxLookup::Unreadable
+        }
+    }
+}
+
+impl Engine {
+    /// Sends what the outbox promises under these members of its index, and removes entries that
+    /// lead to nothing: their message was cleared, or its task is gone.
+    pub async fn resend_outgoing(&self, members: &[String]) -> Result<OutboxSummary, EngineError> {
+        let parse = |member: &String| {
+            let (_, task, id) = parse_outbox_member(member)?;
+            Some((member.clone(), (task, id)))
+        };
+        let (members, of): (Vec<String>, Vec<(TaskId, String)>) =
+            members.iter().filter_map(parse).unzip();
+        let mut promises = Vec::new();
+        let (mut sent, mut stale) = (OutboxSummary::default(), Vec::new());
+        for (member, found) in members.into_iter().zip(self.core.read_outbox_entries(&of).await?) {
+            match found {
+                OutboxLookup::Entry(promise) => promises.push(promise),
+                OutboxLookup::Unreadable => sent.unconfirmed += 1,
+                OutboxLookup::Missing => stale.push(member),
+            }
+        }
+        for member in stale {
+            let Some((_, task, _)) = parse_outbox_member(&member) else { continue };
+            let gone = IndexChange::remove((OUTBOX, member));
+            self.change_indexes(Scope::Task(task), vec![gone]).await?;
+        }
+        let now = self.core.send(&promises).await;
+        self.core.clear_sent().await?;
+        sent.confirmed += now.confirmed;
+        sent.dropped += now.dropped;
+        sent.unconfirmed += now.unconfirmed;
+        Ok(sent)
+    }
+
+    /// Sends at once what a task's commit has promised to the same recipient under the same
+    /// message and correlation id, if it still stands in the outbox; says whether it does.
+    pub async fn send_if_pending(
+        &self,
+        task: &TaskId,
+        message: &OutgoingMessage,
+    ) -> Result<bool, EngineError> {
+        let found = self.core.read_outbox_entries(&[(task.clone(), message.id())]).await?;
+        let Some(OutboxLookup::Entry(promise)) = found.into_iter().next() else { return Ok(false) };
+        let stored = OutgoingMessage::deserialize(&promise.outgoing.message);
+        let same = stored.is_ok_and(|stored| {
+            stored.to == message.to && stored.correlation_id == message.correlation_id
+        });
+        if same {
+            self.core.queue_outgoing(task, promise.version, vec![(promise.id, promise.outgoing)]);
+        }
+        Ok(same)
+    }
+
+    /// Waits until nothing is being sent, wakes included, for at most `bound`, and clears what
+    /// has arrived: before a process ends. What is left then is the sweeps'.
+    pub async fn close_outbox(&self, bound: Duration) {
+        let mut waking = self.core.pending_wakes.subscribe();
+        let mut under_way = self.core.outbox.in_flight.subscribe();
+        let sent = async {
+            let _ = waking.wait_for(|count| *count == 0).await; // the engine lives
+            let _ = under_way.wait_for(|count| *count == 0).await; // likewise
+        };
+        tokio::select! {
+            biased;
+            () = sent => {}
+            () = self.core.clock().sleep(bound) => {}
+        }
+        if let Err(error) = self.core.clear_sent().await {
+            tracing::debug!(%error, "entries of the outbox not cleared; they are sent again");
+        }
+    }
+}
+
+/// Makes the commit that clears an entry.
+fn clear_commit(id: CommitId, promise: &OutboxEntry) -> Commit {
+    let key = Key::Outgoing(promise.id.clone());
+    let record = Record::Outgoing(promise.outgoing.clone());
+    let entries = entries(&promise.task, &key, &record);
+    Commit::new(id, Scope::Task(promise.task.clone()))
+        .guard(key.field(), Some(promise.version))
+        .remove(key.field())
+        .change_indexes(entries.into_iter().map(IndexChange::remove))
+}
+
+/// Sends promises as they come, many at a time, and clears what no other write has taken along.
+pub(crate) async fn run_outbox_sender(
+    core: Weak<EngineCore>,
+    mut receiver: mpsc::UnboundedReceiver<OutboxEntry>,
+) {
+    let (mut promises, clear_is_due) = (Vec::new(), Arc::new(AtomicBool::new(false)));
+    while receiver.recv_many(&mut promises, SEND_BATCH_MAX).await > 0 {
+        let Some(core) = core.upgrade() else { return };
+        let taken = std::mem::take(&mut promises);
+        let (is_busy, clear_is_due) =
+            ((2..SEND_BATCH_MAX).contains(&taken.len()), clear_is_due.clone());
+        tokio::spawn(async move {
+            core.send(&taken).await;
+            core.outbox.in_flight.send_modify(|count| *count -= taken.len());
+            if !clear_is_due.swap(true, Ordering::AcqRel) {
+                clear_after_delay(core, &clear_is_due).await;
+            }
+        });
+        if is_busy {
+            tokio::time::sleep(GATHER_DELAY).await;
+        }
+    }
+}
+
+/// Clears what still waits after a while. The wait does not keep the engine alive.
+async fn clear_after_delay(core: Arc<EngineCore>, is_due: &AtomicBool) {
+    let (clock, core) = (core.clock.clone(), Arc::downgrade(&core));
+    clock.sleep(CLEAR_DELAY).await;
+    is_due.store(false, Ordering::Release);
+    let Some(core) = core.upgrade() else { return };
+    if let Err(error) = core.clear_sent().await {
+        tracing::debug!(%error, "entries of the outbox not cleared; they ride on the next write");
+    }
+}

@@ -1,0 +1,163 @@
+//! Writes a large plan's immutable records before the header makes its task visible.
+//!
+//! The first commit claims the task's place for one body; each further one, and the creation
+//! itself, demand that the place is still that body's. So two bodies under one key never mix:
+//! the later one is refused like one that comes after the creation. A place whose submitter
+//! crashed is free again after a minute, and what was written is removed by a timer.
+
+use standfast_domain::commit::{CommitId, IndexChange, Scope};
+use standfast_domain::error::{CommandRejection, DecideError};
+use standfast_domain::ids::TaskId;
+use standfast_domain::rules::{
+    Command, DecisionContext, Submission, decide, is_written_at_creation, prewrite_record,
+};
+use standfast_domain::state::index;
+use standfast_domain::state::record::{Key, Record};
+use standfast_domain::state::view::View;
+use standfast_domain::time::{Span, Time};
+
+use crate::ports::{BATCH_MAX, StoreError};
+use crate::{Engine, EngineError, retry_on_conflict};
+
+/// How long a body keeps its place without a task: far longer than writing takes.
+const RESERVATION_TTL: Span = Span::from_secs(60);
+
+/// Bytes of records that one commit writes ahead.
+const PART_BYTES_MAX: usize = 1024 * 1024;
+
+/// What stands in the place of a task that is not created yet.
+enum TaskReservation {
+    /// This body's claim, under this version.
+    Own(CommitId),
+    /// Another body's claim, made at this time.
+    Other(Time),
+    /// The task is born; the submission itself finds out whether it is the same.
+    Created,
+}
+
+pub(crate) async fn prewrite_records(
+    engine: &Engine,
+    task: &TaskId,
+    submission: &Submission,
+) -> Result<(), EngineError> {
+    let payloads = plan_records(engine, task, submission).await?;
+    retry_on_conflict(|| async {
+        match reserve_task(engine, task, &submission.sha256).await? {
+            TaskReservation::Created => Ok(Some(())),
+            TaskReservation::Own(version) => {
+                Ok(write_records(engine, task, version, &payloads).await?.then_some(()))
+            }
+            TaskReservation::Other(since) => {
+                if engine.now().await?.since(since) < RESERVATION_TTL {
+                    return Err(CommandRejection::IdempotencyKeyReused(task.clone()).into());
+                }
+                engine.store().erase_remains(task).await?;
+                Ok(None)
+            }
+        }
+    })
+    .await
+}
+
+/// Gives the records of the creation; those that its commit does not carry.
+async fn plan_records(
+    engine: &Engine,
+    task: &TaskId,
+    submission: &Submission,
+) -> Result<Vec<(Key, Record)>, EngineError> {
+    let mut view = View::new(task.clone());
+    view.load(Key::Header, None, None);
+    let given = DecisionContext {
+        now: engine.now().await?,
+        actor: submission.submitted_by.clone(),
+        room: BATCH_MAX,
+    };
+    // Whether the tasks above a child are open is asked when it is created.
+    let submission = Submission { parent: None, ..submission.clone() };
+    let command = Command::Submit(Box::new(submission));
+    match decide(&view, &command, &given) {
+        Ok(decision) => {
+            let ahead =
+                decision.payloads.into_iter().filter(|(key, _)| !is_written_at_creation(key));
+            Ok(ahead.collect())
+        }
+        Err(DecideError::Rejected(refusal)) => Err(refusal.into()),
+        Err(DecideError::MissingRecords(_)) => Ok(Vec::new()), // an unborn view knows everything
+    }
+}
+
+async fn reserve_task(
+    engine: &Engine,
+    task: &TaskId,
+    sha256: &str,
+) -> Result<TaskReservation, EngineError> {
+    let now = engine.now().await?;
+    let own = Record::Value(prewrite_record(sha256, now));
+    let scope = Scope::Task(task.clone());
+    let entries = index::entries(task, &Key::Prewrite, &own);
+    let commit = engine
+        .new_commit(scope.clone())
+        .guard(Key::Header.field(), None)
+        .guard(Key::Meta.field(), None)
+        .guard(Key::Prewrite.field(), None)
+        .put(Key::Prewrite.field(), own.encode())
+        .change_indexes(entries.into_iter().map(IndexChange::add));
+    let id = commit.id;
+    if engine.commit_raw(commit).await? {
+        return Ok(TaskReservation::Own(id));
+    }
+    let fields = [Key::Header.field(), Key::Prewrite.field(), Key::Meta.field()];
+    let [header, prewrite, meta] = engine.load_stored(scope, fields).await?;
+    if header.is_some() {
+        return Ok(TaskReservation::Created);
+    }
+    if meta.is_some() {
+        let why = "an expired task with this idempotency key is being removed; try again";
+        return Err(StoreError::Unavailable(why.to_owned()).into());
+    }
+    let Some(stored) = prewrite else { return Ok(TaskReservation::Other(Time(0))) };
+    let record = Record::decode(&Key::Prewrite, &stored.bytes)
+        .map_err(|error| StoreError::Corrupt(error.to_string()))?;
+    Ok(match &record {
+        Record::Value(found) if found["sha256"] == sha256 => TaskReservation::Own(stored.version),
+        Record::Value(found) => TaskReservation::Other(Time(found["at"].as_i64().unwrap_or(0))),
+        _ => TaskReservation::Other(Time(0)),
+    })
+}
+
+/// Cuts records into parts that a commit holds, and none of which is large unless one record is.
+fn parts(payloads: &[(Key, Record)]) -> Vec<Vec<(String, Vec<u8>)>> {
+    let (mut parts, mut bytes) = (vec![Vec::new()], 0);
+    for (key, record) in payloads {
+        let encoded = record.encode();
+        let is_full = parts.last().is_some_and(|part| part.len() == BATCH_MAX / 2);
+        if is_full || (bytes > 0 && bytes + encoded.len() > PART_BYTES_MAX) {
+            parts.push(Vec::new());
+            bytes = 0;
+        }
+        bytes += encoded.len();
+        parts.last_mut().expect("there is one").push((key.field(), encoded));
+    }
+    parts
+}
+
+/// Writes the records in parts; false if the place was taken by another body, or the task born.
+async fn write_records(
+    engine: &Engine,
+    task: &TaskId,
+    version: CommitId,
+    payloads: &[(Key, Record)],
+) -> Result<bool, EngineError> {
+    for part in parts(payloads) {
+        let guarded = engine
+            .new_commit(Scope::Task(task.clone()))
+            .guard(Key::Header.field(), None)
+            .guard(Key::Prewrite.field(), Some(version));
+        let commit =
+            part.into_iter().fold(guarded, |commit, (field, record)| commit.put(field, record));
+        if !engine.commit_raw(commit).await? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}

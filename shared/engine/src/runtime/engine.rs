@@ -1,0 +1,240 @@
+//! The engine: the only way in which state changes, for api, scheduler and workers alike.
+
+mod deliveries;
+mod follow_ups;
+mod held_tasks;
+mod queues;
+mod records;
+mod statistics;
+mod webhooks;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, Weak};
+
+use standfast_domain::commit::batch::ChainedClaim;
+use standfast_domain::error::CommandRejection;
+use standfast_domain::ids::{Principal, TaskId};
+use standfast_domain::rules::{Command, Submission};
+use standfast_domain::state::record::Key;
+use standfast_domain::time::Time;
+use tokio::sync::{broadcast, mpsc, oneshot};
+
+pub use self::deliveries::{DeliveryOutcome, DueDelivery};
+use self::follow_ups::run_deferred_work;
+pub(crate) use self::held_tasks::partitions_of;
+use self::queues::KnownQueues;
+pub use self::queues::ReadySteps;
+pub(crate) use self::records::READ_RETRY_TIMEOUT;
+use crate::ports::{Broker, Clock, RandomSource, Store, StoreError};
+use crate::runtime::core::{EngineCore, EngineCounters};
+use crate::runtime::creation;
+use crate::runtime::lane::{self, CommandRequest, ExecutionResult, LaneMessage};
+use crate::runtime::result_notices::ResultWatch;
+use crate::{EngineError, StoreMonitor};
+
+/// Lanes of a process: a few, so that each has many commands to put into one commit.
+const LANES: usize = 4;
+/// Payload records that a creation may carry in its own commit; more are written ahead.
+const CREATION_RECORDS_MAX: usize = 150;
+
+/// Loads, decides, commits, and sends what follows. Cheap to clone.
+#[derive(Clone)]
+pub struct Engine {
+    pub(crate) core: Arc<EngineCore>,
+    queues: Arc<Mutex<KnownQueues>>,
+    lanes: Arc<Vec<mpsc::UnboundedSender<LaneMessage>>>,
+}
+
+/// An engine for its own tasks: it ends with the last [`Engine`].
+struct WeakEngine {
+    core: Weak<EngineCore>,
+    queues: Arc<Mutex<KnownQueues>>,
+    lanes: Weak<Vec<mpsc::UnboundedSender<LaneMessage>>>,
+}
+
+impl WeakEngine {
+    fn upgrade(&self) -> Option<Engine> {
+        let (core, lanes) = (self.core.upgrade()?, self.lanes.upgrade()?);
+        Some(Engine { core, queues: self.queues.clone(), lanes })
+    }
+}
+
+impl Engine {
+    /// Starts the engine's lanes on the current runtime.
+    pub fn start(
+        store: Arc<dyn Store>,
+        broker: Arc<dyn Broker>,
+        clock: Arc<dyn Clock>,
+        ids: Arc<dyn RandomSource>,
+    ) -> Self {
+        let (core, later) = EngineCore::start(store, broker, clock, ids);
+        let lanes = (0..LANES).map(|_| lane::start(core.clone())).collect();
+        let engine = Self { core, queues: Arc::default(), lanes: Arc::new(lanes) };
+        let weak = engine.downgrade();
+        engine.core.outbox.attach(move || weak.upgrade());
+        tokio::spawn(run_deferred_work(engine.downgrade(), later));
+        engine
+    }
+
+    /// Carries out a command on a task; `wants` names records to give back with the answer.
+    /// An `Unavailable` store leaves the outcome unknown: asking again is always right.
+    pub async fn execute(
+        &self,
+        task: &TaskId,
+        command: Command,
+        actor: Principal,
+        wants: Vec<Key>,
+    ) -> Result<ExecutionResult, EngineError> {
+        match self.execute_with_chained_claim(task, command, actor, wants, None).await {
+            Err(EngineError::Refused(CommandRejection::BudgetExhausted(shortfall))) => {
+                Err(Box::pin(self.report_shortfall(shortfall)).await)
+            }
+            result => result,
+        }
+    }
+
+    /// Carries out a command, and claims a step that it releases for a worker who stays.
+    pub(crate) async fn execute_with_chained_claim(
+        &self,
+        task: &TaskId,
+        command: Command,
+        actor: Principal,
+        wants: Vec<Key>,
+        stay: Option<ChainedClaim>,
+    ) -> Result<ExecutionResult, EngineError> {
+        let (reply, answer) = oneshot::channel();
+        let (task_id, reply) = (task.clone(), Some(reply));
+        let request = CommandRequest {
+            task: task_id,
+            command,
+            actor,
+            wanted_keys: wants,
+            chained_claim: stay,
+            reply,
+        };
+        let gone = || EngineError::Store(StoreError::Unavailable("the engine is ending".into()));
+        self.lane(task).send(LaneMessage::Execute(Box::new(request))).map_err(|_| gone())?;
+        answer.await.map_err(|_| gone())?
+    }
+
+    fn downgrade(&self) -> WeakEngine {
+        let (core, lanes) = (Arc::downgrade(&self.core), Arc::downgrade(&self.lanes));
+        WeakEngine { core, queues: self.queues.clone(), lanes }
+    }
+
+    fn lane(&self, task: &TaskId) -> &mpsc::UnboundedSender<LaneMessage> {
+        let sum = task
+            .as_str()
+            .bytes()
+            .fold(0usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(usize::from(byte)));
+        &self.lanes[sum % self.lanes.len()]
+    }
+
+    /// Accepts a task; gives its id and whether it is new.
+    pub async fn submit(&self, submission: Submission) -> Result<(TaskId, bool), EngineError> {
+        let submitted = self.submit_and_read(submission, Vec::new()).await?;
+        Ok((submitted.records.task().clone(), submitted.changed))
+    }
+
+    /// Accepts a task and returns some of its records, without another round trip.
+    pub async fn submit_and_read(
+        &self,
+        submission: Submission,
+        wants: Vec<Key>,
+    ) -> Result<ExecutionResult, EngineError> {
+        self.prepare(&submission).await?;
+        let by = submission.submitted_by.clone();
+        let task = self.new_task(&by, submission.idempotency_key.as_deref());
+        self.create(&task, submission, by, wants).await
+    }
+
+    /// Gives the id of a task that somebody submits: always the same one under a key.
+    pub fn new_task(&self, by: &Principal, key: Option<&str>) -> TaskId {
+        match key {
+            Some(key) => TaskId::keyed(by, key),
+            None => TaskId::random(self.core.random()),
+        }
+    }
+
+    /// Refuses a submission that this installation cannot take now, and declares its queues.
+    pub(crate) async fn prepare(&self, submission: &Submission) -> Result<(), EngineError> {
+        self.check_durability(submission).await?;
+        if !submission.outgoing.is_empty() {
+            self.core.check_outbox_capacity().await?;
+        }
+        self.register_queues_of(&submission.plan.steps).await?;
+        self.register_queues_of(&submission.plan.finally).await
+    }
+
+    /// Creates a task under an id, unless it exists.
+    pub(crate) async fn create(
+        &self,
+        task: &TaskId,
+        mut submission: Submission,
+        actor: Principal,
+        wants: Vec<Key>,
+    ) -> Result<ExecutionResult, EngineError> {
+        let steps = submission.plan.steps.len() + submission.plan.finally.len();
+        let inherited = submission.inherited.as_ref().map_or(0, |inherited| inherited.len());
+        if 3 * steps + inherited > CREATION_RECORDS_MAX {
+            creation::prewrite_records(self, task, &submission).await?;
+            submission.prewritten = true;
+        }
+        let command = Command::Submit(Box::new(submission));
+        self.execute(task, command, actor, wants).await
+    }
+
+    /// Gives the store's time, asking it if it has never answered.
+    pub async fn now(&self) -> Result<Time, EngineError> {
+        if let Some(now) = self.core.now() {
+            return Ok(now);
+        }
+        let now = self.core.store.now().await?;
+        self.core.observe_time(now);
+        Ok(now)
+    }
+
+    pub(crate) fn core(&self) -> &EngineCore {
+        &self.core
+    }
+
+    /// Gives 16 random bytes.
+    pub fn random(&self) -> [u8; 16] {
+        self.core.random()
+    }
+
+    /// Gives the local clock.
+    pub fn clock(&self) -> &dyn Clock {
+        self.core.clock()
+    }
+
+    /// Gives the store, for reads and for what no task owns.
+    pub fn store(&self) -> &dyn Store {
+        &*self.core.store
+    }
+
+    /// Says how the store stands with this process.
+    pub fn store_monitor(&self) -> &StoreMonitor {
+        &self.core.store_monitor
+    }
+
+    /// Gives the broker.
+    pub fn broker(&self) -> &dyn Broker {
+        &*self.core.broker
+    }
+
+    /// Gives counts for metrics.
+    pub fn counters(&self) -> &EngineCounters {
+        &self.core.counters
+    }
+
+    /// Watches tasks for results that any process stores.
+    pub fn watch_results(&self, tasks: BTreeSet<TaskId>) -> ResultWatch {
+        self.core.result_notices.watch(tasks)
+    }
+
+    /// Hears of tasks that this process has changed.
+    pub fn subscribe_changes(&self) -> broadcast::Receiver<TaskId> {
+        self.core.subscribe_changes()
+    }
+}

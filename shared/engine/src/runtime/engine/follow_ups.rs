@@ -1,0 +1,224 @@
+//! What a task's commits have left to do: by its own process at once, or by a sweep.
+
+use std::time::Duration;
+
+use standfast_domain::commit::batch::command_for;
+use standfast_domain::commit::stage::Wake;
+use standfast_domain::commit::{IndexChange, IndexScope, Scope};
+use standfast_domain::error::DecideError;
+use standfast_domain::ids::{Principal, StepId, TaskId};
+use standfast_domain::rules::Command;
+use standfast_domain::state::evolve::header_follow_up;
+use standfast_domain::state::index;
+use standfast_domain::state::record::{Gate, Header, Key, Record, StepStatus};
+use standfast_domain::state::view::{FollowUp, View};
+use tokio::sync::mpsc;
+
+use super::{Engine, WeakEngine};
+use crate::EngineError;
+use crate::ports::{BATCH_MAX, IndexRange};
+use crate::runtime::core::DeferredWork;
+use crate::runtime::resolve::ExpressionEvaluator;
+
+impl Engine {
+    /// Wakes workers again for steps that may still be ready; says of each message whether the
+    /// broker has it.
+    pub async fn resend_wakes(&self, wakes: &[Wake]) -> Vec<bool> {
+        self.core.publish_steps(wakes).await
+    }
+
+    /// Waits until all that commits of this process have called for is done, but not forever.
+    pub async fn finish_follow_ups(&self, most: Duration) {
+        let mut pending = self.core.pending_work.subscribe();
+        // Too late, or the engine is gone: the sweeps go on with the rest.
+        let _ = tokio::time::timeout(most, pending.wait_for(|count| *count == 0)).await;
+    }
+
+    /// Carries out what a `work` entry calls for. Gives false if it was stale.
+    pub async fn follow_up(
+        &self,
+        task: &TaskId,
+        step: Option<&StepId>,
+    ) -> Result<bool, EngineError> {
+        let Some(step) = step else { return self.continue_task(task).await };
+        let keys = [Key::Header, Key::Definition(step.clone()), Key::Step(step.clone())];
+        let records = self.read(task, &keys).await?;
+        let Some(Some(Record::Step(state))) = records.get(&keys[2]) else { return Ok(false) };
+        let has_children = state.children.as_ref().is_some_and(|children| children.needs_work());
+        let todo = match state.notifying_chunk {
+            Some(_) => FollowUp::NotifyDependents(step.clone()),
+            None if has_children => return self.move_children(task, step).await,
+            None => FollowUp::Release(step.clone()),
+        };
+        self.execute_follow_up(task, &todo).await
+    }
+
+    /// Loads what a follow-up needs, evaluates, and gives the command to the task's lane.
+    async fn execute_follow_up(&self, task: &TaskId, todo: &FollowUp) -> Result<bool, EngineError> {
+        let now = self.now().await?;
+        let mut view = View::new(task.clone());
+        loop {
+            match command_for(&view, todo, now, &ExpressionEvaluator) {
+                Ok(command) => {
+                    let done = self.execute(task, command, Principal::system(), Vec::new()).await?;
+                    return Ok(done.changed);
+                }
+                Err(DecideError::Rejected(refusal)) => return Err(refusal.into()),
+                Err(DecideError::MissingRecords(keys)) => {
+                    for (key, record) in self.read(task, &keys).await? {
+                        view.load(key, record, None);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Goes on with what a header calls for: opening, checking, ending, clearing.
+    pub async fn continue_task(&self, task: &TaskId) -> Result<bool, EngineError> {
+        let records = self.read(task, &[Key::Header]).await?;
+        let Some(Some(Record::Header(header))) = records.get(&Key::Header) else {
+            return Ok(false);
+        };
+        if header.cascade.is_some() {
+            self.cascade(task).await?;
+        }
+        if header.state.is_final() {
+            return match header.has_stale_entries {
+                true => self.clear_index_entries(task, header).await.map(|()| true),
+                false => Ok(false),
+            };
+        }
+        match header_follow_up(header) {
+            Some(FollowUp::AdvanceEnding) => {
+                if header.children_open > 0 {
+                    self.leave_children(task).await?;
+                }
+                let claimed = self.claimed_steps(task).await?;
+                if claimed.is_empty() && header.children > 0 && header.children_open == 0 {
+                    self.undo_children(task).await?;
+                }
+                let command = Command::AdvanceEnding { claimed };
+                let done = self.execute(task, command, Principal::system(), Vec::new()).await?;
+                Ok(done.changed)
+            }
+            Some(todo) => self.execute_follow_up(task, &todo).await,
+            None => Ok(false),
+        }
+    }
+
+    /// Lists the steps of a task that have a claim.
+    pub async fn claimed_steps(&self, task: &TaskId) -> Result<Vec<StepId>, EngineError> {
+        let mut steps = Vec::new();
+        let mut after = index::step_member(task, None);
+        let before = format!("{task}{}", char::from(index::SEPARATOR.as_bytes()[0] + 1));
+        loop {
+            let range = IndexRange {
+                index_scope: IndexScope::Partition(task.partition()),
+                index: index::CLAIMS.to_owned(),
+                after: after.clone(),
+                before: Some(before.clone()),
+                limit: BATCH_MAX,
+                reverse: false,
+            };
+            let page = self.core.store.read_ranges(&[range]).await?.pop().unwrap_or_default();
+            let Some(last) = page.last() else { return Ok(steps) };
+            after.clone_from(last);
+            let entries = page.iter().filter_map(|member| index::ClaimEntry::parse(member));
+            steps.extend(entries.map(|entry| entry.step));
+        }
+    }
+
+    /// Wakes workers for all ready steps of a task that nobody has claimed.
+    async fn wake_task(&self, task: &TaskId) -> Result<(), EngineError> {
+        let records = self.read(task, &[Key::Header, Key::Gate]).await?;
+        let Some(Some(Record::Header(header))) = records.get(&Key::Header) else { return Ok(()) };
+        let epoch = match records.get(&Key::Gate) {
+            Some(Some(Record::Gate(gate))) => gate.epoch,
+            _ => Gate::default().epoch,
+        };
+        for names in self.step_ids(task, header).await?.chunks(BATCH_MAX) {
+            let steps: Vec<Key> = names.iter().cloned().map(Key::Step).collect();
+            let claims: Vec<Key> = names.iter().cloned().map(Key::Claim).collect();
+            let claims = self.read(task, &claims).await?;
+            let mut wakes = Vec::new();
+            for (key, record) in self.read(task, &steps).await? {
+                if let (Key::Step(step), Some(Record::Step(state))) = (key, record)
+                    && let StepStatus::Ready { queue, .. } = state.status
+                    && !claims.get(&Key::Claim(step.clone())).is_some_and(Option::is_some)
+                {
+                    let (task, attempt) = (task.clone(), state.attempt);
+                    wakes.push(Wake { queue, task, step, epoch, attempt });
+                }
+            }
+            self.core.wake(wakes);
+        }
+        if header.children_open > 0 {
+            self.wake_children(task).await?;
+        }
+        Ok(())
+    }
+
+    /// Does the same below a task: what is ready there could not start either.
+    async fn wake_children(&self, task: &TaskId) -> Result<(), EngineError> {
+        for step in self.steps_with_children(task).await? {
+            self.core.defer(DeferredWork::MoveChildren(task.clone(), step.clone()));
+            let mut from = 0;
+            loop {
+                let places = self.open_children(task, &step, from, BATCH_MAX).await?;
+                let Some(last) = places.last() else { break };
+                from = last.index + 1;
+                let children = places.iter().map(|position| position.task(task));
+                children.for_each(|child| self.core.defer(DeferredWork::WakeReadySteps(child)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes index entries of steps that never settled in a task that has ended.
+    async fn clear_index_entries(&self, task: &TaskId, header: &Header) -> Result<(), EngineError> {
+        for names in self.step_ids(task, header).await?.chunks(BATCH_MAX) {
+            let keys: Vec<Key> = names.iter().cloned().map(Key::Step).collect();
+            let records = self.read(task, &keys).await?;
+            let stale: Vec<IndexChange> = records
+                .iter()
+                .filter_map(|(key, record)| Some((key, record.as_ref()?)))
+                .flat_map(|(key, record)| index::entries(task, key, record))
+                .map(IndexChange::remove)
+                .collect();
+            for part in stale.chunks(BATCH_MAX) {
+                self.change_indexes(Scope::Task(task.clone()), part.to_vec()).await?;
+            }
+        }
+        self.execute(task, Command::IndexEntriesCleared, Principal::system(), Vec::new()).await?;
+        Ok(())
+    }
+}
+
+/// Does what commits left to be done. A failure is left to the sweeps of the indexes.
+pub(super) async fn run_deferred_work(
+    engine: WeakEngine,
+    mut later: mpsc::UnboundedReceiver<DeferredWork>,
+) {
+    while let Some(next) = later.recv().await {
+        let Some(engine) = engine.upgrade() else { return };
+        tokio::spawn(async move {
+            let done = match &next {
+                DeferredWork::Continue(task) => engine.continue_task(task).await.map(|_| ()),
+                DeferredWork::WakeReadySteps(task) => engine.wake_task(task).await,
+                DeferredWork::MoveChildren(task, step) => {
+                    engine.move_children(task, step).await.map(|_| ())
+                }
+                DeferredWork::MoveAllChildren(task) => engine.move_all_children(task).await,
+                DeferredWork::TakeNotices(task) => engine.take_notices(task).await,
+                DeferredWork::WakeOverflow(task, queue) => engine.wake_overflow(task, queue).await,
+                DeferredWork::Tell(task, command) => {
+                    engine.command_tree(task, command.clone()).await.map(drop)
+                }
+            };
+            if let Err(error) = done {
+                tracing::debug!(%error, ?next, "left to the sweeps");
+            }
+            engine.core.pending_work.send_modify(|count| *count -= 1);
+        });
+    }
+}

@@ -1,0 +1,188 @@
+//! Reads and writes of records and index entries outside of a lane.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use standfast_domain::commit::{Commit, IndexChange, IndexScope, Scope, StoredRecord};
+use standfast_domain::error::DecideError;
+use standfast_domain::ids::{StepId, TaskId};
+use standfast_domain::state::record::{Header, Key, Record};
+use standfast_domain::state::view::View;
+
+use super::Engine;
+use crate::ports::{BATCH_MAX, IndexRange, LoadRequest, StoreError};
+use crate::{EngineError, retry_on_conflict};
+
+/// How long a read goes on trying when the store does not answer.
+pub(crate) const READ_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Engine {
+    /// Reads records of a task as they are stored.
+    pub async fn read(
+        &self,
+        task: &TaskId,
+        keys: &[Key],
+    ) -> Result<BTreeMap<Key, Option<Record>>, EngineError> {
+        let mut records = BTreeMap::new();
+        for part in keys.chunks(BATCH_MAX) {
+            let scope = Scope::Task(task.clone());
+            let load = LoadRequest { scope, fields: part.iter().map(Key::field).collect() };
+            let loaded = self.core.load(&[load], READ_RETRY_TIMEOUT).await?;
+            for (key, stored) in part.iter().zip(loaded.into_iter().flatten()) {
+                let record = stored
+                    .map(|stored| Record::decode(key, &stored.bytes))
+                    .transpose()
+                    .map_err(|error| StoreError::Corrupt(error.to_string()))?;
+                records.insert(key.clone(), record);
+            }
+        }
+        Ok(records)
+    }
+
+    /// Reads one record of each of several tasks, in their order.
+    pub async fn read_each(
+        &self,
+        wants: &[(TaskId, Key)],
+    ) -> Result<Vec<Option<Record>>, EngineError> {
+        let mut records = Vec::with_capacity(wants.len());
+        for part in wants.chunks(BATCH_MAX) {
+            let load = |(task, key): &(TaskId, Key)| LoadRequest {
+                scope: Scope::Task(task.clone()),
+                fields: vec![key.field()],
+            };
+            let loads: Vec<LoadRequest> = part.iter().map(load).collect();
+            let loaded = self.core.load(&loads, READ_RETRY_TIMEOUT).await?;
+            for ((_, key), stored) in part.iter().zip(loaded.into_iter().flatten()) {
+                let record = stored.map(|stored| Record::decode(key, &stored.bytes)).transpose();
+                records.push(record.map_err(|error| StoreError::Corrupt(error.to_string()))?);
+            }
+        }
+        Ok(records)
+    }
+
+    /// Reads records into a view, for computations of the domain.
+    pub async fn view(&self, task: &TaskId, keys: &[Key]) -> Result<View, EngineError> {
+        let mut view = View::new(task.clone());
+        for (key, record) in self.read(task, keys).await? {
+            if key != Key::Header || record.is_some() {
+                view.load(key, record, None);
+            }
+        }
+        Ok(view)
+    }
+
+    /// Lists a task's steps in the order in which they were first defined.
+    pub async fn step_ids(
+        &self,
+        task: &TaskId,
+        header: &Header,
+    ) -> Result<Vec<StepId>, EngineError> {
+        let keys: Vec<Key> = (0..header.order_chunks).map(Key::Order).collect();
+        let chunks = self.read(task, &keys).await?.into_values().map(|chunk| match chunk {
+            Some(Record::Names(names)) => names,
+            _ => Vec::new(),
+        });
+        Ok(chunks.flatten().collect())
+    }
+
+    /// Runs a domain query, loading the records that it asks for. They are not read atomically.
+    pub async fn query<T>(
+        &self,
+        task: &TaskId,
+        query: impl Fn(&View) -> Result<T, DecideError>,
+    ) -> Result<T, EngineError> {
+        let mut view = View::new(task.clone());
+        loop {
+            let missing = match query(&view) {
+                Ok(result) => return Ok(result),
+                Err(DecideError::Rejected(rejection)) => return Err(rejection.into()),
+                Err(DecideError::MissingRecords(keys)) => keys,
+            };
+            for (key, record) in self.read(task, &missing).await? {
+                view.load(key, record, None);
+            }
+        }
+    }
+
+    /// Reads records of any scope as the store has them.
+    pub async fn load_stored<const N: usize>(
+        &self,
+        scope: Scope,
+        fields: [String; N],
+    ) -> Result<[Option<StoredRecord>; N], EngineError> {
+        let load = LoadRequest { scope, fields: fields.into() };
+        let (_, records) = self.core.store.load(&[load]).await?;
+        let mut records = records.into_iter().flatten();
+        Ok(std::array::from_fn(|_| records.next().flatten()))
+    }
+
+    /// Reads a record of the installation, or writes it as `fresh` makes it; of processes that
+    /// do so at once, one does, and all get its bytes.
+    pub(crate) async fn load_or_create(
+        &self,
+        field: &str,
+        fresh: impl Fn() -> Vec<u8>,
+    ) -> Result<Vec<u8>, EngineError> {
+        retry_on_conflict(|| async {
+            let fields = [field.to_owned()];
+            let [stored] = self.load_stored(Scope::Installation, fields).await?;
+            if let Some(stored) = stored {
+                return Ok(Some(stored.bytes));
+            }
+            let bytes = fresh();
+            let commit = self.new_commit(Scope::Installation);
+            let commit = commit.guard(field, None).put(field, bytes.clone());
+            Ok(self.commit_raw(commit).await?.then_some(bytes))
+        })
+        .await
+    }
+
+    /// Reads all members of an index of the installation.
+    pub(crate) async fn installation_members(
+        &self,
+        index: &str,
+    ) -> Result<Vec<String>, EngineError> {
+        let mut members: Vec<String> = Vec::new();
+        loop {
+            let range = IndexRange {
+                index_scope: IndexScope::Installation,
+                index: index.to_owned(),
+                after: members.last().cloned().unwrap_or_default(),
+                before: None,
+                limit: BATCH_MAX,
+                reverse: false,
+            };
+            let page = self.core.store.read_ranges(&[range]).await?.pop().unwrap_or_default();
+            let last = page.len() < BATCH_MAX;
+            members.extend(page);
+            if last {
+                return Ok(members);
+            }
+        }
+    }
+
+    /// Makes a commit with an id of its own that writes nothing yet.
+    pub fn new_commit(&self, scope: Scope) -> Commit {
+        Commit::new(self.core.commit_id(), scope)
+    }
+
+    /// Changes index entries alone: clearing what is stale, announcing what no task owns.
+    pub async fn change_indexes(
+        &self,
+        scope: Scope,
+        indexes: Vec<IndexChange>,
+    ) -> Result<(), EngineError> {
+        if indexes.is_empty() {
+            return Ok(());
+        }
+        let commit = self.new_commit(scope).change_indexes(indexes);
+        self.core.commit(&[commit], READ_RETRY_TIMEOUT).await?;
+        Ok(())
+    }
+
+    /// Writes what no lane decides, under guards. Gives false if a guard failed.
+    pub async fn commit_raw(&self, commit: Commit) -> Result<bool, EngineError> {
+        let (_, answers) = self.core.commit(&[commit], READ_RETRY_TIMEOUT).await?;
+        Ok(answers.first().is_some_and(|answer| answer.applied))
+    }
+}

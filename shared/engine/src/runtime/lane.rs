@@ -1,0 +1,553 @@
+//! A lane: one actor through which all of this process's commands to its tasks go.
+//!
+//! It takes all that wait, decides them task by task on cached views, puts the commits of many
+//! tasks into one call of the store, and answers. So one task has one commit under way in a
+//! process, and a thousand commands cost a few round trips.
+//!
+//! ```text
+//! commands ─▶ lane ─▶ load what is missing ─▶ decide ─▶ commit ─▶ answers, wakes
+//!               ▲                                │
+//!               └── refused: wait, gather, again ┘
+//! ```
+//!
+//! A task that other processes change at the same time is *contended*: its commands are parked
+//! for some milliseconds, gather, and go into one commit. The wait grows with each refusal and
+//! shrinks after some commits without one, so that most commits succeed however many processes
+//! change one task.
+
+mod crash_points;
+mod follow_ups;
+mod replies;
+mod shared_leases;
+mod view_cache;
+
+use std::collections::HashMap;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::FutureExt;
+use standfast_domain::commit::batch::{
+    BATCH_CHANGES_MAX, BatchCommand, BatchContext, ChainedClaim, DecidedBatch, decide_batch,
+};
+use standfast_domain::commit::stage::StagedCommit;
+use standfast_domain::commit::{Scope, StoredRecord};
+use standfast_domain::error::DecideError;
+use standfast_domain::ids::{Principal, StepId, TaskId};
+use standfast_domain::rules::Command;
+use standfast_domain::state::record::{Key, Record};
+use standfast_domain::state::view::{FollowUp, View};
+use standfast_domain::time::Time;
+use tokio::sync::{mpsc, oneshot};
+
+use self::crash_points::{CommitStage, crash_points};
+use self::replies::{fail, reload_batch, reply, shrink_batch};
+use self::shared_leases::PendingLeases;
+use self::view_cache::{LARGE_BYTES_MAX, ViewCache, large_record_bytes};
+use crate::EngineError;
+use crate::ports::{BATCH_MAX, LoadRequest, StoreError};
+use crate::runtime::core::{DeferredWork, EngineCore};
+use crate::runtime::outbox;
+use crate::runtime::resolve::BatchEvaluator;
+
+/// Commands that one round takes: enough to fill a script call, few enough to answer soon.
+const ROUND_MAX: usize = 128;
+/// How often a batch may be refused by the store before its commands are answered with that:
+/// each time another process has made progress.
+const CONFLICTS_MAX: u32 = 64;
+/// The shortest wait of a contended task; doubled with each refusal.
+const CONTENTION_WAIT: Duration = Duration::from_millis(2);
+/// How often that wait is doubled at most.
+const CONTENTION_LEVEL_MAX: u32 = 5;
+/// Commits without a refusal after which the wait is halved.
+const CALM_COMMITS_MIN: u32 = 6;
+/// Loads that one batch may need: the longest chain of records that name each other.
+const LOADS_MAX: u32 = 2_000;
+/// How long a lane goes on trying when the store does not answer.
+const STORE_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// One command on its way.
+pub(crate) struct CommandRequest {
+    pub task: TaskId,
+    pub command: Command,
+    pub actor: Principal,
+    pub wanted_keys: Vec<Key>,
+    pub chained_claim: Option<ChainedClaim>,
+    pub reply: Option<oneshot::Sender<Result<ExecutionResult, EngineError>>>,
+}
+
+/// What a command came to.
+#[derive(Clone, Debug)]
+pub struct ExecutionResult {
+    /// The store's time.
+    pub now: Time,
+    /// True if this command changed something; false if it was so already.
+    pub changed: bool,
+    /// The records that were asked for, as they are now.
+    pub records: View,
+    /// The step that the worker stays with; its records are among them.
+    pub chained_step: Option<StepId>,
+}
+
+/// What a lane is told.
+pub(crate) enum LaneMessage {
+    /// A command has come.
+    Execute(Box<CommandRequest>),
+    /// A contended task has waited long enough.
+    Unpark(TaskId),
+}
+
+pub(crate) fn start(core: Arc<EngineCore>) -> mpsc::UnboundedSender<LaneMessage> {
+    let (sender, receiver) = mpsc::unbounded_channel();
+    tokio::spawn(run_with_restart(core, sender.downgrade(), receiver));
+    sender
+}
+
+/// A fault of ours in the commands of one task must not leave all others of its lane without one.
+async fn run_with_restart(
+    core: Arc<EngineCore>,
+    unpark: mpsc::WeakUnboundedSender<LaneMessage>,
+    mut receiver: mpsc::UnboundedReceiver<LaneMessage>,
+) {
+    loop {
+        let (core, unpark) = (core.clone(), unpark.clone());
+        let lane = Lane { core, views: ViewCache::default(), parked: HashMap::new(), unpark };
+        match AssertUnwindSafe(lane.run(&mut receiver)).catch_unwind().await {
+            Ok(()) => break,
+            Err(_) => tracing::error!("a lane broke off and begins anew; please report this"),
+        }
+    }
+}
+
+/// How contended a task is.
+#[derive(Clone, Copy, Debug, Default)]
+struct Contention {
+    level: u32,
+    clean_commits: u32,
+}
+
+impl Contention {
+    fn record_conflict(&mut self) {
+        *self = Self { level: (self.level + 1).min(CONTENTION_LEVEL_MAX), clean_commits: 0 };
+    }
+
+    fn record_commit(&mut self) {
+        self.clean_commits += 1;
+        if self.clean_commits >= CALM_COMMITS_MIN {
+            *self = Self { level: self.level.saturating_sub(1), clean_commits: 0 };
+        }
+    }
+}
+
+struct Lane {
+    core: Arc<EngineCore>,
+    views: ViewCache,
+    parked: HashMap<TaskId, TaskBatch>,
+    unpark: mpsc::WeakUnboundedSender<LaneMessage>,
+}
+
+/// The commands of one task in one round.
+struct TaskBatch {
+    task: TaskId,
+    /// In a box: a batch is moved often.
+    view: Box<View>,
+    /// Bytes of the large records that went into it.
+    large_bytes: usize,
+    requests: Vec<CommandRequest>,
+    /// What the last commit had no room for.
+    remaining: Vec<FollowUp>,
+    /// False while answers rest on records from before the commands came.
+    is_fresh: bool,
+    contention: Contention,
+    conflicts: u32,
+    loads: u32,
+    /// Records that its next commit may change.
+    changes_max: usize,
+}
+
+impl Lane {
+    async fn run(mut self, receiver: &mut mpsc::UnboundedReceiver<LaneMessage>) {
+        let mut waiting = Vec::new();
+        while receiver.recv_many(&mut waiting, ROUND_MAX).await > 0 {
+            self.process_round(std::mem::take(&mut waiting)).await;
+        }
+    }
+
+    async fn process_round(&mut self, inputs: Vec<LaneMessage>) {
+        let mut batches = self.group(inputs);
+        while !batches.is_empty() {
+            let ready = self.decide_all(batches).await;
+            batches = self.commit_all(ready).await;
+        }
+    }
+
+    fn group(&mut self, inputs: Vec<LaneMessage>) -> Vec<TaskBatch> {
+        let mut batches: Vec<TaskBatch> = Vec::with_capacity(inputs.len());
+        let mut places: HashMap<TaskId, usize> = HashMap::with_capacity(inputs.len());
+        for input in inputs {
+            let request = match input {
+                LaneMessage::Execute(request) => *request,
+                LaneMessage::Unpark(task) => {
+                    if let Some(mut batch) = self.parked.remove(&task) {
+                        batch.view.forget_mutable(); // others have changed it meanwhile
+                        batch.is_fresh = true;
+                        places.insert(task, batches.len());
+                        batches.push(batch);
+                    }
+                    continue;
+                }
+            };
+            if let Some(parked) = self.parked.get_mut(&request.task) {
+                parked.requests.push(request);
+                continue;
+            }
+            if let Some(place) = places.get(&request.task).copied() {
+                batches[place].requests.push(request);
+                continue;
+            }
+            let mut batch = self.batch(request.task.clone());
+            if batch.is_fresh && creates_new_task(&request.command) {
+                *batch.view = View::for_missing_task(request.task.clone());
+                batch.is_fresh = false;
+            }
+            batch.requests.push(request);
+            if batch.contention.level > 0 {
+                self.park(batch);
+                continue;
+            }
+            places.insert(batch.task.clone(), batches.len());
+            batches.push(batch);
+        }
+        batches
+    }
+
+    fn batch(&mut self, task: TaskId) -> TaskBatch {
+        let cached = self.views.take(&task);
+        let heat = cached.as_ref().map(|cached| cached.contention).unwrap_or_default();
+        let (fresh, bulk) =
+            (cached.is_none(), cached.as_ref().map_or(0, |cached| cached.large_bytes));
+        let view = cached.map_or_else(|| Box::new(View::new(task.clone())), |cached| cached.view);
+        let (requests, left) = (Vec::new(), Vec::new());
+        let (refusals, loads, room) = (0, 0, BATCH_CHANGES_MAX);
+        TaskBatch {
+            task,
+            view,
+            large_bytes: bulk,
+            requests,
+            remaining: left,
+            is_fresh: fresh,
+            contention: heat,
+            conflicts: refusals,
+            loads,
+            changes_max: room,
+        }
+    }
+
+    /// Lets the commands of a contended task gather for a while.
+    fn park(&mut self, batch: TaskBatch) {
+        let random = u32::from(self.core.random()[0]);
+        let wait = CONTENTION_WAIT * (1 << batch.contention.level) * (128 + random) / 256;
+        let (task, core, unpark) = (batch.task.clone(), self.core.clone(), self.unpark.clone());
+        self.parked.insert(task.clone(), batch);
+        tokio::spawn(async move {
+            core.clock().sleep(wait).await;
+            if let Some(lane) = unpark.upgrade() {
+                let _ = lane.send(LaneMessage::Unpark(task)); // the process is ending
+            }
+        });
+    }
+
+    /// Loads and decides until each batch has something to store or has been answered; gives
+    /// those to store.
+    async fn decide_all(&mut self, batches: Vec<TaskBatch>) -> Vec<(TaskBatch, Box<DecidedBatch>)> {
+        let mut ready = Vec::with_capacity(batches.len());
+        let mut open = batches;
+        let mut pending = PendingLeases::default();
+        while !open.is_empty() {
+            let mut missing = Vec::new();
+            for group in shared_leases::groups(open) {
+                let mut decided = Vec::with_capacity(group.len());
+                for mut batch in group {
+                    pending.apply_to(&mut batch.view);
+                    match self.decide_one(&mut batch) {
+                        Ok(one) => decided.push((batch, one)),
+                        Err(error) => missing.extend(reload_batch(batch, error)),
+                    }
+                }
+                for (mut batch, mut decided) in decided {
+                    let staged = decided.stage(&mut batch.view, self.core.commit_id());
+                    match staged.map(|()| decided.excess_reason(&mut batch.view, BATCH_MAX)) {
+                        Ok(Some(excess)) => missing.extend(shrink_batch(batch, excess)),
+                        Ok(None) if let Some(staged) = &decided.staged => {
+                            pending.record(&batch.view, staged.commit.id);
+                            ready.push((batch, decided));
+                        }
+                        Ok(None) => self.answer(&mut batch, decided),
+                        Err(error) => missing.extend(reload_batch(batch, error)),
+                    }
+                }
+            }
+            open = self.load(missing).await;
+        }
+        ready
+    }
+
+    fn decide_one(&self, batch: &mut TaskBatch) -> Result<Box<DecidedBatch>, DecideError> {
+        let Some(now) = self.core.now() else {
+            return Err(DecideError::MissingRecords(vec![Key::Header]));
+        };
+        let asked: Vec<BatchCommand<'_>> = batch
+            .requests
+            .iter()
+            .map(|request| BatchCommand {
+                command: &request.command,
+                actor: &request.actor,
+                wanted_keys: &request.wanted_keys,
+                chained_claim: request.chained_claim.as_ref(),
+            })
+            .collect();
+        let evaluator = &BatchEvaluator::default();
+        let notifies = self.core.notifies.load(Ordering::Relaxed);
+        let context = BatchContext { now, changes_max: batch.changes_max, evaluator, notifies };
+        let decided = decide_batch(&mut batch.view, &asked, &batch.remaining, &context)?;
+        let doubtful = decided.changed.iter().any(|acted| !acted);
+        if doubtful && !batch.is_fresh {
+            // A refusal, or finding that all is done already, counts only on fresh records.
+            batch.view.commit_refused();
+            batch.is_fresh = true;
+            return self.decide_one(batch);
+        }
+        Ok(decided)
+    }
+
+    /// Loads what batches lack; gives those for which that went well.
+    async fn load(&mut self, missing: Vec<(TaskBatch, Vec<Key>)>) -> Vec<TaskBatch> {
+        if missing.is_empty() {
+            return Vec::new();
+        }
+        let (mut batches, mut wanted) = (Vec::with_capacity(missing.len()), Vec::new());
+        for (batch, keys) in missing {
+            let (others, own): (Vec<Key>, Vec<Key>) =
+                keys.into_iter().partition(|key| key.other_task().is_some());
+            wanted.extend(others.into_iter().map(|key| (batches.len(), vec![key])));
+            for keys in own.chunks(BATCH_MAX - 1) {
+                // The header comes first in every load, to tell whether it has changed since.
+                let others = keys.iter().filter(|key| **key != Key::Header).cloned();
+                let keys: Vec<Key> = std::iter::once(Key::Header).chain(others).collect();
+                wanted.push((batches.len(), keys));
+            }
+            batches.push(batch);
+        }
+        if wanted.is_empty() {
+            return batches;
+        }
+        let loads: Vec<LoadRequest> = wanted
+            .iter()
+            .map(|(place, keys)| {
+                let other = keys.first().and_then(Key::other_task);
+                let scope = Scope::Task(other.unwrap_or(&batches[*place].task).clone());
+                LoadRequest { scope, fields: keys.iter().map(Key::field).collect() }
+            })
+            .collect();
+        let loaded = match self.core.load(&loads, STORE_RETRY_TIMEOUT).await {
+            Ok(loaded) => loaded,
+            Err(error) => {
+                batches.into_iter().for_each(|batch| fail(batch, &error.clone().into()));
+                return Vec::new();
+            }
+        };
+        let mut broken: Vec<(usize, EngineError)> = Vec::new();
+        for ((place, keys), records) in wanted.into_iter().zip(loaded) {
+            let batch = &mut batches[place];
+            let known = batch.view.knows(&Key::Header);
+            let known_header = batch.view.version(&Key::Header);
+            for (key, stored) in keys.into_iter().zip(records) {
+                let version = stored.as_ref().map(|record| record.version);
+                batch.large_bytes +=
+                    stored.as_ref().map_or(0, |record| large_record_bytes(record.bytes.len()));
+                if key == Key::Header && known && version != known_header {
+                    batch.view.forget_mutable(); // a view is of one header version
+                }
+                match stored.map(|record| Record::decode(&key, &record.bytes)).transpose() {
+                    Ok(record) => batch.view.load(key, record, version),
+                    Err(error) => {
+                        broken.push((place, StoreError::Corrupt(error.to_string()).into()));
+                    }
+                }
+            }
+            batch.loads += 1;
+            if batch.loads > LOADS_MAX {
+                let error = StoreError::Corrupt("its records do not end".to_owned());
+                broken.push((place, error.into()));
+            }
+        }
+        broken.sort_by_key(|(place, _)| std::cmp::Reverse(*place));
+        broken.dedup_by_key(|(place, _)| *place);
+        for (place, error) in broken {
+            fail(batches.remove(place), &error);
+        }
+        batches
+    }
+
+    /// Stores what was decided; gives the batches that have more to do at once.
+    async fn commit_all(&mut self, ready: Vec<(TaskBatch, Box<DecidedBatch>)>) -> Vec<TaskBatch> {
+        let mut more = Vec::new();
+        let mut rest = ready.into_iter().peekable();
+        while rest.peek().is_some() {
+            let mut part = Vec::with_capacity(rest.len());
+            let mut weight = 0;
+            while let Some((_, decided)) = rest.peek() {
+                let next =
+                    decided.staged.as_ref().map_or(0, |staged| outbox::weight(&staged.commit));
+                if !part.is_empty() && weight + next > BATCH_MAX {
+                    break;
+                }
+                weight += next;
+                part.extend(rest.next());
+            }
+            more.extend(self.commit_part(part).await);
+        }
+        more
+    }
+
+    async fn commit_part(
+        &mut self,
+        mut part: Vec<(TaskBatch, Box<DecidedBatch>)>,
+    ) -> Vec<TaskBatch> {
+        part.iter().for_each(|(batch, _)| crash_points(batch, CommitStage::Before));
+        let commits: Vec<_> = part
+            .iter_mut()
+            .filter_map(|(batch, decided)| {
+                let commit = decided.staged.as_mut().map(StagedCommit::take_commit)?;
+                let sizes = commit.writes.iter().flat_map(|(_, bytes)| bytes).map(Vec::len);
+                batch.large_bytes += sizes.map(large_record_bytes).sum::<usize>();
+                Some(commit)
+            })
+            .collect();
+        let (now, answers) = match self.core.commit(&commits, STORE_RETRY_TIMEOUT).await {
+            Ok(answer) => answer,
+            Err(error) => {
+                part.into_iter().for_each(|(batch, _)| fail(batch, &error.clone().into()));
+                return Vec::new();
+            }
+        };
+        let (mut more, mut wakes) = (Vec::new(), Vec::new());
+        let mut stored = Vec::with_capacity(part.len());
+        for ((mut batch, mut decided), answer) in part.into_iter().zip(answers) {
+            let staged = decided.staged.take();
+            if !answer.applied {
+                more.extend(self.handle_conflict(batch));
+                continue;
+            }
+            crash_points(&batch, CommitStage::Stored);
+            if let Some(staged) = staged {
+                shared_leases::wake_overflow(&self.core, &batch.view);
+                batch.view.commit_applied(staged.commit.id);
+                load_returned_records(
+                    &mut batch,
+                    std::mem::take(&mut decided.returned_keys),
+                    answer.records,
+                );
+                for (id, _) in &staged.outgoing {
+                    batch.view.forget(&Key::Outgoing(id.clone())); // it is cleared without us
+                }
+                self.core.queue_outgoing(&batch.task, staged.commit.id, staged.outgoing);
+                self.core.send_cancel_notices(&staged.cancel_notices);
+                wakes.extend(staged.wakes);
+            }
+            stored.push((batch, decided));
+        }
+        self.core.wake(wakes);
+        for (mut batch, mut decided) in stored {
+            crash_points(&batch, CommitStage::Woken);
+            batch.contention.record_commit();
+            batch.loads = 0;
+            self.core.notify_committed(&batch.view);
+            follow_ups::defer(&self.core, &batch.view, &decided.events);
+            self.core.statistics.count(&batch.view, &decided.events, now);
+            if decided.hold_released {
+                self.core.defer(DeferredWork::WakeReadySteps(batch.task.clone()));
+            }
+            decided.now = now;
+            batch.remaining = std::mem::take(&mut decided.remaining);
+            // that is what was just settled
+            batch.remaining.retain(|todo| *todo != FollowUp::AdvanceEnding);
+            if batch.remaining.is_empty() && batch.requests.len() == decided.results.len() {
+                self.answer(&mut batch, decided);
+            } else {
+                reply(&mut batch, decided);
+                more.extend(self.yield_if_large(batch));
+            }
+        }
+        more
+    }
+
+    /// Returns a batch that has more to do, unless it has moved much data. Then it frees that data
+    /// and waits, so that other tasks and its own heartbeats get a turn.
+    fn yield_if_large(&mut self, mut batch: TaskBatch) -> Option<TaskBatch> {
+        if batch.large_bytes <= LARGE_BYTES_MAX {
+            return Some(batch);
+        }
+        *batch.view = View::new(batch.task.clone());
+        (batch.large_bytes, batch.loads) = (0, 0);
+        self.park(batch);
+        None
+    }
+
+    /// Decides what a refused batch does. One that rested on records from an earlier round is
+    /// tried again at once on fresh ones; one that did not is contended and waits.
+    fn handle_conflict(&mut self, mut batch: TaskBatch) -> Option<TaskBatch> {
+        self.core.count_refused();
+        batch.view.commit_refused();
+        batch.conflicts += 1;
+        if !batch.is_fresh {
+            batch.is_fresh = true;
+            return Some(batch);
+        }
+        batch.contention.record_conflict();
+        if batch.conflicts > CONFLICTS_MAX {
+            let error = "the task changes faster than this process can follow".to_owned();
+            fail(batch, &StoreError::Unavailable(error).into());
+        } else {
+            self.park(batch);
+        }
+        None
+    }
+
+    /// Answers all commands of a batch and keeps its view.
+    fn answer(&mut self, batch: &mut TaskBatch, decided: Box<DecidedBatch>) {
+        reply(batch, decided);
+        let ended = batch.view.header().is_ok_and(|header| header.state.is_final());
+        if !ended {
+            shared_leases::forget(&mut batch.view);
+            let none = Box::new(View::new(batch.task.clone()));
+            let view = std::mem::replace(&mut batch.view, none);
+            self.views.insert(view, batch.contention, batch.large_bytes);
+        }
+    }
+}
+
+/// Returns true for a submission that is decided without loading its task, which rarely exists. If
+/// it does, the guard on the header rejects the commit, and the submission is decided again.
+fn creates_new_task(command: &Command) -> bool {
+    matches!(command, Command::Submit(submission) if !submission.prewritten)
+}
+
+/// Takes in the records that a commit has given back. One that cannot be read is left to the load
+/// of whoever needs it, which says so.
+fn load_returned_records(
+    batch: &mut TaskBatch,
+    keys: Vec<Key>,
+    records: Vec<Option<StoredRecord>>,
+) {
+    for (key, stored) in keys.into_iter().zip(records) {
+        let version = stored.as_ref().map(|record| record.version);
+        batch.large_bytes +=
+            stored.as_ref().map_or(0, |record| large_record_bytes(record.bytes.len()));
+        let record = stored.map(|record| Record::decode(&key, &record.bytes)).transpose();
+        if let Ok(record) = record {
+            batch.view.load(key, record, version);
+        }
+    }
+}

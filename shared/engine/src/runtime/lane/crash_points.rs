@@ -1,0 +1,39 @@
+//! The places in a commit at which tests kill the process.
+
+use standfast_domain::rules::Command;
+
+use super::TaskBatch;
+use crate::runtime::crash;
+
+/// When a batch passes crash points.
+#[derive(Clone, Copy)]
+pub(super) enum CommitStage {
+    Before,
+    Stored,
+    Woken,
+}
+
+/// Passes the crash points of the commands that a batch carries.
+pub(super) fn crash_points(batch: &TaskBatch, moment: CommitStage) {
+    if !crash::COMPILED {
+        return;
+    }
+    for request in &batch.requests {
+        let [before, stored, woken] = match &request.command {
+            Command::Submit(_) => ["submit.before", "submit.stored", "submit.woken"].map(Some),
+            Command::ClaimStep { .. } => [Some("claim.before"), Some("claim.stored"), None],
+            Command::RecordIntent { .. } => [Some("intent.before"), Some("intent.stored"), None],
+            Command::ConfirmEffect { .. } => [Some("receipt.before"), Some("receipt.stored"), None],
+            Command::CompleteAttempt { .. } => {
+                [Some("complete.before"), Some("complete.stored"), None]
+            }
+            _ => continue,
+        };
+        let name = match moment {
+            CommitStage::Before => before,
+            CommitStage::Stored => stored,
+            CommitStage::Woken => woken,
+        };
+        name.into_iter().for_each(crash::point);
+    }
+}

@@ -1,0 +1,57 @@
+//! Defers the work that follows a commit and needs indexes or the lanes of other tasks.
+
+use standfast_domain::ids::StepId;
+use standfast_domain::rules::TreeCommand;
+use standfast_domain::state::event::{Change, Event, TreeChange};
+use standfast_domain::state::record::Phase;
+use standfast_domain::state::view::View;
+
+use crate::runtime::core::{DeferredWork, EngineCore};
+
+pub(super) fn defer(core: &EngineCore, view: &View, events: &[Event]) {
+    let Ok(header) = view.header() else { return };
+    let task = || view.task().clone();
+    let mut continues = match header.phase {
+        Phase::Closing { .. } => true,
+        Phase::Undoing { .. } => header.undo_open == 0,
+        Phase::Ended { .. } => header.has_stale_entries,
+        Phase::Main | Phase::Finally { .. } => false,
+    };
+    for event in events {
+        match &event.change {
+            Change::ChildrenPlanned { step, .. }
+            | Change::ChildrenRestarted { step, .. }
+            | Change::ChildrenLeft { step, .. }
+            | Change::ChildrenEnded { step, reached: true, .. } => {
+                core.defer(DeferredWork::MoveChildren(task(), step.clone()));
+            }
+            Change::StopStrengthened { .. } => core.defer(DeferredWork::MoveAllChildren(task())),
+            Change::TreeChanged(TreeChange::CascadeRequested(_)) => continues = true,
+            Change::StepSucceeded { step, .. } => withdraw_shortfalls(core, view, step),
+            Change::TaskEnded { .. } => notify_parent(core, view),
+            _ => {}
+        }
+    }
+    if continues {
+        core.defer(DeferredWork::Continue(task()));
+    }
+}
+
+fn notify_parent(core: &EngineCore, view: &View) {
+    let Some(link) = view.meta().ok().and_then(|meta| meta.parent.as_ref()) else { return };
+    core.defer(match view.gate().is_ok_and(|gate| gate.reopened_for_undo) {
+        true => DeferredWork::Continue(link.parent().clone()),
+        false => DeferredWork::TakeNotices(link.parent().clone()),
+    });
+}
+
+/// If a crash loses this, the ancestor's question stays open until an operator answers it.
+fn withdraw_shortfalls(core: &EngineCore, view: &View, step: &StepId) {
+    for (ancestor, gate) in view.leased_ancestors().unwrap_or_default() {
+        let mut limits = gate.holds.iter().filter_map(|hold| hold.limit.as_ref());
+        if limits.any(|limit| limit.asked_in.as_ref() == Some(view.task())) {
+            let command = TreeCommand::WithdrawShortfall(view.task().clone(), step.clone());
+            core.defer(DeferredWork::Tell(ancestor.clone(), command));
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! What becomes of a batch's commands: those that were decided are answered, those whose commit
+//! came out too large get another round, and a fault is told to all.
+
+use standfast_domain::commit::batch::{BATCH_CHANGES_MAX, DecidedBatch, claim_keys, input_keys};
+use standfast_domain::error::DecideError;
+use standfast_domain::ids::StepId;
+use standfast_domain::rules::Command;
+use standfast_domain::state::record::Key;
+
+use super::{CommandRequest, ExecutionResult, TaskBatch};
+use crate::EngineError;
+use crate::ports::StoreError;
+
+/// Answers the commands of a batch that were decided; those that had no room stay.
+pub(super) fn reply(batch: &mut TaskBatch, decided: Box<DecidedBatch>) {
+    let now = decided.now;
+    let count = decided.results.len();
+    let results = decided.results.into_iter().zip(decided.changed).enumerate();
+    for (request, (place, (result, acted))) in batch.requests.drain(..count).zip(results) {
+        let CommandRequest { command, wanted_keys: wants, reply: Some(reply), .. } = request else {
+            continue;
+        };
+        let claim = decided.chained_claims.get(&place);
+        let view = &batch.view;
+        let answer = match result {
+            Ok(()) => {
+                let stayed = claim.and_then(claimed_step);
+                let own = wants.into_iter().chain(input_keys(view, &command));
+                let records = match (claim, &stayed) {
+                    (Some(claim), Some(step)) => {
+                        let next = claim_keys(step).into_iter();
+                        view.subset(own.chain(next).chain(input_keys(view, claim)))
+                    }
+                    _ => view.subset(own),
+                };
+                Ok(ExecutionResult { now, changed: acted, records, chained_step: stayed })
+            }
+            Err(refusal) => Err(EngineError::Refused(refusal)),
+        };
+        let _ = reply.send(answer); // whoever asked may have gone
+    }
+}
+
+fn claimed_step(command: &Command) -> Option<StepId> {
+    match command {
+        Command::ClaimStep { step, .. } => Some(step.clone()),
+        _ => None,
+    }
+}
+
+/// Gives a batch that was not decided for another round, with the records to load. What follows
+/// from accepted commands is refused only on a view that broke: on fresh records, that is final.
+pub(super) fn reload_batch(
+    mut batch: TaskBatch,
+    error: DecideError,
+) -> Option<(TaskBatch, Vec<Key>)> {
+    match error {
+        DecideError::MissingRecords(keys) => Some((batch, keys)),
+        DecideError::Rejected(_) if !batch.is_fresh => {
+            batch.view.commit_refused();
+            batch.is_fresh = true;
+            Some((batch, vec![Key::Header]))
+        }
+        DecideError::Rejected(refusal) => {
+            fail(batch, &refusal.into());
+            None
+        }
+    }
+}
+
+/// Gives a batch whose commit came out too large for another round with less room. What does not
+/// fit by itself is answered with that; what follows from earlier commits is left to the sweep.
+pub(super) fn shrink_batch(mut batch: TaskBatch, excess: String) -> Option<(TaskBatch, Vec<Key>)> {
+    if batch.changes_max > 1 {
+        batch.changes_max /= 2;
+        return Some((batch, Vec::new()));
+    }
+    tracing::error!(task = %batch.task, excess, "a command does not fit into a commit");
+    if batch.requests.is_empty() {
+        return None;
+    }
+    let first = batch.requests.remove(0);
+    if let Some(reply) = first.reply {
+        let _ = reply.send(Err(StoreError::Corrupt(excess).into())); // whoever asked may have gone
+    }
+    batch.changes_max = BATCH_CHANGES_MAX;
+    (!batch.requests.is_empty()).then_some((batch, Vec::new()))
+}
+
+pub(super) fn fail(batch: TaskBatch, error: &EngineError) {
+    for request in batch.requests {
+        if let Some(reply) = request.reply {
+            let _ = reply.send(Err(error.clone())); // whoever asked may have gone
+        }
+    }
+}

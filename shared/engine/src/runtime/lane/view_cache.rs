@@ -1,0 +1,131 @@
+//! The views that a lane keeps between commands, so that the next one finds what it needs. They are
+//! bounded by their number, by their records, and by the bytes of large records; those that were
+//! not asked for the longest go first.
+
+use std::collections::HashMap;
+
+use standfast_domain::ids::TaskId;
+use standfast_domain::state::view::View;
+
+use super::Contention;
+
+/// Views kept per lane.
+const VIEWS_MAX: usize = 4_096;
+/// Records of all of them: room for those of one task as large as tasks may be. A larger view is
+/// loaded anew, piece by piece.
+const RECORDS_MAX: usize = 65_536;
+/// Bytes of large records in all of them, as stored; in memory they are some times that.
+pub(super) const LARGE_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Bytes from which a record counts as large: plans' inputs and outputs, not what each step has.
+const LARGE_RECORD_BYTES_MIN: usize = 1024;
+
+/// Gives what a stored record adds to the bulk of its view.
+pub(super) fn large_record_bytes(bytes: usize) -> usize {
+    if bytes >= LARGE_RECORD_BYTES_MIN { bytes } else { 0 }
+}
+
+/// One view that is kept.
+pub(super) struct CachedView {
+    pub view: Box<View>,
+    pub contention: Contention,
+    /// Bytes of the large records that went into it.
+    pub large_bytes: usize,
+    age: u64,
+}
+
+/// All views that are kept.
+#[derive(Default)]
+pub(super) struct ViewCache {
+    views: HashMap<TaskId, CachedView>,
+    records: usize,
+    large_bytes: usize,
+    age: u64,
+}
+
+impl ViewCache {
+    /// Takes a task's view out.
+    pub fn take(&mut self, task: &TaskId) -> Option<CachedView> {
+        let cached = self.views.remove(task)?;
+        self.records -= cached.view.len();
+        self.large_bytes -= cached.large_bytes;
+        Some(cached)
+    }
+
+    /// Keeps a view, unless it is too large by itself.
+    pub fn insert(&mut self, view: Box<View>, heat: Contention, bulk: usize) {
+        let len = view.len();
+        if len > RECORDS_MAX || bulk > LARGE_BYTES_MAX {
+            return;
+        }
+        while self.views.len() >= VIEWS_MAX
+            || self.records + len > RECORDS_MAX
+            || self.large_bytes + bulk > LARGE_BYTES_MAX
+        {
+            self.evict_older_half();
+        }
+        self.age += 1;
+        self.records += len;
+        self.large_bytes += bulk;
+        self.views.insert(
+            view.task().clone(),
+            CachedView { view, contention: heat, large_bytes: bulk, age: self.age },
+        );
+    }
+
+    /// Forgets those views, about half of all, that were not asked for the longest.
+    fn evict_older_half(&mut self) {
+        let mut ages: Vec<u64> = self.views.values().map(|cached| cached.age).collect();
+        let middle = ages.len() / 2;
+        let newest = *ages.select_nth_unstable(middle).1;
+        self.views.retain(|_, cached| cached.age > newest);
+        self.records = self.views.values().map(|cached| cached.view.len()).sum();
+        self.large_bytes = self.views.values().map(|cached| cached.large_bytes).sum();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn task(number: u8) -> TaskId {
+        TaskId::random([number; 16])
+    }
+
+    fn keep(views: &mut ViewCache, number: u8, bulk: usize) {
+        views.insert(Box::new(View::for_missing_task(task(number))), Contention::default(), bulk);
+    }
+
+    #[test]
+    fn large_records_push_out_the_views_that_were_not_asked_for_the_longest() {
+        let mut views = ViewCache::default();
+        for number in 0..8 {
+            keep(&mut views, number, LARGE_BYTES_MAX / 8);
+        }
+        let first = views.take(&task(0)).expect("there is room for all eight");
+        views.insert(first.view, first.contention, first.large_bytes);
+        keep(&mut views, 8, 1);
+        let left: Vec<u8> = (0..9).filter(|number| views.take(&task(*number)).is_some()).collect();
+        assert_eq!(left, [0, 6, 7, 8]);
+        assert_eq!((views.records, views.large_bytes), (0, 0));
+    }
+
+    #[test]
+    fn a_view_that_is_too_large_by_itself_is_not_kept_and_pushes_out_none() {
+        let mut views = ViewCache::default();
+        keep(&mut views, 1, 7);
+        keep(&mut views, 2, LARGE_BYTES_MAX + 1);
+        assert!(views.take(&task(2)).is_none());
+        assert!(views.take(&task(1)).is_some());
+    }
+
+    #[test]
+    fn what_each_step_has_does_not_count_as_large() {
+        assert_eq!(
+            (
+                large_record_bytes(LARGE_RECORD_BYTES_MIN - 1),
+                large_record_bytes(LARGE_RECORD_BYTES_MIN)
+            ),
+            (0, LARGE_RECORD_BYTES_MIN)
+        );
+    }
+}

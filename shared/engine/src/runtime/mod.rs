@@ -1,0 +1,19 @@
+//! Executes commands: lanes, commits, the outbox and notifications between processes.
+
+pub(crate) mod broadcasts;
+pub mod cancel_notices;
+pub(crate) mod conflict;
+pub(crate) mod core;
+pub mod crash;
+pub(crate) mod creation;
+pub mod disk;
+pub(crate) mod engine;
+pub mod labeled_counter;
+pub(crate) mod lane;
+pub(crate) mod notifications;
+pub mod outbox;
+pub mod resolve;
+pub mod result_notices;
+pub mod statistics;
+pub(crate) mod store_monitor;
+pub mod time;

@@ -1,0 +1,51 @@
+//! Notifications as other programs receive them: CloudEvents 1.0 in their JSON form.
+
+use serde_json::{Map, Value, json};
+use standfast_domain::ids::TaskId;
+use standfast_domain::state::notification::Notification;
+use standfast_domain::time::Time;
+
+/// What the type of each begins with.
+const TYPE_PREFIX: &str = "dev.standfast";
+
+/// Gives the id of a notification: the same however often it is sent.
+pub(crate) fn id(task: &TaskId, notification: &Notification) -> String {
+    format!("{task}/{}", notification.sequence)
+}
+
+/// Gives the routing key: what has happened, then the kind of the task.
+pub(crate) fn routing_key(notification: &Notification) -> String {
+    format!("{}.{}", notification.occurrence.as_str(), notification.kind)
+}
+
+/// Writes the event.
+pub(crate) fn cloud_event(task: &TaskId, notification: &Notification) -> Value {
+    let mut data = Map::from_iter([
+        ("task".to_owned(), json!(task)),
+        ("kind".to_owned(), json!(notification.kind)),
+        ("goal".to_owned(), json!(notification.goal)),
+    ]);
+    if let Some(failure) = &notification.failure {
+        data.insert("failure".to_owned(), json!(failure));
+    }
+    if let Some(hold) = &notification.hold {
+        if let Some(step) = &hold.step {
+            data.insert("step".to_owned(), json!(step));
+        }
+        data.insert("reason".to_owned(), json!(hold.reason));
+        data.insert("message".to_owned(), json!(hold.message));
+        data.insert("asked".to_owned(), json!(hold.asked));
+        if let Some(at) = hold.expires_at {
+            data.insert("expires_at".to_owned(), json!(at.rfc3339()));
+        }
+    }
+    json!({
+        "specversion": "1.0",
+        "id": id(task, notification),
+        "source": format!("/v1/tasks/{task}"),
+        "type": format!("{TYPE_PREFIX}.{}", notification.occurrence.as_str()),
+        "time": Time::rfc3339(notification.at),
+        "datacontenttype": "application/json",
+        "data": data,
+    })
+}

@@ -1,0 +1,221 @@
+//! The outbox: what a commit promises to send, stored with it.
+//!
+//! ```text
+//! decide ─▶ commit: outgoing/ID, outbox entry ─▶ sent at once ─▶ confirmed ─▶ cleared with the
+//!                        │                                                  process's next write
+//!                        └── older than 10 s: the sweep of a scheduler sends it again
+//! ```
+//!
+//! Nothing is sent that was not committed, and nothing committed stays unsent: a process that
+//! dies anywhere on the way leaves the entry. So a message arrives at least once, always under
+//! the same `message_id`. Clearing an entry guards the entry alone, never the header: it meets
+//! no other commit of the task, and costs no round trip where the process writes anyway.
+
+use std::sync::{Mutex, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+use standfast_domain::commit::{Commit, CommitId};
+use standfast_domain::ids::TaskId;
+use standfast_domain::state::notification::Notification;
+use standfast_domain::state::record::{Outgoing, ResultDelivery};
+use standfast_domain::time::Span;
+use tokio::sync::{mpsc, watch};
+
+use crate::ports::{BATCH_MAX, BrokerMessage, MessageDestination, StoreError};
+use crate::runtime::notifications;
+use crate::{Engine, EngineError};
+
+/// Messages that may wait in the outbox of an installation. Each is about a kilobyte, so this is
+/// some ten megabytes of the store; the sweeps send as many within two minutes.
+pub const OUTBOX_MAX: u64 = 10_000;
+/// How old an entry must be before the sweep sends it again: whoever committed has given up by
+/// then.
+pub const RESEND_AFTER: Span = Span::from_secs(10);
+/// Hex digits of a message's id within its task: 128 bits.
+const ID_CHARS: usize = 32;
+
+/// A message that is to arrive, in the form that is stored.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OutgoingMessage {
+    /// Where it goes.
+    pub to: Recipient,
+    /// The same on every repeat, so that a receiver may tell.
+    pub message_id: String,
+    /// Copied from the request that this answers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub correlation_id: Option<String>,
+    /// The body.
+    pub body: Value,
+}
+
+/// What an entry of the outbox holds.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(untagged)]
+pub(crate) enum StoredPromise {
+    /// What has happened to the task, for whoever wants to be told.
+    Notification { notification: Box<Notification> },
+    /// A message to one recipient.
+    Message(OutgoingMessage),
+    /// The task's result.
+    Result(ResultDelivery),
+}
+
+impl StoredPromise {
+    /// Gives the notification, if it is one.
+    pub fn notification(&self) -> Option<&Notification> {
+        match self {
+            Self::Notification { notification } => Some(notification),
+            Self::Message(_) | Self::Result(_) => None,
+        }
+    }
+
+    /// Returns the message for the broker, or `None` if the entry is done without one.
+    pub async fn message(
+        &self,
+        task: &TaskId,
+        outbox: &Outbox,
+    ) -> Result<Option<BrokerMessage>, EngineError> {
+        let notification = match self {
+            Self::Message(message) => return Ok(Some(message.clone().message())),
+            Self::Result(ResultDelivery { result_to }) => {
+                let message = Box::pin(outbox.engine()?.deliver_result(task, result_to)).await?;
+                return Ok(message.map(OutgoingMessage::message));
+            }
+            Self::Notification { notification } => notification,
+        };
+        Ok(Some(BrokerMessage {
+            destination: MessageDestination::Events(notifications::routing_key(notification)),
+            message_id: notifications::id(task, notification),
+            correlation_id: None,
+            headers: Vec::new(),
+            body: Bytes::from(notifications::cloud_event(task, notification).to_string()),
+        }))
+    }
+}
+
+/// Where an outgoing message goes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Recipient {
+    /// The reply queue that a publisher named.
+    Reply(String),
+}
+
+impl OutgoingMessage {
+    /// Gives its id within a task: a digest, since a message id may hold anything.
+    pub fn id(&self) -> String {
+        let mut id = hex::encode(Sha256::digest(self.message_id.as_bytes()));
+        id.truncate(ID_CHARS);
+        id
+    }
+
+    /// Gives what a submission carries for it.
+    pub fn entry(&self) -> (String, Value) {
+        (self.id(), serde_json::to_value(self).expect("plain data"))
+    }
+
+    /// Gives the message for the broker.
+    pub fn message(self) -> BrokerMessage {
+        let Recipient::Reply(queue) = self.to;
+        BrokerMessage {
+            destination: MessageDestination::Reply(queue),
+            message_id: self.message_id,
+            correlation_id: self.correlation_id,
+            headers: Vec::new(),
+            body: Bytes::from(self.body.to_string()),
+        }
+    }
+}
+
+/// One entry of the outbox as it was read or committed.
+#[derive(Clone, Debug)]
+pub(crate) struct OutboxEntry {
+    pub task: TaskId,
+    pub id: String,
+    /// The commit that wrote it; what clears it demands that it is still the same.
+    pub version: CommitId,
+    pub outgoing: Outgoing,
+}
+
+/// What became of entries that were sent.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct OutboxSummary {
+    /// The broker has them.
+    pub confirmed: usize,
+    /// Nobody receives there any more; they are given up.
+    pub dropped: usize,
+    /// It is not known that they arrived; the sweep sends them again.
+    pub unconfirmed: usize,
+}
+
+/// The outbox of one process.
+pub(crate) struct Outbox {
+    pub sending: mpsc::UnboundedSender<OutboxEntry>,
+    /// What clears entries that were sent, until a call of the store takes it along.
+    pub pending_clears: Mutex<Vec<Commit>>,
+    /// Messages that are being sent.
+    pub in_flight: watch::Sender<usize>,
+    /// How many entries all outboxes have, and when that was counted.
+    pub count_cache: Mutex<Option<(Duration, u64)>>,
+    /// Returns the engine that reads results, without keeping it alive.
+    engine: OnceLock<Box<dyn Fn() -> Option<Engine> + Send + Sync>>,
+}
+
+impl Outbox {
+    pub fn new() -> (Self, mpsc::UnboundedReceiver<OutboxEntry>) {
+        let (sending, receiver) = mpsc::unbounded_channel();
+        let (clearing, counted) = (Mutex::default(), Mutex::default());
+        (
+            Self {
+                sending,
+                pending_clears: clearing,
+                in_flight: watch::Sender::new(0),
+                count_cache: counted,
+                engine: OnceLock::new(),
+            },
+            receiver,
+        )
+    }
+
+    /// Connects the outbox to its engine, which is created after it.
+    pub fn attach(&self, engine: impl Fn() -> Option<Engine> + Send + Sync + 'static) {
+        self.engine.get_or_init(|| Box::new(engine));
+    }
+
+    fn engine(&self) -> Result<Engine, StoreError> {
+        let engine = self.engine.get().and_then(|upgrade| upgrade());
+        engine.ok_or_else(|| StoreError::Unavailable("the engine is shutting down".to_owned()))
+    }
+
+    /// Takes what may ride on a call of the store that carries `commits`.
+    pub fn take_clears(&self, commits: &[Commit]) -> Vec<Commit> {
+        let mut waiting = self.pending_clears.lock().expect("no panic while held");
+        if waiting.is_empty() {
+            return Vec::new();
+        }
+        let mut room = BATCH_MAX.saturating_sub(commits.iter().map(weight).sum());
+        let fits = |commit: &&Commit| match room.checked_sub(weight(commit)) {
+            Some(left) => {
+                room = left;
+                true
+            }
+            None => false,
+        };
+        let count = waiting.iter().take_while(fits).count();
+        waiting.drain(..count).collect()
+    }
+
+    /// Takes riders back whose call found no answer.
+    pub fn restore_clears(&self, riders: Vec<Commit>) {
+        self.pending_clears.lock().expect("no panic while held").extend(riders);
+    }
+}
+
+/// Counts what a commit asks of the store: records, events and index entries.
+pub(crate) fn weight(commit: &Commit) -> usize {
+    commit.writes.len() + commit.events.len() + commit.indexes.len()
+}

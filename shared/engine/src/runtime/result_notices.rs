@@ -1,0 +1,147 @@
+//! Notifies waiters, in this process and in others, that a task may have a result.
+//!
+//! A notice is a hint: the waiter reads the store. Notices are lost when the broker is unavailable
+//! or a process dies right after its commit, so waiters also check now and then.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use standfast_domain::ids::TaskId;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::ports::{Broker, RandomSource, Topic};
+use crate::runtime::broadcasts;
+
+/// The minimum time between two broadcasts of a process. The first one is sent immediately.
+const BROADCAST_INTERVAL: Duration = Duration::from_millis(10);
+/// Task IDs in one broadcast, about 100 kB.
+const BROADCAST_TASKS_MAX: usize = 4_096;
+/// How often a waiter checks for results whose notice was lost.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The watches of each task, by watch number.
+#[derive(Default)]
+struct Watchers(Mutex<WatchTable>);
+
+type WatchTable = BTreeMap<(TaskId, u64), mpsc::UnboundedSender<TaskId>>;
+
+impl Watchers {
+    fn lock(&self) -> MutexGuard<'_, WatchTable> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn notify(&self, task: &TaskId) {
+        for (_, watch) in self.lock().range((task.clone(), 0)..=(task.clone(), u64::MAX)) {
+            let _ = watch.send(task.clone()); // the watch may be closing
+        }
+    }
+
+    fn receive(&self, body: &[u8]) {
+        if body.is_empty() {
+            for ((task, _), watch) in self.lock().iter() {
+                let _ = watch.send(task.clone()); // the watch may be closing
+            }
+        }
+        let tasks: Vec<TaskId> = serde_json::from_slice(body).unwrap_or_default();
+        tasks.iter().for_each(|task| self.notify(task));
+    }
+}
+
+/// Sends and receives the result notices of one process.
+pub(crate) struct ResultNotices {
+    broker: Arc<dyn Broker>,
+    random: Arc<dyn RandomSource>,
+    watchers: Arc<Watchers>,
+    watches: AtomicU64,
+    outgoing: mpsc::UnboundedSender<TaskId>,
+    listener: OnceLock<AbortOnDropHandle<()>>,
+}
+
+impl ResultNotices {
+    pub fn start(broker: Arc<dyn Broker>, random: Arc<dyn RandomSource>) -> Self {
+        let (outgoing, receiver) = mpsc::unbounded_channel();
+        tokio::spawn(broadcast(broker.clone(), receiver));
+        let (watchers, watches, listener) = Default::default();
+        Self { broker, random, watchers, watches, outgoing, listener }
+    }
+
+    /// Notifies the waiters of a task in every process.
+    pub fn notify(&self, task: &TaskId) {
+        self.watchers.notify(task);
+        let _ = self.outgoing.send(task.clone()); // the runtime may be shutting down
+    }
+
+    pub fn watch(&self, tasks: BTreeSet<TaskId>) -> ResultWatch {
+        self.listener.get_or_init(|| {
+            let (name, watchers) = (hex::encode(self.random.random()), self.watchers.clone());
+            let receive = move |body: &[u8]| watchers.receive(body);
+            broadcasts::listen(&self.broker, Topic::Results, &name, receive)
+        });
+        let number = self.watches.fetch_add(1, Ordering::Relaxed);
+        let (sender, notices) = mpsc::unbounded_channel();
+        let entries = tasks.iter().map(|task| ((task.clone(), number), sender.clone()));
+        self.watchers.lock().extend(entries);
+        let recheck_at = Instant::now() + RECHECK_INTERVAL;
+        ResultWatch { watchers: self.watchers.clone(), number, tasks, notices, recheck_at }
+    }
+}
+
+async fn broadcast(broker: Arc<dyn Broker>, mut outgoing: mpsc::UnboundedReceiver<TaskId>) {
+    let mut tasks = Vec::new();
+    while outgoing.recv_many(&mut tasks, BROADCAST_TASKS_MAX).await > 0 {
+        let body = serde_json::to_vec(&tasks).expect("IDs are JSON");
+        broker.notify_listeners(Topic::Results, body.into());
+        tasks.clear();
+        tokio::time::sleep(BROADCAST_INTERVAL).await;
+    }
+}
+
+/// Watches tasks for results. Create it before the first read, so that no notice is missed.
+pub struct ResultWatch {
+    watchers: Arc<Watchers>,
+    number: u64,
+    tasks: BTreeSet<TaskId>,
+    notices: mpsc::UnboundedReceiver<TaskId>,
+    recheck_at: Instant,
+}
+
+impl ResultWatch {
+    /// Returns the tasks that are still watched.
+    pub fn tasks(&self) -> &BTreeSet<TaskId> {
+        &self.tasks
+    }
+
+    /// Stops watching a task.
+    pub fn remove(&mut self, task: &TaskId) {
+        self.tasks.remove(task);
+        self.watchers.lock().remove(&(task.clone(), self.number));
+    }
+
+    /// Waits until watched tasks are worth reading again, and returns them. Cancel safe.
+    pub async fn changed(&mut self) -> BTreeSet<TaskId> {
+        let mut notified = Vec::new();
+        tokio::select! {
+            biased;
+            () = tokio::time::sleep_until(self.recheck_at) => {
+                self.recheck_at = Instant::now() + RECHECK_INTERVAL;
+                self.tasks.clone()
+            }
+            1.. = self.notices.recv_many(&mut notified, usize::MAX) => {
+                notified.into_iter().filter(|task| self.tasks.contains(task)).collect()
+            }
+        }
+    }
+}
+
+impl Drop for ResultWatch {
+    fn drop(&mut self) {
+        let mut table = self.watchers.lock();
+        for task in std::mem::take(&mut self.tasks) {
+            table.remove(&(task, self.number));
+        }
+    }
+}

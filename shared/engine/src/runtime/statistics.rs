@@ -1,0 +1,108 @@
+//! How the attempts of each queue have ended, minute by minute over the last hour.
+//!
+//! Each process counts what it has stored itself, and writes its counts every few seconds as one
+//! record of its own. So counting costs a commit nothing, and processes never wait for each other.
+//! A process that dies loses the counts of its last seconds, which is why they are for looking
+//! at and not for accounting.
+
+use std::collections::BTreeMap;
+use std::ops::AddAssign;
+use std::sync::{Mutex, PoisonError};
+
+use serde::{Deserialize, Serialize};
+use standfast_domain::ids::{Queue, StepId};
+use standfast_domain::state::event::{Change, Event};
+use standfast_domain::state::view::View;
+use standfast_domain::time::Time;
+
+/// Minutes that are kept, the present one included.
+const MINUTES_KEPT: usize = 60;
+const MINUTE_MS: i64 = 60_000;
+
+/// The attempts that ended within a minute.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AttemptCounts {
+    /// Those that succeeded.
+    pub succeeded: u64,
+    /// Those that failed and were charged.
+    pub failed: u64,
+}
+
+impl AddAssign for AttemptCounts {
+    fn add_assign(&mut self, other: Self) {
+        self.succeeded += other.succeeded;
+        self.failed += other.failed;
+    }
+}
+
+/// Counts of queues, by the number of their minute since 1970.
+pub(crate) type QueueCounts = BTreeMap<Queue, BTreeMap<i64, AttemptCounts>>;
+
+/// What a process has counted.
+#[derive(Debug, Default)]
+pub(crate) struct AttemptStatistics(Mutex<CountsSinceStart>);
+
+#[derive(Debug, Default)]
+struct CountsSinceStart {
+    queues: QueueCounts,
+    /// True if something was counted since the last write.
+    changed: bool,
+    /// True once other processes' old counts were removed.
+    tidied: bool,
+}
+
+impl AttemptStatistics {
+    /// Counts the attempts that some stored events have ended.
+    pub fn count(&self, view: &View, events: &[Event], now: Time) {
+        for event in events {
+            match &event.change {
+                Change::StepSucceeded { step, .. } => self.add(view, step, now, true),
+                Change::AttemptFailed { step, charged: true, .. } => {
+                    self.add(view, step, now, false);
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn add(&self, view: &View, step: &StepId, now: Time, succeeded: bool) {
+        let Ok(definition) = view.definition(step) else { return };
+        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        counts.changed = true;
+        let minutes = counts.queues.entry(definition.plan.queue.clone()).or_default();
+        let minute = minutes.entry(now.0 / MINUTE_MS).or_default();
+        match succeeded {
+            true => minute.succeeded += 1,
+            false => minute.failed += 1,
+        }
+        while minutes.len() > MINUTES_KEPT {
+            minutes.pop_first();
+        }
+    }
+
+    /// Gives the counts if they have changed since they were last given, and whether that is the
+    /// first time.
+    pub fn take_changed(&self) -> Option<(Vec<u8>, bool)> {
+        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if !std::mem::take(&mut counts.changed) {
+            return None;
+        }
+        let first = !std::mem::replace(&mut counts.tidied, true);
+        Some((serde_json::to_vec(&counts.queues).expect("plain data"), first))
+    }
+
+    /// Gives the counts again with the next call: they were not written.
+    pub fn mark_changed(&self) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).changed = true;
+    }
+}
+
+/// Gives the number of the oldest minute that is kept at a time.
+pub(crate) fn oldest_minute(now: Time) -> i64 {
+    now.0 / MINUTE_MS + 1 - MINUTES_KEPT as i64
+}
+
+/// Gives when a minute began.
+pub(crate) fn minute_start(minute: i64) -> Time {
+    Time(minute * MINUTE_MS)
+}
