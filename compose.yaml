@@ -55,7 +55,7 @@ services:
   # idempotency record is work done twice.
   redis:
     # A minor version, here and below, so that only patches come by themselves:
-    # see "Upgrading RabbitMQ and Redis" in docs/OPERATIONS.md.
+    # see "Upgrading RabbitMQ and Redis" in docs/guides/operations.md.
     image: redis:8.10
     command:
       - redis-server

@@ -131,7 +131,7 @@ async fn after_a_kill_calls_fail_and_then_work_again_without_a_restart_of_ours()
     assert!(store.health().await.unwrap().durability_risks.is_empty());
 }
 
-/// `docs/OPERATIONS.md` says so.
+/// `docs/guides/operations.md` says so.
 #[tokio::test]
 async fn a_full_disk_ends_a_redis_that_syncs_each_write_and_nothing_answered_is_lost() {
     let mut server = FaultyRedisServer::start();

@@ -242,7 +242,9 @@ fn run_seeds(
         if !life.faults.is_empty() {
             println!("seed {seed}:");
             life.faults.iter().take(20).for_each(|fault| println!("    {fault}"));
-            println!("  for its trace, run: STANDFAST_TEST_SEED={seed} ./tests/simulate {name}");
+            println!(
+                "  for its trace, run: STANDFAST_TEST_SEED={seed} ./tests/scripts/simulate {name}"
+            );
             broken.push(seed);
         }
     }

@@ -11,7 +11,7 @@ use standfast_api::admin::AdminEndpoints;
 use standfast_api::auth::AuthMode;
 use standfast_api::{Api, ApiDependencies, ApiSettings, DeploymentMode, serve};
 use standfast_domain::ids::TaskId;
-use standfast_domain::rules::leases::ceiling::Ceiling;
+use standfast_domain::state::ceiling::Ceiling;
 use standfast_engine::Engine;
 use standfast_engine::commands::submission::RETENTION_DEFAULT;
 use standfast_engine::dispatch::claims::{CLAIM_DURATION, ClaimService};

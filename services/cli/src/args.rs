@@ -2,12 +2,17 @@
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
-use crate::commands::{
-    amend, answer, api, approve, artifacts, attempt, bench, checkpoints, children, correct, cost,
-    dead, dev, doctor, effects, escalate, events, explain, fork, hand_over, health, inbox, lease,
-    list, logs, pause, plan, queues, report, result, rewind, run, scheduler, signal, steps, stop,
-    submit, take, token, verify, webhook, worker, workers,
+use crate::commands::admin::{bench, dead, doctor, health, token, verify, webhook};
+use crate::commands::control::{
+    amend, answer, approve, attempt, correct, escalate, fork, hand_over, lease, pause, rewind,
+    signal, stop, take,
 };
+use crate::commands::inspect::{
+    artifacts, checkpoints, children, cost, effects, events, explain, inbox, list, logs, queues,
+    report, steps, workers,
+};
+use crate::commands::serve::{api, dev, scheduler, worker};
+use crate::commands::start::{plan, result, run, submit};
 
 /// Durable tasks for long-running agents: stopped, they stay stopped; resumed, they do nothing
 /// twice; and they can always say what they did and why they stand where they stand.

@@ -21,8 +21,8 @@ use std::time::Duration;
 
 use serde_json::Value;
 use standfast_domain::json::{self, JsonLimits};
-use standfast_domain::rules::leases::ceiling::Ceiling;
 use standfast_domain::rules::permissions::Permission;
+use standfast_domain::state::ceiling::Ceiling;
 use standfast_domain::time::Span;
 use standfast_engine::commands::submission::HandlerCatalog;
 use standfast_engine::dispatch::registry::WorkerRegistry;

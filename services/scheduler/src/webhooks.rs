@@ -10,7 +10,7 @@ use reqwest::{Client, StatusCode, Url};
 use standfast_domain::state::index::{DELIVERIES, time_key};
 use standfast_domain::time::Span;
 use standfast_engine::{DeliveryOutcome, DueDelivery, Engine, EngineError};
-use standfast_tls::addresses::{check_literal_host, guarded_client};
+use standfast_http_client::addresses::{check_literal_host, guarded_client};
 
 use crate::context::{PeriodicTask, SchedulerContext};
 use crate::index_scan;

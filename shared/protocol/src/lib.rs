@@ -16,7 +16,7 @@
 //! # Endpoints
 //!
 //! [`paths`] has them all. What each takes and answers is in the OpenAPI document, which an api
-//! serves at [`paths::OPENAPI`], and in `docs/API.md` with the right that it needs.
+//! serves at [`paths::OPENAPI`], and in `docs/reference/http-api.md` with the right that it needs.
 
 pub mod artifacts;
 pub mod batches;

@@ -44,7 +44,7 @@ pub(crate) async fn connect(uri: &AMQPUri, name: &str) -> Result<Connection, Err
 /// Returns the cause of a failed connection if retrying will not help.
 fn configuration_error(error: &lapin::Error, uri: &AMQPUri) -> Option<String> {
     match error.kind() {
-        ErrorKind::IOError(cause) => standfast_tls::configuration_error(&**cause),
+        ErrorKind::IOError(cause) => standfast_http_client::configuration_error(&**cause),
         ErrorKind::ProtocolError(cause) => match cause.get_id() {
             ACCESS_REFUSED => Some("the user name or password was rejected".to_owned()),
             // A connection limit has the same code, but is transient.

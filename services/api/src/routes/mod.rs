@@ -21,7 +21,6 @@ use crate::middleware::auth::{Authorized, required};
 use crate::middleware::guard::guard;
 use crate::middleware::problems::ApiError;
 use crate::routes::admin::{console, health, queues, repairs, reports, session, webhooks};
-use crate::routes::tasks;
 use crate::routes::tasks::commands::{
     amend, answers, attempts, batches, bulk_rewinds, bulk_stops, forks, hand_over, leases, rewind,
     signals, stops, taking,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use standfast_domain::ids::{HandlerName, Principal, TaskId};
-use standfast_domain::rules::leases::ceiling::Ceiling;
+use standfast_domain::state::ceiling::Ceiling;
 use standfast_domain::time::Span;
 use standfast_engine::installation::tokens::{Identity, Role, TokenGrant, sha256_hex};
 
@@ -205,10 +205,10 @@ fn every_route_has_its_line() {
         }
     }
     assert_eq!(listed, described, "TABLE and the OpenAPI document name the same routes");
-    let docs = include_str!("../../../../docs/API.md");
+    let docs = include_str!("../../../../docs/reference/http-api.md");
     for (method, path) in described {
         let row = format!("`{method} {path}`");
-        assert!(docs.contains(&row), "docs/API.md has no row for {row}");
+        assert!(docs.contains(&row), "docs/reference/http-api.md has no row for {row}");
     }
 }
 

@@ -216,7 +216,7 @@ pub(crate) mod tests {
 
     use serde_json::Value;
     use standfast_domain::ids::{TaskId, TaskKind};
-    use standfast_domain::rules::leases::ceiling::Ceiling;
+    use standfast_domain::state::ceiling::Ceiling;
     use standfast_domain::state::record::{Gate, Header, Meta, TaskOutcome};
     use standfast_domain::time::Span;
 

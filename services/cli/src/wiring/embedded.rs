@@ -381,7 +381,7 @@ mod tests {
         };
         let ended = follow(&watch, &ProgressDisplay::Quiet).await.unwrap();
         assert_eq!(ended.exit, Exit::Completed);
-        let ready = standfast_tls::http_client()
+        let ready = standfast_http_client::http_client()
             .build()
             .unwrap()
             .get(format!("{}/readyz", own.endpoint().url))

@@ -76,7 +76,8 @@ pub async fn find_answering(dir: &Path) -> Option<Endpoint> {
     let bytes = tokio::fs::read(dir.join(FILE)).await.ok()?;
     let endpoint: Endpoint = serde_json::from_slice(&bytes).ok()?;
     // The token is not sent yet: after a crash someone else may listen at that address.
-    let client = standfast_tls::http_client().no_proxy().timeout(ANSWER_TIMEOUT).build().ok()?;
+    let client =
+        standfast_http_client::http_client().no_proxy().timeout(ANSWER_TIMEOUT).build().ok()?;
     let answer = client.get(format!("{}{HEALTH}", endpoint.url)).send().await.ok()?;
     let alive: Value = answer.json().await.ok()?;
     alive["version"].is_string().then_some(endpoint)

@@ -14,7 +14,7 @@ use serde_json::json;
 use standfast_brokers::in_process::InProcessBroker;
 use standfast_domain::commit::{IndexChange, IndexScope, Scope};
 use standfast_domain::ids::{Partition, Principal, Queue, TaskId, WorkerId};
-use standfast_domain::rules::leases::ceiling::Ceiling;
+use standfast_domain::state::ceiling::Ceiling;
 use standfast_domain::state::index::{OUTBOX, entries, outbox_member};
 use standfast_domain::state::record::{EffectClass, Key, Outgoing, Record};
 use standfast_domain::time::Time;

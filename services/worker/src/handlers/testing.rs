@@ -119,7 +119,7 @@ pub(super) fn failed(
 
 /// Asserts that the page of the built-in handlers has a row for each of a handler's fields.
 pub(super) fn assert_documented(handler: &str, fields: &[&str]) {
-    let page = include_str!("../../../../docs/HANDLERS.md");
+    let page = include_str!("../../../../docs/reference/handlers.md");
     let start = page.find(&format!("## `{handler}`")).expect("the handler has a part");
     let part = &page[start..];
     let part = part[1..].find("\n## ").map_or(part, |end| &part[..end]);

@@ -21,7 +21,7 @@ use crate::amounts::Amounts;
 use crate::error::DecideError;
 use crate::ids::{HandlerName, Principal, StepId, TaskId, WorkerId};
 use crate::queries::stop_plan::StopPlanBasis;
-use crate::rules::leases::ceiling::Ceiling;
+use crate::state::ceiling::Ceiling;
 use crate::state::event::Change;
 use crate::state::hold::Answer;
 use crate::state::outcome::Outcome;

@@ -487,7 +487,7 @@ mod tests {
 
     #[test]
     fn the_docs_tell_of_each_reason_what_is_known_of_it() {
-        let page = include_str!("../../../../docs/TASKS.md");
+        let page = include_str!("../../../../docs/reference/tasks.md");
         for &reason in HoldReason::ALL {
             let facts = reason.facts();
             let class = match facts.class {
@@ -496,7 +496,8 @@ mod tests {
             };
             let start = format!("| `{reason}` | {class} | ");
             let row = page.lines().find(|line| line.starts_with(&start));
-            let row = row.unwrap_or_else(|| panic!("docs/TASKS.md has no row `{start}…`"));
+            let row =
+                row.unwrap_or_else(|| panic!("docs/reference/tasks.md has no row `{start}…`"));
             let answers: Vec<_> = facts.answers.iter().map(|word| format!("`{word}`")).collect();
             let unclear = facts.class == HoldClass::Blocked && !facts.suggests_first;
             let note = if unclear { "; none is suggested" } else { "" };

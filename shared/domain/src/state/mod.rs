@@ -1,5 +1,6 @@
 //! The state of a task: its records, its events, and the function that applies an event.
 
+pub mod ceiling;
 pub mod event;
 pub mod evolve;
 pub mod hold;

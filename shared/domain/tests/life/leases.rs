@@ -10,8 +10,8 @@ use standfast_domain::amounts::{ATTEMPTS, Amounts, FAILURES, IDLE_STEPS, ONE, RE
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{HandlerName, Meter};
 use standfast_domain::plan::{EffectClass, StepPlan, Uses};
-use standfast_domain::rules::leases::ceiling::Ceiling;
 use standfast_domain::rules::{Command, LeaseAction, LeaseRequest, TimerKind};
+use standfast_domain::state::ceiling::Ceiling;
 use standfast_domain::state::hold::{Answer, HoldReason};
 use standfast_domain::state::lease::{Lease, LeaseState, Limit, LimitAction, ToolPattern};
 use standfast_domain::state::outcome::FailureClass;

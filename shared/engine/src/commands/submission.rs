@@ -13,9 +13,9 @@ use standfast_domain::plan::faults::sort;
 use standfast_domain::plan::{
     ChildrenPlan, EffectPlan, Fault, LiteralInput, Plan, StepPlan, UndoPlan, Uses, read,
 };
-use standfast_domain::rules::leases::ceiling::Ceiling;
 use standfast_domain::rules::permissions::Identity;
 use standfast_domain::rules::{AddedStepInfo, Submission};
+use standfast_domain::state::ceiling::Ceiling;
 use standfast_domain::state::record::EffectClass;
 use standfast_domain::time::Span;
 use standfast_expressions::{Expression, References, find_faults_and_references};

@@ -45,7 +45,7 @@ pub(super) fn bearer(token: &str) -> Result<Option<HeaderValue>, Error> {
 }
 
 pub(super) fn new_pool(base: &Url) -> Result<reqwest::Client, Error> {
-    let mut builder = standfast_tls::http_client()
+    let mut builder = standfast_http_client::http_client()
         .connect_timeout(CONNECT_TIMEOUT)
         .redirect(reqwest::redirect::Policy::none())
         .user_agent(concat!("standfast-sdk/", env!("CARGO_PKG_VERSION")));

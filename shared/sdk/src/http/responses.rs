@@ -58,7 +58,7 @@ impl HttpClient {
 
     /// Returns the error for a request that got no response.
     pub(super) fn connection_error(&self, url: &Url, source: reqwest::Error) -> Error {
-        let cause = standfast_tls::configuration_error(&source).or_else(|| {
+        let cause = standfast_http_client::configuration_error(&source).or_else(|| {
             let is_not_http = root_cause(&source).starts_with("invalid HTTP version");
             is_not_http.then(|| "the response is not HTTP; check the scheme and port".to_owned())
         });

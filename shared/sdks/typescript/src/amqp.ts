@@ -1,4 +1,4 @@
-// Submits and stops tasks, sends signals and receives results over AMQP. See `docs/PROTOCOL.md`.
+// Submits and stops tasks, sends signals and receives results over AMQP. See `docs/reference/amqp.md`.
 
 import { randomUUID } from "node:crypto";
 import { type ConfirmChannel, type ConsumeMessage, connect } from "amqplib";

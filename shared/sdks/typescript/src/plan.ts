@@ -5,7 +5,7 @@ import { Snapshot } from "./codec.js";
 import type { InputOf } from "./handler.js";
 import type { Schemas } from "./types.js";
 
-/** A plan. See `docs/PLANS.md` for all fields. */
+/** A plan. See `docs/reference/plans.md` for all fields. */
 export interface Plan {
   kind: string;
   steps: Step[];

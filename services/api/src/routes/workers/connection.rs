@@ -1,5 +1,5 @@
 //! A worker's WebSocket connection. The API consumes the worker's queues on its behalf and pushes
-//! claims up to its credit. `docs/WORKERS.md` describes the protocol.
+//! claims up to its credit. `docs/reference/worker-protocol.md` describes the protocol.
 
 mod frames;
 mod requests;

@@ -2,7 +2,7 @@
 
 use standfast_domain::ids::StepId;
 use standfast_domain::rules::Forecast;
-use standfast_domain::rules::steps::forecast;
+use standfast_domain::rules::forecast;
 use standfast_domain::state::hold::{Hold, HoldReason};
 use standfast_domain::state::record::StepStatus;
 use standfast_domain::time::Time;

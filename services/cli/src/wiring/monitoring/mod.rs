@@ -127,7 +127,7 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let ended = CancellationToken::new();
         tokio::spawn(standfast_api::admin::serve(listener, admin, ended.clone()));
-        let answer = standfast_tls::http_client()
+        let answer = standfast_http_client::http_client()
             .build()
             .unwrap()
             .get(format!("http://{address}{path}"))

@@ -66,7 +66,7 @@ use serde_json::Value;
 use standfast_domain::amounts::is_counted;
 use standfast_domain::ids::Meter;
 use standfast_domain::state::record::EffectClass;
-use standfast_tls::addresses::guarded_client;
+use standfast_http_client::addresses::guarded_client;
 
 use super::fields::{InputFields, display_value, escape, is_template, type_name};
 use super::{

@@ -17,7 +17,7 @@ use super::super::{
 };
 use super::response::{self, HttpResponse};
 use super::{HttpRequestInput, parse_url};
-use standfast_tls::addresses::{RefusedAddress, check_literal_host};
+use standfast_http_client::addresses::{RefusedAddress, check_literal_host};
 /// The header that carries an effect's key (draft-ietf-httpapi-idempotency-key-header).
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
 /// Headers that never leave their origin.
@@ -204,7 +204,7 @@ fn display_url(url: &Url) -> String {
 }
 
 fn send_failure(url: &Url, error: reqwest::Error) -> HandlerFailure {
-    if let Some(why) = standfast_tls::no_authorities(&error) {
+    if let Some(why) = standfast_http_client::no_authorities(&error) {
         return unsent(format!("{}: {why}", display_url(url)));
     }
     let error = error.without_url();

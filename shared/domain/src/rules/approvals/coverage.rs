@@ -17,7 +17,7 @@ use crate::state::view::View;
 use crate::time::Time;
 
 /// Returns the approval that a step must request because its guards do not cover it.
-pub(in crate::rules) fn renewal(
+pub(crate) fn renewal(
     view: &View,
     (definition, state): (&Definition, &StepState),
     reads: &StepReads,
@@ -52,7 +52,7 @@ pub(in crate::rules) fn renewal(
 
 /// Returns the approval that a step must request before it sends an effect in addition to the one
 /// sent at `sent_at`, which has used up all approvals requested before.
-pub(in crate::rules) fn renewal_to_resend(
+pub(crate) fn renewal_to_resend(
     view: &View,
     (definition, state): (&Definition, &StepState),
     sent_at: Time,
@@ -70,7 +70,7 @@ pub(in crate::rules) fn renewal_to_resend(
 
 /// Returns the approval that an added step must request before its first effect, if a rewind has
 /// undone an effect that used the approval. The step may replace that effect under a new ID.
-pub(in crate::rules) fn renewal_after_undo(
+pub(crate) fn renewal_after_undo(
     view: &View,
     (definition, state): (&Definition, &StepState),
 ) -> Result<Option<Renewal>, DecideError> {

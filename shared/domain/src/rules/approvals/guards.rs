@@ -7,7 +7,7 @@ use crate::plan::{AskPlan, StepPlan, Uses, graph};
 use crate::state::record::{ApprovalGuard, Definition, GUARDS_MAX};
 
 /// Returns a guard with the approvers of a request. `default` applies if it names none.
-pub(in crate::rules) fn approvers(ask: &AskPlan, default: &[Principal]) -> ApprovalGuard {
+pub(crate) fn approvers(ask: &AskPlan, default: &[Principal]) -> ApprovalGuard {
     let by = if ask.by.is_empty() { default } else { &ask.by }.to_vec();
     ApprovalGuard { step: None, by, quorum: ask.quorum, without_owner: ask.without_owner }
 }
@@ -55,7 +55,7 @@ pub fn child_guards(parent: &Definition, approvers: &[Principal]) -> Vec<Approva
 
 /// Computes the guards of new steps. `outer` guards apply to all of them, and `existing` looks up
 /// their other needs.
-pub(in crate::rules) fn guards_of<'s, 'v>(
+pub(crate) fn guards_of<'s, 'v>(
     steps: &'s [StepPlan],
     outer: &[ApprovalGuard],
     existing: impl Fn(&StepId) -> Option<&'v Definition>,

@@ -17,7 +17,7 @@ use crate::time::Time;
 
 /// What an attempt's end without success means for the step's effects.
 #[derive(Default)]
-pub(in crate::rules) struct EffectAssessment {
+pub(crate) struct EffectAssessment {
     /// What is known of them now.
     pub changes: Vec<Change>,
     /// Records that come with that.
@@ -31,7 +31,7 @@ pub(in crate::rules) struct EffectAssessment {
 }
 
 /// Looks at a step's effects when its attempt has ended without success.
-pub(in crate::rules) fn assess_effects(
+pub(crate) fn assess_effects(
     view: &View,
     step: &StepId,
     claim: &Claim,
@@ -66,7 +66,7 @@ pub(in crate::rules) fn assess_effects(
 
 /// Gives until when an attempt may send without asking once more: an idempotent effect while its
 /// claim lasts, which is the intent, and what it has intended within the window of that.
-pub(in crate::rules) fn send_deadline(
+pub(crate) fn send_deadline(
     view: &View,
     definition: &Definition,
     state: &StepState,
@@ -188,7 +188,7 @@ pub(super) fn input_digest(
 
 /// What a success says of the step's declared effect, and what stands against it: an effect of
 /// this attempt without a receipt.
-pub(in crate::rules) fn confirmed_with(
+pub(crate) fn confirmed_with(
     view: &View,
     at: &Attempt,
     output_sha256: &str,

@@ -22,7 +22,6 @@ use serde_json::Value;
 
 use super::approvals::ask;
 use super::attempts::end_attempt;
-use super::effects::superseded;
 use super::steps::release;
 use super::steps::release::ReadyReason;
 use super::{Decision, DecisionContext, approvals, digest, leases};

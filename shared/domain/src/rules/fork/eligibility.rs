@@ -3,7 +3,7 @@
 use super::Inheritance;
 use crate::error::CommandRejection;
 use crate::plan::{Fault, Plan, StepPlan, Uses};
-use crate::rules::leases::ceiling::Ceiling;
+use crate::state::ceiling::Ceiling;
 use crate::state::record::Meta;
 
 /// Rejects a fork of a child task, which would escape its parent's lease and approvals.

@@ -3,7 +3,6 @@
 //!
 //! A step of a child task is held to the leases of its ancestors too, by the same rules.
 
-pub mod ceiling;
 pub(crate) mod restricted;
 
 use std::collections::BTreeMap;
@@ -15,7 +14,7 @@ use crate::amounts::{ATTEMPTS, Amounts, ONE, SECONDS};
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::{StepId, TaskId};
 use crate::plan::{ChildrenPlan, Join};
-use crate::rules::leases::ceiling::Ceiling;
+use crate::state::ceiling::Ceiling;
 use crate::state::event::{Change, LeaseChange};
 use crate::state::hold::{Answer, HeldLimit, Hold, HoldReason};
 use crate::state::lease::{

@@ -6,7 +6,7 @@
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::StepId;
 use crate::rules::Decision;
-use crate::rules::leases::ceiling::Ceiling;
+use crate::state::ceiling::Ceiling;
 use crate::state::event::Change;
 use crate::state::hold::Answer;
 use crate::state::record::Key;

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::Principal;
 use crate::plan::{Fault, Plan};
-use crate::rules::leases::ceiling::Ceiling;
+use crate::state::ceiling::Ceiling;
 use crate::state::record::Meta;
 
 /// What a token allows in the whole installation. A token has one or several.

@@ -123,8 +123,7 @@ fn only_an_admin_or_a_ceiling_lets_name_another_owner() {
         assert!(publisher.can_hand_over_to(&who(owner)), "a task may be given to anyone");
     }
     assert!(identity("user:me", &[Role::Admin], &[]).can_assign_owner(&who("user:other")));
-    let owners =
-        Some([crate::rules::leases::ceiling::PrincipalPattern::new("user:boss").unwrap()].into());
+    let owners = Some([crate::state::ceiling::PrincipalPattern::new("user:boss").unwrap()].into());
     let bound = Ceiling { owners, ..Ceiling::default() };
     let bound = Identity { ceiling: Arc::new(bound), ..publisher };
     for (owner, may) in [("user:boss", true), ("user:me", true), ("user:other", false)] {
@@ -135,10 +134,10 @@ fn only_an_admin_or_a_ceiling_lets_name_another_owner() {
     }
 }
 
-/// The table of docs/API.md is this one.
+/// The table of docs/reference/http-api.md is this one.
 #[test]
 fn the_documented_table_is_this_one() {
-    let docs = include_str!("../../../../../docs/API.md");
+    let docs = include_str!("../../../../../docs/reference/http-api.md");
     let of_tasks = Permission::ALL.into_iter().filter(|right| !right.task_roles().is_empty());
     for right in of_tasks {
         let cell = |yes: bool| if yes { "yes" } else { "no" };
@@ -146,7 +145,7 @@ fn the_documented_table_is_this_one() {
         for part in TaskRole::ALL {
             row.push_str(&format!(" {} |", cell(right.task_roles().contains(&part))));
         }
-        assert!(docs.contains(&row), "docs/API.md lacks `{row}`");
+        assert!(docs.contains(&row), "docs/reference/http-api.md lacks `{row}`");
     }
 }
 

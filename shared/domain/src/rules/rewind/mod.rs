@@ -18,13 +18,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
+use self::failed_steps::{FailureFilter, require_failure};
+use self::rewind_scope::RewindScope;
+use self::rewound_steps::{check_step, first_steps};
+use self::rewound_tasks::TasksSelection;
 use super::effects::superseded;
 use super::effects::undo::{self, UndoProgress};
-use super::rewind::failed_steps::{FailureFilter, require_failure};
-use super::rewind::rewind_scope::{self, RewindScope};
-use super::rewind::rewound_steps::{check_step, first_steps};
-use super::rewind::rewound_tasks::{self, TasksSelection};
-use super::rewind::{redo, rewind_parts};
 use super::steps::step_tree::StepTree;
 use super::{Decision, DecisionContext, digest, stop};
 use crate::canonical::digest_hex;

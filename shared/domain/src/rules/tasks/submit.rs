@@ -9,8 +9,8 @@ use crate::error::{CommandRejection, DecideError};
 use crate::ids::{Principal, StepId};
 use crate::plan::{OnFailure, Plan, StepPlan, graph};
 use crate::rules::fork::Inheritance;
-use crate::rules::leases::ceiling::Ceiling;
 use crate::rules::{Decision, DecisionContext, approvals, digest};
+use crate::state::ceiling::Ceiling;
 use crate::state::event::{Change, EffectsSuperseded};
 use crate::state::record::{
     DEPENDENTS_CHUNK, Definition, Dependent, Key, LIST_CHUNK, Meta, Outgoing, ParentLink, Record,

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::{ApprovalGuard, ForkOrigin, ParentLink, is_zero};
 use crate::ids::{Principal, StepId, TaskKind};
 use crate::plan::{Deadline, EffectClass, StepPlan, present};
-use crate::rules::leases::ceiling::Ceiling;
+use crate::state::ceiling::Ceiling;
 use crate::state::lease::Lease;
 use crate::state::superseded::ParentStep;
 use crate::time::{Span, Time};

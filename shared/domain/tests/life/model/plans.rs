@@ -11,8 +11,8 @@ use standfast_domain::plan::{
     OnChildFailure, OnExpiry, OnFailure, OnStop, Plan, Retry, StepPlan, TimeSpec, Timeouts,
     UndoPlan, Uses, graph,
 };
-use standfast_domain::rules::leases::ceiling::Ceiling;
 use standfast_domain::rules::{AddedStepInfo, Submission};
+use standfast_domain::state::ceiling::Ceiling;
 use standfast_domain::state::lease::{Lease, Limit};
 use standfast_domain::state::record::{EffectClass, ResultQueue};
 use standfast_domain::time::Span;

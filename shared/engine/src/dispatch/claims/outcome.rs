@@ -11,8 +11,8 @@ use standfast_domain::ids::{Principal, StepId, TaskId, check_name};
 use standfast_domain::json::{DEPTH_MAX, OUTPUT_INLINE_BYTES_MAX, check_value};
 use standfast_domain::plan::faults::added_steps_message;
 use standfast_domain::plan::{Fault, StepPlan, nested_steps};
-use standfast_domain::rules::leases::ceiling::Ceiling;
 use standfast_domain::rules::{AddedStepInfo, Command};
+use standfast_domain::state::ceiling::Ceiling;
 use standfast_domain::state::outcome::{
     ARTIFACTS_MAX, Artifact, ErrorDetails, Failure, FailureClass, Outcome, Success,
 };

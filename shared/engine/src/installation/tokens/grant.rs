@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use standfast_domain::ids::Principal;
 use standfast_domain::plan::Fault;
-use standfast_domain::rules::leases::ceiling::Ceiling;
 use standfast_domain::rules::permissions::Role;
+use standfast_domain::state::ceiling::Ceiling;
 use standfast_domain::time::Span;
 
 use super::GROUPS_MAX;

@@ -7,8 +7,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 use standfast_domain::commit::{Commit, CommitId, IndexScope, Scope};
 use standfast_domain::ids::Principal;
-use standfast_domain::rules::leases::ceiling::Ceiling;
 use standfast_domain::rules::permissions::{Groups, Identity, Role};
+use standfast_domain::state::ceiling::Ceiling;
 use standfast_domain::time::Time;
 
 use super::{TokenService, lock};

@@ -17,7 +17,7 @@ use crate::state::record::{
 use crate::state::view::View;
 
 /// What evaluating the templates of a question gave.
-pub(in crate::rules) struct ResolvedAsk<'a> {
+pub(crate) struct ResolvedAsk<'a> {
     pub with: Option<&'a Value>,
     pub check: Option<&'a Value>,
     pub card: Option<&'a Value>,
@@ -60,7 +60,7 @@ pub fn question(
 }
 
 /// Holds a step that is about to run until it is approved, or its output is supplied.
-pub(in crate::rules) fn request(
+pub(crate) fn request(
     view: &View,
     (definition, state): (&Definition, &StepState),
     mut renewal: Option<Renewal>,
@@ -117,7 +117,7 @@ pub(in crate::rules) fn request(
 }
 
 /// Requests approval for a step that was already released.
-pub(in crate::rules) fn renew(
+pub(crate) fn renew(
     view: &View,
     (definition, state): (&Definition, &StepState),
     renewal: Renewal,
@@ -202,7 +202,7 @@ pub(super) fn asked(
 }
 
 /// Requests approval again instead of starting an attempt, if the step's artifacts were replaced.
-pub(in crate::rules) fn check_at_claim(
+pub(crate) fn check_at_claim(
     view: &View,
     step: (&Definition, &StepState),
     given: &DecisionContext,

@@ -1,0 +1,10 @@
+//! Commands for operators.
+
+pub mod bench;
+pub(crate) mod ceiling;
+pub mod dead;
+pub mod doctor;
+pub mod health;
+pub mod token;
+pub mod verify;
+pub mod webhook;

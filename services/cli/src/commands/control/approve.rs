@@ -1,0 +1,172 @@
+//! `standfast approve` and `standfast reject`: answer a pending approval.
+
+use std::collections::BTreeSet;
+
+use clap::Args;
+use standfast_domain::state::hold::HoldReason;
+use standfast_protocol::children::ChildQuery;
+use standfast_protocol::limits::PAGE_LIMIT_MAX;
+use standfast_protocol::questions::{AnswerBody, Question};
+use standfast_sdk::Client;
+
+use super::answer::{print_answered, split};
+use crate::confirm;
+use crate::connect::{IfMissing, ServerArgs, connect};
+use crate::exit::Exit;
+use crate::failure::CliError;
+use crate::output::{self, OutputStyle};
+use crate::show::questions;
+
+/// The search through child tasks ends once it has found this many approvals.
+const CANDIDATES_MAX: usize = 20;
+
+/// The arguments of `standfast approve`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  standfast approve t07-4k9v2mq8r5x1c
+  standfast approve t07-4k9v2mq8r5x1c/publish --digest 9f31c2aa
+
+Shows exactly what would run and asks for confirmation. If that changes in the meantime, the
+approval is not accepted. `standfast inbox` lists pending approvals.")]
+pub struct ApproveArgs {
+    /// Approve without confirmation, if the request still has this digest
+    #[arg(long)]
+    digest: Option<String>,
+    /// Approve the current request without confirmation
+    #[arg(long, short)]
+    yes: bool,
+    #[command(flatten)]
+    decision: DecisionArgs,
+}
+
+/// The arguments of `standfast reject`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Example:
+  standfast reject t07-4k9v2mq8r5x1c --note \"wrong account\"")]
+pub struct RejectArgs {
+    /// Accepted as for `approve`; a rejection needs no confirmation
+    #[arg(long, short, hide = true)]
+    yes: bool,
+    #[command(flatten)]
+    decision: DecisionArgs,
+}
+
+#[derive(Args, Debug)]
+struct DecisionArgs {
+    /// The task. Add the step if the task and its child tasks have several pending approvals
+    #[arg(value_name = "TASK[/STEP]")]
+    target: String,
+    /// A reason, stored in the task's history
+    #[arg(long, alias = "reason")]
+    note: Option<String>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    server: ServerArgs,
+}
+
+/// Shows a request and approves it under its digest.
+pub async fn approve(args: ApproveArgs) -> Result<Exit, CliError> {
+    let confirmed_digest = |question: &Question| {
+        let short = questions::short_digest(question);
+        let instead = format!("to approve this request, add --digest {short} or --yes");
+        if args.digest.is_none() && !args.yes && !confirm::ask("└ approve?", instead)? {
+            return Err(CliError::new("not approved; the request is still pending"));
+        }
+        Ok(Some(args.digest.unwrap_or_else(|| question.digest.clone())))
+    };
+    decide(args.decision, "approve", confirmed_digest).await
+}
+
+/// Shows a request and rejects it.
+pub async fn reject(args: RejectArgs) -> Result<Exit, CliError> {
+    decide(args.decision, "reject", |_| Ok(None)).await
+}
+
+async fn decide(
+    args: DecisionArgs,
+    answer: &str,
+    digest: impl FnOnce(&Question) -> Result<Option<String>, CliError>,
+) -> Result<Exit, CliError> {
+    let connection = connect(&args.server, IfMissing::Refuse).await?;
+    let client = &connection.client;
+    let question = find_question(client, &args.target, &args.server, answer).await?;
+    let card = questions::lines(&question, &OutputStyle::for_stdout());
+    card.iter().for_each(|line| output::note(line));
+    let (answer, digest) = (answer.to_owned(), digest(&question)?);
+    let body = AnswerBody { answer, digest, note: args.note, ..AnswerBody::default() };
+    let answered = client.respond(&question.task, Some(&question.step), &body).await?;
+    let has_workers = connection.embedded.is_none();
+    connection.close().await;
+    print_answered(&answered, args.json, has_workers, &args.server)
+}
+
+/// Finds the pending approval that `TASK[/STEP]` means, which may be in a child task.
+pub(crate) async fn find_question(
+    client: &Client,
+    target: &str,
+    server: &ServerArgs,
+    answer: &str,
+) -> Result<Question, CliError> {
+    let (task, step) = split(target);
+    let step = step.filter(|step| !step.is_empty());
+    let mut roots = vec![task.to_owned()];
+    if let Some(step) = step {
+        let question = client.question(task, step).await?;
+        if question.task == task {
+            return Ok(question);
+        }
+        roots = open_children(client, task, step).await?;
+    }
+    let server = server.arguments();
+    match &pending_approvals(client, roots).await?[..] {
+        [(task, step)] => Ok(client.question(task, step).await?),
+        [] => Err(CliError::new(format!("task {task} has no pending approval"))
+            .and(format!("see: standfast explain {task}{server}"))),
+        several => {
+            let command =
+                |(task, step): &(_, _)| format!("standfast {answer} {task}/{step}{server}");
+            let error = CliError::usage("several approvals are pending; name one, such as:");
+            Err(error.with_fault_lines(several.iter().take(CANDIDATES_MAX).map(command)))
+        }
+    }
+}
+
+/// Returns the task and step of the pending approvals in some tasks and their descendants.
+async fn pending_approvals(
+    client: &Client,
+    mut unread: Vec<String>,
+) -> Result<Vec<(String, String)>, CliError> {
+    let mut found = Vec::new();
+    while let Some(task) = unread.pop().filter(|_| found.len() < CANDIDATES_MAX) {
+        // A second hold of a step repeats a child task's question, which is found there.
+        let (mut holds, mut steps) = (client.get(&task).await?.holds, BTreeSet::new());
+        holds.retain(|hold| steps.insert(hold.step.clone()));
+        for hold in holds {
+            match (HoldReason::parse(&hold.reason), hold.step) {
+                (Some(HoldReason::Approval), Some(step)) => found.push((task.clone(), step)),
+                (Some(HoldReason::Task), Some(step)) => {
+                    unread.extend(open_children(client, &task, &step).await?);
+                }
+                _ => {}
+            }
+        }
+    }
+    Ok(found)
+}
+
+async fn open_children(client: &Client, task: &str, step: &str) -> Result<Vec<String>, CliError> {
+    let mut query = ChildQuery { limit: Some(PAGE_LIMIT_MAX), cursor: None };
+    let mut open = Vec::new();
+    loop {
+        let page = client.children(task, step, &query).await?;
+        open.extend(page.children.into_iter().filter(|it| !it.state.is_ended()).map(|it| it.id));
+        query.cursor = page.next_cursor;
+        if query.cursor.is_none() {
+            return Ok(open);
+        }
+    }
+}

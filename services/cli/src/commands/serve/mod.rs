@@ -1,0 +1,6 @@
+//! Commands that run a server process.
+
+pub mod api;
+pub mod dev;
+pub mod scheduler;
+pub mod worker;

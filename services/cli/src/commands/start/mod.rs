@@ -1,0 +1,6 @@
+//! Commands that start tasks.
+
+pub mod plan;
+pub mod result;
+pub mod run;
+pub mod submit;

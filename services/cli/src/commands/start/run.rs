@@ -1,0 +1,280 @@
+//! `standfast run`: a plan from start to end in this process, with nothing else installed.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use standfast_domain::ids::{Principal, TaskId};
+use standfast_protocol::tasks::{TaskQuery, TaskState, TaskView};
+use standfast_sdk::Client;
+
+use crate::commands::start::submit::submit;
+use crate::connect::{self, ApiConnection, ServerArgs, principal};
+use crate::exit::Exit;
+use crate::failure::CliError;
+use crate::output::{self, OutputStyle};
+use crate::plan_file::{self, InputArgs};
+use crate::progress::{
+    self, FollowOptions, FollowResult, ProgressDisplay, Prompts, follow, save_artifacts,
+};
+use crate::text;
+use crate::wiring::embedded::{self, EmbeddedArgs};
+use crate::wiring::endpoint;
+use crate::wiring::signals::Interrupts;
+use crate::wiring::stores::DATA_DEFAULT;
+
+/// How long the end may wait for the word on what is under way outside.
+const FINAL_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What may be typed.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  standfast run examples/release-notes.yaml --input count=5
+  standfast run --resume                     goes on with the newest unfinished task
+  standfast run --resume t07-4k9v2mq8r5x1c
+
+Ctrl-C stops taking work and hands back what runs; a second one ends at once. Either way
+`standfast run --resume` goes on where it was.")]
+pub struct RunArgs {
+    /// File of the plan, YAML or JSON; `-` reads standard input
+    #[arg(value_name = "PLAN", required_unless_present = "resume")]
+    plan: Option<PathBuf>,
+    #[command(flatten)]
+    inputs: InputArgs,
+    /// Go on with a task that is there: this one, or the newest unfinished one
+    #[arg(long, value_name = "TASK", num_args = 0..=1, value_parser = resumable)]
+    #[arg(conflicts_with_all = ["plan", "inputs"])]
+    resume: Option<Option<TaskId>>,
+    /// Go on waiting where only a person can move the task, instead of ending with code 4
+    #[arg(long)]
+    wait_for_people: bool,
+    /// Approve what the plan calls `unattended: true` without asking
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    work: EmbeddedArgs,
+    /// Folder of the state
+    #[arg(long, env = "STANDFAST_DATA", hide_env_values = true, value_name = "DIR")]
+    #[arg(default_value = DATA_DEFAULT)]
+    data: PathBuf,
+    /// Act for another, such as user:ben, instead of as user:local
+    #[arg(long = "as", value_name = "PRINCIPAL", value_parser = principal)]
+    acting_as: Option<Principal>,
+    /// Print the task as JSON at the end, and nothing before
+    #[arg(long)]
+    json: bool,
+}
+
+/// Reads a task's id: the word behind `--resume` is the flag's, also where a plan was meant.
+fn resumable(text: &str) -> Result<TaskId, String> {
+    TaskId::parse(text).map_err(|fault| format!("{fault}; a plan is started without --resume"))
+}
+
+/// Works on the folder until the task has ended, or only a person can move it.
+pub async fn execute(args: RunArgs) -> Result<Exit, CliError> {
+    // Read first: a plan that cannot be read should leave no folder behind.
+    let file = match &args.plan {
+        Some(plan) => Some(plan_file::read(plan, &args.inputs)?),
+        None => None,
+    };
+    if args.resume.is_some() {
+        connect::require_state(&args.data, "a plan to run")?;
+    }
+    let mut interrupts = Interrupts::listen()?;
+    let began = output::now().rfc3339();
+    let run = RunCommand { args: &args, style: OutputStyle::for_stdout() };
+    let mut connection = run.connection().await?;
+    let task = match file {
+        Some(file) => submit(&connection, file, None).await?.id,
+        None => run.find_resumed_task(&connection.client, &began).await?,
+    };
+    let screen = ProgressDisplay::of(&run.style, args.json);
+    run.announce(&connection, &task, &screen).await?;
+    let mut fresh = args.resume.is_none();
+    loop {
+        let went = tokio::select! {
+            went = run.follow_to_end(&connection, &task, &screen, fresh) => Some(went),
+            () = interrupts.next() => None,
+        };
+        match went {
+            Some(Err(_)) if connection.embedded.is_none() && run.is_folder_free().await => {
+                screen.finish();
+                let data = args.data.display();
+                output::note(&format!(
+                    "the process that worked on {data} has ended; this one goes on"
+                ));
+                connection = run.connection().await?;
+                fresh = false;
+            }
+            Some(went) => {
+                connection.close().await;
+                return went;
+            }
+            None => {
+                screen.finish();
+                let under_way = run.effects_in_progress(&connection, &task).await;
+                output::note(&interrupt_note(&under_way));
+                tokio::select! {
+                    () = connection.close() => {}
+                    () = interrupts.next() => {}
+                }
+                output::note(&format!("go on with: {}", run.resume_command(&task)));
+                return Ok(Exit::Interrupted);
+            }
+        }
+    }
+}
+
+/// Says what an end means for what runs, and for what may have been sent already.
+fn interrupt_note(under_way: &[String]) -> String {
+    let sent = match under_way {
+        [] => String::new(),
+        steps => format!(
+            "; `{}` may have changed something outside already, and what became of it `standfast \
+             explain` will say",
+            text::plain(&steps.join("`, `"))
+        ),
+    };
+    format!("ending: what runs is handed back{sent}; Ctrl-C again ends at once")
+}
+
+/// One run, as it was asked for.
+struct RunCommand<'a> {
+    args: &'a RunArgs,
+    style: OutputStyle,
+}
+
+impl RunCommand<'_> {
+    fn server_arguments(&self) -> String {
+        let acting_as = self.args.acting_as.clone();
+        ServerArgs { data: self.args.data.clone(), url: None, acting_as }.arguments()
+    }
+
+    fn resume_command(&self, task: &str) -> String {
+        format!("standfast run --resume {task}{}", self.server_arguments())
+    }
+
+    /// Finds the task to go on with; `began` is when this process did.
+    async fn find_resumed_task(&self, client: &Client, began: &str) -> Result<String, CliError> {
+        if let Some(Some(named)) = &self.args.resume {
+            return Ok(client.get(named.as_str()).await?.id);
+        }
+        let newest = match newest_unfinished(client).await? {
+            Some(task) => Some(task),
+            None => newest_ended_since(client, began).await?,
+        };
+        newest.map(|task| task.id).ok_or_else(|| {
+            let message = format!("no task in {} is unfinished", self.args.data.display());
+            CliError::new(message).and("start one with: standfast run PLAN")
+        })
+    }
+
+    /// Works on the folder, or finds the process that does already.
+    async fn connection(&self) -> Result<ApiConnection, CliError> {
+        let (endpoint, own) = embedded::work_or_join(&self.args.data, self.args.work).await?;
+        connect::connect_to(&endpoint, self.args.acting_as.as_ref(), own)
+    }
+
+    /// Names the steps whose effects are under way here, if that can be had at once.
+    async fn effects_in_progress(&self, connection: &ApiConnection, task: &str) -> Vec<String> {
+        if connection.embedded.is_none() {
+            return Vec::new(); // nothing is ended: another process works
+        }
+        let explain = connection.client.explain(task);
+        let asked = tokio::time::timeout(FINAL_QUERY_TIMEOUT, explain).await;
+        asked.ok().and_then(Result::ok).map(|told| told.open.in_flight).unwrap_or_default()
+    }
+
+    /// True if no other process works on the folder any more.
+    async fn is_folder_free(&self) -> bool {
+        endpoint::find_answering(&self.args.data).await.is_none()
+    }
+
+    /// Says which task it is, and how to find it from elsewhere.
+    async fn announce(
+        &self,
+        connection: &ApiConnection,
+        task: &str,
+        screen: &ProgressDisplay,
+    ) -> Result<(), CliError> {
+        let view = connection.client.get(task).await?;
+        let state = text::plain(&self.args.data.display().to_string());
+        let place = self.server_arguments();
+        let whereabouts = format!("state in {state} · elsewhere: standfast explain {task}{place}");
+        for line in progress::head(&view, &whereabouts, &self.style) {
+            screen.settled(&line)?;
+        }
+        Ok(())
+    }
+
+    /// Follows the task to its end, or to where only a person can move it, and says how it ended;
+    /// `fresh`: all that happens to it is news.
+    async fn follow_to_end(
+        &self,
+        connection: &ApiConnection,
+        task: &str,
+        screen: &ProgressDisplay,
+        fresh: bool,
+    ) -> Result<Exit, CliError> {
+        let watch = FollowOptions {
+            client: &connection.client,
+            task,
+            is_new: fresh,
+            wait_for_people: self.args.wait_for_people,
+            prompts: Prompts {
+                unattended: self.args.yes,
+                ..Prompts::of_terminal(&self.style, self.args.json)
+            },
+            style: self.style,
+        };
+        let ended = follow(&watch, screen).await?;
+        self.show(connection, &ended).await?;
+        Ok(ended.exit)
+    }
+
+    /// Keeps the artifacts as files and says how it ended.
+    async fn show(&self, connection: &ApiConnection, ended: &FollowResult) -> Result<(), CliError> {
+        let client = &connection.client;
+        let task = &ended.task.id;
+        let files = save_artifacts(client, task, &self.args.data).await?;
+        if self.args.json {
+            return output::json(&ended.to_json());
+        }
+        let landed = client.explain(task).await?.landed;
+        output::line(&ended.summary(&self.style))?;
+        output::lines(progress::leftover_lines(&files, &landed.effects))?;
+        let resume = connection.embedded.is_some().then(|| self.resume_command(task));
+        output::lines(ended.reasons(&self.server_arguments(), resume.as_deref(), &self.style))
+    }
+}
+
+/// Finds the newest task that has not ended: one look for each state that it can be in.
+async fn newest_unfinished(client: &Client) -> Result<Option<TaskView>, CliError> {
+    let mut newest: Option<TaskView> = None;
+    for &state in TaskState::ALL.iter().filter(|state| !state.is_ended()) {
+        let query = TaskQuery { state: Some(state), limit: Some(1), ..TaskQuery::default() };
+        let found = client.list(&query).await?.tasks.pop();
+        let age = |task: &TaskView| (task.created_at.clone(), task.id.clone());
+        newest = newest.into_iter().chain(found).max_by_key(age);
+    }
+    Ok(newest)
+}
+
+/// Finds the newest task that was not over when this process began: work goes on at once, so
+/// it may have moved, even ended, while it was looked for.
+async fn newest_ended_since(client: &Client, began: &str) -> Result<Option<TaskView>, CliError> {
+    let mut cursor = None;
+    loop {
+        let query = TaskQuery { limit: Some(200), cursor, ..TaskQuery::default() };
+        let page = client.list(&query).await?;
+        let late = |task: &TaskView| task.ended_at.as_deref().is_none_or(|ended| ended >= began);
+        if let Some(task) = page.tasks.into_iter().find(late) {
+            return Ok(Some(task));
+        }
+        cursor = page.next_cursor;
+        if cursor.is_none() {
+            return Ok(None);
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! Carries out what was typed: each subcommand to its file of `commands`.
+
+use std::time::Duration;
+
+use crate::args::CliCommand;
+use crate::commands::admin::{bench, dead, doctor, health, token, verify, webhook};
+use crate::commands::control::{
+    amend, answer, approve, attempt, correct, escalate, fork, hand_over, lease, pause, rewind,
+    signal, stop, take,
+};
+use crate::commands::inspect::{
+    artifacts, checkpoints, children, cost, effects, events, explain, inbox, list, logs, queues,
+    report, steps, workers,
+};
+use crate::commands::serve::{api, dev, scheduler, worker};
+use crate::commands::start::{plan, result, run, submit};
+use crate::exit::Exit;
+use crate::failure::CliError;
+use crate::output;
+
+/// How long the end of the program may wait for threads that are blocked.
+const SHUTDOWN_MAX: Duration = Duration::from_secs(2);
+
+/// Carries out a command and says how the program ends.
+pub fn execute(command: CliCommand) -> Exit {
+    run_to_end(command).unwrap_or_else(|failure| {
+        failure.to_lines().iter().for_each(|line| output::note(line));
+        failure.exit
+    })
+}
+
+fn run_to_end(command: CliCommand) -> Result<Exit, CliError> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    let runtime = runtime.map_err(|error| CliError::new(format!("failed to start: {error}")))?;
+    let result = runtime.block_on(dispatch(command));
+    // Ends what still runs and closes the store, whatever a blocked thread does meanwhile.
+    runtime.shutdown_timeout(SHUTDOWN_MAX);
+    result
+}
+
+/// Shows what was wrong with a command line, or the help that was asked for.
+pub fn refuse(error: &clap::Error) -> Exit {
+    // A pipe that nobody reads is no reason for another message.
+    let _ = error.print();
+    Exit::of_parsing(error)
+}
+
+async fn dispatch(command: CliCommand) -> Result<Exit, CliError> {
+    match command {
+        CliCommand::Run(args) => run::execute(args).await,
+        CliCommand::Submit(args) => interruptible(submit::execute(args)).await,
+        CliCommand::Result(args) => interruptible(result::execute(args)).await,
+        CliCommand::Plan(args) => plan::execute(args),
+        CliCommand::List(args) => interruptible(list::execute(args)).await,
+        CliCommand::Inbox(args) => interruptible(inbox::execute(args)).await,
+        CliCommand::Queues(args) => interruptible(queues::execute(args)).await,
+        CliCommand::Workers(args) => interruptible(workers::execute(args)).await,
+        CliCommand::Cost(args) => interruptible(cost::execute(args)).await,
+        CliCommand::Report(args) => interruptible(report::execute(args)).await,
+        CliCommand::Explain(args) => interruptible(explain::execute(args)).await,
+        CliCommand::Steps(args) => interruptible(steps::execute(args)).await,
+        CliCommand::Children(args) => interruptible(children::execute(args)).await,
+        CliCommand::Events(args) => interruptible(events::execute(args)).await,
+        CliCommand::Effects(args) => interruptible(effects::execute(args)).await,
+        CliCommand::Logs(args) => interruptible(logs::execute(args)).await,
+        CliCommand::Artifacts(args) => interruptible(artifacts::execute(args)).await,
+        CliCommand::Approve(args) => interruptible(approve::approve(args)).await,
+        CliCommand::Reject(args) => interruptible(approve::reject(args)).await,
+        CliCommand::Answer(args) => interruptible(answer::execute(args)).await,
+        CliCommand::Escalate(args) => interruptible(escalate::execute(args)).await,
+        CliCommand::Take(args) => interruptible(take::take(args)).await,
+        CliCommand::Settle(args) => interruptible(take::settle(args)).await,
+        CliCommand::Rewind(args) => interruptible(rewind::execute(args)).await,
+        CliCommand::Checkpoints(args) => interruptible(checkpoints::execute(args)).await,
+        CliCommand::Correct(args) => interruptible(correct::execute(args)).await,
+        CliCommand::Fork(args) => interruptible(fork::execute(args)).await,
+        CliCommand::Amend(args) => interruptible(amend::execute(args)).await,
+        CliCommand::Lease(args) => interruptible(lease::execute(args)).await,
+        CliCommand::Signal(args) => interruptible(signal::execute(args)).await,
+        CliCommand::Attempt(args) => interruptible(attempt::execute(args)).await,
+        CliCommand::Pause(args) => interruptible(pause::pause(args)).await,
+        CliCommand::Resume(args) => interruptible(pause::resume(args)).await,
+        CliCommand::Stop(args) => interruptible(stop::execute(args)).await,
+        CliCommand::HandOver(args) => interruptible(hand_over::execute(args)).await,
+        CliCommand::Verify(args) => interruptible(verify::execute(args)).await,
+        CliCommand::Token(args) => interruptible(token::execute(args)).await,
+        CliCommand::Webhook(args) => interruptible(webhook::execute(args)).await,
+        CliCommand::Dead(args) => interruptible(dead::execute(args)).await,
+        CliCommand::Doctor(args) => interruptible(doctor::execute(args)).await,
+        CliCommand::Dev(args) => dev::execute(args).await,
+        CliCommand::Api(args) => api::execute(args).await,
+        CliCommand::Scheduler(args) => scheduler::execute(args).await,
+        CliCommand::Worker(args) => worker::execute(args).await,
+        CliCommand::Bench(args) => interruptible(bench::execute(args)).await,
+        CliCommand::Health(args) => interruptible(health::execute(args)).await,
+    }
+}
+
+/// Ends a command at Ctrl-C. What it asked a server to do goes on there.
+async fn interruptible(
+    command: impl Future<Output = Result<Exit, CliError>>,
+) -> Result<Exit, CliError> {
+    tokio::select! {
+        result = command => result,
+        _ = tokio::signal::ctrl_c() => Ok(Exit::Interrupted),
+    }
+}

@@ -1,0 +1,373 @@
+//! Processes of one installation that answer their operator, and fleets of them over a broker of
+//! their own.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use lapin::{Channel, Connection, ConnectionProperties};
+use serde_json::{Value, json};
+use standfast_protocol::tasks::SubmitRequest;
+
+use crate::binary::ChildProcess;
+use crate::private_rabbit::PrivateRabbit;
+use crate::private_redis::free_port;
+use crate::processes::ServiceInstallation;
+use crate::wait;
+
+/// The most of a core that a process may use while it waits for the broker.
+const WAITING_SHARE_MAX: f64 = 0.3;
+/// How soon health must turn red, and how soon green once the cause is gone.
+pub const HEALTH_CHANGE_MAX: Duration = Duration::from_secs(30);
+
+/// An installation, usually on a broker of its own. Fields are dropped in this order.
+pub struct ProcessCluster {
+    pub processes: Vec<ManagedProcess>,
+    pub installation: ServiceInstallation,
+    rabbit: Option<PrivateRabbit>,
+}
+
+/// One process with a port for its operator, its log in a file of its own.
+pub struct ManagedProcess {
+    pub name: String,
+    pub child: ChildProcess,
+    arguments: Vec<String>,
+    variables: Vec<(String, String)>,
+    admin_port: u16,
+    log: PathBuf,
+}
+
+/// What a process has said and used until a moment.
+pub struct UsageBaseline {
+    log_bytes: usize,
+    cpu: Duration,
+    at: Instant,
+}
+
+impl ProcessCluster {
+    /// Starts a node, a Redis, and one process for each command.
+    pub async fn start(settings: &[&str], claim_length: &'static str, words: &[&[&str]]) -> Self {
+        let node = PrivateRabbit::start(settings).await;
+        let own = ServiceInstallation::start_with_broker(&node.url(), claim_length).await;
+        Self::start_processes(own, Some(node), words).await
+    }
+
+    /// The same on the broker that all tests share: for what does it no harm.
+    pub async fn start_on_shared_broker(claim_length: &'static str, words: &[&[&str]]) -> Self {
+        Self::start_processes(ServiceInstallation::start(claim_length).await, None, words).await
+    }
+
+    async fn start_processes(
+        installation: ServiceInstallation,
+        rabbit: Option<PrivateRabbit>,
+        words: &[&[&str]],
+    ) -> Self {
+        let mut fleet = Self { processes: Vec::new(), installation, rabbit };
+        for words in words {
+            fleet.add_process(words);
+        }
+        for number in 0..fleet.processes.len() {
+            fleet.wait_until_ready(number).await;
+        }
+        fleet
+    }
+
+    /// Gives the broker of its own.
+    pub fn rabbit(&self) -> &PrivateRabbit {
+        self.rabbit.as_ref().expect("it was started with a broker of its own")
+    }
+
+    /// Starts one more process; gives its number.
+    pub fn add_process(&mut self, words: &[&str]) -> usize {
+        let number = self.processes.len();
+        let name = format!("{}-{number}", words[0]);
+        self.processes.push(ManagedProcess::start(&self.installation, &name, words, &[]));
+        number
+    }
+
+    /// Starts a process again that has ended.
+    pub fn restart_process(&mut self, number: usize) {
+        self.processes[number].restart(&self.installation);
+    }
+
+    /// Waits until a process calls itself ready.
+    pub async fn wait_until_ready(&self, number: usize) {
+        self.processes[number].wait_until_ready(HEALTH_CHANGE_MAX).await;
+    }
+
+    /// Waits until a process calls itself not ready with these words in the reason.
+    pub async fn wait_until_unready(&self, number: usize, cause: &str) -> String {
+        self.processes[number].wait_until_unready(cause).await
+    }
+
+    /// Opens a channel beside those of the fleet, which a drill may close like any other.
+    pub async fn channel(&self) -> (Connection, Channel) {
+        wait::until("a channel", async || {
+            let properties = ConnectionProperties::default();
+            let connection = Connection::connect(&self.installation.amqp, properties).await.ok()?;
+            let channel = connection.create_channel().await.ok()?;
+            Some((connection, channel))
+        })
+        .await
+    }
+
+    pub fn steps_queue(&self, queue: &str) -> String {
+        format!("{}.steps.{queue}", self.installation.namespace.prefix)
+    }
+
+    /// Waits until a step queue has that many consumers.
+    pub async fn wait_for_consumers(&self, queue: &str, wanted: u32) {
+        let name = self.steps_queue(queue);
+        wait::until(&format!("{wanted} consumers of {name}"), async || {
+            let (_connection, channel) = self.channel().await;
+            let passive =
+                lapin::options::QueueDeclareOptions { passive: true, ..Default::default() };
+            let found = channel.queue_declare(name.as_str().into(), passive, Default::default());
+            (found.await.ok()?.consumer_count() == wanted).then_some(())
+        })
+        .await;
+    }
+
+    /// Submits a plan with a key; gives the task's id and how long the answer took.
+    pub async fn submit(&self, key: &str, plan: &Value) -> (String, Duration) {
+        let begun = Instant::now();
+        let request = SubmitRequest { plan: plan.clone(), plan_dir: None };
+        let submitted = self.installation.client().submit_keyed(&request, key).await.unwrap();
+        (submitted.id, begun.elapsed())
+    }
+
+    /// Submits that many tasks of one plan.
+    pub async fn submit_all(&self, key: &str, plan: &Value, count: usize) -> Vec<String> {
+        let mut tasks = Vec::new();
+        for number in 0..count {
+            tasks.push(self.submit(&format!("{key}-{number}"), plan).await.0);
+        }
+        tasks
+    }
+
+    /// Makes a plan of steps in a row; each writes to the ledger and then takes `seconds`.
+    pub fn chain_plan(&self, steps: usize, seconds: &str) -> Value {
+        let steps: Vec<Value> = (0..steps)
+            .map(|n| {
+                let needs: Vec<String> = (0..n).last().iter().map(|n| format!("s{n}")).collect();
+                self.logged_step(&format!("s{n}"), &needs, &format!("sleep {seconds}"))
+            })
+            .collect();
+        json!({ "kind": "chain", "steps": steps })
+    }
+
+    /// Makes a step that writes to the ledger and then runs a script.
+    pub fn logged_step(&self, id: &str, needs: &[String], script: &str) -> Value {
+        let script = format!("echo $STANDFAST_TASK/$STANDFAST_STEP >> $LEDGER; {script}");
+        json!({ "id": id, "uses": "exec", "needs": needs,
+                "retry": { "max_attempts": 100, "backoff": "0s" },
+                "with": { "command": ["sh", "-c", script],
+                          "env": { "LEDGER": self.installation.start_log_path() } } })
+    }
+
+    /// Waits until the ledger shows the start of a task's step.
+    pub async fn wait_for_start(&self, task: &str, step: &str) {
+        let name = format!("{task}/{step}");
+        wait::until(&format!("{name} to start"), async || {
+            self.installation.start_counts().contains_key(&name).then_some(())
+        })
+        .await;
+    }
+
+    /// Waits until all tasks are completed, and checks that each of their steps has started once.
+    pub async fn assert_completed_once(&self, tasks: &[String], steps: usize) {
+        self.installation.wait_all_completed(tasks).await;
+        let starts = self.installation.start_counts();
+        for task in tasks {
+            let of_task: BTreeMap<&String, &usize> =
+                starts.iter().filter(|(name, _)| name.starts_with(task.as_str())).collect();
+            assert_eq!(of_task.len(), steps, "{task}: {of_task:?}");
+            assert!(of_task.values().all(|times| **times == 1), "{task}: {of_task:?}");
+        }
+    }
+
+    /// Checks what the processes did since the marks: nothing was said twice, and none was busy
+    /// with waiting.
+    pub fn assert_quiet_since(&self, marks: &[UsageBaseline]) {
+        for (member, mark) in self.processes.iter().zip(marks) {
+            let used = member.cpu_time() - mark.cpu;
+            let share = used.as_secs_f64() / mark.at.elapsed().as_secs_f64();
+            assert!(share < WAITING_SHARE_MAX, "{} used {share:.2} of a core", member.name);
+            let mut said: BTreeMap<String, usize> = BTreeMap::new();
+            for line in member.log()[mark.log_bytes..].lines() {
+                if line.contains(" WARN ") || line.contains(" ERROR ") {
+                    // Without the time and the reason, which may be worded anew.
+                    let text = line.split_once(' ').unwrap_or_default().1;
+                    let text = text.split(" reason=").next().unwrap_or(text);
+                    *said.entry(text.to_owned()).or_default() += 1;
+                }
+            }
+            let twice: Vec<_> = said.iter().filter(|(_, times)| **times > 1).collect();
+            assert!(twice.is_empty(), "{} said more than once: {twice:?}", member.name);
+        }
+    }
+
+    pub fn usage_baselines(&self) -> Vec<UsageBaseline> {
+        self.processes.iter().map(ManagedProcess::usage_baseline).collect()
+    }
+
+    /// Adds up a counter or gauge over all processes; labels are given as they are written.
+    pub async fn metric(&self, name: &str) -> f64 {
+        let mut sum = 0.0;
+        for member in &self.processes {
+            sum += member.metric(name).await;
+        }
+        sum
+    }
+}
+
+impl ManagedProcess {
+    /// Starts one under a name; `variables` are added to its environment.
+    pub fn start(
+        own: &ServiceInstallation,
+        name: &str,
+        words: &[&str],
+        variables: &[(&str, &str)],
+    ) -> Self {
+        let log = own.path().join(format!("{name}.log"));
+        let arguments: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
+        let variables: Vec<(String, String)> =
+            variables.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
+        let admin_port = free_port();
+        let child = ChildProcess::start(command(own, &arguments, &variables, admin_port), &log);
+        Self { name: name.to_owned(), child, arguments, variables, admin_port, log }
+    }
+
+    /// Starts it again once it has ended, with the same port and log.
+    pub fn restart(&mut self, own: &ServiceInstallation) {
+        let command = command(own, &self.arguments, &self.variables, self.admin_port);
+        self.child = ChildProcess::start(command, &self.log);
+    }
+
+    /// Asks whether it can work; gives its reason, or why no answer came, if it cannot.
+    pub async fn readiness(&self) -> Result<(), String> {
+        match self.get_admin("/readyz").await {
+            Ok((true, _)) => Ok(()),
+            Ok((false, text)) => Err(text),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    /// Gives where its metrics are read.
+    pub fn metrics_url(&self) -> String {
+        format!("http://127.0.0.1:{}/metrics", self.admin_port)
+    }
+
+    async fn get_admin(&self, path: &str) -> reqwest::Result<(bool, String)> {
+        let url = format!("http://127.0.0.1:{}{path}", self.admin_port);
+        let client =
+            standfast_http_client::http_client().timeout(Duration::from_secs(5)).build()?;
+        let answer = client.get(url).send().await?;
+        Ok((answer.status().is_success(), answer.text().await?))
+    }
+
+    /// Reads one metric, its labels given as they are written; zero where it is not shown.
+    pub async fn metric(&self, name: &str) -> f64 {
+        let (_, text) = self.get_admin("/metrics").await.unwrap();
+        let found = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        found.map_or(0.0, |value| value.parse().unwrap())
+    }
+
+    /// Waits until it can work; panics if that takes longer than `most`.
+    pub async fn wait_until_ready(&self, most: Duration) {
+        let start = Instant::now();
+        let what = format!("{} to be ready", self.name);
+        wait::until(&what, async || {
+            let ready = self.readiness().await;
+            let late = start.elapsed() > most;
+            assert!(ready.is_ok() || !late, "{} after {most:?}: {ready:?}", self.name);
+            ready.ok()
+        })
+        .await;
+    }
+
+    /// Waits until it is not ready and names a cause; gives its words.
+    pub async fn wait_until_unready(&self, cause: &str) -> String {
+        let start = Instant::now();
+        let what = format!("{} to say `{cause}`", self.name);
+        wait::until(&what, async || {
+            let ready = self.readiness().await;
+            let named = ready.as_ref().err().filter(|text| text.contains(cause)).cloned();
+            let late = start.elapsed() > HEALTH_CHANGE_MAX;
+            assert!(
+                named.is_some() || !late,
+                "{} says after {HEALTH_CHANGE_MAX:?}: {ready:?}",
+                self.name
+            );
+            named
+        })
+        .await
+    }
+
+    pub fn log(&self) -> String {
+        std::fs::read_to_string(&self.log).unwrap_or_default()
+    }
+
+    /// Counts the lines of its log that contain a text.
+    pub fn count_log_lines(&self, text: &str) -> usize {
+        self.log().lines().filter(|line| line.contains(text)).count()
+    }
+
+    /// Gives the time of all its cores that it has used.
+    pub fn cpu_time(&self) -> Duration {
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid())).unwrap();
+        let after_name = stat.rsplit_once(')').unwrap().1;
+        let fields: Vec<&str> = after_name.split_whitespace().collect();
+        // Behind the name comes field 3 of proc(5); utime and stime are 14 and 15, in hundredths.
+        let ticks = |field: usize| fields[field - 3].parse::<u64>().unwrap();
+        Duration::from_millis((ticks(14) + ticks(15)) * 10)
+    }
+
+    /// Gives its memory that is not swapped out, in bytes.
+    pub fn resident_bytes(&self) -> u64 {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap();
+        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
+        line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() * 1024
+    }
+
+    /// Counts its open files and connections.
+    pub fn open_files(&self) -> usize {
+        std::fs::read_dir(format!("/proc/{}/fd", self.pid())).unwrap().count()
+    }
+
+    pub fn pid(&self) -> u32 {
+        self.child.0.id()
+    }
+
+    /// Sends a signal by name, such as `STOP`.
+    pub fn signal(&self, name: &str) {
+        let pid = self.pid().to_string();
+        assert!(Command::new("kill").args(["-s", name, &pid]).status().unwrap().success());
+    }
+
+    /// Waits for its end and gives the exit code and how long that took.
+    pub async fn wait_for_exit(&mut self) -> (Option<i32>, Duration) {
+        let start = Instant::now();
+        let what = format!("{} to end", self.name);
+        let status = wait::until(&what, async || self.child.0.try_wait().unwrap()).await;
+        (status.code(), start.elapsed())
+    }
+
+    fn usage_baseline(&self) -> UsageBaseline {
+        UsageBaseline { log_bytes: self.log().len(), cpu: self.cpu_time(), at: Instant::now() }
+    }
+}
+
+fn command(
+    own: &ServiceInstallation,
+    words: &[String],
+    variables: &[(String, String)],
+    admin: u16,
+) -> Command {
+    let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    let mut command = own.command(&words);
+    command.env("STANDFAST_ADMIN_ADDR", admin.to_string());
+    command.envs(variables.iter().map(|(name, value)| (name, value)));
+    command
+}

@@ -1,0 +1,23 @@
+//! What the tests share: worlds of real parts within one process, and conditions to wait for.
+#![allow(missing_docs, clippy::unwrap_used, clippy::print_stdout)]
+
+pub mod binary;
+pub mod certificates;
+pub mod cluster;
+pub mod embedded;
+pub mod hooked_store;
+pub mod length;
+pub mod memory_store;
+pub mod mock_http;
+pub mod namespace;
+pub mod private_rabbit;
+pub mod private_redis;
+pub mod processes;
+pub mod sdk_workers;
+pub mod wait;
+
+/// Makes an HTTP client of a person or program outside of the product.
+#[must_use]
+pub fn http_client() -> reqwest::Client {
+    standfast_http_client::http_client().build().unwrap()
+}
