@@ -2,15 +2,15 @@
 
 import { useContext, useEffect, useState } from "preact/hooks";
 import { LocationProvider, Route, Router, useLocation } from "preact-iso";
-import { answerOf, client, entriesOf, onSignedOut, type Schemas } from "./api";
-import { Inbox, InboxContext } from "./inbox";
-import { useLive } from "./live";
-import { REPORT, Report } from "./report";
-import { SignIn } from "./sign-in";
-import { Submit } from "./submit";
-import { Task } from "./task";
-import { Tasks } from "./tasks";
-import { Workers } from "./workers";
+import { answerOf, client, entriesOf, onSignedOut, type Schemas } from "./lib/api";
+import { useLive } from "./lib/live";
+import { Inbox, InboxContext } from "./pages/inbox";
+import { REPORT, Report } from "./pages/report";
+import { SignIn } from "./pages/sign-in";
+import { Submit } from "./pages/submit";
+import { Task } from "./pages/task";
+import { Tasks } from "./pages/tasks";
+import { Workers } from "./pages/workers";
 
 /** How many are read, as many as somebody answers in one go; and how often. */
 const INBOX_SHOWN = [100, 3000] as const;

@@ -1,5 +1,5 @@
 import { expect, test } from "vitest";
-import { entriesOf } from "../src/api";
+import { entriesOf } from "../src/lib/api";
 
 test("an empty page is not the end, and a filter that fits nothing ends all the same", async () => {
   const pages = [[], [1, 2], [], [3]];

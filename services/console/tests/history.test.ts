@@ -1,5 +1,5 @@
 import { expect, test } from "vitest";
-import { costsOf, type Event, spansOf, sumOf } from "../src/history";
+import { costsOf, type Event, spansOf, sumOf } from "../src/lib/history";
 
 const events = (...told: [type: string, data?: object][]) =>
   told.map(

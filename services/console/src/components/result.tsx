@@ -1,7 +1,7 @@
 // A task's result, and the details of a failure.
 
-import type { Schemas } from "./api";
-import { json } from "./text";
+import type { Schemas } from "../lib/api";
+import { json } from "../lib/text";
 
 /** Of a longer result, only the beginning is rendered. */
 const SHOWN_CHARS_MAX = 200_000;

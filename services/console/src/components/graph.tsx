@@ -1,7 +1,7 @@
 // The steps of a plan as a graph: each column needs something of the one before.
 
-import type { Schemas } from "./api";
-import { words } from "./text";
+import type { Schemas } from "../lib/api";
+import { words } from "../lib/text";
 
 type Step = Schemas["StepView"];
 

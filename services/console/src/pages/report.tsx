@@ -3,9 +3,9 @@
 import type { ComponentChildren } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { useLocation } from "preact-iso";
-import { answerOf, client, type Schemas } from "./api";
-import { Failure, useTitle } from "./parts";
-import { dollars, span } from "./text";
+import { Failure, useTitle } from "../components/parts";
+import { answerOf, client, type Schemas } from "../lib/api";
+import { dollars, span } from "../lib/text";
 
 type Kind = Schemas["KindReport"];
 

@@ -1,7 +1,7 @@
 // Checking a task's history against its records, and putting right what follows from it.
 
 import { useState } from "preact/hooks";
-import { answerOf, client, type Schemas } from "./api";
+import { answerOf, client, type Schemas } from "../lib/api";
 import { Failure, useChange } from "./parts";
 
 type Report = Schemas["VerifyReport"];

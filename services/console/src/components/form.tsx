@@ -4,8 +4,8 @@ import {
   isUnsafeInteger,
   parseExact,
   stringifyExact,
-} from "../../../shared/sdks/typescript/src/exact-json";
-import { words } from "./text";
+} from "../../../../shared/sdks/typescript/src/exact-json";
+import { words } from "../lib/text";
 
 interface FieldSchema {
   type?: string;

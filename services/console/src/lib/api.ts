@@ -1,8 +1,8 @@
 // Calls of the api, typed by its own description.
 
 import createClient from "openapi-fetch";
-import { parseExact, stringifyExact } from "../../../shared/sdks/typescript/src/exact-json";
-import type { components, paths } from "../../../shared/sdks/typescript/src/schema";
+import { parseExact, stringifyExact } from "../../../../shared/sdks/typescript/src/exact-json";
+import type { components, paths } from "../../../../shared/sdks/typescript/src/schema";
 
 export type Schemas = components["schemas"];
 

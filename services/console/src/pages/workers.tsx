@@ -1,9 +1,9 @@
 // The queues and the online workers.
 
-import { answerOf, client } from "./api";
-import { useLive } from "./live";
-import { Failure, useTitle } from "./parts";
-import { Queues } from "./queues";
+import { Failure, useTitle } from "../components/parts";
+import { Queues } from "../components/queues";
+import { answerOf, client } from "../lib/api";
+import { useLive } from "../lib/live";
 
 export function Workers() {
   useTitle("Queues and workers");

@@ -1,8 +1,8 @@
 // Signing in by a token. The browser keeps it where no script can read it.
 
 import { useState } from "preact/hooks";
-import { answerOf, client } from "./api";
-import { Failure, useChange } from "./parts";
+import { Failure, useChange } from "../components/parts";
+import { answerOf, client } from "../lib/api";
 
 export function SignIn({ onSignedIn }: { onSignedIn: () => void }) {
   const [token, setToken] = useState("");

@@ -2,9 +2,9 @@
 
 import { useMemo, useState } from "preact/hooks";
 import { useLocation } from "preact-iso";
-import { answerOf, client } from "./api";
-import { Command, Failure, useChange, useTitle } from "./parts";
-import { parseJson } from "./text";
+import { Command, Failure, useChange, useTitle } from "../components/parts";
+import { answerOf, client } from "../lib/api";
+import { parseJson } from "../lib/text";
 
 const EXAMPLE = `kind: hello
 steps:
@@ -67,7 +67,7 @@ export function Submit() {
 
 async function planOf(text: string): Promise<never> {
   if (/^\s*\{/.test(text)) return parseJson(text) as never;
-  const { parseYaml } = await import("./yaml");
+  const { parseYaml } = await import("../lib/yaml");
   return parseYaml(text) as never;
 }
 

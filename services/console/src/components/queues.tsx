@@ -1,9 +1,9 @@
 // The queues: what waits in each, who takes from it, and how its attempts went in the last hour.
 
-import { answerOf, client, type Schemas } from "./api";
-import { useLive } from "./live";
+import { answerOf, client, type Schemas } from "../lib/api";
+import { useLive } from "../lib/live";
+import { span } from "../lib/text";
 import { Failure } from "./parts";
-import { span } from "./text";
 
 type Minute = Schemas["QueueMinute"];
 

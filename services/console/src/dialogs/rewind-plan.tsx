@@ -2,10 +2,10 @@
 
 import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
-import { answerOf, client, Refusal, type Schemas } from "./api";
-import { useLive } from "./live";
-import { Command, Failure, useChange } from "./parts";
-import { json, option } from "./text";
+import { Command, Failure, useChange } from "../components/parts";
+import { answerOf, client, Refusal, type Schemas } from "../lib/api";
+import { useLive } from "../lib/live";
+import { json, option } from "../lib/text";
 
 /** Steps that are named; of the others only their number is told. */
 const NAMED_MAX = 20;

@@ -1,6 +1,6 @@
 // Values as people read them.
 
-import { parseExact, stringifyExact } from "../../../shared/sdks/typescript/src/exact-json";
+import { parseExact, stringifyExact } from "../../../../shared/sdks/typescript/src/exact-json";
 
 const SECOND = 1000;
 const MINUTE = 60 * SECOND;

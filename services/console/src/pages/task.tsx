@@ -2,22 +2,22 @@
 
 import { useState } from "preact/hooks";
 import { useLocation, useRoute } from "preact-iso";
-import { amend, handOver, pause, resume } from "./actions";
-import { answerOf, client, entriesOf, type Schemas } from "./api";
-import { CorrectButton } from "./correct";
-import { ForkButton } from "./fork";
-import { Graph } from "./graph";
-import { type Event, useHistory } from "./history";
-import { Hold } from "./hold";
-import { Lease } from "./lease";
-import { useLive } from "./live";
-import { ActionButton, Failure, State, useTitle } from "./parts";
-import { Result } from "./result";
-import { RewindButton, stepsBack } from "./rewind";
-import { Step } from "./step";
-import { StepList } from "./step-list";
-import { StopButton } from "./stop";
-import { Verify } from "./verify";
+import { Graph } from "../components/graph";
+import { Hold } from "../components/hold";
+import { Lease } from "../components/lease";
+import { ActionButton, Failure, State, useTitle } from "../components/parts";
+import { Result } from "../components/result";
+import { Step } from "../components/step";
+import { StepList } from "../components/step-list";
+import { Verify } from "../components/verify";
+import { CorrectButton } from "../dialogs/correct";
+import { ForkButton } from "../dialogs/fork";
+import { RewindButton, stepsBack } from "../dialogs/rewind";
+import { StopButton } from "../dialogs/stop";
+import { amend, handOver, pause, resume } from "../lib/actions";
+import { answerOf, client, entriesOf, type Schemas } from "../lib/api";
+import { type Event, useHistory } from "../lib/history";
+import { useLive } from "../lib/live";
 
 const ENDED = new Set(["completed", "failed", "cancelled"]);
 const STEPS_AT_ONCE = 200;

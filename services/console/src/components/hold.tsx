@@ -1,12 +1,12 @@
 // What holds a task: the question with all that a person needs to decide, and the answers.
 
 import { useState } from "preact/hooks";
-import { escalate, renew } from "./actions";
-import { answerOf, client, type Schemas } from "./api";
+import { escalate, renew } from "../lib/actions";
+import { answerOf, client, type Schemas } from "../lib/api";
+import { json, option, parseJson, sentence, words } from "../lib/text";
 import { fieldsOf, SchemaForm } from "./form";
 import { LeaseButton } from "./lease";
 import { ActionButton, Ago, Command, Failure, useChange } from "./parts";
-import { json, option, parseJson, sentence, words } from "./text";
 
 /** Holds of a task that also end when it may do more. */
 const RENEWED = new Set(["limit", "lease_expired"]);

@@ -2,12 +2,12 @@
 
 import { useState } from "preact/hooks";
 import { useLocation } from "preact-iso";
-import { answerOf, client, type Schemas } from "./api";
-import { useLive } from "./live";
-import { Command, Dialog, Failure, useChange } from "./parts";
+import { Command, Dialog, Failure, useChange } from "../components/parts";
+import { answerOf, client, type Schemas } from "../lib/api";
+import { useLive } from "../lib/live";
+import { json, option, readValue } from "../lib/text";
 import { Checkpoints } from "./rewind";
 import { namesOf } from "./rewind-plan";
-import { json, option, readValue } from "./text";
 
 /** Stands for all that has settled by now, where a step is chosen. */
 const NOW = "";

@@ -1,9 +1,9 @@
 // A file that a step has made: an image or a text is shown, everything can be saved.
 
 import { useEffect, useState } from "preact/hooks";
-import type { Schemas } from "./api";
+import type { Schemas } from "../lib/api";
+import { bytes } from "../lib/text";
 import { Failure } from "./parts";
-import { bytes } from "./text";
 
 const IMAGE = /\.(avif|gif|jpe?g|png|webp)$/i;
 const TEXT = /\.(csv|diff|html?|ini|json|log|md|patch|toml|tsv|txt|xml|ya?ml)$/i;

@@ -1,10 +1,10 @@
 // What a task may do, what it has spent of that, and how people change it.
 
 import { useState } from "preact/hooks";
-import { narrow, renew, revoke } from "./actions";
-import { answerOf, client, type Schemas } from "./api";
+import { narrow, renew, revoke } from "../lib/actions";
+import { answerOf, client, type Schemas } from "../lib/api";
+import { amount, costs, minute, span, words } from "../lib/text";
 import { ActionButton, ActionDialog, Failure, useChange } from "./parts";
-import { amount, costs, minute, span, words } from "./text";
 
 type View = Schemas["LeaseView"];
 

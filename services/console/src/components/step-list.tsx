@@ -1,9 +1,9 @@
 // The steps of a task, in the order of its plan, beside the time that they took.
 
-import type { Schemas } from "./api";
-import { type Span, withPresent } from "./history";
+import type { Schemas } from "../lib/api";
+import { type Span, withPresent } from "../lib/history";
+import { span } from "../lib/text";
 import { State } from "./parts";
-import { span } from "./text";
 
 type Step = Schemas["StepView"];
 

@@ -1,16 +1,16 @@
 // One step in full: its state, attempts with their logs, output, artifacts and child tasks.
 
 import { useEffect, useRef, useState } from "preact/hooks";
-import { amendInput, settle, stopAttempt, take } from "./actions";
-import { answerOf, client, type Schemas } from "./api";
+import { CorrectButton } from "../dialogs/correct";
+import { RewindButton, stepsBack } from "../dialogs/rewind";
+import { amendInput, settle, stopAttempt, take } from "../lib/actions";
+import { answerOf, client, type Schemas } from "../lib/api";
+import { type Span, type StepCosts, sumOf, withPresent } from "../lib/history";
+import { follow, useLive } from "../lib/live";
+import { bytes, costs as costsIn, json, span } from "../lib/text";
 import { Artifact } from "./artifact";
-import { CorrectButton } from "./correct";
-import { type Span, type StepCosts, sumOf, withPresent } from "./history";
-import { follow, useLive } from "./live";
 import { ActionButton, Ago, Failure, State } from "./parts";
 import { Exception } from "./result";
-import { RewindButton, stepsBack } from "./rewind";
-import { bytes, costs as costsIn, json, span } from "./text";
 
 /** Of a longer log, the end is shown. */
 const LOG_MAX = 200_000;

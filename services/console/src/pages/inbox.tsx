@@ -2,10 +2,10 @@
 
 import { createContext } from "preact";
 import { useContext } from "preact/hooks";
-import type { Entries, Schemas } from "./api";
-import { Hold } from "./hold";
-import type { Live } from "./live";
-import { Failure, useTitle } from "./parts";
+import { Hold } from "../components/hold";
+import { Failure, useTitle } from "../components/parts";
+import type { Entries, Schemas } from "../lib/api";
+import type { Live } from "../lib/live";
 
 /** Read once for the page and for its count in the navigation. */
 export const InboxContext = createContext<Live<Entries<Schemas["InboxItem"]>>>({

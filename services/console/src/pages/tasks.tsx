@@ -2,11 +2,11 @@
 
 import { useState } from "preact/hooks";
 import { useLocation } from "preact-iso";
-import { answerOf, client, entriesOf, type Schemas } from "./api";
-import { useLive } from "./live";
-import { Ago, Failure, State, useTitle } from "./parts";
-import { filterOfMany, RewindManyButton } from "./rewind-many";
-import { words } from "./text";
+import { Ago, Failure, State, useTitle } from "../components/parts";
+import { filterOfMany, RewindManyButton } from "../dialogs/rewind-many";
+import { answerOf, client, entriesOf, type Schemas } from "../lib/api";
+import { useLive } from "../lib/live";
+import { words } from "../lib/text";
 
 type Task = Schemas["TaskView"];
 

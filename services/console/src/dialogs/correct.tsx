@@ -1,9 +1,9 @@
 // Putting a wrong value right, so that what has used it runs again.
 
 import { useRef, useState } from "preact/hooks";
-import { Dialog } from "./parts";
+import { Dialog } from "../components/parts";
+import { json, option, readValue } from "../lib/text";
 import { RewindPlanForm } from "./rewind-plan";
-import { json, option, readValue } from "./text";
 
 /** How long nobody types before what is typed counts. */
 const TYPING_MS = 400;

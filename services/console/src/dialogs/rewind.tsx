@@ -1,9 +1,9 @@
 // Going back to a step or a checkpoint.
 
 import { useState } from "preact/hooks";
-import { answerOf, client, type Schemas } from "./api";
-import { useLive } from "./live";
-import { Dialog } from "./parts";
+import { Dialog } from "../components/parts";
+import { answerOf, client, type Schemas } from "../lib/api";
+import { useLive } from "../lib/live";
 import { RewindPlanForm } from "./rewind-plan";
 
 /** Stands for the steps that have failed, where a step is chosen. */

@@ -1,9 +1,9 @@
 // Taking back all tasks of a list in which something has failed.
 
 import { useState } from "preact/hooks";
-import { answerOf, client, type Schemas } from "./api";
-import { useLive } from "./live";
-import { Dialog, Failure, useChange } from "./parts";
+import { Dialog, Failure, useChange } from "../components/parts";
+import { answerOf, client, type Schemas } from "../lib/api";
+import { useLive } from "../lib/live";
 
 type Filter = Schemas["StopFilter"];
 type Count = Omit<Schemas["CountRewindsResponse"], "next_cursor">;

@@ -1,10 +1,10 @@
 // Stopping a task: first what a stop would do, then the stop of exactly that.
 
 import { useState } from "preact/hooks";
-import { answerOf, client, Refusal, type Schemas } from "./api";
-import { useLive } from "./live";
-import { Command, Dialog, Failure, useChange } from "./parts";
-import { option } from "./text";
+import { Command, Dialog, Failure, useChange } from "../components/parts";
+import { answerOf, client, Refusal, type Schemas } from "../lib/api";
+import { useLive } from "../lib/live";
+import { option } from "../lib/text";
 
 const MODES: { mode: Schemas["StopMode"]; says: string }[] = [
   { mode: "halt", says: "Nothing more starts or is sent. What runs is told to end." },

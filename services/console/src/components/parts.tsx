@@ -2,9 +2,9 @@
 
 import type { ComponentChildren } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
-import type { Action, Field, Values } from "./actions";
-import { Refusal } from "./api";
-import { span, words } from "./text";
+import type { Action, Field, Values } from "../lib/actions";
+import { Refusal } from "../lib/api";
+import { span, words } from "../lib/text";
 
 /** A state as a word with a colour; the colour is never the only sign. */
 export function State({ name }: { name: string }) {
