@@ -30,7 +30,7 @@ const CHUNK_BYTES: usize = 256 * 1024;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BlobError {
     /// The URL names no place that this program can use.
-    #[error("open blobs at `{url}`: {reason}")]
+    #[error("open the blob store at `{url}`: {reason}")]
     Url {
         /// What was given.
         url: String,
@@ -38,7 +38,9 @@ pub enum BlobError {
         reason: String,
     },
     /// The place belongs to another installation.
-    #[error("open blobs: they belong to installation {found}, not to {wanted}; check `--blobs`")]
+    #[error(
+        "open the blob store: it belongs to installation {found}, not {wanted}; check `--blobs`"
+    )]
     OtherInstallation {
         /// The installation that the store belongs to.
         wanted: String,
@@ -49,7 +51,7 @@ pub enum BlobError {
     #[error("find blob `{0}`")]
     Missing(String),
     /// Reading or writing failed; asking again may help.
-    #[error("reach the blobs: {0}")]
+    #[error("reach the blob store: {0}")]
     Unavailable(String),
 }
 
@@ -95,7 +97,7 @@ impl BlobStore {
         let path = match url.split_once("://") {
             Some(("file", path)) => path,
             Some(_) => {
-                return Err(fault("expected `file:///PATH`, a folder that all processes share"));
+                return Err(fault("expected `file:///PATH`, a directory shared by all processes"));
             }
             None => url,
         };

@@ -46,8 +46,8 @@ fn check(bytes: &[u8]) -> Result<Installation, EngineError> {
         .map_err(|error| StoreError::Corrupt(format!("record `{FIELD}`: {error}")))?;
     if found.format > FORMAT || found.partitions != PARTITIONS {
         let reason = format!(
-            "the installation has format {} and {} partitions, this program knows format \
-             {FORMAT} and {PARTITIONS} partitions",
+            "the installation uses format {} with {} partitions, but this version requires \
+             format {FORMAT} with {PARTITIONS} partitions",
             found.format, found.partitions
         );
         return Err(StoreError::Corrupt(reason).into());

@@ -26,10 +26,10 @@ pub enum StoreError {
     #[error("write to the store: {0}")]
     ReadOnly(String),
     /// What is stored cannot be read; a person must look.
-    #[error("read what is stored: {0}")]
+    #[error("read stored data: {0}")]
     Corrupt(String),
     /// The same of a record that does not begin with its version; it holds what stands there.
-    #[error("read what is stored: expected a record to start with its version, found other bytes")]
+    #[error("read stored data: a record has no version prefix")]
     Unversioned(Vec<u8>),
 }
 

@@ -85,7 +85,7 @@ impl Caller {
     /// Gives the caller as it is now: its token may have been revoked, or have expired, while
     /// its request waited.
     pub async fn refresh(&self, api: &Api) -> Result<Self, ApiError> {
-        let over = || ApiError::new(ProblemKind::Unauthorized, "the token holds no more");
+        let over = || ApiError::new(ProblemKind::Unauthorized, "the token is no longer valid");
         match (&self.credential, &api.settings().access) {
             (Some(credential), _) => {
                 let found = api.tokens().refresh(credential).await?.ok_or_else(over)?;
@@ -107,7 +107,8 @@ impl Caller {
             return Ok(());
         }
         let roles: Vec<String> = right.roles().iter().map(|role| format!("`{role}`")).collect();
-        let detail = format!("this needs the right `{right}`: a token of role {}", or(&roles));
+        let detail =
+            format!("missing permission `{right}`: use a token with the role {}", or(&roles));
         Err(ApiError::forbidden(right, detail))
     }
 
@@ -122,7 +123,9 @@ impl Caller {
         let names: Vec<String> =
             people.allowed_principals(right).into_iter().map(Principal::to_string).collect();
         let (parts, names) = (or(&parts), names.join(", "));
-        let detail = format!("this needs the right `{right}` on the task: {parts} ({names})");
+        let detail = format!(
+            "missing permission `{right}` on the task, which is granted to: {parts} ({names})"
+        );
         Err(ApiError::forbidden(right, format!("{detail}, or an admin")).with_task(&base.task))
     }
 
@@ -169,7 +172,9 @@ impl FromRequestParts<Api> for Authenticated {
 
     async fn from_request_parts(head: &mut Head, _: &Api) -> Result<Self, ApiError> {
         let caller = head.extensions.get::<Caller>().cloned();
-        caller.map(Self).ok_or_else(|| ApiError::internal(&"a route without its guard"))
+        caller
+            .map(Self)
+            .ok_or_else(|| ApiError::internal(&"the route has no authentication middleware"))
     }
 }
 

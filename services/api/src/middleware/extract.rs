@@ -34,7 +34,7 @@ impl FromRequestParts<Api> for PathParams {
     async fn from_request_parts(head: &mut Head, api: &Api) -> Result<Self, ApiError> {
         let params = RawPathParams::from_request_parts(head, api)
             .await
-            .map_err(|_| ApiError::not_found("the path is not UTF-8 once decoded"))?;
+            .map_err(|_| ApiError::not_found("the decoded path is not valid UTF-8"))?;
         let pairs = params.iter().map(|(name, value)| (name.to_owned(), value.to_owned()));
         Ok(Self(pairs.collect()))
     }
@@ -137,7 +137,7 @@ pub(crate) fn require_media_type(headers: &HeaderMap, wanted: &str) -> Result<()
 }
 
 pub(crate) fn too_large(bytes_max: usize) -> ApiError {
-    let detail = format!("the body may have at most {bytes_max} bytes");
+    let detail = format!("the request body exceeds the limit of {bytes_max} bytes");
     ApiError::new(ProblemKind::TooLarge, detail)
 }
 
@@ -170,7 +170,7 @@ pub(crate) async fn read_chunks(
         let mut stream = body.into_data_stream();
         let mut length = 0;
         while let Some(piece) = stream.next().await {
-            let piece = piece.map_err(|_| ApiError::invalid("the body broke off"))?;
+            let piece = piece.map_err(|_| ApiError::invalid("the request body is incomplete"))?;
             length += piece.len();
             if length > bytes_max {
                 return Err(too_large(bytes_max));
@@ -183,7 +183,9 @@ pub(crate) async fn read_chunks(
         Ok(result) => result,
         Err(_) => {
             let seconds = BODY_TIME_MAX.as_secs();
-            Err(ApiError::invalid(format!("the body did not arrive within {seconds} s")))
+            Err(ApiError::invalid(format!(
+                "timed out after {seconds} s waiting for the request body"
+            )))
         }
     }
 }
@@ -241,7 +243,8 @@ pub(crate) fn parse_strict(bytes: &[u8], bytes_max: usize) -> Result<Value, ApiE
     let limits = JsonLimits { bytes_max, depth_max: DEPTH_MAX + ENVELOPE_DEPTH };
     json::read(bytes, limits).map_err(|faults| {
         let count = faults.len();
-        let detail = format!("the body has {count} fault{}", if count == 1 { "" } else { "s" });
+        let detail =
+            format!("the request body has {count} error{}", if count == 1 { "" } else { "s" });
         ApiError::new(ProblemKind::InvalidJson, detail).with_errors(fault_views(&faults))
     })
 }
@@ -255,7 +258,7 @@ pub(crate) fn check_depth(value: &Value, pointer: &str) -> Result<(), ApiError> 
     for fault in &mut faults {
         fault.pointer.insert_str(0, pointer);
     }
-    Err(ApiError::new(ProblemKind::InvalidJson, "the body is nested too deep")
+    Err(ApiError::new(ProblemKind::InvalidJson, "the request body is nested too deeply")
         .with_errors(fault_views(&faults)))
 }
 
@@ -278,11 +281,11 @@ fn json_terms(message: &str) -> String {
         return message.to_owned();
     };
     let expected = match expected {
-        "u8" => "a whole number from 0 to 255",
-        "u16" => "a whole number from 0 to 65535",
-        "u32" => "a whole number from 0 to 4294967295",
-        "u64" | "usize" => "a whole number from 0",
-        "i64" => "a whole number",
+        "u8" => "an integer from 0 to 255",
+        "u16" => "an integer from 0 to 65535",
+        "u32" => "an integer from 0 to 4294967295",
+        "u64" | "usize" => "a non-negative integer",
+        "i64" => "an integer",
         "f64" => "a number",
         name if name.starts_with("struct ") || name.contains("tagged enum ") => "an object",
         other => other,

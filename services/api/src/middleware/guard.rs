@@ -83,7 +83,7 @@ fn note(
         api.tokens().record_refusal(&refused);
     } else if !is_safe(method) {
         let status = status.as_u16();
-        tracing::info!(actor, %method, path, status, kind, detail, "refused");
+        tracing::info!(actor, %method, path, status, kind, detail, "request rejected");
     }
 }
 
@@ -94,7 +94,7 @@ async fn run(next: Next, request: Request) -> Response {
         Err(panic) => {
             let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
             let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
-            let cause = format!("a panic: {}", text.unwrap_or_default());
+            let cause = format!("the handler panicked: {}", text.unwrap_or_default());
             ApiError::internal(&cause).into_response()
         }
     }
@@ -144,7 +144,7 @@ async fn authenticate(api: &Api, head: &Head) -> Result<Caller, ApiError> {
                 Some(Caller { identity, credential: Some(credential) })
             }
             TokenStatus::Expired => {
-                let detail = "the token has expired; ask an admin for another";
+                let detail = "the token has expired; ask an admin for a new one";
                 return Err(ApiError::new(ProblemKind::Unauthorized, detail));
             }
             TokenStatus::Unknown => None,
@@ -159,8 +159,8 @@ async fn authenticate(api: &Api, head: &Head) -> Result<Caller, ApiError> {
     };
     let caller = caller.ok_or_else(unauthorized)?;
     if another.is_some() {
-        let detail = "acting for another is for the person of the embedded mode; use a token of \
-                      that principal";
+        let detail = "acting as another principal is only supported in embedded mode; use that \
+            principal's token";
         return Err(ApiError::new(ProblemKind::Forbidden, detail));
     }
     Ok(caller)
@@ -179,8 +179,8 @@ async fn session_token<'h>(
 }
 
 fn unauthorized() -> ApiError {
-    let detail = "send `Authorization: Bearer TOKEN`; an admin makes one with \
-                  `standfast token create`";
+    let detail = "send `Authorization: Bearer TOKEN`; an admin can create a token with \
+        `standfast token create`";
     ApiError::new(ProblemKind::Unauthorized, detail)
 }
 
@@ -190,7 +190,7 @@ fn acting_as(headers: &HeaderMap) -> Result<Option<Principal>, ApiError> {
     let principal = Principal::from_input(value.to_str().unwrap_or(""))
         .map_err(|fault| bad_parameter(ACT_AS, fault.to_string()))?;
     if principal.is_group() || principal == Principal::system() {
-        let message = format!("`{principal}` never acts by itself");
+        let message = format!("cannot act as `{principal}`; expected a user, service or worker");
         return Err(bad_parameter(ACT_AS, message));
     }
     Ok(Some(principal))
@@ -210,8 +210,8 @@ pub(crate) fn bearer(headers: &HeaderMap) -> Result<Option<&str>, ApiError> {
 }
 
 fn bad_host() -> ApiError {
-    let detail = "this api answers to loopback names (`127.0.0.1`, `localhost`, `[::1]`) and to \
-                  those it was started with";
+    let detail = "the `Host` header must be a loopback name (`127.0.0.1`, `localhost`, `[::1]`) \
+        or one of the API's configured public hosts";
     ApiError::new(ProblemKind::BadHost, detail)
 }
 
@@ -244,7 +244,7 @@ fn is_named(host: &str, own: &str) -> bool {
 /// Refuses changes that a page of another origin asks for.
 fn check_origin(headers: &HeaderMap, host: &str) -> Result<(), ApiError> {
     let foreign = || {
-        let detail = "changes are not taken from pages of another origin";
+        let detail = "cross-origin requests cannot make changes";
         ApiError::new(ProblemKind::Forbidden, detail)
     };
     if let Some(origin) = headers.get(ORIGIN) {

@@ -81,7 +81,7 @@ impl ApiError {
 
     /// Says that a cursor is not of this list.
     pub fn bad_cursor() -> Self {
-        let detail = "use the cursor that the page before gave, with the same path and filters";
+        let detail = "use the cursor from the previous page, with the same path and filters";
         Self::new(ProblemKind::BadCursor, detail)
     }
 
@@ -105,7 +105,7 @@ impl ApiError {
     /// Keeps the cause in the log, under an id that the answer names.
     pub fn internal(cause: &dyn std::fmt::Display) -> Self {
         let id = uuid::Uuid::new_v4();
-        tracing::error!(%id, %cause, "a request failed");
+        tracing::error!(%id, %cause, "request failed");
         let detail = format!("search the server's log for {id}");
         Self::new(ProblemKind::Internal, detail)
     }
@@ -171,7 +171,8 @@ impl From<StoreError> for ApiError {
     fn from(error: StoreError) -> Self {
         match error {
             StoreError::Unavailable(_) | StoreError::ReadOnly(_) => {
-                tracing::debug!(%error, "a request could not be served"); // the engine warns once
+                tracing::debug!(%error, "request failed: storage is \
+                    unavailable"); // the engine warns once
                 Self::unavailable(format!("failed to {}", plain(&error.to_string())))
             }
             StoreError::Corrupt(_) | StoreError::Unversioned(_) => Self::internal(&error),
@@ -183,8 +184,8 @@ impl From<BlobError> for ApiError {
     fn from(error: BlobError) -> Self {
         match error {
             BlobError::Unavailable(_) => {
-                tracing::warn!(%error, "a request could not be served");
-                Self::unavailable("failed to reach the blobs")
+                tracing::warn!(%error, "request failed: storage is unavailable");
+                Self::unavailable("failed to reach the blob store")
             }
             BlobError::Missing(_) | BlobError::Url { .. } | BlobError::OtherInstallation { .. } => {
                 Self::internal(&error)
@@ -235,7 +236,7 @@ impl From<CommandRejection> for ApiError {
 /// Lists all faults of a plan.
 pub(crate) fn invalid_plan(faults: &[PlanFault]) -> ApiError {
     let count = faults.len();
-    let detail = format!("the plan has {count} fault{}", if count == 1 { "" } else { "s" });
+    let detail = format!("the plan has {count} error{}", if count == 1 { "" } else { "s" });
     ApiError::new(ProblemKind::InvalidPlan, detail).with_errors(fault_views(faults))
 }
 
@@ -246,7 +247,7 @@ pub(crate) fn rejected_plan(unfit: &PlanRejection) -> ApiError {
     }
     let count = unfit.faults.len();
     let places = if count == 1 { "one place" } else { "several places" };
-    let detail = format!("the plan goes beyond what you may submit, in {places}");
+    let detail = format!("the plan exceeds your token's permissions in {places}");
     ApiError::forbidden(Permission::Submit, detail).with_errors(fault_views(&unfit.faults))
 }
 

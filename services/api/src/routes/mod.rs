@@ -174,10 +174,10 @@ async fn metrics(State(api): State<Api>, _: Authorized<required::Administer>) ->
 }
 
 async fn not_found(uri: Uri) -> ApiError {
-    ApiError::not_found(format!("there is no path {}; see {}", uri.path(), paths::OPENAPI))
+    ApiError::not_found(format!("unknown path {}; see {}", uri.path(), paths::OPENAPI))
 }
 
 async fn not_allowed() -> ApiError {
-    let detail = "the path exists, the method does not; see the `Allow` header";
+    let detail = "this path does not support the method; see the `Allow` header";
     ApiError::new(ProblemKind::MethodNotAllowed, detail)
 }

@@ -115,7 +115,7 @@ fn check_plan_size(plan: &Value, body_bytes: usize) -> Result<(), ApiError> {
     if length <= PLAN_BYTES_MAX {
         return Ok(());
     }
-    let detail = format!("the plan may have at most {PLAN_BYTES_MAX} bytes, found {length}");
+    let detail = format!("the plan has {length} bytes, and the limit is {PLAN_BYTES_MAX}");
     Err(ApiError::new(ProblemKind::TooLarge, detail))
 }
 
@@ -127,7 +127,7 @@ fn header_key(headers: &HeaderMap, plan: &Value) -> Result<Option<String>, ApiEr
     {
         let message = "differs from the `Idempotency-Key` header".to_owned();
         let fault = Fault { pointer: "/idempotency_key".to_owned(), message };
-        let detail = "the header and the plan name different idempotency keys";
+        let detail = "the header and the plan have different idempotency keys";
         return Err(ApiError::new(ProblemKind::KeyReused, detail).with_errors(vec![fault]));
     }
     Ok(Some(key))

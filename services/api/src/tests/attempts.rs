@@ -109,7 +109,7 @@ async fn a_heartbeat_tells_of_a_stop_and_a_lost_claim_is_refused() {
     assert_eq!(heartbeat(&world, &claim, None).await["stop"], false);
     world.post(&format!("/v1/tasks/{task}/stop"), &json!({"mode": "halt"})).await;
     assert_eq!(heartbeat(&world, &claim, None).await["stop"], true);
-    let ended = json!({"status": "failed", "class": "cancelled", "message": "told to end"});
+    let ended = json!({"status": "failed", "class": "cancelled", "message": "interrupts"});
     assert_eq!(world.complete(&claim, ended).await.status, 200);
     let late = heartbeat(&world, &claim, None).await;
     assert!(late["type"].to_string().contains("fenced"), "{late}");

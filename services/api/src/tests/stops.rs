@@ -53,7 +53,7 @@ async fn a_stop_follows_the_plan_with_its_digest_and_reports_the_same_items() {
     assert_eq!(ids(&under_way), ids(&before));
     assert_eq!(under_way["items"][0]["became"], "running");
     assert_eq!(under_way["waits_for"], json!(["attempt 1 of `build` on worker w"]));
-    let outcome = json!({"status": "failed", "class": "cancelled", "message": "told to end"});
+    let outcome = json!({"status": "failed", "class": "cancelled", "message": "interrupts"});
     assert_eq!(world.complete(&claim, outcome).await.status, 200);
     world.api.engine().continue_task(&TaskId::parse(&task).unwrap()).await.unwrap();
     let after = settlement(&world, &task).await;

@@ -51,7 +51,7 @@ impl StepEffects {
         if now < effect.settled_by {
             // The request may still be under way.
             let from = clock(effect.settled_by, now);
-            not_happened.effect.push_str(&format!("; taken from {from} on"));
+            not_happened.effect.push_str(&format!("; accepted after {from}"));
         }
         vec![happened, not_happened]
     }

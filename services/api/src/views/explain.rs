@@ -207,7 +207,7 @@ fn head(facts: &ExplainContext<'_>, view: &TaskView) -> ExplainedTask {
 
 fn checkpoint(number: u64, step: Option<&str>) -> String {
     match (number, step) {
-        (0, _) => "at its beginning".to_owned(),
+        (0, _) => "at the start".to_owned(),
         (_, Some(step)) => format!("after `{step}` (checkpoint {number})"),
         (_, None) => format!("at checkpoint {number}"),
     }
@@ -271,7 +271,7 @@ fn task_status(facts: &ExplainContext<'_>, view: &TaskView) -> TaskOverview {
     text.extend(view.checkpoint.as_ref().map(|name| format!("last checkpoint: {name}")));
     text.extend(view.stop.as_ref().map(|stop| {
         let why = stop.reason.as_ref().map_or_else(String::new, |why| format!(": {why}"));
-        line(&format!("stop ({}) asked for by {} at {}{why}", stop.mode, stop.by, stop.at), 400)
+        line(&format!("stop ({}) requested by {} at {}{why}", stop.mode, stop.by, stop.at), 400)
     }));
     TaskOverview {
         state: view.state,

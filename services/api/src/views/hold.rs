@@ -13,7 +13,7 @@ use crate::routes::tasks::queries::task_records::{BlockedChildren, TaskRecords};
 use crate::views::text::{plain, span};
 
 /// What is said of a wait for a span while its task is paused.
-const PAUSED_CLOCK: &str = "its clock stands still while the task is paused";
+const PAUSED_CLOCK: &str = "the timer is suspended while the task is paused";
 
 /// What an answer is about.
 #[derive(Clone, Copy, Default)]
@@ -37,9 +37,9 @@ pub(crate) fn view(base: &TaskRecords, now: Time, step: Option<&StepId>, hold: &
     let ends_at = base.gate.hold_ends_at(hold, now);
     let deadline = ends_at.filter(|_| !still).map(Time::rfc3339);
     let message = match (ends_at, &deadline, hold.reason) {
-        (Some(at), None, _) => format!("{PAUSED_CLOCK}; {} are left", span(at.since(now))),
+        (Some(at), None, _) => format!("{PAUSED_CLOCK}; {} remaining", span(at.since(now))),
         // A pause has moved it since that was written.
-        (_, Some(deadline), HoldReason::Timer) => format!("waits until {deadline}"),
+        (_, Some(deadline), HoldReason::Timer) => format!("waiting until {deadline}"),
         (_, _, _) => plain(&hold.message),
     };
     let mut ends_by = match hold.asked.is_empty() {
@@ -79,7 +79,7 @@ pub(crate) fn add_children_counts(view: &mut HoldView, children: &ChildrenState)
     let counts = [
         (children.completed, "completed"),
         (children.failed, "failed"),
-        (children.cancelled, "stopped"),
+        (children.cancelled, "cancelled"),
     ];
     let ended: Vec<String> = counts
         .into_iter()
@@ -103,7 +103,7 @@ pub(crate) fn add_blocked_children(view: &mut HoldView, found: &BlockedChildren)
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
     let needs = if found.tasks.len() == 1 { "needs" } else { "need" };
     let asked = format!(
-        "; {}{more} {needs} a person: standfast explain {}",
+        "; {}{more} {needs} attention: standfast explain {}",
         names.join(", "),
         found.tasks[0]
     );
@@ -177,7 +177,7 @@ pub(crate) fn answer_view(
 
 /// Says of an answer that nothing follows from it: its step will not run again.
 pub(crate) fn without_effect(view: AnswerView) -> AnswerView {
-    AnswerView { effect: "for the record: nothing more is sent".to_owned(), ..view }
+    AnswerView { effect: "only records the answer; nothing is sent".to_owned(), ..view }
 }
 
 /// Writes the command that gives an answer.
@@ -233,7 +233,7 @@ mod tests {
         assert_eq!(view.message, "waits for the 9 tasks that it runs");
         let some = ChildrenState { completed: 4, cancelled: 1, ..ChildrenState::new(9) };
         add_children_counts(&mut view, &some);
-        assert_eq!(view.message, "waits for the 9 tasks that it runs: 4 completed, 1 stopped");
+        assert_eq!(view.message, "waits for the 9 tasks that it runs: 4 completed, 1 cancelled");
         let found = BlockedChildren {
             tasks: vec![base.task.clone()],
             is_stuck: true,
@@ -241,7 +241,7 @@ mod tests {
         };
         add_blocked_children(&mut view, &found);
         assert!(
-            view.message.ends_with(&format!("needs a person: standfast explain {}", base.task))
+            view.message.ends_with(&format!("needs attention: standfast explain {}", base.task))
         );
         assert_eq!(view.class, HoldClass::Blocked);
     }
@@ -288,7 +288,7 @@ mod tests {
         base.gate.paused_at = Some(Time(20_000));
         let paused = view(&base, Time(30_000), Some(&step), &for_a_span);
         assert_eq!((paused.deadline, paused.then), (None, None));
-        assert_eq!(paused.message, format!("{PAUSED_CLOCK}; 40 s are left"));
+        assert_eq!(paused.message, format!("{PAUSED_CLOCK}; 40 s remaining"));
         assert_eq!(paused.ends_by[0], "the timer, once the task is resumed");
         let fixed = view(&base, Time(30_000), Some(&step), &until);
         assert_eq!(fixed.deadline.as_deref(), Some("1970-01-01T00:01:00.000Z"));
@@ -296,6 +296,6 @@ mod tests {
         (base.gate.paused_at, base.gate.paused_ms) = (None, 15_000);
         let resumed = view(&base, Time(40_000), Some(&step), &for_a_span);
         assert_eq!(resumed.deadline.as_deref(), Some("1970-01-01T00:01:15.000Z"));
-        assert_eq!(resumed.message, "waits until 1970-01-01T00:01:15.000Z");
+        assert_eq!(resumed.message, "waiting until 1970-01-01T00:01:15.000Z");
     }
 }

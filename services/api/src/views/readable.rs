@@ -117,9 +117,9 @@ impl Serializer for Readable {
         value: &T,
     ) -> Result<Shown, Error> {
         Ok(match (name, value.serialize(self)?) {
-            ("Time", Shown::Other(Value::Number(millis))) => {
-                Shown::Time(Time(millis.as_i64().ok_or_else(|| Error::custom("no time"))?))
-            }
+            ("Time", Shown::Other(Value::Number(millis))) => Shown::Time(Time(
+                millis.as_i64().ok_or_else(|| Error::custom("invalid timestamp"))?,
+            )),
             ("Span", Shown::Other(millis)) => Shown::Span(millis),
             (_, shown) => shown,
         })

@@ -41,7 +41,8 @@ impl BlobBackedStore {
     }
 
     pub fn blobs(&self) -> Result<&BlobStore, StoreError> {
-        let error = || StoreError::Unavailable("this process has not opened the blobs".to_owned());
+        let error =
+            || StoreError::Unavailable("this process has not opened the blob store".to_owned());
         self.blobs.get().ok_or_else(error)
     }
 

@@ -13,7 +13,7 @@ fn validator(schema: &Value) -> Result<Validator, String> {
     options.build(schema).map_err(|error| {
         let place = error.instance_path().as_str();
         let place = if place.is_empty() { String::new() } else { format!("{place}: ") };
-        format!("expected a JSON Schema without references to elsewhere; {place}{error}")
+        format!("expected a JSON Schema without external references; {place}{error}")
     })
 }
 

@@ -145,7 +145,7 @@ impl StepAnalyzer<'_> {
             );
             if step.effect.is_none() && self.changes_nothing(handler, &step.with) {
                 let message =
-                    "expected an `effect` beside it: without one there is nothing to undo";
+                    "`undo` requires an `effect`; declare the step's side effect or remove `undo`";
                 self.add(false, [fault_at(place, message)]);
             }
         }

@@ -86,7 +86,7 @@ pub async fn repair(
     let Repair { restored, copies, .. } = repair;
     let verification = verify::verify(engine, task).await?;
     let (records, left) = (restored.join(" "), verification.faults.len());
-    tracing::warn!(%task, %by, records, copies = copies.join(" "), left, "a task was repaired");
+    tracing::warn!(%task, %by, records, copies = copies.join(" "), left, "task repaired");
     Ok(TaskRepair { restored, copies, verification })
 }
 
@@ -129,7 +129,7 @@ impl Repair<'_> {
                 return Ok(());
             }
         }
-        let text = "the task changes all the time; pause it, and try again".to_owned();
+        let text = "the task keeps changing; pause it and try again".to_owned();
         Err(EngineError::from(StoreError::Unavailable(text)).into())
     }
 

@@ -150,7 +150,7 @@ impl Engine {
                 }
             }
         }
-        Err(StoreError::Corrupt("its records do not end".to_owned()).into())
+        Err(StoreError::Corrupt("the task has too many records to read".to_owned()).into())
     }
 
     /// Reads records behind the header. Gives true if the task has moved since the last reading;

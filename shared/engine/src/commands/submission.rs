@@ -187,7 +187,7 @@ pub fn prepare_added_steps(
     for (n, step) in steps.iter().enumerate() {
         let unseeing = step.ask().into_iter().flat_map(|ask| ask.people());
         faults.extend(unseeing.filter(|one| !of.people.contains(one)).map(|one| {
-            let message = format!("`{one}` cannot see the task: name it in `viewers` of the plan");
+            let message = format!("`{one}` cannot see the task; add it to the plan's `viewers`");
             fault_at(format!("/then/{n}"), message)
         }));
     }
@@ -209,7 +209,7 @@ fn reconcile_keys(
     if let (Some(outer), Some(inner)) = (&outer, &inner)
         && outer != inner
     {
-        let message = "differs from the key that the request or message carries";
+        let message = "differs from the idempotency key of the request or message";
         faults.push(fault_at("/idempotency_key", message));
     }
     let key = outer.or(inner);
@@ -400,10 +400,7 @@ impl PlanChecker<'_> {
             addition.templated |= standfast_expressions::has_templates(input);
             let references = self.input(input, &place, reachable, faults);
             if references.effect {
-                faults.push(fault_at(
-                    &place,
-                    "`effect` is known only in an `undo`: it is what is undone",
-                ));
+                faults.push(fault_at(&place, "`effect` is only available in an `undo`"));
             }
         }
         if let Some(ask) = step.ask() {
@@ -516,8 +513,8 @@ impl PlanChecker<'_> {
         if !built_in {
             faults.push(fault_at(
                 place,
-                "only steps of built-in handlers have one: others check \
-                                   their effects themselves",
+                "`check` is only supported for built-in handlers; custom handlers check their \
+                 own side effects",
             ));
             return;
         }
@@ -552,9 +549,9 @@ impl PlanChecker<'_> {
             None if self.wait_for_handlers || self.announced.contains(name) => {}
             None => {
                 let message = format!(
-                    "unknown handler `{name}`; known are the built-in ones (`exec`, `http`, \
-                     `timer`) and those that a worker has announced: start a worker that has it, \
-                     or set `wait_for_handlers: true` in the plan"
+                    "unknown handler `{name}`: it is not built in (`exec`, `http`, `timer`) and \
+                     no worker has registered it; start a worker with this handler, or set \
+                     `wait_for_handlers: true` in the plan"
                 );
                 faults.push(fault_at(format!("{base}/uses"), message));
             }
@@ -576,12 +573,12 @@ impl PlanChecker<'_> {
             }
         }
         if references.each && !self.has_each {
-            let message = "`each` is known only in tasks that a step runs for the items of a list";
+            let message = "`each` is only available in child tasks that are created from a list";
             faults.push(fault_at(place, message));
         }
         if references.plan_dir && !self.plan_dir {
-            let message = "`plan.dir` exists only for plans submitted from a file on the machine \
-                           of a loopback api (`standfast run` and `standfast submit`)";
+            let message = "`plan.dir` is only available when `standfast run` or `standfast \
+                submit` sends a plan file to an API on a loopback address";
             faults.push(fault_at(place, message));
         }
     }

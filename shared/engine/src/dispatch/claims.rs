@@ -267,7 +267,8 @@ impl ClaimService {
         }
         let holds = view.gate().map_err(view_error)?.holds;
         let held = holds.into_iter().find(|hold| hold.reason == HoldReason::Limit);
-        let others = || "attempts that run have reserved the rest; it may fit later".to_owned();
+        let others =
+            || "running attempts have reserved the remaining budget; try again later".to_owned();
         Ok(Err(held.map_or_else(others, |hold| hold.message)))
     }
 
@@ -320,7 +321,7 @@ pub(crate) fn view_error(halt: DecideError) -> EngineError {
         DecideError::Rejected(refusal) => refusal.into(),
         DecideError::MissingRecords(keys) => {
             let names: Vec<String> = keys.iter().map(Key::field).collect();
-            StoreError::Corrupt(format!("records {} are not known", names.join(", "))).into()
+            StoreError::Corrupt(format!("records {} are not loaded", names.join(", "))).into()
         }
     }
 }

@@ -255,7 +255,7 @@ async fn await_subscription(opening: &mut PendingSubscription) -> Option<Box<dyn
     match opening.await {
         Ok(Ok(reserve)) => Some(reserve),
         Ok(Err(error)) => {
-            tracing::debug!(%error, "no reserve");
+            tracing::debug!(%error, "failed to open the reserve subscription");
             None
         }
         Err(_) => None, // a panic there was reported by the runtime

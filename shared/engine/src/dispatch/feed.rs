@@ -206,7 +206,7 @@ impl<W: Worker> Feed<W> {
         let (acker, gauges) = (delivery.acker, &self.settings.gauges);
         let Ok(message) = serde_json::from_slice(&delivery.body) else {
             gauges.malformed.fetch_add(1, Ordering::Relaxed);
-            tracing::warn!(message_id = ?delivery.message_id, "step message cannot be read");
+            tracing::warn!(message_id = ?delivery.message_id, "failed to parse a step message");
             self.tasks.spawn(acker.dead_letter());
             return None;
         };

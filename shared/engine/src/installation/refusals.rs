@@ -53,7 +53,7 @@ impl RefusalLog {
         let Some(held_back) = self.take_line(now, refused.principal) else { return };
         let RefusedCommand { principal, right, task, command } = *refused;
         let command = truncate(command, COMMAND_BYTES_MAX);
-        tracing::warn!(principal, right, task, command, held_back, "command refused");
+        tracing::warn!(principal, right, task, command, held_back, "permission denied");
     }
 
     /// Gives the counts by right.

@@ -200,7 +200,8 @@ impl TokenService {
                 if self.revoke_expired().await? {
                     return Ok(None);
                 }
-                let text = format!("{TOKENS_MAX} tokens are alive; revoke some first");
+                let text =
+                    format!("the limit of {TOKENS_MAX} active tokens is reached; revoke one first");
                 return Err(StoreError::ReadOnly(text).into());
             }
             let count = TokenCount { made: count.made + 1, alive: count.alive + 1 };

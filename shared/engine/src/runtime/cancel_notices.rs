@@ -124,7 +124,7 @@ impl CancelNoticeDispatcher {
             return;
         }
         let Ok(word) = serde_json::from_slice::<CancelMessage>(body) else {
-            tracing::debug!("a control message cannot be read");
+            tracing::debug!("failed to parse a control message");
             return;
         };
         for listening in table.get(&word.task).into_iter().flatten() {

@@ -18,7 +18,7 @@ where
             return Ok(done);
         }
     }
-    let text = "others change the same records all the time; try again".to_owned();
+    let text = "too many concurrent changes to the same records; try again".to_owned();
     Err(EngineError::from(StoreError::Unavailable(text)).into())
 }
 

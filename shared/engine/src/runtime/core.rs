@@ -227,7 +227,10 @@ impl EngineCore {
             core.pending_wakes.send_modify(|count| *count -= wakes.len());
             let failed = confirmed.iter().filter(|confirmed| !**confirmed).count();
             if failed > 0 {
-                tracing::debug!(failed, "step messages not confirmed; the sweep sends them again");
+                tracing::debug!(
+                    failed,
+                    "step messages not confirmed; a scheduler will resend them"
+                );
             }
         });
     }

@@ -69,7 +69,7 @@ mod armed {
     static ARMED: OnceLock<Option<ArmedCrashPoint>> = OnceLock::new();
 
     pub fn pass(name: &'static str) {
-        assert!(POINTS.contains(&name), "crash point `{name}` is in the list of all");
+        assert!(POINTS.contains(&name), "crash point `{name}` is not in POINTS");
         let armed = ARMED.get_or_init(|| std::env::var("STANDFAST_CRASH").ok().map(read));
         let Some(armed) = armed.as_ref().filter(|armed| armed.name == name) else { return };
         if armed.left.fetch_sub(1, Ordering::SeqCst) == 1 {

@@ -112,7 +112,8 @@ impl Engine {
             chained_claim: stay,
             reply,
         };
-        let gone = || EngineError::Store(StoreError::Unavailable("the engine is ending".into()));
+        let gone =
+            || EngineError::Store(StoreError::Unavailable("the engine is shutting down".into()));
         self.lane(task).send(LaneMessage::Execute(Box::new(request))).map_err(|_| gone())?;
         answer.await.map_err(|_| gone())?
     }

@@ -115,7 +115,7 @@ async fn run_with_restart(
         let lane = Lane { core, views: ViewCache::default(), parked: HashMap::new(), unpark };
         match AssertUnwindSafe(lane.run(&mut receiver)).catch_unwind().await {
             Ok(()) => break,
-            Err(_) => tracing::error!("a lane broke off and begins anew; please report this"),
+            Err(_) => tracing::error!("a lane panicked and was restarted; please report this bug"),
         }
     }
 }
@@ -378,7 +378,7 @@ impl Lane {
             }
             batch.loads += 1;
             if batch.loads > LOADS_MAX {
-                let error = StoreError::Corrupt("its records do not end".to_owned());
+                let error = StoreError::Corrupt("the task has too many records to read".to_owned());
                 broken.push((place, error.into()));
             }
         }
@@ -507,7 +507,7 @@ impl Lane {
         }
         batch.contention.record_conflict();
         if batch.conflicts > CONFLICTS_MAX {
-            let error = "the task changes faster than this process can follow".to_owned();
+            let error = "too many concurrent changes to the task; try again".to_owned();
             fail(batch, &StoreError::Unavailable(error).into());
         } else {
             self.park(batch);

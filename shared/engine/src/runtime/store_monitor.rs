@@ -94,10 +94,10 @@ impl StoreMonitor {
         self.outages.fetch_add(u64::from(known.is_none()), Ordering::Release);
         match trouble {
             StoreOutage::Unavailable => {
-                tracing::warn!(%error, "the store does not answer; work waits for it");
+                tracing::warn!(%error, "the store is unavailable; waiting for it to recover");
             }
             StoreOutage::ReadOnly => {
-                tracing::warn!(%error, "the store refuses writes; work waits for it");
+                tracing::warn!(%error, "the store is rejecting writes; waiting for it to recover");
             }
         }
     }
@@ -112,7 +112,7 @@ impl StoreMonitor {
         *state = MonitorState { outage: None, healthy_since: now };
         drop(state);
         let seconds = now.saturating_sub(since).as_secs();
-        tracing::info!(seconds, "the store answers and takes writes again; work goes on");
+        tracing::info!(seconds, "the store has recovered; resuming work");
     }
 }
 

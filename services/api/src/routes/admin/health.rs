@@ -151,7 +151,7 @@ pub(crate) async fn health() -> Json<Alive> {
 pub(crate) async fn ready(admin: &AdminEndpoints) -> Response {
     let checks = admin.checks.iter().map(|check| async {
         let result = tokio::time::timeout(CHECK_TIME_MAX, check.check()).await;
-        let late = || Err(format!("no answer within {} s", CHECK_TIME_MAX.as_secs()));
+        let late = || Err(format!("no response within {} s", CHECK_TIME_MAX.as_secs()));
         (check.name().to_owned(), result.unwrap_or_else(|_| late()))
     });
     let results = futures::future::join_all(checks).await;

@@ -26,13 +26,15 @@ const TASKS_PER_PART: usize = 1_000;
 /// Summarises outcomes and costs by task kind. Add up the pages for the totals.
 #[utoipa::path(get, path = paths::REPORT, tag = "tasks",
     params(
-        ("state" = Option<String>, Query, description = "in this state"),
-        ("kind" = Option<String>, Query, description = "of this kind"),
-        ("owner" = Option<String>, Query, description = "of this owner"),
-        ("label" = Option<Vec<String>>, Query, description = "`key=value`; may be repeated"),
-        ("created_after" = Option<String>, Query, description = "accepted at or after this time"),
-        ("created_before" = Option<String>, Query, description = "accepted before this time"),
-        ("cursor" = Option<String>, Query, description = "`next_cursor` of the part before"),
+        ("state" = Option<String>, Query, description = "Filter by state"),
+        ("kind" = Option<String>, Query, description = "Filter by kind"),
+        ("owner" = Option<String>, Query, description = "Filter by owner"),
+        ("label" = Option<Vec<String>>, Query, description = "Filter by `key=value`; repeatable"),
+        ("created_after" = Option<String>, Query,
+            description = "Only tasks created at or after this time or date"),
+        ("created_before" = Option<String>, Query,
+            description = "Only tasks created before this time or date"),
+        ("cursor" = Option<String>, Query, description = "The previous page's `next_cursor`"),
     ),
     responses((status = 200, body = ReportPage, description = "The totals for one page of tasks")))]
 pub(crate) async fn report(

@@ -66,10 +66,12 @@ pub(crate) async fn add(
     match api.engine().add_webhook(&webhook).await? {
         Ok(()) => {}
         Err(WebhookConflict::NameTaken) => {
-            return Err(refused(format!("there is a webhook `{}` already", webhook.name)));
+            return Err(refused(format!("webhook `{}` already exists", webhook.name)));
         }
         Err(WebhookConflict::TooMany) => {
-            return Err(refused(format!("there are {WEBHOOKS_MAX} webhooks, as many as may be")));
+            return Err(refused(format!(
+                "the limit of {WEBHOOKS_MAX} webhooks is reached; remove one first"
+            )));
         }
     }
     let secret = format!("{SECRET_PREFIX}{}", STANDARD.encode(&webhook.secret));
@@ -78,7 +80,7 @@ pub(crate) async fn add(
 
 /// Removes a webhook and drops its undelivered events.
 #[utoipa::path(delete, path = paths::WEBHOOK, tag = "webhooks",
-    params(("name" = String, Path, description = "the webhook")),
+    params(("name" = String, Path, description = "The webhook name")),
     responses(
         (status = 200, body = RemoveWebhookResponse, description = "The webhook was removed"),
     ))]
@@ -93,7 +95,7 @@ pub(crate) async fn remove(
 
 /// Enables a disabled webhook for future events.
 #[utoipa::path(post, path = paths::WEBHOOK_ENABLE, tag = "webhooks",
-    params(("name" = String, Path, description = "the webhook")),
+    params(("name" = String, Path, description = "The webhook name")),
     responses((status = 200, body = WebhookView, description = "The webhook")))]
 pub(crate) async fn enable(
     State(api): State<Api>,
@@ -101,7 +103,8 @@ pub(crate) async fn enable(
     place: PathParams,
 ) -> Result<Json<WebhookView>, ApiError> {
     let found = api.engine().enable_webhook(place.name()).await?;
-    let missing = || ApiError::not_found(format!("there is no webhook `{}`", plain(place.name())));
+    let missing =
+        || ApiError::not_found(format!("failed to find webhook `{}`", plain(place.name())));
     Ok(Json(view(&found.ok_or_else(missing)?)))
 }
 

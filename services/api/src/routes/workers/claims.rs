@@ -216,7 +216,7 @@ pub(crate) async fn release(
     reason: Option<String>,
 ) -> Result<(), ApiError> {
     check_note(reason.as_deref(), "/reason")?;
-    let reason = reason.unwrap_or_else(|| "its worker gave it back".to_owned());
+    let reason = reason.unwrap_or_else(|| "handed back by the worker".to_owned());
     let actor = caller.principal().clone();
     found_or_fenced(place, api.claims().hand_back(&task, at, reason, actor).await)
 }

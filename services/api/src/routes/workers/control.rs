@@ -62,7 +62,7 @@ pub(crate) async fn control(
     let _permit = match longest.is_zero() {
         true => None,
         false => Some(api.control_waits.try_acquire().map_err(|_| {
-            ApiError::too_many("too many requests wait for word already; heartbeats tell the same")
+            ApiError::too_many("too many control requests are waiting; rely on heartbeats instead")
         })?),
     };
     let until = Instant::now() + longest;

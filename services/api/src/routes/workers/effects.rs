@@ -43,7 +43,7 @@ use crate::routes::workers::fence::{fence, found_or_fenced, step_status};
     params(
         ("task" = String, Path, description = "The task ID"),
         ("step" = String, Path, description = "The step ID"),
-        ("name" = String, Path, description = "the effect, a name within its step"),
+        ("name" = String, Path, description = "The side effect's name within the step"),
     ),
     responses(
         (status = 200, body = IntentResponse, description = "Whether to perform the effect"),
@@ -60,7 +60,7 @@ pub(crate) async fn intend(
     let (task, at) = fence(&api, &caller, &place, holder).await?;
     let ask = read_intent(place.name(), request)?;
     if caller.identity.ceiling.effects.as_ref().is_some_and(|set| !set.contains(&ask.class)) {
-        let detail = format!("your token does not allow effects that are `{}`", ask.class);
+        let detail = format!("your token does not allow `{}` side effects", ask.class);
         return Err(ApiError::forbidden(Permission::Work, detail).with_task(&task));
     }
     let actor = caller.principal().clone();
@@ -81,7 +81,7 @@ pub(crate) async fn intend(
     params(
         ("task" = String, Path, description = "The task ID"),
         ("step" = String, Path, description = "The step ID"),
-        ("name" = String, Path, description = "the effect, a name within its step"),
+        ("name" = String, Path, description = "The side effect's name within the step"),
     ),
     responses((status = 200, body = EndAttemptResponse, description = "The receipt was stored")))]
 pub(crate) async fn receipt(
@@ -107,7 +107,7 @@ pub(crate) async fn receipt(
     params(
         ("task" = String, Path, description = "The task ID"),
         ("step" = String, Path, description = "The step ID"),
-        ("name" = String, Path, description = "the effect, a name within its step"),
+        ("name" = String, Path, description = "The side effect's name within the step"),
     ),
     responses((status = 200, body = EndAttemptResponse, description = "The report was stored")))]
 pub(crate) async fn not_landed(

@@ -23,7 +23,9 @@ pub(crate) fn amounts(given: &BTreeMap<String, Value>, at: &str) -> Result<Amoun
     for (name, value) in given {
         let refuse = |message: String| Err(bad_parameter(&format!("{at}/{name}"), message));
         match (Meter::new(name), parse_amount(value)) {
-            (Ok(_), _) if is_counted(name) => return refuse("is counted by itself".to_owned()),
+            (Ok(_), _) if is_counted(name) => {
+                return refuse("is counted automatically; remove it".to_owned());
+            }
             (Ok(meter), Some(amount)) => amounts.push((meter, amount)),
             (Ok(_), None) => return refuse(format!("expected an amount, found {value}")),
             (Err(fault), _) => return refuse(fault.to_string()),

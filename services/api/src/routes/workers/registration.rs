@@ -121,7 +121,7 @@ impl Registration {
     }
 
     fn id_in_use(&self) -> ApiError {
-        let detail = format!("worker `{}` was announced by another principal", self.worker);
+        let detail = format!("worker `{}` is registered to another principal", self.worker);
         ApiError::new(ProblemKind::Forbidden, detail)
     }
 }

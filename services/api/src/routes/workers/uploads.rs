@@ -53,7 +53,7 @@ pub(crate) async fn log(
     extract::require_media_type(&headers, PLAIN_TEXT)?;
     let bytes = extract::bytes(&headers, body, LOG_BYTES_MAX).await?;
     let text = String::from_utf8(bytes).map_err(|_| {
-        ApiError::invalid("the text is not UTF-8; replace what is not before sending")
+        ApiError::invalid("the log text is not valid UTF-8; replace invalid bytes before sending")
     })?;
     let holder = (query.worker.as_str(), query.attempt, query.epoch);
     let (task, at) = fence(&api, &caller, &place, holder).await?;
@@ -67,7 +67,7 @@ pub(crate) async fn log(
         let before = total(&log);
         let log = append(log, query.offset, &text).map_err(|end| {
             let offset = query.offset;
-            let detail = format!("the log ends at byte {end}, the text begins at {offset}");
+            let detail = format!("offset {offset} is past the end of the log at byte {end}");
             ApiError::new(ProblemKind::NotApplicable, detail)
         })?;
         let next_offset = total(&log);
@@ -84,7 +84,7 @@ pub(crate) async fn log(
     params(
         ("task" = String, Path, description = "The task ID"),
         ("step" = String, Path, description = "The step ID"),
-        ("name" = String, Path, description = "the artifact, encoded as one segment"),
+        ("name" = String, Path, description = "The percent-encoded artifact name"),
         AttemptQuery,
     ),
     responses((status = 200, body = ArtifactView, description = "The stored artifact")))]
@@ -151,7 +151,7 @@ fn add_upload(
 ) -> Result<UploadTotals, ApiError> {
     let refuse = |detail| Err(ApiError::new(ProblemKind::TooLarge, detail));
     if !totals.names.contains_key(name) && totals.names.len() >= ARTIFACTS_MAX {
-        return refuse(format!("an attempt may put at most {ARTIFACTS_MAX} artifacts"));
+        return refuse(format!("an attempt can upload at most {ARTIFACTS_MAX} artifacts"));
     }
     if totals.names.get(name).is_some_and(|before| before == sha256) {
         return Ok(totals);
@@ -159,8 +159,8 @@ fn add_upload(
     totals.bytes = totals.bytes.saturating_add(bytes);
     if totals.bytes > ARTIFACTS_PUT_BYTES_MAX {
         return refuse(format!(
-            "an attempt may put at most {ARTIFACTS_PUT_BYTES_MAX} bytes of artifacts in all, \
-             those put over included; with this one it would be {}",
+            "an attempt can upload at most {ARTIFACTS_PUT_BYTES_MAX} bytes of artifacts, \
+             including overwritten ones; this upload would bring the total to {}",
             totals.bytes
         ));
     }
@@ -241,7 +241,8 @@ pub(crate) async fn completed_artifacts(
             &task_records::definition(api.engine(), task, &at.step).await?.plan.artifact
         && !names.contains(expected)
     {
-        let message = format!("the plan expects `{expected}`: put it and name it");
+        let message =
+            format!("the plan requires the artifact `{expected}`; upload it and list it here");
         return Err(bad_parameter(pointer, message));
     }
     if names.is_empty() {
@@ -251,7 +252,9 @@ pub(crate) async fn completed_artifacts(
     let found = task_records::read_task_records(api.engine(), task, keys).await?;
     let artifact = |(number, name): (usize, &String)| match found.get(&upload_key(at, name)) {
         Some(Record::ArtifactUpload(artifact)) => Ok(artifact.clone()),
-        _ => Err(bad_parameter(&format!("{pointer}/{number}"), format!("`{name}` was not put"))),
+        _ => {
+            Err(bad_parameter(&format!("{pointer}/{number}"), format!("`{name}` was not uploaded")))
+        }
     };
     names.iter().enumerate().map(artifact).collect()
 }

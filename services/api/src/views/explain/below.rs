@@ -10,31 +10,24 @@ use crate::views::text::count;
 pub(crate) fn add_tasks_below(explanation: &mut TaskExplanation, below: TasksBelow) {
     let TasksBelow { tasks, open, attempts, effects_confirmed: landed, effects_unresolved } = below;
     if tasks == 0 {
-        return; // it has only started some that go on by themselves
+        return; // all child tasks are detached
     }
-    let runs = if attempts == 1 { "runs" } else { "run" };
-    let running = format!("{} {runs}", count(attempts, "attempt"));
-    explanation
-        .stands
-        .text
-        .push(format!("below: {}, {open} open; {running}", count(tasks, "task")));
+
+    let running = format!("{} running", count(attempts, "attempt"));
+    explanation.stands.text.push(format!("child tasks: {tasks}, {open} unfinished; {running}"));
     if landed > 0 {
-        let own = &mut explanation.landed;
-        if own.effects.is_empty() && own.artifacts.is_empty() {
-            own.text.clear(); // it says that there are none
-        }
-        own.text.push(format!("below: {}", count(landed, "effect")));
+        explanation.landed.text.push(format!("child tasks: {}", count(landed, "side effect")));
     }
     if effects_unresolved > 0 {
-        let unresolved = count(effects_unresolved, "effect");
-        explanation.open.text.push(format!("below: {unresolved} in flight or uncertain"));
+        let unresolved = count(effects_unresolved, "side effect");
+        explanation.open.text.push(format!("child tasks: {unresolved} in flight or uncertain"));
     }
     if attempts > 0 {
         let stop = &mut explanation.stop_now;
         let place = stop.text.len() - usize::from(stop.command.is_some());
         let what = match stop.command {
-            Some(_) => format!("below: {} told to end", count(attempts, "attempt")),
-            None => format!("below: {running}"),
+            Some(_) => format!("child tasks: interrupts {}", count(attempts, "attempt")),
+            None => format!("child tasks: {running}"),
         };
         stop.text.insert(place, what);
     }

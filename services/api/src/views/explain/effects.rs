@@ -70,23 +70,25 @@ pub(super) fn hold_lines(facts: &ExplainContext<'_>, hold: &HoldView) -> Option<
     let (mut lines, answers) = match seen.is_uncertain() {
         true => {
             let mut lines = uncertain_lines(facts, seen);
-            lines.push(format!("{by} can end it. Look for key {key}, then one of:"));
+            lines.push(format!(
+                "{by} can resolve this. Look up key {key} in the target system, then run one of:"
+            ));
             (lines, &seen.answers)
         }
         false => {
             let (_, since) = effect_status(&seen.effect);
             let lines = vec![
                 format!(
-                    "`{}` would now send another request than the one that happened at {}, under \
+                    "`{}` would send a request that differs from the one confirmed at {} with \
                      key {key}.",
                     hold.step.as_deref().unwrap_or_default(),
                     clock(since, facts.now())
                 ),
                 format!(
-                    "That was: {}. Nothing is sent by itself. No deadline.",
+                    "Earlier request: {}. Nothing is sent automatically. No deadline.",
                     seen.request_text()
                 ),
-                format!("{by} can end it; one of:"),
+                format!("{by} can resolve this with one of:"),
             ];
             (lines, &hold.answers)
         }
@@ -97,7 +99,7 @@ pub(super) fn hold_lines(facts: &ExplainContext<'_>, hold: &HoldView) -> Option<
         && matches!(handler, Some(Uses::Handler(name)) if name.as_str() == "http")
     {
         let shape = r#"{"status": 201, "body": …}"#;
-        lines.push(format!("the receipt is the answer as `http` gives it: {shape}"));
+        lines.push(format!("the receipt has the format of an `http` step's output: {shape}"));
     }
     Some(lines)
 }
@@ -118,7 +120,7 @@ fn uncertain_lines(facts: &ExplainContext<'_>, seen: &EffectDetails) -> Vec<Stri
     let ended = clock(since, now);
     let end = match failure {
         Some(failure) if failure.class == FailureClass::Lost => {
-            format!("The worker fell silent and lost the attempt at {ended}")
+            format!("The worker stopped responding and the attempt expired at {ended}")
         }
         Some(failure) => {
             let message = line(&failure.message, MESSAGE_CHARS_MAX);
@@ -129,16 +131,16 @@ fn uncertain_lines(facts: &ExplainContext<'_>, seen: &EffectDetails) -> Vec<Stri
     let words = seen.description().map_or_else(String::new, |words| format!(" ({words})"));
     vec![
         format!(
-            "{} may have been sent from {} on (attempt {}, worker {}).",
+            "{} may have been sent at or after {} (attempt {}, worker {}).",
             seen.request_text(),
             clock(effect.intended_at, now),
             effect.attempt,
             effect.worker
         ),
-        format!("{end}, no answer kept."),
+        format!("{end}; no response was recorded."),
         format!(
-            "Whether it happened{words} cannot be known from here; it is not sent again by \
-             itself. No deadline."
+            "The outcome{words} is unknown, so the request is not retried automatically. No \
+             deadline."
         ),
     ]
 }
@@ -168,10 +170,7 @@ pub(super) fn confirmed_effects(facts: &ExplainContext<'_>) -> ConfirmedChanges 
         0 => {}
         more => text.push(format!("and {more} more artifacts")),
     }
-    if text.is_empty() {
-        let elsewhere = "what handlers changed without declaring it stands in their logs";
-        text.push(format!("no effects, no artifacts; {elsewhere}"));
-    }
+
     let effects = seen.iter().map(|seen| confirmed_view(facts, seen)).collect();
     ConfirmedChanges { effects, artifacts: artifacts.to_vec(), text }
 }
@@ -179,12 +178,12 @@ pub(super) fn confirmed_effects(facts: &ExplainContext<'_>) -> ConfirmedChanges 
 fn confirmed_line(facts: &ExplainContext<'_>, seen: &EffectDetails, now: Time) -> String {
     let (_, at) = effect_status(&seen.effect);
     let receipt = match &seen.payloads.receipt {
-        Some(Payload::Inline(receipt)) if receipt.is_null() => "without a receipt".to_owned(),
+        Some(Payload::Inline(receipt)) if receipt.is_null() => "no receipt".to_owned(),
         Some(Payload::Inline(receipt)) => {
             format!("receipt {}", line(&receipt.to_string(), DESCRIPTION_CHARS_MAX))
         }
         Some(Payload::Blob { bytes: size, .. }) => format!("receipt of {}", bytes(*size)),
-        None => "its receipt is kept".to_owned(),
+        None => "receipt stored".to_owned(),
     };
     let undo = match seen.undone_at {
         Some(undone_at) => format!(", undone at {}", clock(undone_at, now)),
@@ -226,15 +225,17 @@ pub(super) fn open(facts: &ExplainContext<'_>, holds: &[HoldView]) -> Unresolved
         .collect();
     let pending = facts.summary.records.header.open as usize;
     let only = match pending > facts.staged_among && phase_is_main(facts) {
-        true => format!(" (of the next {} steps)", facts.staged_among),
+        true => format!(" (among the next {} steps)", facts.staged_among),
         false => String::new(),
     };
-    let mut text = vec![format!(
-        "staged: {}{only} · in flight: {} · uncertain: {}",
-        names(&staged),
-        names(&in_flight),
-        names(&uncertain)
-    )];
+    let groups = [
+        ("planned", &staged, &*only),
+        ("in flight", &in_flight, ""),
+        ("uncertain", &uncertain, ""),
+    ];
+    let groups = groups.iter().filter(|(_, list, _)| !list.is_empty());
+    let mut text: Vec<String> =
+        groups.map(|(label, list, note)| format!("{label}: {}{note}", names(list))).collect();
     text.extend(unresolved_lines(facts, holds));
     UnresolvedEffects { staged, in_flight, uncertain, text }
 }
@@ -297,7 +298,11 @@ fn unresolved_lines(facts: &ExplainContext<'_>, holds: &[HoldView]) -> Vec<Strin
     {
         let task = &facts.summary.records.task;
         let key = seen.effect.key(task, &seen.step, &seen.name);
-        lines.push(format!("{}: {}; look for key {key}, then:", seen.label(), seen.request_text()));
+        lines.push(format!(
+            "{}: {}; look up key {key}, then run one of:",
+            seen.label(),
+            seen.request_text()
+        ));
         lines.extend(command_lines(&seen.answers));
     }
     lines

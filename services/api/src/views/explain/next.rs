@@ -40,21 +40,21 @@ pub(super) fn next(facts: &ExplainContext<'_>, view: &TaskView) -> UpcomingSteps
         let by_itself = |step: &StepId| NextStep { step: step.to_string(), after: None };
         steps.splice(0..0, moving.iter().take(SHOWN_MAX).map(by_itself));
     }
-    let at = next_time(facts);
-    text.extend(at.map(|at| format!("a clock moves it at {}", clock(at, facts.now()))));
+    let timer = next_timer(facts);
+    text.extend(timer.map(|(at, event)| format!("{event} at {}", clock(at, facts.now()))));
     let finally: Vec<&str> =
         facts.summary.records.meta.finally.iter().map(StepId::as_str).collect();
     if view.state.is_ended() {
-        text = vec!["nothing: it has ended".to_owned()];
+        text.clear();
     } else if facts.summary.records.header.rewinding > 0 {
-        text.insert(0, "what it is taken back to runs again".to_owned());
+        text.insert(0, "the rewound steps run again".to_owned());
     } else if text.is_empty() {
-        text.push("the checks of completion, then the end".to_owned());
+        text.push("the task finishes once its completion checks pass".to_owned());
     }
     if !finally.is_empty() && !view.state.is_ended() {
         text.push(format!("finally: {}", names(&finally)));
     }
-    UpcomingSteps { steps, at: at.map(Time::rfc3339), text }
+    UpcomingSteps { steps, at: timer.map(|(at, _)| at.rfc3339()), text }
 }
 
 /// Describes what follows on each answer to a held step.
@@ -74,7 +74,7 @@ fn after_answers(
             Some(Forecast::Continues) => Ok(facts.following_steps(&live.step)),
             Some(Forecast::Redoes(step)) => Ok(from(&step)),
             Some(Forecast::Branches) => {
-                Err("its dependents are skipped, unless their `if` names it")
+                Err("its dependents are skipped, unless their `if` refers to it")
             }
             Some(Forecast::Blocks) => Err("the step is blocked until an operator decides"),
             Some(Forecast::Fails) => Err("the task fails"),
@@ -90,8 +90,8 @@ fn after_answers(
     text.join(" · ")
 }
 
-/// Finds the next moment at which a clock moves the task; clocks that stand still do not count.
-fn next_time(facts: &ExplainContext<'_>) -> Option<Time> {
+/// Returns the time and description of the next timer that is not suspended.
+fn next_timer(facts: &ExplainContext<'_>) -> Option<(Time, &'static str)> {
     let (header, gate, now) =
         (&facts.summary.records.header, &facts.summary.records.gate, facts.now());
     let paused = gate.paused_at.is_some();
@@ -100,20 +100,23 @@ fn next_time(facts: &ExplainContext<'_>) -> Option<Time> {
     }
     let of_steps =
         facts.current().into_iter().filter_map(|(live, _, _)| match &live.state.status {
-            StepStatus::Retrying { at } => Some(*at),
+            StepStatus::Retrying { at } => Some((*at, "next retry")),
             StepStatus::Held { hold } => {
-                gate.hold_ends_at(hold, now).filter(|_| !gate.is_hold_clock_paused(hold))
+                let event =
+                    if hold.reason == HoldReason::Timer { "timer fires" } else { "hold expires" };
+                let at = gate.hold_ends_at(hold, now).filter(|_| !gate.is_hold_clock_paused(hold));
+                at.map(|at| (at, event))
             }
             StepStatus::Ready { .. } => {
                 let waits = live.claim.is_none() && gate.holds.is_empty();
                 let start_by = live.state.start_by.filter(|_| waits);
                 let give_up_at = live.state.total_deadline(gate, now).filter(|_| !paused);
-                start_by.into_iter().chain(give_up_at).min()
+                start_by.into_iter().chain(give_up_at).min().map(|at| (at, "step times out"))
             }
             StepStatus::Pending
             | StepStatus::Succeeded { .. }
             | StepStatus::Failed { .. }
             | StepStatus::Skipped { .. } => None,
         });
-    of_steps.chain(header.deadline_at.filter(|_| !paused)).min()
+    of_steps.chain(header.deadline_at.filter(|_| !paused).map(|at| (at, "deadline"))).min()
 }

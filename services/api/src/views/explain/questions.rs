@@ -13,14 +13,14 @@ const DIGEST_CHARS: usize = 16;
 pub(super) fn lines(question: &Question) -> Vec<String> {
     let (asked, card) = (&question.asked, &question.asked.card);
     let mut lines = Vec::new();
-    for (name, field) in [("what", "says"), ("scope", "scope"), ("uncertain", "uncertain")] {
+    for (name, field) in [("action", "says"), ("scope", "scope"), ("uncertain", "uncertain")] {
         let text = card[field].as_str();
         lines.extend(text.map(|text| format!("  {name}: {}", line(text, TEXT_CHARS_MAX))));
     }
     let input = line(&asked.input.to_string(), TEXT_CHARS_MAX);
     let exactly = match question.reason.as_str() {
-        "input" => format!("  the answer: {input}"),
-        _ => format!("  runs exactly: {} {input}", plain(&asked.handler)),
+        "input" => format!("  requested input: {input}"),
+        _ => format!("  will run: {} {input}", plain(&asked.handler)),
     };
     lines.push(exactly);
     if question.quorum > 1 {
@@ -28,9 +28,9 @@ pub(super) fn lines(question: &Question) -> Vec<String> {
             true => "nobody".to_owned(),
             false => plain(&question.approved_by.join(", ")),
         };
-        lines.push(format!("  needs {} approvals, so far {so_far}", question.quorum));
+        lines.push(format!("  requires {} approvals; approved by {so_far}", question.quorum));
     }
     let digest = question.digest.get(..DIGEST_CHARS).unwrap_or(&question.digest);
-    lines.push(format!("  digest {digest}, in full: standfast inbox --json"));
+    lines.push(format!("  digest {digest}; full request: standfast inbox --json"));
     lines
 }

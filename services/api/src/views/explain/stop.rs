@@ -75,11 +75,11 @@ fn decided(facts: &ExplainContext<'_>) -> StopPreview {
     let ended = facts.summary.records.header.state.is_final();
     let stays = effects::labels(facts.effects.confirmed.iter());
     let to_settle = effects::labels(effects::unresolved_effects(facts));
-    let mut text = vec![match ended {
-        true => "nothing: it has ended".to_owned(),
-        false => "nothing more: its end is decided, and what runs cleans up after it".to_owned(),
-    }];
-    text.extend(remaining_effects_line(&stays, &to_settle));
+    let mut text = Vec::new();
+    if !ended {
+        text.push("no effect: the outcome is decided and the task is cleaning up".to_owned());
+        text.extend(remaining_effects_line(&stays, &to_settle));
+    }
     StopPreview { stays, to_settle, text, ..nothing() }
 }
 
@@ -99,8 +99,8 @@ fn nothing() -> StopPreview {
 /// Says what stays outside, and what is still to be settled.
 fn remaining_effects_line(stays: &[String], to_settle: &[String]) -> Option<String> {
     let names = crate::views::text::names::<String>;
-    let landed = format!("landed effects stay: {}", names(stays));
-    let left = format!("uncertain ones stay to be settled by a person: {}", names(to_settle));
+    let landed = format!("side effects that remain: {}", names(stays));
+    let left = format!("uncertain side effects for an operator to resolve: {}", names(to_settle));
     match (stays.is_empty(), to_settle.is_empty()) {
         (true, true) => None,
         (false, true) => Some(landed),

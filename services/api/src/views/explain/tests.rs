@@ -429,5 +429,5 @@ fn a_task_that_is_being_taken_back_says_so() {
         summary.records.header.rewinding = 1_200;
     });
     assert_eq!(explanation.why.text, ["it is taken back: 1200 steps to go"]);
-    assert_eq!(explanation.next.text[0], "what it is taken back to runs again");
+    assert_eq!(explanation.next.text[0], "the rewound steps run again");
 }

@@ -28,9 +28,7 @@ pub(super) fn why(facts: &ExplainContext<'_>, view: &TaskView) -> TaskBlockers {
     let shown = |hold| effects::hold_lines(facts, hold).unwrap_or_else(|| hold_lines(facts, hold));
     let mut text: Vec<String> = unattended.map(unattended_line).into_iter().collect();
     let left = facts.summary.records.header.rewinding;
-    text.extend(
-        (left > 0).then(|| format!("it is taken back: {} to go", count(left.into(), "step"))),
-    );
+    text.extend((left > 0).then(|| format!("rewinding: {} left", count(left.into(), "step"))));
     text.extend(view.holds.iter().flat_map(shown));
     for (live, word, since) in facts.current().into_iter().take(SHOWN_MAX) {
         match word {
@@ -51,8 +49,8 @@ pub(super) fn why(facts: &ExplainContext<'_>, view: &TaskView) -> TaskBlockers {
     }
     text.extend(waiting_descendants(facts));
     text.extend(advice.filter(|advice| !text.contains(advice)));
-    if text.is_empty() {
-        text.push(idle_line(view, facts.summary.records.header.children_open));
+    if text.is_empty() && !view.state.is_ended() {
+        text.push(idle_line(facts.summary.records.header.children_open));
     }
     TaskBlockers { holds: view.holds.clone(), waiting, unattended, text }
 }
@@ -60,45 +58,37 @@ pub(super) fn why(facts: &ExplainContext<'_>, view: &TaskView) -> TaskBlockers {
 fn unattended_line(who: MissingProcess) -> String {
     match who {
         MissingProcess::Nobody => {
-            "nobody works on this folder, so nothing moves: standfast run \
-                               --resume, or standfast dev"
+            "no process is running tasks in this data directory; start `standfast run --resume` \
+             or `standfast dev`"
         }
         MissingProcess::NoScheduler => {
-            "no scheduler lives, so clocks, retries and attempts of lost \
-                                    workers wait: standfast scheduler"
+            "no scheduler is online, so timers, retries and crash recovery are delayed; start \
+             `standfast scheduler`"
         }
     }
     .to_owned()
 }
 
-/// Says why a task has no step at work and no hold.
-fn idle_line(view: &TaskView, open_below: u32) -> String {
-    let failure = view.failure.as_ref().map(|failure| failure.message.as_str());
-    match (view.state.is_ended(), failure) {
-        (true, Some(failure)) => {
-            format!("it has failed and stays so: {}", line(failure, MESSAGE_CHARS_MAX))
-        }
-        (true, None) => format!("it is {} and stays so", view.state),
-        (false, _) if open_below > 0 => {
-            let tasks = count(open_below.into(), "task");
-            format!("it moves: {tasks} below must end first")
-        }
-        (false, _) => "it moves: its next steps are being released".to_owned(),
+/// Describes an unfinished task that has no active step and no hold.
+fn idle_line(open_children: u32) -> String {
+    match open_children {
+        0 => "scheduling the next steps".to_owned(),
+        open => format!("waiting for {} to finish", count(open.into(), "child task")),
     }
 }
 
 fn running_line(live: &ActiveStep, now: Time) -> String {
     let name = &live.step;
-    let Some(claim) = &live.claim else { return format!("`{name}` runs") };
+    let Some(claim) = &live.claim else { return format!("`{name}` is running") };
     let details = claim
         .details
         .as_deref()
         .map_or_else(String::new, |details| format!(": {}", line(details, MESSAGE_CHARS_MAX)));
-    let watched = claim
-        .heartbeat
-        .map_or_else(String::new, |most| format!(", its handler silent for {most} at most"));
+    let watched =
+        claim.heartbeat.map_or_else(String::new, |most| format!(", heartbeat timeout {most}"));
     format!(
-        "`{name}` has run for {} on worker {} (attempt {}), until {} at most{watched}{}{details}",
+        "`{name}` has been running for {} on worker {} (attempt {}), times out at \
+         {}{watched}{}{details}",
         ago(claim.started_at, now),
         claim.worker,
         claim.attempt,
@@ -110,16 +100,19 @@ fn running_line(live: &ActiveStep, now: Time) -> String {
 /// Says whose heartbeat is overdue, if one is, and what follows.
 fn stalled(claim: &Claim, now: Time) -> String {
     let loses = match claim.expires_at > now {
-        true => format!("loses it at {}", clock(claim.expires_at, now)),
+        true => format!("the attempt expires at {}", clock(claim.expires_at, now)),
         // A scheduler does not trust clocks: it looks for as long as a claim lasts.
-        false => format!("loses it once a scheduler has watched it for {}", claim.length),
+        false => format!(
+            "the attempt expires once a scheduler has seen no heartbeat for {}",
+            claim.length
+        ),
     };
     if step::handler_overdue_at(claim).is_some_and(|at| at <= now) {
         let heard = clock(claim.last_alive_at(), now);
-        return format!("; stalled: its handler was last heard {heard} and {loses}");
+        return format!("; stalled: the handler's last heartbeat was at {heard}, and {loses}");
     }
     match step::is_stalled(claim, now) {
-        true => format!("; stalled: its worker is silent and {loses}"),
+        true => format!("; stalled: the worker is not responding, and {loses}"),
         false => String::new(),
     }
 }
@@ -162,7 +155,7 @@ fn budget_lines(facts: &ExplainContext<'_>, live: &ActiveStep) -> Option<(String
         Allowance::Granted(_) => None,
         Allowance::Wait(meter) => {
             let why = format!("running steps have reserved the rest of {whose} `{meter}` limit");
-            Some((format!("`{name}` waits for budget: {why}"), Some(budget_advice(&meter))))
+            Some((format!("`{name}` is waiting for budget: {why}"), Some(budget_advice(&meter))))
         }
         Allowance::Exceeded(excess) => {
             Some((format!("`{name}` would exceed {whose} `{}` limit", excess.meter), None))
@@ -188,7 +181,7 @@ fn waiting_descendants(facts: &ExplainContext<'_>) -> Vec<String> {
     match tightest.filter(|_| lease.waiting.iter().any(|waiting| waiting.task.is_some())) {
         Some((_, meter)) => {
             let why = format!("running steps have reserved the rest of the `{meter}` limit");
-            vec![format!("child tasks wait for budget: {why}"), budget_advice(meter)]
+            vec![format!("child tasks are waiting for budget: {why}"), budget_advice(meter)]
         }
         None => Vec::new(),
     }
@@ -204,12 +197,12 @@ fn not_starting_lines(
     let name = &live.step;
     if let StepStatus::Retrying { at } = &live.state.status {
         let why = live.state.failure.as_ref().map_or_else(String::new, |failure| {
-            format!(" after: {}", line(&failure.message, MESSAGE_CHARS_MAX))
+            format!("; last error: {}", line(&failure.message, MESSAGE_CHARS_MAX))
         });
         let (at, attempt) = (clock(*at, now), live.state.attempt);
-        let mut lines = vec![format!("`{name}` is tried again at {at} (attempt {attempt}){why}")];
+        let mut lines = vec![format!("`{name}` will be retried at {at} (attempt {attempt}){why}")];
         lines.extend(live.state.details.as_ref().map(|details| {
-            format!("it goes on from what it last said: {}", line(details, MESSAGE_CHARS_MAX))
+            format!("last reported progress: {}", line(details, MESSAGE_CHARS_MAX))
         }));
         return lines;
     }
@@ -217,7 +210,7 @@ fn not_starting_lines(
     let held = facts.summary.records.gate.holds.first();
     let mut lines = match (found.waiting_for, held) {
         (_, Some(hold)) => {
-            vec![format!("`{name}` is ready and waits for the hold `{}`", hold.reason)]
+            vec![format!("`{name}` is ready, but the task is on hold ({})", hold.reason)]
         }
         (_, None) if facts.summary.records.gate.paused_by_ancestor => {
             vec![format!("`{name}` is ready, but a parent task is paused")]
@@ -247,28 +240,26 @@ fn not_starting_lines(
             }
             if reason == WaitingFor::Unsubscribed {
                 let hint =
-                    "its workers live; why the broker does not serve them, their /readyz says";
+                    "workers are online but not subscribed to the queue; check their /readyz";
                 lines.push(hint.to_owned());
             }
             lines
         }
         (None, None) => {
-            vec![format!("`{name}` has waited {waited} for a free worker of queue `{queue}`")]
+            vec![format!("`{name}` has waited {waited} for a free worker on queue `{queue}`")]
         }
     };
     lines.extend(
         live.state
             .start_by
             .filter(|_| held.is_none())
-            .map(|by| format!("it fails unless a worker starts it by {}", clock(by, now))),
+            .map(|by| format!("times out unless a worker starts it by {}", clock(by, now))),
     );
     let gate = &facts.summary.records.gate;
     let give_up_at = live.state.total_deadline(gate, now).filter(|_| gate.paused_at.is_none());
-    lines.extend(
-        give_up_at.map(|at| {
-            format!("it fails unless it is done by {}, attempts included", clock(at, now))
-        }),
-    );
+    lines.extend(give_up_at.map(|at| {
+        format!("times out unless it finishes by {}, including retries", clock(at, now))
+    }));
     lines
 }
 
@@ -276,22 +267,24 @@ fn not_starting_lines(
 fn hold_lines(facts: &ExplainContext<'_>, hold: &HoldView) -> Vec<String> {
     let name = hold.step.as_ref().map_or("the task".to_owned(), |step| format!("`{step}`"));
     let until = match (&hold.deadline, &hold.then) {
-        (Some(deadline), Some(then)) => format!(" Ends by itself at {deadline} ({then})."),
-        (Some(deadline), None) => format!(" Ends by itself at {deadline}."),
+        (Some(deadline), Some(then)) if then != "go_on" => {
+            format!(" Expires at {deadline} ({then}).")
+        }
+        (Some(deadline), _) => format!(" Expires at {deadline}."),
         (None, _) => " No deadline.".to_owned(),
     };
     // Faults have lines of their own.
     let faults = hold.errors.first().and_then(|first| hold.message.find(&first.pointer));
     let message = &hold.message[..faults.unwrap_or(hold.message.len())];
     let mut lines =
-        vec![format!("{name} is held: {}: {}", hold.reason, line(message, MESSAGE_CHARS_MAX))];
+        vec![format!("{name} is on hold ({}): {}", hold.reason, line(message, MESSAGE_CHARS_MAX))];
     lines.extend(hold.errors.iter().take(SHOWN_MAX).map(|error| {
         format!("  {}: {}", error.pointer, line(&error.message, 2 * MESSAGE_CHARS_MAX))
     }));
     let asked = facts.questions.iter().find(|asked| Some(&asked.step) == hold.step.as_ref());
     let asked = asked.filter(|asked| asked.reason == hold.reason);
     lines.extend(asked.into_iter().flat_map(questions::lines));
-    lines.push(format!("{} can end it.{until}", hold.ends_by.join(" or ")));
+    lines.push(format!("{} can resolve this.{until}", hold.ends_by.join(" or ")));
     let width = hold.answers.iter().map(|answer| answer.command.chars().count()).max().unwrap_or(0);
     for answer in &hold.answers {
         let mark = if hold.suggested.as_ref() == Some(&answer.answer) { ">" } else { " " };

@@ -30,7 +30,7 @@ pub(super) fn outlook(plan: &domain::StopPlan) -> Option<String> {
             if running.is_empty() {
                 return None;
             }
-            format!("as halt, but may finish first: {}", names(&running))
+            format!("like halt, but lets running steps finish: {}", names(&running))
         }
         StopMode::Undo => undo(plan)?,
     };
@@ -43,10 +43,10 @@ fn undo(plan: &domain::StopPlan) -> Option<String> {
         labels(plan, |item| item.action == PlannedAction::MayBeConfirmed && item.undo.is_some());
     match (undone.is_empty(), may_land.is_empty()) {
         (true, true) => None,
-        (false, true) => Some(format!("as halt, then undoes {}", undone.join(", then "))),
-        (true, false) => Some(format!("as halt, and undoes {} if it lands", names(&may_land))),
+        (false, true) => Some(format!("like halt, then undoes {}", undone.join(", then "))),
+        (true, false) => Some(format!("like halt, and undoes {} if confirmed", names(&may_land))),
         (false, false) => Some(format!(
-            "as halt, then undoes {}; {} too if it lands",
+            "like halt, then undoes {}, and also {} if confirmed",
             undone.join(", then "),
             names(&may_land)
         )),
@@ -69,35 +69,23 @@ fn undo_order_labels(items: &[PlanItem]) -> Vec<String> {
 }
 
 fn halt(plan: &domain::StopPlan) -> String {
-    let asked = labels(plan, |item| item.action == PlannedAction::AskedToEnd);
-    let parts = [
-        ("told to end", Some(asked)),
-        ("will not happen", Some(labels(plan, |item| item.action == PlannedAction::WillNotHappen))),
-        ("stays", none_if_empty(labels(plan, is_confirmed))),
-        (
-            "may still land",
-            none_if_empty(labels(plan, |item| item.action == PlannedAction::MayBeConfirmed)),
-        ),
-        (
-            "stays to be settled",
-            none_if_empty(labels(plan, |item| item.action == PlannedAction::NeedsAnswer)),
-        ),
-        ("then finally", none_if_empty(labels(plan, |item| item.action == PlannedAction::Runs))),
+    let with_action = |action| labels(plan, |item| item.action == action);
+    let groups = [
+        ("interrupts", with_action(PlannedAction::AskedToEnd)),
+        ("will not run", with_action(PlannedAction::WillNotHappen)),
+        ("remains in effect", labels(plan, is_confirmed)),
+        ("may still take effect", with_action(PlannedAction::MayBeConfirmed)),
+        ("to resolve", with_action(PlannedAction::NeedsAnswer)),
+        ("finally", with_action(PlannedAction::Runs)),
     ];
-    let shown = parts.into_iter().filter_map(|(name, list)| {
-        let list = list?;
-        Some(format!("{name}: {}", names(&list)))
-    });
-    let shown: Vec<String> = shown.collect();
-    format!("nothing more starts or is sent; {}", shown.join(" · "))
+    let groups = groups.iter().filter(|(_, list)| !list.is_empty());
+    let mut parts = vec!["cancels the task".to_owned()];
+    parts.extend(groups.map(|(label, list)| format!("{label}: {}", names(list))));
+    parts.join(" · ")
 }
 
 fn is_confirmed(item: &PlanItem) -> bool {
     item.state == ItemState::Confirmed
-}
-
-fn none_if_empty(list: Vec<String>) -> Option<Vec<String>> {
-    (!list.is_empty()).then_some(list)
 }
 
 fn labels(plan: &domain::StopPlan, wanted: impl Fn(&PlanItem) -> bool) -> Vec<String> {
@@ -108,8 +96,10 @@ fn labels(plan: &domain::StopPlan, wanted: impl Fn(&PlanItem) -> bool) -> Vec<St
 /// Shows a plan: a head, what each item comes to, and the command.
 pub(super) fn plan(base: &TaskRecords, now: Time, planned: &StopPlanSnapshot) -> Vec<String> {
     let plan = &planned.plan;
-    let digest = planned.digest().map_or("none, it moves too fast", |digest| digest);
-    let mut lines = vec![format!("stop plan of {} · {} · digest {digest}", base.task, plan.mode)];
+    let digest =
+        planned.digest().map_or("unavailable (the task is changing too quickly)", |digest| digest);
+    let mut lines =
+        vec![format!("stop preview for {} · {} · digest {digest}", base.task, plan.mode)];
     for (name, wanted) in SECTIONS {
         let found: Vec<&PlanItem> = plan.items.iter().filter(|item| wanted(item)).collect();
         section(name, &found, |item| planned_line(item, now), &mut lines);
@@ -121,29 +111,29 @@ pub(super) fn plan(base: &TaskRecords, now: Time, planned: &StopPlanSnapshot) ->
             base,
             standfast_domain::state::hold::HoldReason::UncertainEffect,
         );
-        lines.push(named("To settle", &format!("{unresolved} by {}", by.join(" or "))));
+        lines.push(named("To resolve", &format!("{unresolved} by {}", by.join(" or "))));
     }
     if !plan.covers_claims {
-        let why = "so many steps may run that the digest does not say which of them do";
+        let why = "the digest does not cover running attempts, because too many steps are active";
         lines.push(named("", why));
     }
-    lines.push(named("Stop it", &command(base, planned)));
+    lines.push(named("To confirm", &command(base, planned)));
     lines
 }
 
 /// Sums up the tasks below the one that is stopped.
 pub(crate) fn below(below: TasksBelow) -> String {
     let TasksBelow { tasks, open, attempts, effects_confirmed, effects_unresolved } = below;
-    let effects = text::count(effects_confirmed, "effect");
+    let effects = text::count(effects_confirmed, "side effect");
     let mut summary = format!(
-        "{}, {open} open; running: {}; landed: {effects}",
+        "{}, {open} unfinished; running: {}; confirmed: {effects}",
         text::count(tasks, "task"),
         text::count(attempts, "attempt")
     );
     if effects_unresolved > 0 {
         summary.push_str(&format!("; in flight or uncertain: {effects_unresolved}"));
     }
-    named("Below", &summary)
+    named("Children", &summary)
 }
 
 /// A section's name, and which items it shows.
@@ -151,12 +141,12 @@ type StopSection = (&'static str, fn(&PlanItem) -> bool);
 
 /// What the sections of a plan and of a settlement show.
 const SECTIONS: [StopSection; 7] = [
-    ("Landed", |item| item.state == ItemState::Confirmed),
+    ("Confirmed", |item| item.state == ItemState::Confirmed),
     ("Running", |item| item.state == ItemState::Running),
     ("In flight", |item| item.state == ItemState::InFlight),
     ("Uncertain", |item| item.state == ItemState::Uncertain),
-    ("Staged", |item| matches!(item.subject, StopSubject::Step { .. })),
-    ("Lapses", |item| item.action == PlannedAction::Lapses),
+    ("Pending", |item| matches!(item.subject, StopSubject::Step { .. })),
+    ("Cleared", |item| item.action == PlannedAction::Lapses),
     ("Finally", |item| item.action == PlannedAction::Runs),
 ];
 
@@ -178,20 +168,20 @@ fn planned_line(item: &PlanItem, now: Time) -> String {
     let what = item_text(item, now);
     let outcome = match item.action {
         PlannedAction::Stays if item.undo.is_some() => {
-            "stays (`--mode undo` would undo it)".to_owned()
+            "remains (`--mode undo` would undo it)".to_owned()
         }
-        PlannedAction::Stays => "stays; its plan does not say how to undo it".to_owned(),
+        PlannedAction::Stays => "remains; the plan defines no `undo`".to_owned(),
         PlannedAction::MayBeConfirmed => {
-            "its request is not broken off; what comes of it is recorded".to_owned()
+            "the request is allowed to finish, and its outcome is recorded".to_owned()
         }
-        PlannedAction::Undone { position: 1 } => "is undone first".to_owned(),
-        PlannedAction::Undone { position } => format!("is undone as number {position}"),
-        PlannedAction::NeedsAnswer => "a person must settle it".to_owned(),
-        PlannedAction::StaysUncertain => "stays uncertain; that is harmless".to_owned(),
-        PlannedAction::AskedToEnd => "is told to end".to_owned(),
+        PlannedAction::Undone { position: 1 } => "will be undone first".to_owned(),
+        PlannedAction::Undone { position } => format!("will be undone in position {position}"),
+        PlannedAction::NeedsAnswer => "an operator must resolve it".to_owned(),
+        PlannedAction::StaysUncertain => "remains uncertain; no action needed".to_owned(),
+        PlannedAction::AskedToEnd => "will be interrupted".to_owned(),
         PlannedAction::MayFinish => "may finish".to_owned(),
-        PlannedAction::WillNotHappen => "will not happen".to_owned(),
-        PlannedAction::Lapses => "ends with the stop".to_owned(),
+        PlannedAction::WillNotHappen => "will not run".to_owned(),
+        PlannedAction::Lapses => "will be cleared".to_owned(),
         PlannedAction::Runs => "runs at the end".to_owned(),
     };
     format!("{what}: {outcome}")
@@ -221,7 +211,7 @@ fn item_text(item: &PlanItem, now: Time) -> String {
             let reason = item.reason.map(|reason| format!(" ({reason})")).unwrap_or_default();
             let children = item.open_children.map(|count| open_children(count, item.on_stop));
             let children = children.unwrap_or_default();
-            format!("{label}, held{reason}{children}{}", effect_of(item))
+            format!("{label}, on hold{reason}{children}{}", effect_of(item))
         }
         (StopSubject::Step { .. }, stands) => {
             format!("{label}, {}{}", stands.as_str(), effect_of(item))
@@ -236,19 +226,17 @@ fn item_text(item: &PlanItem, now: Time) -> String {
 
 /// Says what becomes of the tasks that a step runs.
 fn open_children(open: u32, on_stop: OnStop) -> String {
-    let what = match (on_stop, open) {
-        (OnStop::Stop, 1) => "that is stopped too",
-        (OnStop::Stop, _) => "that are stopped too",
-        (OnStop::Wait, _) => "to wait for",
-        (OnStop::Detach, 1) => "that goes on by itself",
-        (OnStop::Detach, _) => "that go on by themselves",
+    let what = match on_stop {
+        OnStop::Stop => "to cancel",
+        OnStop::Wait => "to wait for",
+        OnStop::Detach => "to detach",
     };
-    format!(", with {} {what}", text::count(open.into(), "task"))
+    format!(", with {} {what}", text::count(open.into(), "child task"))
 }
 
 /// Says which effect a step would have.
 fn effect_of(item: &PlanItem) -> String {
-    item.class.map_or_else(String::new, |class| format!(", with its {class} effect"))
+    item.class.map_or_else(String::new, |class| format!(", with its {class} side effect"))
 }
 
 /// Says in short what a stop came to: for the sixth answer.
@@ -261,13 +249,13 @@ pub(crate) fn result_lines(
     let when = clock(stop.at, now);
     let mut lines = vec![match settlement.duration() {
         Some(took) => {
-            format!("stopped by {} at {when} ({}), done {} later", stop.by, stop.mode, span(took))
+            format!("stopped by {} at {when} ({}), finished in {}", stop.by, stop.mode, span(took))
         }
-        None => format!("stopped by {} at {when} ({}), under way", stop.by, stop.mode),
+        None => format!("stopped by {} at {when} ({}), in progress", stop.by, stop.mode),
     }];
     let counted = [
         (
-            "landed and stays",
+            "still in effect",
             count(settlement, |outcome| {
                 matches!(
                     outcome,
@@ -276,9 +264,9 @@ pub(crate) fn result_lines(
             }),
         ),
         ("undone", count(settlement, |outcome| outcome == ItemOutcome::Undone)),
-        ("did not happen", count(settlement, |outcome| outcome == ItemOutcome::Cancelled)),
+        ("cancelled", count(settlement, |outcome| outcome == ItemOutcome::Cancelled)),
         ("finished", count_attempts(settlement)),
-        ("to be settled", settlement.items.iter().filter(|settled| is_unresolved(settled)).count()),
+        ("to resolve", settlement.items.iter().filter(|settled| is_unresolved(settled)).count()),
     ];
     let shown = counted.iter().filter(|(_, count)| *count > 0);
     let shown: Vec<String> = shown.map(|(name, count)| format!("{count} {name}")).collect();
@@ -289,10 +277,10 @@ pub(crate) fn result_lines(
         waits_for(base, settlement)
             .into_iter()
             .take(SHOWN_MAX)
-            .map(|wait| format!("waits for {wait}")),
+            .map(|wait| format!("waiting for {wait}")),
     );
     lines.extend(unresolved_lines(base, settlement));
-    lines.push(format!("item by item: standfast stop {} --report", base.task));
+    lines.push(format!("details: standfast stop {} --report", base.task));
     lines
 }
 
@@ -314,7 +302,7 @@ pub(super) fn waits_for(base: &TaskRecords, settlement: &domain::Settlement) -> 
         return Vec::new();
     }
     let below = base.header.children_open;
-    let below = (below > 0).then(|| format!("{} below", text::count(below.into(), "task")));
+    let below = (below > 0).then(|| text::count(below.into(), "child task"));
     let each = settlement.items.iter().filter_map(|settled| {
         let label = label(&settled.item);
         match (&settled.item.subject, settled.outcome) {
@@ -325,7 +313,7 @@ pub(super) fn waits_for(base: &TaskRecords, settlement: &domain::Settlement) -> 
             }
             (_, ItemOutcome::UndoHeld) => {
                 let (by, _) = to_settle(base, settled);
-                Some(format!("{}, to settle the undo of `{label}`", by.join(" or ")))
+                Some(format!("{} to resolve the undo of `{label}`", by.join(" or ")))
             }
             (_, ItemOutcome::Undoing | ItemOutcome::ToUndo) => {
                 Some(format!("the undo of `{label}`"))
@@ -334,7 +322,7 @@ pub(super) fn waits_for(base: &TaskRecords, settlement: &domain::Settlement) -> 
                 match &settled.hold {
                     Some(_) => {
                         let (by, _) = to_settle(base, settled);
-                        Some(format!("{}, to settle `{label}`", by.join(" or ")))
+                        Some(format!("{} to resolve `{label}`", by.join(" or ")))
                     }
                     None => Some(format!("finally step `{label}`")),
                 }
@@ -351,7 +339,7 @@ fn unresolved_lines(base: &TaskRecords, settlement: &domain::Settlement) -> Vec<
     for settled in settlement.items.iter().filter(|settled| is_unresolved(settled)).take(SHOWN_MAX)
     {
         let (by, answers) = to_settle(base, settled);
-        lines.push(format!("{} is to be settled by {}:", label(&settled.item), by.join(" or ")));
+        lines.push(format!("{} must be resolved by {}:", label(&settled.item), by.join(" or ")));
         let width = answers.iter().map(|answer| answer.command.chars().count()).max().unwrap_or(0);
         lines.extend(
             answers
@@ -378,7 +366,7 @@ pub(super) fn settlement(
     );
     let end = match settlement.duration() {
         Some(took) => format!(" · {} {} later", base.header.state, span(took)),
-        None => " · under way".to_owned(),
+        None => " · in progress".to_owned(),
     };
     let mut lines = vec![format!("{head}{end}")];
     lines.extend(
@@ -392,13 +380,13 @@ pub(super) fn settlement(
         section(name, &found, |settled| settled_line(settled, now), &mut lines);
     }
     let waits = waits_for(base, settlement);
-    section("Waits for", &waits, |wait| wait.to_string(), &mut lines);
+    section("Awaiting", &waits, |wait| wait.to_string(), &mut lines);
     let unresolved = unresolved_lines(base, settlement);
     lines.extend(
         unresolved
             .iter()
             .enumerate()
-            .map(|(at, text)| named(if at == 0 { "To settle" } else { "" }, text)),
+            .map(|(at, text)| named(if at == 0 { "To resolve" } else { "" }, text)),
     );
     lines
 }
@@ -407,29 +395,29 @@ fn settled_line(settled: &SettledItem, now: Time) -> String {
     let what = item_text(&settled.item, now);
     let at = settled.at.map(|at| format!(" at {}", clock(at, now))).unwrap_or_default();
     let outcome = match settled.outcome {
-        ItemOutcome::Stays => "stays".to_owned(),
-        ItemOutcome::ConfirmedLate => format!("landed{at}, after the stop was asked for"),
+        ItemOutcome::Stays => "remains".to_owned(),
+        ItemOutcome::ConfirmedLate => format!("confirmed{at}, after the stop was requested"),
         ItemOutcome::NotApplied(how) => format!("did not happen ({})", how.as_str()),
         ItemOutcome::Undone => format!("undone{at}"),
-        ItemOutcome::Undoing => "is being undone".to_owned(),
-        ItemOutcome::ToUndo => "is to be undone".to_owned(),
-        ItemOutcome::UndoHeld => format!("its undo is held since{}", at.replace(" at", "")),
-        ItemOutcome::LeftByAnswer => format!("left as it is by a person's answer{at}"),
-        ItemOutcome::InFlight => "its attempt still runs".to_owned(),
-        ItemOutcome::NeedsAnswer => "uncertain; a person must settle it".to_owned(),
-        ItemOutcome::StaysUncertain => "stays uncertain; that is harmless".to_owned(),
-        ItemOutcome::Running => "still runs".to_owned(),
+        ItemOutcome::Undoing => "undo in progress".to_owned(),
+        ItemOutcome::ToUndo => "undo pending".to_owned(),
+        ItemOutcome::UndoHeld => format!("undo on hold since{}", at.replace(" at", "")),
+        ItemOutcome::LeftByAnswer => format!("left in place by an operator{at}"),
+        ItemOutcome::InFlight => "its attempt is still running".to_owned(),
+        ItemOutcome::NeedsAnswer => "uncertain; an operator must resolve it".to_owned(),
+        ItemOutcome::StaysUncertain => "remains uncertain; no action needed".to_owned(),
+        ItemOutcome::Running => "still running".to_owned(),
         ItemOutcome::Cancelled => format!("cancelled{at}"),
         ItemOutcome::Succeeded => format!("succeeded{at}"),
         ItemOutcome::Failed(class) => {
             let class = class.map(|class| format!(" ({})", class.as_str())).unwrap_or_default();
             format!("failed{class}{at}")
         }
-        ItemOutcome::Skipped => "left out".to_owned(),
-        ItemOutcome::Lapsed => "ended with the stop".to_owned(),
-        ItemOutcome::Waiting => "has not begun".to_owned(),
+        ItemOutcome::Skipped => "skipped".to_owned(),
+        ItemOutcome::Lapsed => "cleared by the stop".to_owned(),
+        ItemOutcome::Waiting => "not started".to_owned(),
     };
-    let late = if settled.reported_late { "; its worker told a result too late" } else { "" };
-    let since = if settled.since_stop { " (came after the stop was asked for)" } else { "" };
+    let late = if settled.reported_late { "; the worker reported its result too late" } else { "" };
+    let since = if settled.since_stop { " (after the stop was requested)" } else { "" };
     format!("{what}: {outcome}{late}{since}")
 }

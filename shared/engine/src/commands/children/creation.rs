@@ -131,7 +131,7 @@ impl Engine {
             _ => definition.plan.with.clone(),
         };
         let unreadable = |fault: Fault| {
-            let place = format!("the tasks of step `{step}`{}", fault.pointer);
+            let place = format!("the child tasks of step `{step}`{}", fault.pointer);
             StoreError::Corrupt(format!("{place}: {}", fault.message))
         };
         let input = ChildrenInput::read(&with).map_err(unreadable)?;

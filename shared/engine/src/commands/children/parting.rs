@@ -116,12 +116,12 @@ fn stop(task: &TaskId, own: &ChildrenStep) -> Command {
     let (mode, reason) = match &own.gate.stop {
         Some(stop) => {
             let why = stop.reason.as_ref().map_or_else(String::new, |why| format!(": {why}"));
-            (stop.mode, format!("its parent {task} is stopped{why}"))
+            (stop.mode, format!("parent task {task} was cancelled{why}"))
         }
         None if own.header.phase != Phase::Main => {
-            (StopMode::Halt, format!("its parent {task} is ending"))
+            (StopMode::Halt, format!("parent task {task} is ending"))
         }
-        None => (StopMode::Halt, format!("its parent {task} goes on without it")),
+        None => (StopMode::Halt, format!("parent task {task} no longer needs this task")),
     };
     Command::Stop { reason: Some(reason), mode }
 }

@@ -178,7 +178,7 @@ impl ClaimService {
                 EffectInstruction::Check { key }
             }
             EffectStatus::NotApplied { .. } => {
-                let why = "it was taken back at the same moment".to_owned();
+                let why = "the side effect was retracted concurrently".to_owned();
                 let (step, name) = (step.clone(), name.to_owned());
                 return Err(CommandRejection::EffectRejected { step, name, why }.into());
             }
@@ -348,7 +348,7 @@ impl Engine {
         let Some(why) = self.intent_refusal_reason().await? else { return Ok(Vec::new()) };
         let fault = |(pointer, step): (String, &StepPlan)| Fault {
             pointer,
-            message: format!("`{}` is refused: {why}", step.effect_class()),
+            message: format!("`{}` is not allowed: {why}", step.effect_class()),
         };
         Ok(affected.into_iter().map(fault).collect())
     }
@@ -362,7 +362,7 @@ impl Engine {
         let risks = self.durability_risks().await?;
         Ok((!risks.is_empty()).then(|| {
             format!(
-                "the store could lose its intent: {}; or accept the risk with \
+                "the store could lose the record of the side effect: {}; or accept the risk with \
                  `--accept-relaxed-durability`",
                 risks.join("; ")
             )
@@ -396,7 +396,10 @@ async fn store_effect_payload(
     let bytes = serde_json::to_vec(&value).expect("values are JSON");
     let fault = check_value(&value, DEPTH_MAX).first().map(|fault| fault.message.clone());
     let large = (bytes.len() > EFFECT_PAYLOAD_BYTES_MAX).then(|| {
-        format!("it has {} bytes; at most {EFFECT_PAYLOAD_BYTES_MAX} are kept", bytes.len())
+        format!(
+            "the payload has {} bytes, and the limit is {EFFECT_PAYLOAD_BYTES_MAX}",
+            bytes.len()
+        )
     });
     if let Some(why) = fault.or(large) {
         let (step, name) = (step.clone(), name.to_owned());

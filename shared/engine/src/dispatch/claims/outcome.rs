@@ -146,7 +146,8 @@ impl ClaimService {
             Err(EngineError::Refused(CommandRejection::Fenced { .. })) => Ok(None),
             Err(error) => {
                 // The outcome is stored; what cannot be read of the next step must not hide that.
-                tracing::warn!(task = %ask.task, step = %ask.step, %error, "step left to expire");
+                tracing::warn!(task = %ask.task, step = %ask.step, %error, "failed to load a \
+                    chained claim; it will expire");
                 Ok(None)
             }
         }
@@ -209,13 +210,13 @@ impl ClaimService {
         value: Value,
     ) -> Result<Result<Payload, String>, EngineError> {
         if let Some(Fault { pointer, message }) = check_value(&value, DEPTH_MAX).first() {
-            return Ok(Err(format!("its {name} is not accepted: {pointer}: {message}")));
+            return Ok(Err(format!("invalid {name}: {pointer}: {message}")));
         }
         let bytes = serde_json::to_vec(&value).expect("values are JSON");
         if bytes.len() > OUTPUT_BYTES_MAX {
             let size = bytes.len();
             return Ok(Err(format!(
-                "its {name} has {size} bytes; at most {OUTPUT_BYTES_MAX} are kept, so store the \
+                "the {name} has {size} bytes, and the limit is {OUTPUT_BYTES_MAX}; store the \
                  data as an artifact"
             )));
         }
@@ -285,7 +286,7 @@ fn limit_failure_output(message: String, output: Value) -> (String, Value) {
         return (message, output);
     }
     let note = format!(
-        "its output of {bytes} bytes was not stored: the limit for a failure is \
+        "the output of {bytes} bytes was not stored: the limit for a failure is \
          {OUTPUT_INLINE_BYTES_MAX}, so write details to the log"
     );
     (format!("{message} ({note})"), Value::Null)
@@ -294,10 +295,10 @@ fn limit_failure_output(message: String, output: Value) -> (String, Value) {
 fn report_fault(artifacts: &[Artifact], checkpoint: Option<&str>) -> Option<String> {
     if artifacts.len() > ARTIFACTS_MAX {
         return Some(format!(
-            "it left {} artifacts; at most {ARTIFACTS_MAX} are kept",
+            "the attempt produced {} artifacts, and the limit is {ARTIFACTS_MAX}",
             artifacts.len()
         ));
     }
     let fault = check_name(checkpoint?).err()?;
-    Some(format!("its checkpoint's name is not accepted: {fault}"))
+    Some(format!("invalid checkpoint name: {fault}"))
 }

@@ -46,11 +46,11 @@ impl TokenGrant {
         let mut faults = Vec::new();
         let principal = &self.principal;
         if principal.is_group() {
-            let message = format!("`{principal}` is a group: a group is named, it never acts");
+            let message = format!("`{principal}` is a group; expected a user, service or worker");
             faults.push(fault("/principal", message));
         }
         if *principal == Principal::system() {
-            let message = format!("`{principal}` is Standfast itself: its clocks act as it");
+            let message = format!("`{principal}` is reserved for Standfast itself");
             faults.push(fault("/principal", message));
         }
         if self.roles.is_empty() {
@@ -64,7 +64,7 @@ impl TokenGrant {
             faults.push(fault("/groups", format!("expected at most {GROUPS_MAX}, found {found}")));
         }
         if self.expires == Some(Span(0)) {
-            faults.push(fault("/expires", "expected a span longer than 0".to_owned()));
+            faults.push(fault("/expires", "expected a duration greater than 0".to_owned()));
         }
         let of_ceiling = self.ceiling.faults().into_iter();
         faults.extend(

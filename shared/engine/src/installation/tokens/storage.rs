@@ -160,7 +160,7 @@ pub(super) fn encode(record: &impl Serialize) -> Vec<u8> {
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, EngineError> {
-    let corrupt = |error| StoreError::Corrupt(format!("a token's record: {error}"));
+    let corrupt = |error| StoreError::Corrupt(format!("invalid token record: {error}"));
     Ok(serde_json::from_slice(bytes).map_err(corrupt)?)
 }
 

@@ -56,7 +56,7 @@ impl TaskCheck<'_> {
                 let (reason, is_replaceable) = match claim.content {
                     Err(damage) => (damage.reason, damage.is_replaceable),
                     Ok(None) if lost.contains(step) => {
-                        let reason = "it is missing: its step is neither in its queue nor claimed";
+                        let reason = "the claim is missing: the step is neither queued nor claimed";
                         (reason.to_owned(), true)
                     }
                     Ok(_) => continue,
@@ -125,7 +125,7 @@ impl TaskCheck<'_> {
     pub(super) async fn check_reserved(&mut self) -> Result<(), EngineError> {
         let first = self.wrongly_reserved().await?;
         if first.is_some() && self.wrongly_reserved().await? == first {
-            let reason = "it does not say what attempts that run have reserved";
+            let reason = "the lease does not match the reservations of running attempts";
             self.add_fault(&Key::Lease, reason.to_owned(), true);
         }
         Ok(())

@@ -67,7 +67,7 @@ pub(super) async fn mismatches(
             payload(engine, task, Key::Resolution(step.clone(), *round), &what, said).await
         }
         Change::InputModified { step, number, input_sha256: said, .. } => {
-            let what = format!("the changed input of step `{step}`");
+            let what = format!("the modified input of step `{step}`");
             payload(engine, task, Key::ModifiedInput(step.clone(), *number), &what, said).await
         }
         Change::ResultSet(set) => {
@@ -144,7 +144,8 @@ async fn inherited(
             record
         }
         _ => {
-            let message = format!("what step `{step}` takes over is not what was recorded");
+            let message =
+                format!("the inherited data of step `{step}` does not match its recorded digest");
             return Ok(vec![Mismatch { record: Some(key), message, is_plan: true }]);
         }
     };
@@ -209,7 +210,9 @@ async fn payload(
     };
     let message = match value {
         None => format!("{what} is missing"),
-        Some(value) if digest_hex(&value) != said => format!("{what} is not what was recorded"),
+        Some(value) if digest_hex(&value) != said => {
+            format!("{what} does not match its recorded digest")
+        }
         Some(_) => return Ok(Vec::new()),
     };
     Ok(vec![Mismatch { record: Some(key), message, is_plan: false }])
@@ -232,7 +235,7 @@ impl PlanDigest {
         if !self.damaged.is_empty() {
             return self.damaged;
         }
-        let message = format!("{what} is not what was recorded");
+        let message = format!("{what} does not match its recorded digest");
         vec![Mismatch { record: None, message, is_plan: true }]
     }
 
@@ -243,7 +246,7 @@ impl PlanDigest {
                 self.digest.add(key, record);
                 return Some(record);
             }
-            Ok(None) => "it is missing".to_owned(),
+            Ok(None) => "is missing".to_owned(),
             Err(damage) => damage.reason.clone(),
         };
         self.damaged.push(Mismatch { record: Some(key.clone()), message, is_plan: true });

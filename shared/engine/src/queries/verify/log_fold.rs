@@ -195,7 +195,7 @@ impl<'e> LogFold<'e> {
                     }
                 }
                 Err(DecideError::Rejected(refusal)) => {
-                    self.stop_at_event(format!("it does not follow: {refusal}"));
+                    self.stop_at_event(format!("cannot be replayed: {refusal}"));
                     return Ok(false);
                 }
             }

@@ -41,8 +41,8 @@ impl FoundRecord {
     /// Makes one of what a store says instead of giving a record; other errors are the caller's.
     fn damaged(error: StoreError) -> Result<Self, StoreError> {
         let reason = match &error {
-            StoreError::Corrupt(reason) => format!("the store cannot give it: {reason}"),
-            StoreError::Unversioned(_) => "it does not begin with its version".to_owned(),
+            StoreError::Corrupt(reason) => format!("cannot be loaded: {reason}"),
+            StoreError::Unversioned(_) => "has no version prefix".to_owned(),
             StoreError::Unavailable(_) | StoreError::ReadOnly(_) => return Err(error),
         };
         let bytes = match error {
@@ -68,10 +68,10 @@ impl From<DecodeError> for RecordDamage {
     fn from(error: DecodeError) -> Self {
         match error {
             DecodeError::Malformed { reason, .. } => {
-                Self { reason: format!("it cannot be read: {reason}"), is_replaceable: true }
+                Self { reason: format!("cannot be decoded: {reason}"), is_replaceable: true }
             }
             DecodeError::Newer { found, .. } => {
-                let reason = format!("it is of format {found}, which this program does not know");
+                let reason = format!("has format {found}, which this version does not support");
                 Self { reason, is_replaceable: false }
             }
         }

@@ -76,7 +76,7 @@ impl<'e> TaskCheck<'e> {
         let is_sound = self.damaged_header.is_none() && !self.log.is_stuck;
         if is_sound && self.log.has_more().await? && self.is_current(&found).await? {
             self.log.advance(None).await?;
-            let fault = header_fault("it is older than the last event".to_owned(), true);
+            let fault = header_fault("is older than the last event".to_owned(), true);
             self.damaged_header = Some((found.version, fault));
         }
         Ok(true)
@@ -124,8 +124,8 @@ impl<'e> TaskCheck<'e> {
                 let told = self.log.artifacts.get(step).map_or(&[][..], Vec::as_slice);
                 let message = match &found.content {
                     Ok(Some(Record::Artifacts(kept))) if self.are_told(kept, told) => continue,
-                    Ok(Some(_)) => "it is not what the log tells".to_owned(),
-                    Ok(None) => "it is missing".to_owned(),
+                    Ok(Some(_)) => "does not match the event log".to_owned(),
+                    Ok(None) => "is missing".to_owned(),
                     Err(damage) => damage.reason.clone(),
                 };
                 self.add_fault(key, message, false);
@@ -218,14 +218,14 @@ impl<'e> TaskCheck<'e> {
     fn record_fault(&self, key: &Key, found: &FoundRecord) -> Option<TaskFault> {
         let (message, is_replaceable) = match (&found.content, self.expected(key, found)) {
             (Ok(found), expected) if *found == expected => return None,
-            (Ok(None), _) => ("it is missing".to_owned(), true),
-            (Ok(Some(_)), _) => ("it is not what the log gives".to_owned(), true),
+            (Ok(None), _) => ("is missing".to_owned(), true),
+            (Ok(Some(_)), _) => ("does not match the event log".to_owned(), true),
             (Err(damage), _) => (damage.reason.clone(), damage.is_replaceable),
         };
         // What claims change is of no logged commit.
         let is_logged = |version| *key == Key::Lease || self.log.commits.contains(&version);
         if self.is_end_unknown && !found.version.is_none_or(is_logged) {
-            let message = format!("{message}, and no event in the log has written it");
+            let message = format!("{message}, and no event in the log created it");
             return Some(record_fault(key, message, false));
         }
         Some(record_fault(key, message, is_replaceable))
@@ -279,14 +279,14 @@ fn damage_of_header(found: &FoundRecord, log: &LogFold<'_>) -> TaskFault {
     match &found.content {
         Ok(Some(Record::Header(Header { next_event, hash, .. }))) => {
             if is_nearly(hash, &log.hash) {
-                header_fault("it does not name the last event".to_owned(), true)
+                header_fault("does not refer to the last event".to_owned(), true)
             } else if *next_event > log.next {
-                of_event(log.next + 1, "it is missing")
+                of_event(log.next + 1, "is missing")
             } else {
-                of_event(*next_event, "it is not the one that the header names")
+                of_event(*next_event, "does not match the hash in the task's header")
             }
         }
-        Ok(_) => header_fault("it is missing".to_owned(), true),
+        Ok(_) => header_fault("is missing".to_owned(), true),
         Err(damage) => header_fault(damage.reason.clone(), damage.is_replaceable),
     }
 }

@@ -68,7 +68,7 @@ impl EngineCore {
                 Err(error) => {
                     if !error.is_outage() {
                         tracing::error!(task = %promise.task, id = promise.id, %error,
-                            "outgoing message cannot be read; it stays in the outbox");
+                            "failed to parse an outgoing message; it remains in the outbox");
                     }
                     sent.unconfirmed += 1;
                 }
@@ -86,7 +86,7 @@ impl EngineCore {
                 Ok(()) => sent.confirmed += 1,
                 Err(BrokerError::Refused(reason)) => {
                     tracing::info!(task = %promise.task, reason,
-                        "outgoing message dropped: the broker refused it");
+                        "outgoing message dropped: the broker rejected it");
                     sent.dropped += 1;
                 }
                 Err(error) => {
@@ -150,7 +150,8 @@ impl EngineCore {
             return Ok(());
         }
         let full = format!(
-            "the outbox is full: {count} messages wait for the broker, at most {OUTBOX_MAX} may"
+            "the outbox is full: {count} messages are waiting for the broker, and the limit is \
+             {OUTBOX_MAX}"
         );
         Err(StoreError::ReadOnly(full))
     }
@@ -191,7 +192,7 @@ fn decode_entry(task: &TaskId, id: &str, stored: Option<StoredRecord>) -> Outbox
         }
         Ok(_) => OutboxLookup::Unreadable,
         Err(error) => {
-            tracing::error!(%task, %error, "entry of the outbox left alone; a person must look");
+            tracing::error!(%task, %error, "skipped an outbox entry that needs manual inspection");
             OutboxLookup::Unreadable
         }
     }
@@ -263,7 +264,7 @@ impl Engine {
             () = self.core.clock().sleep(bound) => {}
         }
         if let Err(error) = self.core.clear_sent().await {
-            tracing::debug!(%error, "entries of the outbox not cleared; they are sent again");
+            tracing::debug!(%error, "failed to clear outbox entries; they will be sent again");
         }
     }
 }
@@ -310,6 +311,6 @@ async fn clear_after_delay(core: Arc<EngineCore>, is_due: &AtomicBool) {
     is_due.store(false, Ordering::Release);
     let Some(core) = core.upgrade() else { return };
     if let Err(error) = core.clear_sent().await {
-        tracing::debug!(%error, "entries of the outbox not cleared; they ride on the next write");
+        tracing::debug!(%error, "failed to clear outbox entries; retrying with the next write");
     }
 }

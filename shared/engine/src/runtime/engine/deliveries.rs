@@ -125,7 +125,7 @@ impl Engine {
                 return self.drop_delivery(&due.task, &due.key, due.version, &due.outgoing).await;
             }
             DeliveryOutcome::Unwanted => {
-                let message = "the receiver wants nothing more (410)".to_owned();
+                let message = "the endpoint returned 410 Gone".to_owned();
                 self.disable_webhook(name, now, message).await?;
                 return self.drop_delivery(&due.task, &due.key, due.version, &due.outgoing).await;
             }
@@ -133,7 +133,7 @@ impl Engine {
         };
         let Some(pause) = PAUSES.get(due.delivery.failures as usize) else {
             let id = &due.id;
-            tracing::warn!(webhook = name, id, message, "given up: the webhook has not taken it");
+            tracing::warn!(webhook = name, id, message, "webhook delivery abandoned");
             let since = due.delivery.since;
             let silent = self.webhooks().await?.into_iter().any(|one| {
                 one.name == *name && one.failing.is_some_and(|failing| failing.since <= since)
@@ -143,7 +143,7 @@ impl Engine {
             }
             return self.drop_delivery(&due.task, &due.key, due.version, &due.outgoing).await;
         };
-        tracing::info!(webhook = name, id = due.id, message, "webhook failed; it is tried again");
+        tracing::info!(webhook = name, id = due.id, message, "webhook delivery failed; retrying");
         self.note_webhook(name, |webhook| {
             let since = webhook.failing.as_ref().map_or(due.delivery.since, |old| old.since);
             webhook.failing = Some(WebhookFailure { since, message: message.clone() });
@@ -167,7 +167,11 @@ impl Engine {
         now: Time,
         message: String,
     ) -> Result<(), EngineError> {
-        tracing::warn!(webhook = name, message, "webhook disabled: standfast webhook enable");
+        tracing::warn!(
+            webhook = name,
+            message,
+            "webhook disabled; enable it with `standfast webhook enable`"
+        );
         self.note_webhook(name, |webhook| {
             let since = webhook.failing.as_ref().map_or(now, |old| old.since);
             webhook.failing = Some(WebhookFailure { since, message: message.clone() });

@@ -216,7 +216,7 @@ pub(super) async fn run_deferred_work(
                 }
             };
             if let Err(error) = done {
-                tracing::debug!(%error, ?next, "left to the sweeps");
+                tracing::debug!(%error, ?next, "follow-up work failed; a scheduler will retry it");
             }
             engine.core.pending_work.send_modify(|count| *count -= 1);
         });

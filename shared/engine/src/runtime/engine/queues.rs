@@ -61,8 +61,8 @@ impl Engine {
             let declared = self.core.broker.declare(queue);
             match tokio::time::timeout(DECLARE_TIMEOUT, declared).await {
                 Ok(Ok(())) => {}
-                Ok(Err(error)) => tracing::warn!(%queue, %error, "queue not declared"),
-                Err(_) => tracing::warn!(%queue, "queue not declared: the broker is silent"),
+                Ok(Err(error)) => tracing::warn!(%queue, %error, "failed to declare a queue"),
+                Err(_) => tracing::warn!(%queue, "timed out declaring a queue"),
             }
         }
         let mut known = self.queues.lock().expect("no panic while held");

@@ -26,7 +26,7 @@ impl Engine {
                 clock.sleep(WRITE_INTERVAL).await;
                 let Some(engine) = engine.upgrade() else { return };
                 if let Err(error) = engine.write_statistics(&process).await {
-                    tracing::debug!(%error, "counts of attempts not written; the next try has all");
+                    tracing::debug!(%error, "failed to write attempt statistics; retrying later");
                 }
             }
         });

@@ -87,7 +87,7 @@ fn large_outputs(
     }
     if total > READ_BYTES_MAX {
         return Ok(Err(format!(
-            "the outputs that it reads have {total} bytes, and the limit is {READ_BYTES_MAX}; read \
+            "the referenced outputs have {total} bytes, and the limit is {READ_BYTES_MAX}; read \
              them in separate steps, or pass the data as artifacts"
         )));
     }

@@ -89,7 +89,7 @@ pub(crate) async fn amend(
 fn deadline(text: &str, now: Time) -> Result<Time, ApiError> {
     let read = Span::parse(text).map(|span| now.after(span)).or_else(|| Time::parse_rfc3339(text));
     read.filter(|at| *at > now).ok_or_else(|| {
-        let message = "expected a span from now such as `48h`, or a time to come in RFC 3339";
+        let message = "expected a duration such as `48h`, or a future time in RFC 3339 format";
         bad_parameter("/deadline", message)
     })
 }

@@ -149,7 +149,8 @@ async fn find_only_hold(api: &Api, base: &TaskRecords) -> Result<Option<StepId>,
         [step] => Ok(Some(step.clone())),
         _ => {
             let list: Vec<&str> = held.iter().map(|step| step.as_str()).collect();
-            let detail = format!("several steps are held, name one as TASK/STEP: {}", names(&list));
+            let detail =
+                format!("several steps are on hold; specify one as TASK/STEP: {}", names(&list));
             Err(ApiError::new(ProblemKind::NotApplicable, detail))
         }
     }
@@ -165,14 +166,14 @@ async fn answer(
     check_note(request.note.as_deref(), "/note")?;
     let Some(answer) = Answer::parse(&request.answer) else {
         let words: Vec<&str> = Answer::ALL.iter().map(|answer| answer.as_str()).collect();
-        let message = format!("expected one of the hold's answers, of {}", names(&words));
+        let message = format!("expected one of {}", names(&words));
         return Err(bad_parameter("/answer", &message));
     };
     if request.receipt.is_some() && answer != Answer::Happened {
-        return Err(bad_parameter("/receipt", "only `happened` takes a receipt"));
+        return Err(bad_parameter("/receipt", "only valid with the answer `happened`"));
     }
     if request.effect.is_some() && !matches!(answer, Answer::Happened | Answer::NotHappened) {
-        let message = "only `happened` and `not_happened` speak of one effect";
+        let message = "only valid with the answers `happened` and `not_happened`";
         return Err(bad_parameter("/effect", message));
     }
     for (name, value) in [("/receipt", &request.receipt), ("/input", &request.input)] {
@@ -236,7 +237,8 @@ async fn answer_to_question(
 ) -> Result<AskAnswer, ApiError> {
     let needs_input = matches!(answer, Answer::Modify | Answer::Respond);
     if request.input.is_some() != needs_input {
-        let message = "`modify` takes the new input, `respond` the output; no other answer has one";
+        let message = "required for `modify` (the new input) and `respond` (the output), and not \
+            allowed with other answers";
         return Err(bad_parameter("/input", message));
     }
     let definition = task_records::definition(api.engine(), &base.task, step).await?;

@@ -27,7 +27,7 @@ use crate::routes::tasks::commands::answers::step_state;
     params(
         ("id" = String, Path, description = "The task ID"),
         ("step" = String, Path, description = "The step ID"),
-        ("attempt" = u32, Path, description = "the attempt's number"),
+        ("attempt" = u32, Path, description = "The attempt number"),
     ),
     responses(
         (status = 200, body = StopAttemptResponse, description = "Whether the attempt was stopped"),

@@ -46,9 +46,9 @@ impl BulkPosition {
             return Ok(());
         }
         let detail = format!(
-            "more than the {expected} tasks match that are meant; count them again, or bound the \
-             filter with `created_before`, or `as_of` where holds or failures are looked for; \
-             what was done stays so"
+            "more than the expected {expected} tasks match; count them again, or narrow the \
+             filter with `created_before` (`as_of` for holds and failures); changes already made \
+             remain in effect"
         );
         Err(ApiError::new(ProblemKind::NotApplicable, detail))
     }
@@ -67,7 +67,7 @@ pub(crate) fn require_filter(filter: &BulkFilter, others: &str) -> Result<(), Ap
         return Ok(());
     }
     let message = format!(
-        "is empty and would mean every task; name at least one of `state`, `kind`, `owner`, \
+        "an empty filter would match every task; set at least one of `state`, `kind`, `owner`, \
          `labels`, `created_after`, `created_before`, `waiting`, `older_ms`{others}"
     );
     Err(bad_parameter("/filter", message))

@@ -122,7 +122,7 @@ impl RewindFilter {
         what: &Value,
     ) -> Result<Self, ApiError> {
         if step.is_none() && class.is_none() {
-            require_filter(filter, ", or `step` or `class` beside the filter")?;
+            require_filter(filter, ", or the request's `step` or `class`")?;
         }
         let as_of = filter.as_of.as_deref().map(|text| {
             let message = "expected a time such as `2026-11-29T16:20:00Z`";
@@ -215,7 +215,7 @@ fn named(base: &TaskRecords, refusal: &CommandRejection) -> Option<RefusedTask> 
     let why = match refusal {
         CommandRejection::NothingFailed | CommandRejection::TaskNotFound(_) => return None,
         CommandRejection::RewindNotConfirmed(_) => {
-            "it has moved meanwhile; ask for it again".to_owned()
+            "the task changed after the preview; try again".to_owned()
         }
         other => format!("failed to {other}"),
     };

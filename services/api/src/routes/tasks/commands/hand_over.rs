@@ -33,7 +33,7 @@ pub(crate) async fn hand_over(
     let to = Principal::from_input(request.to)
         .map_err(|fault| bad_parameter("/to", fault.to_string()))?;
     if to == Principal::system() {
-        return Err(bad_parameter("/to", format!("`{to}` is Standfast itself and owns nothing")));
+        return Err(bad_parameter("/to", format!("`{to}` is reserved and cannot own tasks")));
     }
     if !caller.identity.can_hand_over_to(&to) {
         let detail = format!("your token does not allow `{to}` as owner");

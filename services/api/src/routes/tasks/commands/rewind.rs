@@ -82,7 +82,7 @@ pub(crate) async fn execute(
 ) -> Result<Json<RewindResponse>, ApiError> {
     let request: RewindRequest = extract::json(&headers, body, REQUEST_BYTES_MAX).await?;
     if request.digest.is_empty() {
-        let message = "expected the digest of the plan that it is to follow";
+        let message = "expected the digest of a rewind preview";
         return Err(bad_parameter("/digest", message));
     }
     let wanted = rewind_request::read(&api, &records, request).await?;
@@ -115,8 +115,8 @@ fn refusal(of: &TaskRecords, error: EngineError) -> ApiError {
             ApiError::not_found(format!("failed to find step `{step}` in task {}", of.task))
         }
         EngineError::Refused(CommandRejection::RewindNotConfirmed(plan)) => {
-            let detail = "nothing was taken back: the task has moved since that plan was made; \
-                          look at the plan of now, and confirm it by its digest";
+            let detail = "nothing was rewound because the task changed after the preview; \
+                preview again and pass the new digest";
             ApiError::new(ProblemKind::PlanMoved, detail).with_rewind_plan(view(*plan))
         }
         other => other.into(),

@@ -52,7 +52,8 @@ pub(crate) async fn to_all(
     let send = async move { api.engine().broadcast_signal(&caller.identity, &signal).await };
     let taken = tokio::spawn(send).await.map_err(|error| ApiError::internal(&error))??;
     if taken.is_empty() {
-        let detail = "no task waits for it now; to have it kept for one, name that task";
+        let detail =
+            "no task is waiting for this signal; send it to a specific task to have it buffered";
         return Err(ApiError::new(ProblemKind::NotApplicable, detail));
     }
     Ok(Json(SignalResponse { tasks: taken.iter().map(ToString::to_string).collect() }))

@@ -133,8 +133,8 @@ fn read_digest(digest: String) -> Result<String, ApiError> {
     let right = (DIGEST_CHARS_MIN..=DIGEST_CHARS).contains(&digest.len())
         && digest.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
     let message = format!(
-        "expected the digest of a stop plan, or at least its first {DIGEST_CHARS_MIN} digits: \
-         0 to 9, a to f"
+        "expected the digest of a stop preview, or at least its first {DIGEST_CHARS_MIN} \
+         lowercase hex digits"
     );
     if right { Ok(digest) } else { Err(bad_parameter("/digest", &message)) }
 }
@@ -144,8 +144,8 @@ async fn plan_changed_error(
     base: &TaskRecords,
     planned: &StopPlanSnapshot,
 ) -> Result<ApiError, ApiError> {
-    let detail = "nothing was stopped: the task has moved since that plan was made; look at the \
-                  plan of now, and stop by its digest";
+    let detail = "nothing was stopped because the task changed after the preview; preview again \
+        and pass the new digest";
     let plan = stop_plan_view(api, base, planned).await?;
     Ok(ApiError::new(ProblemKind::PlanMoved, detail).with_stop_plan(plan))
 }

@@ -65,7 +65,7 @@ pub(crate) async fn escalate(
     let allowed = caller.identity.ceiling.approvers.as_ref();
     if to == Principal::system() || !allowed.is_none_or(|all| all.iter().any(|it| it.matches(&to)))
     {
-        return Err(bad_parameter("/to", format!("`{to}` cannot be asked by you")));
+        return Err(bad_parameter("/to", format!("your token does not allow `{to}` as approver")));
     }
     let people = TaskPrincipals::of(&records.meta.owner, &records.meta);
     let wanted = Escalation {

@@ -70,7 +70,7 @@ pub(crate) struct DownloadQuery {
     params(
         ("id" = String, Path, description = "The task ID"),
         ("step" = String, Path, description = "The step ID"),
-        ("name" = String, Path, description = "the artifact, encoded as one segment"),
+        ("name" = String, Path, description = "The percent-encoded artifact name"),
         DownloadQuery,
     ),
     responses(

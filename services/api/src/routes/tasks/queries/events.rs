@@ -48,7 +48,7 @@ const RETRY: Duration = Duration::from_secs(2);
     params(
         ("id" = String, Path, description = "The task ID"),
         EventQuery,
-        ("Last-Event-ID" = Option<String>, Header, description = "the cursor to resume after"),
+        ("Last-Event-ID" = Option<String>, Header, description = "The cursor to resume after"),
     ),
     responses(
         (status = 200, description = "The events",
@@ -222,7 +222,7 @@ impl EventStreamState {
                 Ok(looked) => looked,
                 Err(fail) => {
                     // A store that is away would break off every stream: the engine warns once.
-                    tracing::debug!(task = %self.reader.task, ?fail, "a stream broke off");
+                    tracing::debug!(task = %self.reader.task, ?fail, "event stream interrupted");
                     return false;
                 }
             };

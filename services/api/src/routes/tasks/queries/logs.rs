@@ -92,7 +92,7 @@ async fn read_attempt_log(
     let to_come = attempt > last || attempt == 0;
     let over = !running && (!to_come || state.is_settled() || ended);
     if over && to_come && asked.is_some() {
-        let detail = format!("step `{step}` has had no attempt {attempt}, the last was {last}");
+        let detail = format!("step `{step}` has no attempt {attempt}; the latest is {last}");
         return Err(ApiError::not_found(detail));
     }
     Ok(AttemptLogState { attempt, log, is_complete: over })

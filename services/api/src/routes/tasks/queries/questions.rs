@@ -58,7 +58,7 @@ pub(crate) async fn question_of_step(
         own => own,
     };
     let nothing = || {
-        let detail = format!("step `{step}` asks nobody now");
+        let detail = format!("step `{step}` is not waiting for approval or input");
         ApiError::new(ProblemKind::NotApplicable, detail)
     };
     Ok(Json(asked.ok_or_else(nothing)?))
@@ -235,7 +235,7 @@ pub(crate) fn modification_faults(
     let Some(mut faults) = handlers.check(name, &checkable(input)) else { return Vec::new() };
     let class = |with: &Value| handlers.effect_class(name, with);
     if faults.is_empty() && class(input) != class(&definition.plan.with) {
-        let message = "it would have an effect of another class than the step's own input";
+        let message = "the new input would change the step's side effect class";
         faults.push((String::new(), message.to_owned()));
     }
     faults

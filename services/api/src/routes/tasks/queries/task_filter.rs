@@ -84,7 +84,7 @@ impl TaskFilter {
             }
         }
         if as_of.is_some() && !query.by_holds() {
-            let message = "only with `waiting` or `older_ms`".to_owned();
+            let message = "requires `waiting` or `older_ms`".to_owned();
             faults.push(Fault { pointer: format!("{place}as_of"), message });
         }
         if !faults.is_empty() {
