@@ -1,13 +1,15 @@
-//! Names and bodies of AMQP messages.
+//! AMQP names and message bodies.
 //!
-//! With the routing key [`STOP`], the body is a [`StopMessage`] and needs no id: twice is once.
-//! With [`SIGNAL`], it is a [`SignalMessage`], known by its `message_id` if it comes again.
-//! Publishers send to [`EXCHANGE`] with the routing key [`SUBMIT`]; the body is that of
-//! `POST /v1/tasks`, `message_id` is the idempotency key when the plan names none, and one of
-//! them is required. The principal is the `user_id` that the broker has validated, or a token
-//! in [`TOKEN_HEADER`]. With `reply_to`, a [`SubmitReply`] comes back with the same
-//! `correlation_id` (or, without one, the `message_id`). What cannot be accepted goes to
-//! [`REJECTED_QUEUE`] with the problem in [`PROBLEM_HEADER`].
+//! Publish to [`EXCHANGE`] with one of these routing keys:
+//!
+//! - [`SUBMIT`]: the body is the same as for `POST /v1/tasks`. An idempotency key is required,
+//!   either in the plan or as the `message_id`.
+//! - [`SIGNAL`]: the body is a [`SignalMessage`], deduplicated by `message_id`.
+//! - [`STOP`]: the body is a [`StopMessage`]. Cancellation is idempotent and needs no ID.
+//!
+//! The caller is identified by the broker-validated `user_id` or by a token in [`TOKEN_HEADER`]. If
+//! `reply_to` is set, the reply carries the request's `correlation_id`, or its `message_id` if it
+//! has none. Rejected messages go to [`REJECTED_QUEUE`] with the error in [`PROBLEM_HEADER`].
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -23,111 +25,111 @@ pub const EXCHANGE: &str = "standfast";
 pub const SUBMIT: &str = "submit";
 /// Routing key of a signal.
 pub const SIGNAL: &str = "signal";
-/// Routing key of a stop.
+/// Routing key of a cancellation request.
 pub const STOP: &str = "stop";
-/// The queue that the intake reads.
+/// The queue from which schedulers consume published requests.
 pub const INTAKE_QUEUE: &str = "standfast.intake";
 /// The queue of messages that could not be accepted.
 pub const REJECTED_QUEUE: &str = "standfast.rejected";
-/// What the name of every queue of steps begins with.
+/// The name prefix of step queues.
 pub const STEPS_PREFIX: &str = "standfast.steps.";
 
-/// The fanout exchange of what all workers are to hear at once.
+/// The fanout exchange for notifications to all workers.
 pub const CONTROL_EXCHANGE: &str = "standfast.control";
 
-/// Header with the publisher's token; removed before anything is kept.
+/// Header with the publisher's token. It is removed before the message is stored.
 pub const TOKEN_HEADER: &str = "standfast-token";
 /// Header with a [`Problem`] as JSON, on messages in [`REJECTED_QUEUE`].
 pub const PROBLEM_HEADER: &str = "standfast-reason";
-/// Header with the time at which a message came to [`REJECTED_QUEUE`] (RFC 3339).
+/// Header with the time at which the message was rejected (RFC 3339).
 pub const REJECTED_AT_HEADER: &str = "standfast-rejected-at";
-/// Header with the routing key that a message in [`REJECTED_QUEUE`] was first sent with.
+/// Header with the original routing key of a rejected message.
 pub const ROUTING_KEY_HEADER: &str = "standfast-routing-key";
-/// Header that proves who first sent a message in [`REJECTED_QUEUE`], so that it can be sent
-/// again in that one's name; made by the intake, and good for that message alone.
+/// Header that proves the original sender of a rejected message, so that the message can be
+/// replayed on their behalf. It is valid for that message only.
 pub const SENDER_HEADER: &str = "standfast-sender";
 /// Header of a submission that names the queue to which the task's result is published.
 pub const RESULT_TO_HEADER: &str = "standfast-result-to";
 /// Header with the W3C trace context.
 pub const TRACEPARENT_HEADER: &str = "traceparent";
 
-/// Gives the name of the AMQP queue that wakes the workers of a queue.
+/// Returns the name of the AMQP queue for a step queue.
 pub fn steps_queue(queue: &str) -> String {
     format!("{STEPS_PREFIX}{queue}")
 }
 
-/// Gives the name of the queue of one that listens to [`CONTROL_EXCHANGE`].
+/// Returns the name of a listener's queue on [`CONTROL_EXCHANGE`].
 pub fn control_queue(listener: &str) -> String {
     format!("{CONTROL_EXCHANGE}.{listener}")
 }
 
-/// Body of a message to all workers: attempts that one of them may run are to end. It says what
-/// to look at, and decides nothing; it may be lost, doubled, late or wrong.
+/// Notifies workers that attempts may have been cancelled. This is only a hint: it can be lost,
+/// duplicated, delayed or outdated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ControlMessage {
-    /// Why: `task_ending`, `attempt_taken`, or what a later version adds.
+    /// The reason: `task_ending` or `attempt_taken`. New values may be added.
     pub what: String,
-    /// The task.
+    /// The task's ID.
     pub task: String,
-    /// The step; absent: all of the task's.
+    /// The step's ID. If absent, the message applies to all steps of the task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub step: Option<String>,
-    /// The task's epoch at that time.
+    /// The task's epoch when the message was sent.
     pub epoch: u32,
-    /// The attempt; absent: whichever runs.
+    /// The attempt number. If absent, the message applies to any running attempt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attempt: Option<u32>,
 }
 
 impl ControlMessage {
-    /// True if an attempt of the message's task is meant.
+    /// Returns whether the message applies to the given attempt of its task.
     pub fn means(&self, step: &str, attempt: u32) -> bool {
         self.step.as_ref().is_none_or(|said| said == step)
             && self.attempt.is_none_or(|said| said == attempt)
     }
 }
 
-/// Body of a message that wakes a worker. It says what to look at, and decides nothing.
+/// Notifies a worker that a step may be ready. The worker must still claim the step.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StepMessage {
-    /// The task.
+    /// The task's ID.
     pub task: String,
     /// The step that is ready.
     pub step: String,
-    /// The task's epoch when it became ready.
+    /// The task's epoch when the step became ready.
     pub epoch: u32,
-    /// The number its next attempt will have.
+    /// The number of the step's next attempt.
     pub attempt: u32,
 }
 
-/// Body of a message that stops a task.
+/// A request to cancel a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StopMessage {
-    /// The task's id.
+    /// The task's ID.
     pub task: String,
-    /// What happens to running attempts and to what has landed; by default `halt`.
+    /// The cancellation mode. Defaults to `halt`.
     #[serde(default)]
     pub mode: StopMode,
-    /// The reason, stored in the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes.
+    /// The reason to record in the task's history. At most 1 KiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
 
-/// Body of a message that is a signal; its `message_id` is the signal's id.
+/// A signal sent over AMQP. The `message_id` is its deduplication ID.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SignalMessage {
-    /// Its name, as in the plan.
+    /// The signal name, as declared in the plan.
     pub name: String,
-    /// What it is about, such as an order's number.
+    /// The correlation key, such as an order number. It must match the waiting step's key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// What it says.
+    /// The payload, which becomes the output of the waiting step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub payload: Option<Value>,
-    /// The one task that it is for; absent: all that wait for it now.
+    /// The target task. If absent, the signal goes to all tasks currently waiting for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task: Option<String>,
 }
@@ -136,21 +138,21 @@ pub struct SignalMessage {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum SignalReply {
-    /// It was taken, or is kept for the task that it names.
+    /// The signal was delivered, or buffered for the target task.
     Signaled(SignalResponse),
-    /// It was not accepted.
+    /// The request was rejected.
     Problem(Problem),
 }
 
-/// Body of the reply to a submission or a stop.
+/// The reply to a submission or cancellation request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum SubmitReply {
-    /// It was accepted, now or before.
+    /// The task was created, or already existed.
     Submitted(SubmitResponse),
-    /// The task is stopped, now or before.
+    /// The cancellation was accepted, or had already been requested.
     Stopped(StopResponse),
-    /// It was not accepted.
+    /// The request was rejected.
     Problem(Problem),
 }
 

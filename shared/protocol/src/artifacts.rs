@@ -1,24 +1,24 @@
-//! Files that steps leave behind.
+//! Artifacts: files produced by steps.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// One artifact; its bytes are immutable.
+/// An immutable file produced by a step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ArtifactView {
-    /// The step that left it.
+    /// The step that produced the artifact.
     pub step: String,
-    /// Its name within the step; set by the plan or the handler.
+    /// The artifact's name, unique within the step.
     pub name: String,
-    /// Its size in bytes.
+    /// The size in bytes.
     pub bytes: u64,
-    /// SHA-256 of the bytes, in 64 lower-case hex digits.
+    /// The SHA-256 digest of the content, in lowercase hex.
     pub sha256: String,
-    /// Path of the bytes on this api.
+    /// The API path from which to download the artifact.
     pub url: String,
 }
 
-/// All artifacts of a task's settled steps, by step and name.
+/// The artifacts of a task's finished steps, ordered by step and name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ArtifactPage {
     /// The artifacts.

@@ -1,4 +1,4 @@
-//! What changes of many tasks at once have in common: which are meant, and which are left out.
+//! Types shared by bulk operations.
 
 use std::collections::BTreeMap;
 
@@ -7,55 +7,55 @@ use utoipa::ToSchema;
 
 use crate::tasks::{TaskQuery, TaskState};
 
-/// Which tasks are meant by a stop or rewind of many: those that match all of it. An empty one is
-/// refused, for it would mean every task.
+/// Selects tasks for a bulk cancellation or rewind. A task must match every condition. At least one
+/// condition is required.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = StopFilter)]
 pub struct BulkFilter {
-    /// In this state.
+    /// Only tasks in this state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<TaskState>,
-    /// Of this kind.
+    /// Only tasks of this kind.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kind: Option<String>,
-    /// Of this owner, such as `user:ana`, or `ana` for short.
+    /// Only tasks with this owner, such as `user:ana`. The `user:` prefix is optional.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
-    /// With all of these labels.
+    /// Only tasks with all of these labels.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
-    /// Accepted at or after this time (RFC 3339, any offset).
+    /// Only tasks created at or after this time (RFC 3339).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created_after: Option<String>,
-    /// Accepted before this time.
+    /// Only tasks created before this time (RFC 3339).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created_before: Option<String>,
-    /// With an open hold: `any`, or one of this reason.
+    /// Only tasks with an open hold for this reason. Use `any` to match every reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting: Option<String>,
-    /// With an open hold of at least this age, in milliseconds; without `waiting`, of any reason.
+    /// Only tasks with a hold that has been open for at least this many milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub older_ms: Option<u64>,
-    /// With `waiting` or `older_ms`: held at this time already, from which ages count back
-    /// (RFC 3339, any offset); the server's time if absent.
+    /// The reference time for `waiting` and `older_ms` (RFC 3339). Holds opened later are ignored.
+    /// Defaults to the current server time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub as_of: Option<String>,
 }
 
 impl BulkFilter {
-    /// True if it would mean every task.
+    /// Returns whether the filter has no conditions.
     pub fn is_empty(&self) -> bool {
         let named = Self { as_of: None, ..self.clone() };
         named == Self::default()
     }
 
-    /// True if tasks are looked for by their open holds.
+    /// Returns whether any condition refers to open holds.
     pub fn by_holds(&self) -> bool {
         self.waiting.is_some() || self.older_ms.is_some()
     }
 
-    /// Gives the filters as those of a list.
+    /// Converts the filter to a task list query.
     pub fn to_query(&self) -> TaskQuery {
         TaskQuery {
             state: self.state,
@@ -72,12 +72,12 @@ impl BulkFilter {
     }
 }
 
-/// A task that matches and is left as it is, and why.
+/// A task that matched the filter but could not be changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = StopRefused)]
 pub struct RefusedTask {
-    /// The task's id.
+    /// The task's ID.
     pub id: String,
-    /// Why.
+    /// The reason the task was skipped.
     pub why: String,
 }

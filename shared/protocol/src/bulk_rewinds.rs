@@ -1,86 +1,87 @@
-//! Taking back many tasks at once, in which something has failed.
+//! Rewinding tasks with failed steps in bulk.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::bulk::{BulkFilter, RefusedTask};
 
-/// Body of a question: what would taking back these tasks do?
+/// A request to preview a bulk rewind.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CountRewindsRequest {
-    /// Which tasks. With `as_of`, something had failed in them at this time already.
+    /// The tasks to rewind. If `as_of` is set, later failures are ignored.
     pub filter: BulkFilter,
-    /// In which this step has failed.
+    /// Only tasks in which this step failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub step: Option<String>,
-    /// In which a step has failed like this: `retryable`, `permanent`, `rate_limited`, `timeout`,
-    /// `cancelled`, `lost` or `rejected`.
+    /// Only tasks with a failure of this class: `retryable`, `permanent`, `rate_limited`,
+    /// `timeout`, `cancelled`, `lost` or `rejected`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub class: Option<String>,
-    /// `next_cursor` of the previous page, with all else as it was.
+    /// The `next_cursor` of the previous page. Keep the other parameters unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
 }
 
-/// One page of a count.
+/// One page of a bulk rewind preview.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CountRewindsResponse {
-    /// Tasks of this page that can be taken back.
+    /// The number of tasks on this page that can be rewound.
     pub tasks: u64,
-    /// Tasks of these that have ended and would go on.
+    /// The number of those tasks that have finished and would be reopened.
     pub ended: u64,
-    /// Steps of them that would run again.
+    /// The number of steps that would run again.
     pub steps: u64,
-    /// Effects of these steps that have happened and stay.
+    /// The number of confirmed side effects of those steps, which would be kept.
     pub effects: u64,
-    /// Tasks of this page that match and cannot be taken back, or not by the caller.
+    /// Matching tasks that cannot be rewound, or that the caller may not rewind.
     #[serde(default)]
     pub refused: Vec<RefusedTask>,
-    /// The server's time. As `as_of` of the rewind it leaves out what failed later.
+    /// The server time. Pass it as `as_of` to exclude tasks that fail after the preview.
     pub now: String,
-    /// Cursor of the next page; absent on the last one.
+    /// The cursor for the next page. Absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_cursor: Option<String>,
 }
 
-/// Body of a rewind of many tasks: what has failed in them runs again, and all that depends on it.
-/// One call takes back a page of them; it is repeated with `next_cursor` until there is none.
-/// Broken off anywhere, it can be begun anew: nothing has failed any more in what was taken back.
+/// A request to rerun the failed steps of many tasks, along with their dependents.
+///
+/// Each call processes one page; repeat it with `next_cursor` until none is returned. An
+/// interrupted operation can be restarted, because rewound steps no longer count as failed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RewindManyRequest {
-    /// Which tasks. With `as_of`, something had failed in them at this time already.
+    /// The tasks to rewind. If `as_of` is set, later failures are ignored.
     pub filter: BulkFilter,
-    /// In which this step has failed.
+    /// Only tasks in which this step failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub step: Option<String>,
-    /// In which a step has failed like this: `retryable`, `permanent`, `rate_limited`, `timeout`,
-    /// `cancelled`, `lost` or `rejected`.
+    /// Only tasks with a failure of this class: `retryable`, `permanent`, `rate_limited`,
+    /// `timeout`, `cancelled`, `lost` or `rejected`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub class: Option<String>,
-    /// Why, for the history of each; at most [`crate::limits::NOTE_BYTES_MAX`] bytes.
+    /// The reason to record in each task's history. At most 1 KiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// How many tasks the caller has counted and means: over all pages no more are taken back.
+    /// The task count from the preview. At most this many tasks are changed across all pages.
     pub expected: u64,
-    /// How many tasks this call takes back at most, 1 to 200; by default 200.
+    /// The maximum number of tasks to rewind in this call, from 1 to 200. Defaults to 200.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<u32>,
-    /// `next_cursor` of the previous page, with all else but `limit` as it was.
+    /// The `next_cursor` of the previous page. Only `limit` may change between pages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
 }
 
-/// What one page of a rewind came to.
+/// The result of one page of a bulk rewind.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RewindManyResponse {
-    /// Tasks that this call has taken back.
+    /// The number of tasks rewound by this call.
     pub rewound: u64,
-    /// Tasks that match and were not taken back.
+    /// Matching tasks that were not rewound.
     #[serde(default)]
     pub refused: Vec<RefusedTask>,
-    /// Cursor of the next page; absent on the last one.
+    /// The cursor for the next page. Absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_cursor: Option<String>,
 }

@@ -1,121 +1,103 @@
-//! Stopping many tasks at once, and one attempt alone.
+//! Cancelling tasks in bulk, and cancelling a single attempt.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::bulk::{BulkFilter, RefusedTask};
+pub use crate::deprecated::bulk_stops::*;
 use crate::steps::StepState;
 use crate::tasks::StopMode;
 
-/// Body of a question: how many tasks would a stop mean?
+/// A request to preview a bulk cancellation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CountStopsRequest {
-    /// Which tasks.
+    /// The tasks to cancel.
     pub filter: BulkFilter,
-    /// As it would be stopped: those that were stopped this way already do not count.
+    /// The cancellation mode. Tasks already cancelled in this mode are not counted.
     #[serde(default)]
     pub mode: StopMode,
-    /// `next_cursor` of the previous page, with the same filter and mode.
+    /// The `next_cursor` of the previous page. Keep the other parameters unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
 }
 
-/// One page of a count.
+/// One page of a bulk cancellation preview.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = StopsCounted)]
 pub struct CountStopsResponse {
-    /// Tasks of this page that a stop would stop.
+    /// The number of tasks on this page that would be cancelled.
     pub tasks: u64,
-    /// Tasks of this page that match and that the caller may not stop.
+    /// Matching tasks that the caller may not cancel.
     #[serde(default)]
     pub refused: Vec<RefusedTask>,
-    /// The server's time. As `created_before` of the stop it leaves out what came later; as
-    /// `as_of`, what was held later.
+    /// The server time. Pass it as `created_before` to exclude newer tasks, or as `as_of` to
+    /// exclude newer holds.
     pub now: String,
-    /// Cursor of the next page; absent on the last one.
+    /// The cursor for the next page. Absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_cursor: Option<String>,
 }
 
-/// Body of a stop of many tasks. One call stops a page of them; it is repeated with
-/// `next_cursor` until there is none. Broken off anywhere, it can be begun anew: what was
-/// stopped is skipped.
+/// A request to cancel many tasks.
+///
+/// Each call processes one page; repeat it with `next_cursor` until none is returned. An
+/// interrupted operation can be restarted, because cancelled tasks are skipped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StopManyRequest {
-    /// Which tasks.
+    /// The tasks to cancel.
     pub filter: BulkFilter,
-    /// How.
+    /// The cancellation mode. Defaults to `halt`.
     #[serde(default)]
     pub mode: StopMode,
-    /// Why, for the history of each; at most [`crate::limits::NOTE_BYTES_MAX`] bytes.
+    /// The reason to record in each task's history. At most 1 KiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// How many tasks the caller has counted and means: over all pages no more are stopped.
+    /// The task count from the preview. At most this many tasks are changed across all pages.
     pub expected: u64,
-    /// `next_cursor` of the previous page, with all else as it was.
+    /// The `next_cursor` of the previous page. Keep the other parameters unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
 }
 
-/// What one page of a stop came to.
+/// The result of one page of a bulk cancellation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = StopsDone)]
 pub struct StopManyResponse {
-    /// Tasks that this call has stopped.
+    /// The number of tasks cancelled by this call.
     pub stopped: u64,
-    /// Tasks that match and had been stopped before.
+    /// The number of matching tasks that were already cancelled.
     pub already: u64,
-    /// Tasks that match and were not stopped.
+    /// Matching tasks that were not cancelled.
     #[serde(default)]
     pub refused: Vec<RefusedTask>,
-    /// Cursor of the next page; absent on the last one.
+    /// The cursor for the next page. Absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_cursor: Option<String>,
 }
 
-/// Body of a stop of one attempt.
+/// A request to cancel one attempt.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StopAttemptRequest {
-    /// The reason, stored in the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes.
+    /// The reason to record in the task's history. At most 1 KiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
 
-/// Response to a stop of one attempt.
+/// The result of cancelling an attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = AttemptStopped)]
 pub struct StopAttemptResponse {
-    /// The task's id.
+    /// The task's ID.
     pub task: String,
-    /// The step.
+    /// The step's ID.
     pub step: String,
-    /// The attempt that was named.
+    /// The attempt number.
     pub attempt: u32,
-    /// True if this call ended it; false if it was over already.
+    /// Whether this call cancelled the attempt. False if it had already ended.
     pub stopped: bool,
-    /// Where the step stands now.
+    /// The step's current state.
     pub state: StepState,
 }
-
-/// The former name of [`StopAttemptResponse`].
-#[deprecated(note = "renamed to `StopAttemptResponse`")]
-pub type AttemptStopped = StopAttemptResponse;
-
-/// The former name of [`StopManyResponse`].
-#[deprecated(note = "renamed to `StopManyResponse`")]
-pub type StopsDone = StopManyResponse;
-
-/// The former name of [`CountStopsResponse`].
-#[deprecated(note = "renamed to `CountStopsResponse`")]
-pub type StopsCounted = CountStopsResponse;
-
-/// The former name of [`BulkFilter`].
-#[deprecated(note = "renamed to `bulk::BulkFilter`")]
-pub type StopFilter = BulkFilter;
-
-/// The former name of [`RefusedTask`].
-#[deprecated(note = "renamed to `bulk::RefusedTask`")]
-pub type StopRefused = RefusedTask;

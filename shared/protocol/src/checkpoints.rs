@@ -1,80 +1,79 @@
-//! The points that a task has passed, as its history tells them.
+//! Checkpoints, derived from a task's history.
 
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use crate::steps::StepState;
 
-/// A point that a task has passed: a step of its plan has settled.
+/// A point in a task's history at which a step finished.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CheckpointView {
-    /// The number of the event that settled the step. It names the checkpoint.
+    /// The sequence number of the event that finished the step. It identifies the checkpoint.
     pub sequence: u64,
-    /// When.
+    /// When the step finished.
     pub at: String,
-    /// The step.
+    /// The step's ID.
     pub step: String,
-    /// How it has settled: `succeeded`, `failed` or `skipped`.
+    /// The step's final state: `succeeded`, `failed` or `skipped`.
     pub state: StepState,
-    /// The round that the task was in: it rises whenever steps run again.
+    /// The task's round, which increases whenever steps are rerun.
     pub round: u32,
-    /// The checkpoint's name, if the plan or the handler gives it one.
+    /// The checkpoint's name, if the plan or handler set one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// What the step has left.
+    /// The artifacts that the step produced.
     #[serde(default)]
     pub artifacts: Vec<CheckpointArtifact>,
-    /// Effects of the task that had happened by then.
+    /// The number of side effects confirmed up to this point.
     pub effects_landed: u64,
-    /// What came next, up to the next checkpoint: the first five events that moved the task.
+    /// Up to five events that advanced the task before the next checkpoint.
     #[serde(default)]
     pub next: Vec<NextEvent>,
 }
 
-/// An artifact as the history names it. A later round may have put another in its place.
+/// An artifact recorded in the history. A later round may have replaced it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CheckpointArtifact {
-    /// Its name within the step.
+    /// The artifact's name, unique within the step.
     pub name: String,
-    /// Its size in bytes.
+    /// The size in bytes.
     pub bytes: u64,
-    /// SHA-256 of the bytes, in 64 lower-case hex digits.
+    /// The SHA-256 digest of the content, in lowercase hex.
     pub sha256: String,
 }
 
 /// An event that came after a checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NextEvent {
-    /// Its number.
+    /// The event's sequence number.
     pub sequence: u64,
-    /// What happened, such as `step_ready`.
+    /// The event type, such as `step_succeeded`.
     #[serde(rename = "type")]
     pub kind: String,
-    /// The step it is about; absent for events of the task.
+    /// The step's ID. Absent for task-level events.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub step: Option<String>,
 }
 
-/// Query of a task's checkpoints.
+/// Query parameters for listing checkpoints.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct CheckpointQuery {
-    /// Checkpoints a page, 1 to 200; 50 when not given.
+    /// The page size, from 1 to 200. Defaults to 50.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<u32>,
-    /// `next_cursor` of the previous page.
+    /// The `next_cursor` of the previous page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
 }
 
-/// One page of the checkpoints of a task, the first one first. It may be short, even empty, and
-/// still have a `next_cursor`.
+/// A page of checkpoints, oldest first. Even a short or empty page may have a `next_cursor`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CheckpointPage {
     /// The checkpoints.
     pub checkpoints: Vec<CheckpointView>,
-    /// Cursor of the next page; absent on the last one.
+    /// The cursor for the next page. Absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_cursor: Option<String>,
 }

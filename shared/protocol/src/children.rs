@@ -1,4 +1,4 @@
-//! Tasks that steps of other tasks run.
+//! Child tasks.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -6,72 +6,72 @@ use utoipa::{IntoParams, ToSchema};
 
 use crate::states::TaskState;
 
-/// How many tasks of a step stand where; they add up to `total`.
+/// The number of a step's child tasks in each state. The counts add up to `total`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ChildCounts {
-    /// All that it runs, or is to run.
+    /// All child tasks, including those not yet created.
     pub total: u64,
-    /// Those that have not ended, or were not created yet.
+    /// Child tasks that are unfinished or not yet created.
     #[serde(default)]
     pub open: u64,
-    /// Those that completed.
+    /// Completed child tasks.
     #[serde(default)]
     pub completed: u64,
-    /// Those that failed.
+    /// Failed child tasks.
     #[serde(default)]
     pub failed: u64,
-    /// Those that were stopped.
+    /// Cancelled child tasks.
     #[serde(default)]
     pub cancelled: u64,
 }
 
-/// What a task was started by, if a step of another one runs it.
+/// The task and step that started a child task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ParentView {
-    /// The other task's id.
+    /// The parent task's ID.
     pub id: String,
-    /// The step.
+    /// The step that started the child task.
     pub step: String,
-    /// Its place among the tasks of the step, from 0.
+    /// The zero-based index among the step's child tasks.
     pub index: u64,
 }
 
-/// One task that a step runs.
+/// A child task.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ChildView {
-    /// Its id.
+    /// The task's ID.
     pub id: String,
-    /// Its place among the tasks of the step, from 0.
+    /// The zero-based index among the step's child tasks.
     pub index: u64,
-    /// Where it stands.
+    /// The task's current state.
     pub state: TaskState,
-    /// What its last step gave, once it has completed; absent if that is kept by reference.
+    /// The output of the completed task. Absent if it is too large to store inline.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output: Option<Value>,
-    /// Why it failed, or was stopped.
+    /// Why the task failed or was cancelled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }
 
-/// Query of a list of a step's tasks.
+/// Query parameters for listing child tasks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct ChildQuery {
-    /// Tasks a page, 1 to 200; 50 when not given.
+    /// The page size, from 1 to 200. Defaults to 50.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<u32>,
-    /// `next_cursor` of the previous page.
+    /// The `next_cursor` of the previous page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
 }
 
-/// One page of the tasks of a step, in the order of their items.
+/// A page of a step's child tasks, in item order.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ChildPage {
-    /// The tasks; those that are not created yet are left out.
+    /// The child tasks created so far.
     pub children: Vec<ChildView>,
-    /// Cursor of the next page; absent on the last one.
+    /// The cursor for the next page. Absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_cursor: Option<String>,
 }

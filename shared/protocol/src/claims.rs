@@ -1,20 +1,14 @@
-//! How workers outside work: announce, claim, heartbeat, complete, over HTTP.
+//! The HTTP worker protocol.
 //!
-//! ```text
-//! worker                                  api
-//!   | POST /v1/workers                      |   which queues and handlers, repeated
-//!   | POST /v1/claims (waits)               |
-//!   | <-- 200 Claim, or 204: nothing        |   the attempt is charged from here on
-//!   | POST …/heartbeat every heartbeat_ms   |
-//!   | <-- stop: end soon; 409 fenced: end   |
-//!   | PUT …/artifacts/{name}, POST …/log    |
-//!   | POST …/complete or …/hand-back        |
-//!   | <-- 200: stored, ack the delivery now |
-//! ```
+//! 1. Announce the worker periodically with `POST /v1/workers`.
+//! 2. Long-poll `POST /v1/claims`. A 200 response starts an attempt; 204 means no step is ready.
+//! 3. Send a heartbeat every `heartbeat_ms`. End the attempt on `stop` or a `fenced` error.
+//! 4. Upload artifacts and append to the log as needed.
+//! 5. Complete the attempt or hand it back, then acknowledge the AMQP delivery, if any.
 //!
-//! Whoever holds an attempt names itself in every call by worker, attempt and epoch; together
-//! they are the fence. A call with a fence that is over is refused with `fenced`, and changes
-//! nothing. Every call may be repeated: the same completion twice is answered twice with 200.
+//! Every request carries the worker ID, attempt number and epoch, which together form a fencing
+//! token. A request with an outdated token fails with `fenced` and changes nothing. Requests can be
+//! retried safely: a repeated completion also returns 200.
 
 use std::collections::BTreeMap;
 
@@ -23,38 +17,39 @@ use serde_json::Value;
 use utoipa::{IntoParams, ToSchema};
 
 use crate::amqp::StepMessage;
+pub use crate::deprecated::claims::*;
 use crate::effects::{DeclaredEffect, EffectResult};
 use crate::is_false;
 use crate::problem::Fault;
 use crate::steps::StepState;
 
-/// Says what a worker can do. Repeated, because it is forgotten after a while.
+/// Announces a worker. An announcement expires unless it is repeated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = Announce)]
 pub struct AnnounceRequest {
-    /// The worker's id: new at each start of a process, chosen by it.
+    /// The worker's ID. A worker chooses a new one each time its process starts.
     pub worker: String,
-    /// The queues it takes steps from.
+    /// The queues that the worker consumes.
     pub queues: Vec<String>,
-    /// The handlers it has.
+    /// The worker's handlers.
     pub handlers: Vec<AnnouncedHandler>,
-    /// How many attempts it runs at once at most; without it, it is never taken to be full.
+    /// The maximum number of concurrent attempts. Without it, the worker never counts as full.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub concurrency: Option<u32>,
-    /// How many attempts it runs now; 0 if not given.
+    /// The number of running attempts. Defaults to 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub running: Option<u32>,
-    /// Whether it is leaving: it claims no more, and a queue without others shows `no_worker`.
+    /// Withdraws the announcement, because the worker is shutting down.
     #[serde(default, skip_serializing_if = "is_false")]
     pub leaving: bool,
 }
 
-/// A handler that a worker has.
+/// A handler registered on a worker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AnnouncedHandler {
-    /// Its name, as `uses` gives it.
+    /// The handler name, which steps refer to in `uses`.
     pub name: String,
 }
 
@@ -62,7 +57,7 @@ pub struct AnnouncedHandler {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = Announced)]
 pub struct AnnounceResponse {
-    /// The principal of the token.
+    /// The authenticated principal.
     pub principal: String,
     /// How long until the worker should announce itself again, in milliseconds.
     pub again_ms: u64,
@@ -71,34 +66,33 @@ pub struct AnnounceResponse {
     pub websocket: bool,
 }
 
-/// Asks for an attempt.
+/// A request to claim an attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ClaimRequest {
-    /// The worker's id.
+    /// The worker's ID.
     pub worker: String,
     /// The queue to take a step from.
     pub queue: String,
-    /// The handlers it has; steps that use another are left alone.
+    /// The worker's handlers. Only steps that use one of them are claimed.
     pub handlers: Vec<String>,
-    /// How long to wait for a step, in milliseconds; at most
-    /// [`crate::limits::WAIT_MS_MAX`]. Ignored when `step` is given.
+    /// How long to wait for a step, in milliseconds, up to 30,000. Ignored with `step`.
     #[serde(default)]
     pub wait_ms: u64,
-    /// The step that a message spoke of; then it is this one or none. 204 means that it cannot
-    /// be claimed now, whatever the reason, and the message has done its work: ack it.
+    /// The body of an AMQP step message, to claim only that step. If the response is 204, the
+    /// message can be acknowledged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub step: Option<StepMessage>,
 }
 
-/// An attempt that the worker now holds.
+/// An attempt claimed by a worker.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Claim {
-    /// The task.
+    /// The task's ID.
     pub task: String,
-    /// The step.
+    /// The step's ID.
     pub step: String,
-    /// The attempt's number: the fence.
+    /// The attempt number, which is part of the fencing token.
     pub attempt: u32,
     /// The task's epoch.
     pub epoch: u32,
@@ -106,35 +100,33 @@ pub struct Claim {
     pub round: u32,
     /// The handler to run.
     pub handler: String,
-    /// The step's `with`, its templates resolved.
+    /// The step's `with` value, with templates resolved.
     pub input: Value,
-    /// In a round after the first: the failure that led to the `redo`, as `failure` in
-    /// expressions; absent otherwise.
+    /// The failure that triggered a `redo`, available as `failure` in expressions. Absent in the
+    /// first round.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<Value>,
-    /// What the attempt before this one last told of its progress; absent in a round's first
-    /// attempt, and when nothing was told.
+    /// The last progress reported by the previous attempt in this round, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_details: Option<String>,
-    /// How long the attempt may take from now, in milliseconds; absent without such a limit.
+    /// The time until the attempt times out, in milliseconds. Absent if there is no timeout.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attempt_deadline_ms: Option<u64>,
     /// How often to send a heartbeat, in milliseconds.
     pub heartbeat_ms: u64,
-    /// How long the handler may be silent, in milliseconds; absent without such a limit. Only a
-    /// heartbeat with `details` is a sign of life; the worker should end an attempt that gives
-    /// none for longer, as a failure of class `timeout`.
+    /// The maximum interval between progress reports, in milliseconds, if any. Only heartbeats with
+    /// `details` count. When it is exceeded, the worker should fail the attempt as `timeout`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub heartbeat_timeout_ms: Option<u64>,
-    /// How long the claim holds without a heartbeat, from now, in milliseconds.
+    /// The time until the claim expires unless it is renewed, in milliseconds.
     pub expires_ms: u64,
-    /// Artifacts of the steps that this one needs.
+    /// The artifacts produced by the step's dependencies.
     #[serde(default)]
     pub inputs: Vec<InputArtifact>,
-    /// The artifact that the plan expects; an attempt that succeeds must have put it.
+    /// The artifact that the attempt must upload in order to succeed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub artifact: Option<String>,
-    /// What the step changes outside, if its plan declares that.
+    /// The side effect declared in the plan, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub effect: Option<DeclaredEffect>,
     /// W3C trace context to continue.
@@ -145,46 +137,44 @@ pub struct Claim {
 /// An artifact that an attempt may read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct InputArtifact {
-    /// The step that left it.
+    /// The step that produced the artifact.
     pub step: String,
-    /// Its name.
+    /// The artifact's name, unique within the step.
     pub name: String,
-    /// Its size in bytes.
+    /// The size in bytes.
     pub bytes: u64,
-    /// SHA-256 of the bytes in hex; the reader should check it.
+    /// The SHA-256 digest of the content, in hex. Verify it after downloading.
     pub sha256: String,
-    /// Path of the bytes on this api; the worker's token may read it while the claim holds.
+    /// The API path of the content. The worker can read it while it holds the claim.
     pub url: String,
 }
 
-/// Who holds an attempt: the query of calls whose body is not JSON.
+/// Query parameters that identify the attempt in requests without a JSON body.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct AttemptQuery {
-    /// The worker's id.
+    /// The worker's ID.
     pub worker: String,
-    /// The attempt's number.
+    /// The attempt number.
     pub attempt: u32,
     /// The task's epoch.
     pub epoch: u32,
 }
 
-/// Keeps a claim.
+/// Renews a claim.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = Heartbeat)]
 pub struct HeartbeatRequest {
-    /// The worker's id.
+    /// The worker's ID.
     pub worker: String,
-    /// The attempt's number.
+    /// The attempt number.
     pub attempt: u32,
     /// The task's epoch.
     pub epoch: u32,
-    /// How far the attempt is, in a line; becomes the step's summary, and is a sign of life of
-    /// the handler: leave it out while the handler has said nothing new. It is given to the
-    /// next attempt if this one does not succeed. Longer than
-    /// [`crate::limits::DETAILS_BYTES_MAX`] is cut.
+    /// New progress from the handler, which resets `timeout.heartbeat`; omit it if there is none.
+    /// It is truncated to 4 KiB, shown with the step and passed to the next attempt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub details: Option<String>,
 }
@@ -194,34 +184,34 @@ pub struct HeartbeatRequest {
 #[serde(deny_unknown_fields)]
 #[schema(as = Heartbeat)]
 pub struct HeartbeatBody {
-    /// The worker's id.
+    /// The worker's ID.
     pub worker: String,
-    /// The attempt's number.
+    /// The attempt number.
     pub attempt: u32,
     /// The task's epoch.
     pub epoch: u32,
-    /// New progress from the handler, which resets `timeout.heartbeat`. It is shown with the step
-    /// and passed to the next attempt, truncated to [`crate::limits::DETAILS_BYTES_MAX`] bytes.
+    /// New progress from the handler, which resets `timeout.heartbeat`; omit it if there is none.
+    /// It is truncated to 4 KiB, shown with the step and passed to the next attempt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub details: Option<String>,
-    /// What the attempt has cost so far, by name: `usd` in dollars, and whatever else the task's
-    /// lease may limit, such as `tokens`. An attempt that goes beyond a limit is told to end.
+    /// The attempt's cumulative cost by meter, such as `usd` (in dollars) or `tokens`. An attempt
+    /// that exceeds a lease limit is cancelled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<BTreeMap<String, f64>>)]
     pub cost: Option<BTreeMap<String, Value>>,
 }
 
-/// Reserves what an attempt is about to cost, such as before it calls a model.
+/// Reserves budget before an expensive operation, such as a model call.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReserveRequest {
-    /// The worker's id.
+    /// The worker's ID.
     pub worker: String,
-    /// The attempt's number.
+    /// The attempt number.
     pub attempt: u32,
     /// The task's epoch.
     pub epoch: u32,
-    /// What the attempt will have cost in all by then, by name, as in a heartbeat.
+    /// The attempt's expected cumulative cost by meter, including the upcoming operation.
     #[schema(value_type = BTreeMap<String, f64>)]
     pub cost: BTreeMap<String, Value>,
 }
@@ -230,34 +220,33 @@ pub struct ReserveRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = HeartbeatAnswer)]
 pub struct HeartbeatResponse {
-    /// Whether the attempt should end: the task is being stopped, or its time is over.
+    /// Whether the attempt should end, because it was cancelled or timed out.
     pub stop: bool,
-    /// How long the claim now holds, in milliseconds.
+    /// The time until the claim expires unless it is renewed, in milliseconds.
     pub expires_ms: u64,
 }
 
-/// Query of a wait for word that an attempt is to end.
+/// Query parameters for the cancellation long poll.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct ControlQuery {
-    /// The worker's id.
+    /// The worker's ID.
     pub worker: String,
-    /// The attempt's number.
+    /// The attempt number.
     pub attempt: u32,
     /// The task's epoch.
     pub epoch: u32,
-    /// How long to wait for it, in milliseconds, at most [`crate::limits::WAIT_MS_MAX`]; 0 when
-    /// not given.
+    /// How long to wait, in milliseconds, up to 30,000. Defaults to 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wait_ms: Option<u64>,
 }
 
-/// Response to a wait for word.
+/// The response to a cancellation long poll.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = ControlAnswer)]
 pub struct ControlResponse {
-    /// Whether the attempt is to end. If so send a heartbeat now, whose answer is what counts.
+    /// Whether the attempt may have been cancelled. If true, send a heartbeat to confirm.
     pub stop: bool,
 }
 
@@ -266,196 +255,148 @@ pub struct ControlResponse {
 #[serde(deny_unknown_fields)]
 #[schema(as = Complete)]
 pub struct CompleteRequest {
-    /// The worker's id.
+    /// The worker's ID.
     pub worker: String,
-    /// The attempt's number.
+    /// The attempt number.
     pub attempt: u32,
     /// The task's epoch.
     pub epoch: u32,
-    /// What came of it.
+    /// Whether the attempt succeeded or failed.
     pub outcome: Outcome,
 }
 
-/// Ends an attempt with its outcome, and tells what it has cost: a [`CompleteRequest`] with more.
+/// A [`CompleteRequest`] that also reports the attempt's cost.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = Complete)]
 pub struct CompleteBody {
-    /// The worker's id.
+    /// The worker's ID.
     pub worker: String,
-    /// The attempt's number.
+    /// The attempt number.
     pub attempt: u32,
     /// The task's epoch.
     pub epoch: u32,
-    /// What came of it.
+    /// Whether the attempt succeeded or failed.
     pub outcome: Outcome,
-    /// What it has cost, by name: `usd` in dollars, and whatever else the task's lease may limit,
-    /// such as `tokens`.
+    /// The attempt's cost by meter, such as `usd` (in dollars) or `tokens`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(value_type = BTreeMap<String, f64>)]
     pub cost: BTreeMap<String, Value>,
 }
 
-/// What came of an attempt, told by its handler.
+/// The outcome of an attempt, as reported by its worker.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(tag = "status", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Outcome {
-    /// It did what it should.
+    /// The attempt succeeded.
     Succeeded {
-        /// The step's output; null when not given.
+        /// The step's output. Defaults to `null`.
         #[serde(default)]
         output: Value,
-        /// Names of the artifacts it put, at most [`crate::limits::ARTIFACTS_MAX`]; those it put
-        /// but does not name are dropped.
+        /// The names of up to 100 uploaded artifacts to keep. Other uploads are discarded.
         #[serde(default)]
         artifacts: Vec<String>,
-        /// What it cost, in micro-dollars.
+        /// The attempt's cost, in micro-dollars.
         #[serde(default)]
         cost_usd_micros: u64,
-        /// A name for the point reached.
+        /// A name for the checkpoint after this step.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         checkpoint: Option<String>,
-        /// Steps to add, in the form of a plan's steps.
+        /// Steps to add to the task, in plan format.
         #[serde(default)]
         then: Vec<Value>,
     },
-    /// It did not.
+    /// The attempt failed.
     Failed {
-        /// Whether to try again.
+        /// The failure class, which determines whether the step is retried.
         class: FailureClass,
-        /// What went wrong; truncated to [`crate::limits::MESSAGE_BYTES_MAX`] bytes.
+        /// The error message, truncated to 2 KiB.
         message: String,
-        /// How long to wait before the next attempt, in milliseconds; otherwise as the plan's
-        /// `retry` says.
+        /// The delay before the next attempt, in milliseconds. Defaults to the step's retry policy.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         retry_after_ms: Option<u64>,
-        /// What is known nevertheless, for `failure.output` after a `redo`.
+        /// Partial output, available as `failure.output` after a `redo`.
         #[serde(default)]
         output: Value,
-        /// What it cost, in micro-dollars.
+        /// The attempt's cost, in micro-dollars.
         #[serde(default)]
         cost_usd_micros: u64,
-        /// What became of the effect that the step declares; absent: that is not known.
+        /// The outcome of the step's declared side effect. Omit it if the outcome is unknown.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         effect: Option<EffectResult>,
     },
 }
 
-/// Whether a failed attempt is tried again, as its worker sees it.
+/// The failure class, which determines whether the step is retried.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema,
 )]
 #[serde(rename_all = "snake_case")]
 pub enum FailureClass {
-    /// It may go better next time.
+    /// A transient failure.
     Retryable,
-    /// It will not: the step fails for good.
+    /// A failure that is not retried.
     Permanent,
-    /// Somebody asked for fewer requests.
+    /// An external service applied a rate limit.
     RateLimited,
-    /// It took too long.
+    /// The attempt timed out.
     Timeout,
-    /// It ended because it was told to.
+    /// The attempt was cancelled.
     Cancelled,
 }
 
-/// Ends an attempt without an outcome: it is not charged, and the step is ready again.
+/// Releases a claim without an outcome. The step becomes ready again, and the attempt does not
+/// count against its retry limit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = HandBack)]
 pub struct HandBackRequest {
-    /// The worker's id.
+    /// The worker's ID.
     pub worker: String,
-    /// The attempt's number.
+    /// The attempt number.
     pub attempt: u32,
     /// The task's epoch.
     pub epoch: u32,
-    /// Why, for the history, such as `the worker is shutting down`; at most
-    /// [`crate::limits::NOTE_BYTES_MAX`] bytes.
+    /// The reason to record in the history, such as `the worker is shutting down`. At most 1 KiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
 
-/// Response to a completion or hand-back: it is stored, and a delivery may be acked.
+/// Confirms that a completion or hand-back is stored. The delivery can now be acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = Settled)]
 pub struct EndAttemptResponse {
-    /// The step's state after it.
+    /// The step's current state.
     pub state: StepState,
-    /// Why a success was taken for a failure: the faults of its `then`, with pointers into the
-    /// outcome.
+    /// Validation errors in `then` that turned a success into a failure. The pointers are relative
+    /// to the outcome.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub errors: Vec<Fault>,
 }
 
-/// Query of an append to an attempt's log; the body is the text, at most
-/// [`crate::limits::LOG_BYTES_MAX`] bytes.
+/// Query parameters for appending to an attempt's log. The body is up to 64 KiB of text.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct LogAppendQuery {
-    /// The worker's id.
+    /// The worker's ID.
     pub worker: String,
-    /// The attempt's number.
+    /// The attempt number.
     pub attempt: u32,
     /// The task's epoch.
     pub epoch: u32,
-    /// Bytes of the attempt's log before this text. What the server has already is not
-    /// appended again, so that an append may be repeated.
+    /// The byte offset of this text in the log. Bytes already stored are skipped, so the request is
+    /// idempotent.
     pub offset: u64,
 }
 
-/// Response to an append.
+/// The response to a log append.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = LogAppended)]
 pub struct LogAppendResponse {
-    /// Bytes of the attempt's log now.
+    /// The new length of the log, in bytes.
     pub next_offset: u64,
 }
-
-/// The former name of [`LogAppendResponse`].
-#[deprecated(note = "renamed to `LogAppendResponse`")]
-pub type LogAppended = LogAppendResponse;
-
-/// The former name of [`LogAppendQuery`].
-#[deprecated(note = "renamed to `LogAppendQuery`")]
-pub type LogAppend = LogAppendQuery;
-
-/// The former name of [`EndAttemptResponse`].
-#[deprecated(note = "renamed to `EndAttemptResponse`")]
-pub type Settled = EndAttemptResponse;
-
-/// The former name of [`HandBackRequest`].
-#[deprecated(note = "renamed to `HandBackRequest`")]
-pub type HandBack = HandBackRequest;
-
-/// The former name of [`CompleteRequest`].
-#[deprecated(note = "renamed to `CompleteRequest`")]
-pub type Complete = CompleteRequest;
-
-/// The former name of [`ControlResponse`].
-#[deprecated(note = "renamed to `ControlResponse`")]
-pub type ControlAnswer = ControlResponse;
-
-/// The former name of [`HeartbeatResponse`].
-#[deprecated(note = "renamed to `HeartbeatResponse`")]
-pub type HeartbeatAnswer = HeartbeatResponse;
-
-/// The former name of [`HeartbeatRequest`].
-#[deprecated(note = "renamed to `HeartbeatRequest`")]
-pub type Heartbeat = HeartbeatRequest;
-
-/// The former name of [`AttemptQuery`].
-#[deprecated(note = "renamed to `AttemptQuery`")]
-pub type Holder = AttemptQuery;
-
-/// The former name of [`AnnounceResponse`].
-#[deprecated(note = "renamed to `AnnounceResponse`")]
-pub type Announced = AnnounceResponse;
-
-/// The former name of [`AnnounceRequest`].
-#[deprecated(note = "renamed to `AnnounceRequest`")]
-pub type Announce = AnnounceRequest;
 
 #[cfg(test)]
 mod tests {

@@ -1,4 +1,4 @@
-//! Messages on a worker's WebSocket connection. `docs/reference/worker-protocol.md` describes the protocol.
+//! Messages on a worker's WebSocket connection. See `docs/reference/worker-protocol.md`.
 //!
 //! A text frame holds one or more JSON messages, one per line.
 

@@ -1,195 +1,172 @@
-//! How workers outside change the world once: an intent before, a receipt or a "no" after.
+//! The side effect protocol for workers.
 //!
-//! ```text
-//! worker                                  api
-//!   | POST …/effects/{name}                 |   the intent, stored before anything is sent
-//!   | <-- send, within the window           |   kept: it has happened, here is its receipt
-//!   | ==> the outside world, with the key   |   check: find out first; ended: the attempt is over
-//!   | POST …/effects/{name}/receipt         |   it has happened: said once, never sent again
-//!   | or …/effects/{name}/not-landed        |   it is known not to have happened
-//! ```
+//! 1. Record the intent with `POST …/effects/{name}`.
+//! 2. If the [`IntentResponse`] is `send`, make the external request within the send window.
+//! 3. Report the outcome to `…/effects/{name}/receipt` or `…/effects/{name}/not-landed`.
 //!
-//! A worker that dies between intent and receipt leaves an effect of which nobody knows whether
-//! it has happened; its class says what may be done then. A receipt is taken under any epoch and
-//! in any state, also long after the claim is over: a fence closes the course of a task, not
-//! the truth.
+//! If the worker crashes before step 3, the effect is uncertain and its [`EffectClass`] determines
+//! how it is recovered. Receipts are accepted in any epoch or state, even after the claim has
+//! expired, so that the record reflects what actually happened.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
-/// What may be done about an effect of which it is not known whether it has happened.
+pub use crate::deprecated::effects::*;
+
+/// How to recover a side effect whose outcome is unknown.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema,
 )]
 #[serde(rename_all = "snake_case")]
 pub enum EffectClass {
-    /// The same request under the same key may be sent again.
+    /// The request can be retried safely with the same idempotency key.
     Idempotent,
-    /// It can be asked whether it has happened.
+    /// The external system can be queried for the outcome.
     Checkable,
-    /// Only a person can find out; it is never sent again by itself.
+    /// An operator must determine the outcome. The request is never retried automatically.
     Irreversible,
 }
 
-/// How it is known that an effect has not happened.
+/// The evidence that a side effect was not applied.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema,
 )]
 #[serde(rename_all = "snake_case")]
 #[schema(as = NotLanded)]
 pub enum NotAppliedReason {
-    /// The failure came before anything was sent.
+    /// The attempt failed before sending the request.
     NotSent,
-    /// The other side said no.
+    /// The external system rejected the request.
     Refused,
-    /// A check said so.
+    /// A check confirmed that the effect was not applied.
     Checked,
 }
 
-/// The one effect that a step declares in its plan, as a claim hands it over. It is named
-/// `main`. If it is `idempotent` the claim is its intent and the completion its receipt.
+/// The side effect that a step declares in the plan, always named `main`. For an `idempotent`
+/// effect, the claim records the intent and the completion records the receipt.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct DeclaredEffect {
-    /// Its class.
+    /// The effect class.
     pub class: EffectClass,
-    /// The key under which the outside world may know it, the same on every repeat.
+    /// The idempotency key for the external system. It is stable across retries.
     pub key: String,
-    /// Whom or what it touches, in the plan's words.
+    /// The resource or recipient that the side effect affects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
-    /// What it does, in the plan's words.
+    /// A description of the side effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub says: Option<String>,
-    /// Its receipt, if it has happened already: it is not sent again. Absent otherwise; a
-    /// receipt may be null.
+    /// The stored receipt, which may be `null`. If this field is present, the effect was already
+    /// applied and must not be sent again.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present")]
     pub kept: Option<Value>,
 }
 
-/// Records that an attempt is about to change something outside.
+/// Records the intent to perform a side effect.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct IntentRequest {
-    /// The worker's id.
+    /// The worker's ID.
     pub worker: String,
-    /// The attempt's number.
+    /// The attempt number.
     pub attempt: u32,
     /// The task's epoch.
     pub epoch: u32,
-    /// Its class.
+    /// The effect class.
     pub class: EffectClass,
-    /// The exact request: the same on every repeat, or a person is asked. Absent or null: the
-    /// step's input.
+    /// The exact request. If it differs on a retry, the step is held for an operator. If absent or
+    /// `null`, the step's input is used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<Value>,
-    /// How long after now it may be sent, in milliseconds; at most
-    /// [`crate::limits::SEND_WINDOW_MS_MAX`], otherwise
-    /// [`crate::limits::SEND_WINDOW_MS_DEFAULT`]. The worker keeps it on its own monotonic
-    /// clock, from before its first call for this intent.
+    /// The send window in milliseconds: 10,000 by default, at most 600,000. The worker measures it
+    /// on a monotonic clock, starting before its first request for this intent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub window_ms: Option<u64>,
-    /// How long the request may take once it is sent, in milliseconds; at most
-    /// [`crate::limits::SEND_TIMEOUT_MS_MAX`], otherwise
-    /// [`crate::limits::SEND_TIMEOUT_MS_DEFAULT`]. Nothing is checked or repeated before both
-    /// are over.
+    /// The external request's timeout in milliseconds: 60,000 by default, at most one day. The
+    /// effect is not checked or retried until both the window and this timeout have elapsed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_timeout_ms: Option<u64>,
-    /// Whom or what it touches, for people; at most [`crate::limits::WORDS_BYTES_MAX`] bytes.
+    /// The resource or recipient that the side effect affects. At most 256 bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
-    /// What it does, for people; at most [`crate::limits::WORDS_BYTES_MAX`] bytes.
+    /// A description of the side effect. At most 256 bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub says: Option<String>,
 }
 
-/// What is to be done about an effect.
+/// The action that the worker must take for a side effect.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(tag = "do", rename_all = "snake_case")]
 #[schema(as = IntentAnswer)]
 pub enum IntentResponse {
-    /// Send it now, before the window is over. An answer that comes after it is not for
-    /// sending: tell `not_sent` and ask again.
+    /// Send the request within the send window. If the window has already closed, report `not_sent`
+    /// and record the intent again.
     Send {
-        /// The key under which the outside world may know it.
+        /// The idempotency key for the external system. It is stable across retries.
         key: String,
     },
-    /// It has happened: do not send it.
+    /// The effect was already applied. Use the receipt instead of sending it again.
     Kept {
-        /// What the outside world answered.
+        /// The response from the external system.
         receipt: Value,
     },
-    /// An earlier attempt may have sent it: find out whether it has happened, tell, and ask
-    /// again if it has not.
+    /// An earlier attempt may have sent the request. Check and report the outcome, then record the
+    /// intent again if the effect was not applied.
     Check {
-        /// The key under which the outside world may know it.
+        /// The idempotency key for the external system. It is stable across retries.
         key: String,
     },
-    /// The attempt is over: its task is ending, or a person is needed. Send and report nothing.
+    /// The attempt has ended because the task is ending or needs an operator. Do not send or report
+    /// anything.
     Ended,
 }
 
-/// Tells that an effect has happened.
+/// Reports that a side effect was applied.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReceiptRequest {
-    /// The id of the worker that recorded the intent, or has checked it.
+    /// The ID of the worker that recorded the intent or checked the outcome.
     pub worker: String,
-    /// Its attempt's number.
+    /// The attempt number.
     pub attempt: u32,
-    /// The task's epoch when it claimed.
+    /// The task's epoch at the time of the claim.
     pub epoch: u32,
-    /// What the outside world answered; null when not given.
+    /// The response from the external system. Defaults to `null`.
     #[serde(default)]
     pub receipt: Value,
 }
 
-/// Tells that an effect has not happened.
+/// Reports that a side effect was not applied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = NotLandedRequest)]
 pub struct NotAppliedRequest {
-    /// The id of the worker that recorded the intent, or has checked it.
+    /// The ID of the worker that recorded the intent or checked the outcome.
     pub worker: String,
-    /// Its attempt's number.
+    /// The attempt number.
     pub attempt: u32,
-    /// The task's epoch when it claimed.
+    /// The task's epoch at the time of the claim.
     pub epoch: u32,
-    /// How that is known.
+    /// The evidence that a side effect was not applied.
     pub how: NotAppliedReason,
 }
 
-/// What a failed attempt tells of the effect that its step declares.
+/// The outcome of a declared side effect, as reported by a failed attempt.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 #[schema(as = EffectEnd)]
 pub enum EffectResult {
-    /// It has not happened.
+    /// The effect was not applied.
     NotLanded(NotAppliedReason),
-    /// It has happened all the same; this is the receipt.
+    /// The effect was applied despite the failure. Contains the receipt.
     Landed(Value),
 }
 
-/// Reads a value that is there, be it null.
+/// Distinguishes `null` from an absent field.
 fn present<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Value>, D::Error> {
     Value::deserialize(from).map(Some)
 }
-
-/// The former name of [`EffectResult`].
-#[deprecated(note = "renamed to `EffectResult`")]
-pub type EffectEnd = EffectResult;
-
-/// The former name of [`NotAppliedRequest`].
-#[deprecated(note = "renamed to `NotAppliedRequest`")]
-pub type NotLandedRequest = NotAppliedRequest;
-
-/// The former name of [`IntentResponse`].
-#[deprecated(note = "renamed to `IntentResponse`")]
-pub type IntentAnswer = IntentResponse;
-
-/// The former name of [`NotAppliedReason`].
-#[deprecated(note = "renamed to `NotAppliedReason`")]
-pub type NotLanded = NotAppliedReason;
 
 #[cfg(test)]
 mod tests {

@@ -1,4 +1,4 @@
-//! Exceptions, as completions, failures and results carry them.
+//! Exception details in completions, failures and results.
 
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;

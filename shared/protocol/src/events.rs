@@ -1,6 +1,6 @@
-//! The history of a task, as pages and as a stream.
+//! A task's event history, paginated or streamed.
 //!
-//! With `Accept: text/event-stream` the events come as Server-Sent Events, without gaps:
+//! With `Accept: text/event-stream`, events are delivered as Server-Sent Events, without gaps:
 //!
 //! ```text
 //! id: t07-4k9v2mq8r5x1c:12
@@ -8,10 +8,10 @@
 //! data: {"sequence":12,"at":"…","type":"step_succeeded",…}
 //! ```
 //!
-//! `id` is the event's cursor, `event` its type and `data` an [`EventView`] on one line. To go
-//! on after a break, send the last id as `Last-Event-ID`. After the last event of an ended task
-//! comes one of type [`SSE_ENDED`] without an id, whose data is `{}`, and the stream closes: a
-//! client that sees it does not come back. A comment line keeps a quiet stream open.
+//! `id` is the cursor, `event` is the type and `data` is an [`EventView`]. To resume after a
+//! disconnect, send the last ID as `Last-Event-ID`. When the task has finished, the server sends an
+//! [`SSE_ENDED`] message with no ID and `{}` as data, then closes the stream; do not reconnect.
+//! Comment lines keep an idle stream alive.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -19,41 +19,41 @@ use utoipa::{IntoParams, ToSchema};
 
 use crate::is_false;
 
-/// Type of the message after the last event of an ended task.
+/// The type of the message that ends the stream of a finished task.
 pub const SSE_ENDED: &str = "ended";
-/// Longest silence on a stream in milliseconds; then a comment line is sent.
+/// The keep-alive interval of an idle stream, in milliseconds.
 pub const SSE_SILENCE_MS_MAX: u64 = 15_000;
 
-/// One event of a task's history; never changed once written.
+/// An immutable event in a task's history.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct EventView {
-    /// Its number within the task, from 1, without gaps.
+    /// The sequence number within the task. Numbers start at 1 and have no gaps.
     pub sequence: u64,
-    /// When it was decided; never before the event before it.
+    /// When the event occurred. Timestamps never decrease within a task.
     pub at: String,
-    /// What happened, in the past tense, such as `step_succeeded`.
+    /// The event type, such as `step_succeeded`.
     #[serde(rename = "type")]
     pub kind: String,
-    /// The principal who acted; `service:standfast` for clocks and sweeps.
+    /// The principal that caused the event, or `service:standfast` for timers and maintenance.
     pub actor: String,
-    /// The step it is about; absent for events of the task.
+    /// The step's ID. Absent for task-level events.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub step: Option<String>,
-    /// What else is known; its fields depend on the type.
+    /// Additional fields, which depend on the event type.
     #[serde(default)]
     pub data: Value,
 }
 
-/// Query of a task's events.
+/// Query parameters for listing events.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct EventQuery {
-    /// Gives what came after this cursor (`next` of a page, `id` of the stream) or number; from
-    /// the beginning when not given.
+    /// Only events after this sequence number or cursor (a page's `next` or a streamed `id`).
+    /// Defaults to the start of the history.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<String>,
-    /// Events a page, 1 to 200; 50 when not given. A stream has no limit.
+    /// The page size, from 1 to 200. Defaults to 50. Ignored for streams.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<u32>,
     /// How long to wait for an event when there is none yet, in milliseconds; at most 30,000.
@@ -61,25 +61,25 @@ pub struct EventQuery {
     pub wait_ms: Option<u64>,
 }
 
-/// A part of a task's history.
+/// A page of a task's history.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct EventPage {
     /// The events, oldest first.
     pub events: Vec<EventView>,
-    /// Cursor to ask with next: after the last of these events, or the one asked with.
+    /// The cursor to pass as `after` in the next request.
     pub next: String,
-    /// Whether the task has ended and no event will come after these.
+    /// Whether the task has finished and these are its last events.
     #[serde(default, skip_serializing_if = "is_false")]
     pub ended: bool,
 }
 
-/// Writes the cursor of an event. It names its task, so that it is never taken for another's.
+/// Returns an event's cursor. It includes the task ID, so it cannot be used with another task.
 pub fn cursor(task: &str, sequence: u64) -> String {
     format!("{task}:{sequence}")
 }
 
-/// Reads a cursor of this task, or a bare number as people type it. Gives the number of the
-/// event to go on after, or nothing for what is damaged or belongs to another task.
+/// Parses a cursor or a plain sequence number. Returns `None` if it is malformed or belongs to
+/// another task.
 pub fn read_cursor(task: &str, text: &str) -> Option<u64> {
     let number = match text.rsplit_once(':') {
         Some((of, number)) if of == task => number,

@@ -1,110 +1,110 @@
-//! The six questions that every task answers at once, from stored facts alone.
+//! Task explanations: status, blockers, next steps, side effects and a cancellation preview.
 //!
-//! Each answer has its facts as fields and, in `text`, the same as lines that are ready to be
-//! shown: no control characters, no trailing space, none longer than fits a wide terminal
-//! unless a name in it is.
+//! Each section has structured fields and a `text` field with display-ready lines, free of control
+//! characters and trailing whitespace.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
 use crate::artifacts::ArtifactView;
+pub use crate::deprecated::explain::*;
 use crate::forks::{ForkOriginView, ForkView};
 use crate::holds::HoldView;
 use crate::is_false;
 use crate::steps::{StepState, WaitingFor};
 use crate::tasks::{StepCounts, StopMode, StopView, TaskState};
 
-/// Answers to the six questions about one task.
+/// An explanation of a task's current state, derived from stored data.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[schema(as = Explain)]
 pub struct TaskExplanation {
-    /// Which task this is.
+    /// The task's identity.
     pub task: ExplainedTask,
-    /// 1: where it stands.
+    /// The task's status and progress.
     pub stands: TaskOverview,
-    /// 2: why it is not moving.
+    /// The reasons the task is not making progress.
     pub why: TaskBlockers,
-    /// 3: what comes next.
+    /// The next steps and timers.
     pub next: UpcomingSteps,
-    /// 4: what has landed in the outside world.
+    /// Confirmed side effects and artifacts.
     pub landed: ConfirmedChanges,
-    /// 5: what is only staged, in flight or uncertain.
+    /// Planned, in-flight and uncertain side effects.
     pub open: UnresolvedEffects,
-    /// 6: what happens if it is stopped now.
+    /// A preview of cancelling the task now.
     pub stop_now: StopPreview,
-    /// The tasks that its steps run, and all below them; absent if there are none.
+    /// Totals for all descendant tasks. Absent if there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub below: Option<TasksBelow>,
 }
 
-/// The tasks below one, summed up.
+/// Totals for a task's descendants.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TasksBelow {
-    /// How many there are.
+    /// The number of descendant tasks.
     pub tasks: u64,
-    /// Those that have not ended.
+    /// The number of unfinished descendant tasks.
     pub open: u64,
-    /// Attempts that run in them.
+    /// The number of running attempts.
     pub attempts: u64,
-    /// Effects of theirs that have happened.
+    /// The number of confirmed side effects.
     pub landed: u64,
-    /// Effects of theirs that keep a task from completing: in flight, or nobody knows.
+    /// The number of in-flight or uncertain side effects, which prevent completion.
     pub unresolved: u64,
 }
 
 impl TaskExplanation {
-    /// Gives the answers as lines to show: the head, then each question by number and name,
-    /// its further lines indented under the first.
+    /// Renders the heading and each non-empty section as lines of text.
     pub fn lines(&self) -> Vec<String> {
         let parts = [
-            ("1 Stands", &self.stands.text),
-            ("2 Why", &self.why.text),
-            ("3 Next", &self.next.text),
-            ("4 Landed", &self.landed.text),
-            ("5 Open", &self.open.text),
-            ("6 Stop now", &self.stop_now.text),
+            ("Status", &self.stands.text),
+            ("Waiting on", &self.why.text),
+            ("Next", &self.next.text),
+            ("Effects", &self.landed.text),
+            ("Pending", &self.open.text),
+            ("On cancel", &self.stop_now.text),
         ];
         let mut lines = self.task.text.clone();
         for (name, text) in parts {
-            let mut rest = text.iter();
-            lines.push(format!("{name:<11} {}", rest.next().map_or("", String::as_str)));
-            lines.extend(rest.map(|line| format!("{:11} {line}", "")));
+            for (index, line) in text.iter().enumerate() {
+                let label = if index == 0 { name } else { "" };
+                lines.push(format!("{label:<11} {line}"));
+            }
         }
         lines
     }
 }
 
-/// Which task is explained, and as of when.
+/// The task that an explanation describes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ExplainedTask {
-    /// The task's id.
+    /// The task's ID.
     pub id: String,
-    /// What it is for.
+    /// The task's kind.
     pub kind: String,
-    /// Its goal.
+    /// The task's goal.
     pub goal: String,
-    /// The principal who owns it.
+    /// The principal that owns the task.
     pub owner: String,
-    /// When the answers were true, by the store's clock.
+    /// The time of this snapshot, by the store's clock.
     pub at: String,
-    /// Where it was forked from another task.
+    /// The source task and checkpoint, if this task is a fork.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub forked_from: Option<ForkOriginView>,
-    /// The tasks that were forked from it, the last 100.
+    /// The 100 most recent forks of this task.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub forks: Vec<ForkView>,
-    /// The head: kind, id, state and its reason, since when, owner.
+    /// The heading, as lines of text.
     pub text: Vec<String>,
 }
 
-/// Where a task stands.
+/// The task's status and progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = Stands)]
 pub struct TaskOverview {
     /// The task's state.
     pub state: TaskState,
-    /// When it came into it.
+    /// When the task entered this state.
     pub since: String,
     /// Whether a running attempt's heartbeat is overdue.
     #[serde(default, skip_serializing_if = "is_false")]
@@ -112,254 +112,209 @@ pub struct TaskOverview {
     /// Steps that are ready, running, retrying or held; at most 20, the oldest first.
     #[serde(default)]
     pub current: Vec<CurrentStep>,
-    /// How many steps stand where.
+    /// The number of steps in each state.
     pub steps: StepCounts,
     /// Attempts started so far.
     pub attempts: u64,
-    /// What they cost, in micro-dollars.
+    /// The total reported cost of all attempts, in micro-dollars.
     pub cost_usd_micros: u64,
-    /// What they may cost, in micro-dollars; absent without such a limit.
+    /// The cost limit in micro-dollars, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit_usd_micros: Option<u64>,
     /// The last named checkpoint passed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checkpoint: Option<String>,
-    /// The stop, once one was asked for.
+    /// The cancellation request, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop: Option<StopView>,
-    /// The same as lines.
+    /// This section as lines of text.
     pub text: Vec<String>,
 }
 
-/// A step that is at work or could be.
+/// An active step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CurrentStep {
-    /// The step.
+    /// The step's ID.
     pub step: String,
-    /// Its place in the plan, from 1.
+    /// The step's position in the plan, starting at 1.
     pub number: u64,
-    /// Its state.
+    /// The step's current state.
     pub state: StepState,
-    /// Since when.
+    /// When the step entered this state.
     pub since: String,
-    /// The number of its last attempt.
+    /// The latest attempt number.
     pub attempt: u32,
-    /// The worker that runs it.
+    /// The worker running the step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub worker: Option<String>,
 }
 
-/// Why a task is not moving.
+/// The reasons the task is not making progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = Why)]
 pub struct TaskBlockers {
-    /// Every open hold, the task's own first.
+    /// All open holds, with task-level holds first.
     #[serde(default)]
     pub holds: Vec<HoldView>,
     /// Ready or retrying steps that cannot start yet.
     #[serde(default)]
     pub waiting: Vec<WaitingStep>,
-    /// Who is missing so that it can move at all.
+    /// A process that the task needs but that is not running.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unattended: Option<MissingProcess>,
-    /// The same as lines; when it moves, one line that says so.
+    /// This section as lines of text.
     pub text: Vec<String>,
 }
 
-/// Who is missing so that a task can move.
+/// A process that the task needs but that is not running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 #[schema(as = Unattended)]
 pub enum MissingProcess {
-    /// Its state is a folder, and no process works on it.
+    /// No process is serving the data directory.
     Nobody,
-    /// No scheduler lives: clocks, retries and attempts of lost workers wait for one.
+    /// No scheduler is online, so timers, retries and crash recovery are delayed.
     NoScheduler,
 }
 
-/// A step that could run but does not start.
+/// A step that is waiting to start.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = NotStarting)]
 pub struct WaitingStep {
-    /// The step.
+    /// The step's ID.
     pub step: String,
-    /// Its queue.
+    /// The step's queue.
     pub queue: String,
-    /// Since when it waits.
+    /// When the step started waiting.
     pub since: String,
-    /// What it waits for; absent when it waits for its next attempt alone.
+    /// Why the step cannot start. Absent if it is only waiting for a retry delay.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting_for: Option<WaitingFor>,
-    /// When its next attempt may start.
+    /// The earliest time of the next attempt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_at: Option<String>,
 }
 
-/// What comes next.
+/// The next steps and timers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = Next)]
 pub struct UpcomingSteps {
-    /// Steps that follow, each with the answer or event it follows on.
+    /// The upcoming steps.
     #[serde(default)]
     pub steps: Vec<NextStep>,
-    /// The next moment at which a clock moves the task.
+    /// When the task's next timer fires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<String>,
-    /// The same as lines.
+    /// This section as lines of text.
     pub text: Vec<String>,
 }
 
-/// A step that follows.
+/// An upcoming step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NextStep {
-    /// The step.
+    /// The step's ID.
     pub step: String,
-    /// The answer it follows on, such as `retry`; absent when it follows by itself.
+    /// The answer required before the step runs, such as `retry`. Absent if it runs automatically.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<String>,
 }
 
-/// What has landed.
+/// Confirmed side effects and artifacts.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[schema(as = Landed)]
 pub struct ConfirmedChanges {
-    /// Confirmed effects, the oldest first, at most 200; the first 20 with their receipts.
+    /// Up to 200 confirmed side effects, oldest first. The first 20 include their receipts.
     #[serde(default)]
     pub effects: Vec<ConfirmedEffect>,
-    /// Artifacts of settled steps.
+    /// The artifacts of finished steps.
     #[serde(default)]
     pub artifacts: Vec<ArtifactView>,
-    /// The same as lines.
+    /// This section as lines of text.
     pub text: Vec<String>,
 }
 
-/// A confirmed change of the outside world.
+/// A confirmed side effect.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[schema(as = LandedEffect)]
 pub struct ConfirmedEffect {
-    /// The step that made it.
+    /// The step that the side effect belongs to.
     pub step: String,
     /// The effect's name within the step.
     pub name: String,
-    /// What it changed; from the plan.
+    /// The resource or recipient that the side effect affects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
-    /// When it was confirmed.
+    /// When the effect was confirmed.
     pub at: String,
-    /// What the outside world answered, where that is known here and fits inline.
+    /// The response from the external system, if available and small enough to include.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub receipt: Option<Value>,
-    /// Whether the plan says how to undo it, and nothing has yet.
+    /// Whether the effect has an `undo` that has not run yet.
     #[serde(default)]
     pub can_be_undone: bool,
-    /// When a stop has undone it.
+    /// When the effect was undone, if it was.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undone_at: Option<String>,
-    /// The task that has sent it, if that is the one from which this one was forked.
+    /// The source task, if the effect was inherited through a fork.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sent_by: Option<String>,
 }
 
-/// What is not settled in the outside world. An effect is named by its step, or as `STEP/NAME`
-/// if it is not the one that the plan declares.
+/// Pending side effects. Declared effects are identified as `STEP`, and others as `STEP/NAME`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = Open)]
 pub struct UnresolvedEffects {
-    /// Steps to come that declare an effect, of the next 200.
+    /// The steps among the next 200 that declare a side effect.
     #[serde(default)]
     pub staged: Vec<String>,
-    /// Effects that may be under way now.
+    /// Side effects that may be in progress.
     #[serde(default)]
     pub in_flight: Vec<String>,
-    /// Effects of which it is not known whether they have happened.
+    /// Side effects whose outcome is unknown.
     #[serde(default)]
     pub uncertain: Vec<String>,
-    /// The same as lines.
+    /// This section as lines of text.
     pub text: Vec<String>,
 }
 
-/// What a stop would do now.
+/// A preview of cancelling the task now.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = StopNow)]
 pub struct StopPreview {
-    /// Running steps that would be told to end.
+    /// Running steps that would be cancelled.
     #[serde(default)]
     pub told_to_end: Vec<String>,
-    /// Steps that would not happen.
+    /// Steps that would not run.
     #[serde(default)]
     pub will_not_happen: Vec<String>,
-    /// Landed effects that would stay.
+    /// Confirmed side effects that would be kept.
     #[serde(default)]
     pub stays: Vec<String>,
-    /// Effects that a person must still settle.
+    /// Side effects that an operator would need to resolve.
     #[serde(default)]
     pub to_settle: Vec<String>,
-    /// What a stop of each mode would do, where it differs from `halt`.
+    /// Previews for the modes whose result differs from `halt`.
     #[serde(default)]
     pub modes: Vec<StopModePreview>,
     /// `finally` steps that would run.
     #[serde(default)]
     pub finally: Vec<String>,
-    /// The command that stops it by this very plan; absent once the task has ended.
+    /// The command that cancels the task as previewed. Absent if the task has finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub command: Option<String>,
-    /// The same as lines.
+    /// This section as lines of text.
     pub text: Vec<String>,
 }
 
-/// What a stop of one mode would do now.
+/// A cancellation preview for one mode.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = StopOutlook)]
 pub struct StopModePreview {
-    /// The mode.
+    /// The cancellation mode.
     pub mode: StopMode,
-    /// The digest of its plan; absent if the task moves too fast for one.
+    /// The preview's digest. Absent if the task changed too quickly for a consistent snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<String>,
-    /// What it would do, in a line.
+    /// A one-line summary.
     pub text: String,
 }
-
-/// The former name of [`StopModePreview`].
-#[deprecated(note = "renamed to `StopModePreview`")]
-pub type StopOutlook = StopModePreview;
-
-/// The former name of [`StopPreview`].
-#[deprecated(note = "renamed to `StopPreview`")]
-pub type StopNow = StopPreview;
-
-/// The former name of [`UnresolvedEffects`].
-#[deprecated(note = "renamed to `UnresolvedEffects`")]
-pub type Open = UnresolvedEffects;
-
-/// The former name of [`ConfirmedEffect`].
-#[deprecated(note = "renamed to `ConfirmedEffect`")]
-pub type LandedEffect = ConfirmedEffect;
-
-/// The former name of [`ConfirmedChanges`].
-#[deprecated(note = "renamed to `ConfirmedChanges`")]
-pub type Landed = ConfirmedChanges;
-
-/// The former name of [`UpcomingSteps`].
-#[deprecated(note = "renamed to `UpcomingSteps`")]
-pub type Next = UpcomingSteps;
-
-/// The former name of [`WaitingStep`].
-#[deprecated(note = "renamed to `WaitingStep`")]
-pub type NotStarting = WaitingStep;
-
-/// The former name of [`MissingProcess`].
-#[deprecated(note = "renamed to `MissingProcess`")]
-pub type Unattended = MissingProcess;
-
-/// The former name of [`TaskBlockers`].
-#[deprecated(note = "renamed to `TaskBlockers`")]
-pub type Why = TaskBlockers;
-
-/// The former name of [`TaskOverview`].
-#[deprecated(note = "renamed to `TaskOverview`")]
-pub type Stands = TaskOverview;
-
-/// The former name of [`TaskExplanation`].
-#[deprecated(note = "renamed to `TaskExplanation`")]
-pub type Explain = TaskExplanation;

@@ -1,14 +1,14 @@
-//! One fault of a request: where, and what.
+//! Validation errors.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// One fault of a request.
+/// A validation error in a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Fault {
-    /// JSON Pointer (RFC 6901) into the plan or body, such as `/steps/2/needs/0`; empty for
-    /// the whole. For a query parameter, `?name`.
+    /// A JSON Pointer (RFC 6901) into the plan or body, such as `/steps/2/needs/0`. Empty for the
+    /// whole document, and `?name` for a query parameter.
     pub pointer: String,
-    /// What is wrong there.
+    /// A description of the error.
     pub message: String,
 }

@@ -1,4 +1,4 @@
-//! Forking a task: a new one that goes on from where another one stood.
+//! Forks: new tasks that continue from a checkpoint of an existing task.
 
 use std::collections::BTreeMap;
 
@@ -12,60 +12,59 @@ use crate::is_false;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ForkRequest {
-    /// The checkpoint from which the new task goes on, by its number or name; or a step, which
-    /// means the last time that it settled. `0` is the beginning. By default all that has settled
-    /// by now is kept.
+    /// The checkpoint to continue from: a number, a name, or a step ID for that step's latest
+    /// checkpoint. `0` is the start of the task. By default, all finished steps are kept.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
-    /// New values of fields of the input: what still runs reads them.
+    /// Input fields to override for the steps that run in the fork.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub input: Option<BTreeMap<String, Value>>,
-    /// Another plan. What had settled is kept where it has a step of that name.
+    /// A replacement plan. Finished steps are kept if it has a step with the same ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plan: Option<Value>,
-    /// Folder of the plan's file, absolute, for `${{ plan.dir }}`; accepted by an api on a loopback
-    /// address alone.
+    /// The absolute path of the plan file's directory, used for `${{ plan.dir }}`. Only an API on a
+    /// loopback address accepts it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plan_dir: Option<String>,
 }
 
-/// What a fork would take over.
+/// A preview of a fork.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ForkPlan {
-    /// The number of the checkpoint; 0: the beginning.
+    /// The checkpoint number in the source task. 0 is the start of the task.
     pub checkpoint: u64,
-    /// Steps that settle as they had, without running.
+    /// Steps whose results are copied from the source task.
     pub kept: Vec<String>,
-    /// Steps that run.
+    /// Steps that run in the fork.
     pub steps: Vec<String>,
-    /// Effects of `steps` that have happened, or may have. The same request is not sent again, and
-    /// with another one the step is held (`effect_changed`).
+    /// Confirmed or uncertain side effects of `steps`. An identical request is not sent again; a
+    /// different request holds the step with `effect_changed`.
     pub effects: Vec<InheritedEffect>,
-    /// Whether the first task goes on as well: both do what is still to come.
+    /// Whether the source task is still active, in which case both tasks run the remaining steps.
     #[serde(default, skip_serializing_if = "is_false")]
     pub continues: bool,
 }
 
-/// An effect of the first task.
+/// A side effect inherited from the source task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct InheritedEffect {
-    /// The step.
+    /// The step's ID.
     pub step: String,
     /// The effect's name.
     pub name: String,
-    /// Whether nobody knows if it has happened: the step is held, or checks it, before it goes on.
+    /// Whether the outcome is unknown. If so, the step checks it or is held before continuing.
     #[serde(default, skip_serializing_if = "is_false")]
     pub uncertain: bool,
 }
 
-/// Where a task was forked from another one.
+/// The origin of a forked task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ForkOriginView {
-    /// The other task.
+    /// The source task's ID.
     pub id: String,
-    /// The number of its checkpoint; 0: the beginning.
+    /// The checkpoint number in the source task. 0 is the start of the task.
     pub checkpoint: u64,
-    /// The step that had settled there.
+    /// The step that finished at the checkpoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub step: Option<String>,
 }
@@ -73,10 +72,10 @@ pub struct ForkOriginView {
 /// A task that was forked from this one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ForkView {
-    /// The new task; it may have been removed since.
+    /// The fork's task ID. The task may have been deleted since.
     pub id: String,
-    /// When.
+    /// When the fork was created.
     pub at: String,
-    /// The number of the checkpoint; 0: the beginning.
+    /// The checkpoint number in the source task. 0 is the start of the task.
     pub checkpoint: u64,
 }

@@ -1,27 +1,25 @@
-//! HTTP header names and media types that are ours or that we give a meaning.
+//! HTTP header names and media types.
 
-/// Names the caller's key for a submission: 1 to [`crate::limits::KEY_BYTES_MAX`] visible
-/// ASCII characters. The same key and body lead to the same task, for ever.
+pub use crate::deprecated::headers::*;
+
+/// The idempotency key of a submission: 1 to [`crate::limits::KEY_BYTES_MAX`] visible ASCII
+/// characters. The same key and body always identify the same task.
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
-/// Carries the cursor to resume a stream of events from; wins over `after` in the query.
+/// The cursor from which to resume an event stream. Overrides the `after` parameter.
 pub const LAST_EVENT_ID: &str = "last-event-id";
-/// Carries the W3C trace context of the caller; it is kept with the task.
+/// The caller's W3C trace context, which is stored with the task.
 pub const TRACEPARENT: &str = "traceparent";
 
-/// Names the principal for whom the person of the embedded mode acts; elsewhere refused.
+/// The principal to act as. Accepted only in embedded mode.
 pub const ACT_AS: &str = "standfast-as";
-
-/// The former name of [`ACT_AS`].
-#[deprecated(note = "renamed to `ACT_AS`")]
-pub const AS: &str = ACT_AS;
 
 /// Media type of requests and responses.
 pub const JSON: &str = "application/json";
 /// Media type of a [`crate::problem::Problem`].
 pub const PROBLEM_JSON: &str = "application/problem+json";
-/// Media type of a stream of events; ask for it with `Accept`.
+/// Media type of an event stream, requested with `Accept`.
 pub const EVENT_STREAM: &str = "text/event-stream";
 /// Media type of appended log text.
 pub const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
-/// Media type of artifacts, whatever they hold: a browser must never run one.
+/// Media type of all artifacts, so that browsers never execute their content.
 pub const OCTETS: &str = "application/octet-stream";

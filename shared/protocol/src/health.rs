@@ -1,34 +1,34 @@
-//! Whether an installation can work, and what to do when it cannot.
+//! Health checks and diagnostics.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Answer of the health check: 200 when `ok`, else 503. It gives away nothing about tasks.
+/// The health check response. The status is 200 if `ok`, otherwise 503. It contains no task data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Health {
     /// Whether requests can be served.
     pub ok: bool,
     /// Version of the server.
     pub version: String,
-    /// Whether the store answers.
+    /// Whether the store is reachable.
     pub store: bool,
-    /// Whether the broker answers; work goes on without it for a while.
+    /// Whether the broker is reachable. A temporary broker outage is tolerated.
     pub broker: bool,
     /// Whether an acknowledged write survives a crash of the store's host.
     pub durability: Durability,
 }
 
-/// What an acknowledged write survives.
+/// The durability of acknowledged writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Durability {
-    /// Each write is on disk before it is acknowledged, and no replica without it can take over.
+    /// Writes reach disk before they are acknowledged, and a failover cannot lose them.
     Full,
-    /// The last writes may be lost at a crash or failover.
+    /// Recent writes may be lost in a crash or failover.
     Relaxed,
 }
 
-/// What `standfast doctor` found.
+/// The results of `standfast doctor`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DoctorReport {
     /// The checks, in the order they were made.
@@ -36,38 +36,38 @@ pub struct DoctorReport {
 }
 
 impl DoctorReport {
-    /// Says whether nothing is wrong that keeps the installation from working.
+    /// Returns whether all checks with severity `error` passed.
     pub fn is_ok(&self) -> bool {
         self.checks.iter().all(|check| check.ok || check.severity != Severity::Error)
     }
 }
 
-/// One check.
+/// The result of one diagnostic check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DoctorCheck {
-    /// What was looked at, such as `redis maxmemory-policy`.
+    /// The check's name, such as `redis maxmemory-policy`.
     pub name: String,
-    /// Whether it is as it should be.
+    /// Whether the check passed.
     pub ok: bool,
-    /// How bad it is when it is not.
+    /// The severity of a failed check.
     pub severity: Severity,
-    /// What was found.
+    /// The observed value or condition.
     pub found: String,
-    /// What to do; empty when all is well.
+    /// The suggested fix. Empty if the check passed.
     #[serde(default)]
     pub advice: String,
 }
 
-/// How bad a failed check is.
+/// The severity of a failed check.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema,
 )]
 #[serde(rename_all = "snake_case")]
 pub enum Severity {
-    /// Good to know.
+    /// Informational only.
     Info,
-    /// Something may be lost or slow.
+    /// There is a risk of data loss or poor performance.
     Warning,
-    /// It does not work.
+    /// The installation cannot work.
     Error,
 }

@@ -1,122 +1,118 @@
-//! Holds and the answers that end them.
+//! Holds and the answers that resolve them.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+pub use crate::deprecated::holds::*;
 use crate::fault::Fault;
 use crate::states::{StepState, TaskState};
 
-/// Whether a hold ends by itself.
+/// Whether the hold is an expected wait or needs intervention.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum HoldClass {
-    /// Ends by itself or by what it waits for.
+    /// The hold ends when a timer fires or the awaited event occurs.
     Waiting,
-    /// Needs a person.
+    /// The hold needs an operator.
     Blocked,
 }
 
-/// Why a task or step does not move, and who or what can end that.
+/// The reason a task or step is on hold, and how to resolve it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct HoldView {
-    /// The step that is held; absent when the whole task is.
+    /// The step's ID. Absent for a task-level hold.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub step: Option<String>,
-    /// The reason, such as `failures`. Later versions may have others.
+    /// The hold reason, such as `failures`. New values may be added.
     pub reason: String,
-    /// Whether it ends by itself.
+    /// Whether the hold is an expected wait or needs intervention.
     pub class: HoldClass,
-    /// What happened, in a sentence.
+    /// A description of the hold.
     pub message: String,
-    /// The faults of the steps that the handler wanted to add, where they are why: pointers into
-    /// its outcome.
+    /// Validation errors in the steps that the handler tried to add, if they caused the hold. The
+    /// pointers are relative to the attempt's outcome.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub errors: Vec<Fault>,
-    /// When it began.
+    /// When the hold was opened.
     pub since: String,
-    /// When it ends by itself, if it does.
+    /// When the hold expires, if it has a deadline.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline: Option<String>,
-    /// What happens at the deadline: `fail`, `skip`, `escalate`, `go_on`.
+    /// The action taken at the deadline: `fail`, `skip`, `escalate` or `go_on`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub then: Option<String>,
-    /// Who or what can end it: principals such as `user:ana`, or words such as `the timer`.
-    /// Never empty.
+    /// The principals, such as `user:ana`, or events that can resolve the hold. Never empty.
     pub ends_by: Vec<String>,
-    /// The possible answers; empty when only time or an event ends it.
+    /// The accepted answers. Empty if only a timer or event can resolve the hold.
     #[serde(default)]
     pub answers: Vec<AnswerView>,
-    /// The effect that it is about.
+    /// The side effect that caused the hold.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub effect: Option<HeldEffectView>,
-    /// The answer to give when there is no reason for another one.
+    /// The recommended answer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub suggested: Option<String>,
 }
 
-/// The effect that a hold is about.
+/// The side effect that caused the hold.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct HeldEffectView {
-    /// Its name within the step.
+    /// The effect's name within the step.
     pub name: String,
-    /// The key under which the outside world may know it.
+    /// The idempotency key for the external system. It is stable across retries.
     pub key: String,
 }
 
 /// One possible answer to a hold.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AnswerView {
-    /// The word to answer, such as `retry`.
+    /// The answer, such as `retry`.
     pub answer: String,
-    /// The command that gives it, ready to run.
+    /// The CLI command that submits this answer.
     pub command: String,
-    /// What will then happen, in a sentence.
+    /// A description of what the answer does.
     pub effect: String,
 }
 
-/// Body of an answer to a hold.
+/// An answer to a hold.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AnswerRequest {
-    /// One of the hold's answers: `retry`, `skip`, `stop` and others. One that does not fit is
-    /// refused with `not_applicable` and the answers that do.
+    /// One of the hold's answers, such as `approve`, `reject`, `retry`, `skip` or `stop`. Any other
+    /// value fails with `not_applicable` and a list of the accepted answers.
     pub answer: String,
-    /// The reason, stored in the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes.
+    /// The reason to record in the task's history. At most 1 KiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
-    /// With `happened` or `not_happened`: which effect, where several are uncertain.
+    /// For `happened` and `not_happened`: the effect's name, if several effects are uncertain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub effect: Option<String>,
-    /// With `happened`: what the outside world answered; later steps read it as the output.
+    /// For `happened`: the response from the external system, which becomes the step's output.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub receipt: Option<serde_json::Value>,
 }
 
 impl AnswerRequest {
-    /// Makes an answer that is only a word.
+    /// Creates an answer without optional fields.
     pub fn new(answer: impl Into<String>) -> Self {
         Self { answer: answer.into(), note: None, effect: None, receipt: None }
     }
 }
 
-/// What an answer led to.
+/// The result of answering a hold.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = Answered)]
 pub struct AnswerResponse {
-    /// The task's id.
+    /// The task's ID.
     pub task: String,
-    /// The step whose hold ended; absent for a hold of the task.
+    /// The step's ID. Absent for a task-level hold.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub step: Option<String>,
-    /// The answer that was taken.
+    /// The accepted answer.
     pub answer: String,
-    /// The task's state after it.
+    /// The task's current state.
     pub state: TaskState,
-    /// The step's state after it.
+    /// The step's current state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub step_state: Option<StepState>,
 }
-
-/// The former name of [`AnswerResponse`].
-#[deprecated(note = "renamed to `AnswerResponse`")]
-pub type Answered = AnswerResponse;

@@ -1,6 +1,6 @@
-//! What a task may do, and what it has spent of that.
+//! Leases: a task's budget and permissions.
 //!
-//! Amounts are whole millionths: `spent_micros` of the meter `usd` is micro-dollars.
+//! Amounts are integers in millionths of a unit. For the `usd` meter, that is micro-dollars.
 
 use std::collections::BTreeMap;
 
@@ -10,79 +10,79 @@ use utoipa::ToSchema;
 
 use crate::is_false;
 
-/// What Standfast counts by itself, so that no handler reports it.
+/// Meters that Standfast tracks automatically. Handlers cannot report them.
 pub const COUNTED_METERS: [&str; 5] = ["seconds", "attempts", "failures", "repeats", "idle_steps"];
 
 /// One limit of a lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LimitView {
-    /// Of what: `usd`, `tokens`, `attempts`, `seconds`, …
+    /// The meter, such as `usd`, `tokens`, `attempts` or `seconds`.
     pub meter: String,
-    /// What was spent.
+    /// The amount spent, in millionths.
     pub spent_micros: u64,
-    /// What attempts and tasks that run have reserved.
+    /// The amount reserved by running attempts and child tasks, in millionths.
     #[serde(default)]
     pub reserved_micros: u64,
-    /// Beyond this much, a person is asked first.
+    /// The threshold above which approval is required, in millionths.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ask_micros: Option<u64>,
-    /// So much, and no more.
+    /// The hard limit, in millionths.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit_micros: Option<u64>,
-    /// What happens at the limit: `pause`, `fail` or `stop`.
+    /// The action taken at the limit: `pause`, `fail` or `stop`.
     pub then: String,
 }
 
-/// What a task may do, and what it has cost.
+/// A task's budget, permissions and spending.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LeaseView {
-    /// The task's id.
+    /// The task's ID.
     pub task: String,
-    /// Whether it has a lease; without one it may do all that its submitter may.
+    /// Whether the task has a lease. Without one, it has its submitter's permissions.
     pub leased: bool,
-    /// Whether the lease has ended, or was revoked.
+    /// Whether the lease has expired or was revoked.
     #[serde(default, skip_serializing_if = "is_false")]
     pub over: bool,
-    /// When it ends.
+    /// When the lease expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ends_at: Option<String>,
-    /// Handlers that steps may run, and `queue:NAME` for where they may wait; absent: any.
+    /// The allowed handlers, and queues as `queue:NAME`. Absent if unrestricted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tools: Option<Vec<String>>,
-    /// Classes of effects that steps may have; absent: any.
+    /// The allowed effect classes. Absent if unrestricted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub effects: Option<Vec<String>>,
-    /// Its limits.
+    /// The lease's limits and their usage.
     #[serde(default)]
     pub limits: Vec<LimitView>,
-    /// What the task has spent, limited or not, in millionths.
+    /// Spending by meter, in millionths, including meters without a limit.
     pub spent_micros: BTreeMap<String, u64>,
 }
 
-/// What is to be done with a lease.
+/// The type of lease change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum LeaseAction {
-    /// Let the task do more, or go on for longer.
+    /// Extends the lease's duration, budget or permissions.
     Renew,
-    /// Let it do less.
+    /// Restricts the lease.
     Narrow,
-    /// Let it do nothing more: attempts that run are told to end.
+    /// Revokes the lease and cancels running attempts.
     Revoke,
 }
 
-/// Body of a change of a lease.
+/// A request to change a lease.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ChangeLeaseRequest {
-    /// What is to be done.
+    /// The type of lease change.
     pub action: LeaseAction,
-    /// The new terms, as a plan's `lease` has them: `for`, `tools`, `effects`, `limits`. What is
-    /// not there stays.
+    /// The new terms, in the format of a plan's `lease`: `for`, `tools`, `effects` and `limits`.
+    /// Omitted terms are unchanged.
     #[serde(default, skip_serializing_if = "Value::is_null")]
     #[schema(value_type = BTreeMap<String, Value>)]
     pub lease: Value,
-    /// The reason, stored in the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes.
+    /// The reason to record in the task's history. At most 1 KiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }

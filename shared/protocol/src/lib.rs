@@ -1,22 +1,21 @@
-//! What travels between Standfast and everyone else, over HTTP and AMQP, as types.
+//! Wire types for Standfast's HTTP, WebSocket and AMQP interfaces.
 //!
-//! There is nothing here but shapes, names and limits: no rules, no sockets, no clock, and no
-//! import of another crate of this workspace, so that a client compiles little. Ids and times
-//! are text, because whoever reads them may not know the server's rules.
+//! This crate contains only types, names and limits. It performs no I/O and depends on no other
+//! Standfast crate, which keeps clients small. IDs and timestamps are plain strings.
 //!
 //! # Conventions
 //!
-//! - Times are RFC 3339 in UTC with milliseconds, such as `2026-11-29T16:20:00.000Z`.
-//! - Spans are whole milliseconds in fields that end in `_ms`.
-//! - Money is whole micro-dollars in fields that end in `_usd_micros`.
-//! - Requests refuse fields they do not know; readers of responses must tolerate more.
-//! - A field that has nothing to say is left out; a list is always there, empty or not.
-//! - Every error is a [`problem::Problem`] (RFC 9457) of media type `application/problem+json`.
+//! - Timestamps are RFC 3339 in UTC with milliseconds, such as `2026-11-29T16:20:00.000Z`.
+//! - Durations are integer milliseconds, in fields ending in `_ms`.
+//! - Costs are integer micro-dollars, in fields ending in `_usd_micros`.
+//! - The server rejects unknown request fields. Clients must ignore unknown response fields.
+//! - Optional fields are omitted when they have no value.
+//! - Errors are [`problem::Problem`] documents (RFC 9457).
 //!
 //! # Endpoints
 //!
-//! [`paths`] has them all. What each takes and answers is in the OpenAPI document, which an api
-//! serves at [`paths::OPENAPI`], and in `docs/reference/http-api.md` with the right that it needs.
+//! [`paths`] lists every endpoint. The API serves its OpenAPI document at [`paths::OPENAPI`], and
+//! `docs/reference/http-api.md` lists the required permissions.
 
 pub mod artifacts;
 pub mod batches;
@@ -28,6 +27,7 @@ pub mod children;
 pub mod claims;
 pub mod completions;
 pub mod connection;
+mod deprecated;
 pub mod effects;
 mod error_details;
 pub mod events;
@@ -62,7 +62,7 @@ pub mod limits;
 pub mod paths;
 pub mod problem;
 
-/// Says that a field is false and may be left out.
+/// Lets serde omit fields that are false.
 pub(crate) fn is_false(value: &bool) -> bool {
     !value
 }

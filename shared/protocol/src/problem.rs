@@ -7,40 +7,38 @@ pub use crate::fault::Fault;
 use crate::rewinds::RewindPlan;
 use crate::stops::StopPlan;
 
-/// What every URI of a problem type begins with.
+/// The prefix of every problem type URI.
 pub const TYPE_PREFIX: &str = "https://standfast.dev/problems/";
 
-/// One error, as a body of media type `application/problem+json`, as the text of an AMQP
-/// header, or as part of an AMQP reply.
+/// An error, sent as an `application/problem+json` body, in an AMQP header or in an AMQP reply.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Problem {
     /// A stable URI that identifies the kind of error.
     #[serde(rename = "type")]
     pub kind: String,
-    /// The kind in a few words; the same for every error of the kind.
+    /// A short summary of the error type.
     pub title: String,
-    /// HTTP status; over AMQP, the status that HTTP would have given.
+    /// The HTTP status code, or its equivalent for an AMQP request.
     pub status: u16,
-    /// What is wrong this time and, where there is something to do, what to do next.
+    /// A description of this error and, where possible, how to fix it.
     pub detail: String,
-    /// Every fault found in the request, not the first alone; empty when there is no place to
-    /// point at.
+    /// All validation errors in the request. Empty if the error is not about a specific field.
     #[serde(default)]
     pub errors: Vec<Fault>,
-    /// How long to wait before the same request may succeed, in milliseconds; absent when
-    /// waiting will not help. Over HTTP `Retry-After` says the same in whole seconds.
+    /// The delay before retrying, in milliseconds. Absent if retrying will not help. HTTP responses
+    /// also set `Retry-After`, in seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_after_ms: Option<u64>,
-    /// With `plan_moved`: what a stop would do now; absent if it cannot be stopped any more.
+    /// For `plan_moved`: the current cancellation preview, if the task can still be cancelled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop_plan: Option<Box<StopPlan>>,
-    /// With `plan_moved`: what a rewind or a correction would do now.
+    /// For `plan_moved`: the current preview of the rewind or correction.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rewind_plan: Option<Box<RewindPlan>>,
 }
 
 impl Problem {
-    /// Makes a problem of a known kind without faults.
+    /// Creates a problem without validation errors.
     pub fn new(kind: ProblemKind, detail: impl Into<String>) -> Self {
         Self {
             kind: kind.uri(),
@@ -54,31 +52,31 @@ impl Problem {
         }
     }
 
-    /// Adds the faults to point at.
+    /// Sets the validation errors.
     pub fn with_errors(mut self, errors: Vec<Fault>) -> Self {
         self.errors = errors;
         self
     }
 
-    /// Says when to come back.
+    /// Sets the retry delay.
     pub fn with_retry_after_ms(mut self, retry_after_ms: u64) -> Self {
         self.retry_after_ms = Some(retry_after_ms);
         self
     }
 
-    /// Adds what a stop would do now.
+    /// Attaches the current cancellation preview.
     pub fn with_stop_plan(mut self, plan: StopPlan) -> Self {
         self.stop_plan = Some(Box::new(plan));
         self
     }
 
-    /// Adds what a rewind would do now.
+    /// Attaches the current rewind preview.
     pub fn with_rewind_plan(mut self, plan: RewindPlan) -> Self {
         self.rewind_plan = Some(Box::new(plan));
         self
     }
 
-    /// Gives the kind, or nothing for a type that this version does not know.
+    /// Returns the problem kind, or `None` if this version does not recognize it.
     pub fn known(&self) -> Option<ProblemKind> {
         ProblemKind::of(&self.kind)
     }
@@ -98,7 +96,7 @@ impl std::fmt::Display for Problem {
 macro_rules! kinds {
     ($($(#[$doc:meta])* $variant:ident, $constant:ident, $slug:literal, $status:literal,
        $title:literal;)*) => {
-        /// The kinds of errors; the list only grows.
+        /// The error types. New types may be added, but none are removed.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum ProblemKind {
             $($(#[$doc])* $variant,)*
@@ -111,27 +109,27 @@ macro_rules! kinds {
             /// Every kind, in the order of the documentation.
             pub const ALL: &[Self] = &[$(Self::$variant,)*];
 
-            /// Gives the last part of the URI, such as `invalid_plan`.
+            /// Returns the last segment of the URI, such as `invalid_plan`.
             pub const fn slug(self) -> &'static str {
                 match self { $(Self::$variant => $slug,)* }
             }
 
-            /// Gives the HTTP status.
+            /// Returns the HTTP status code.
             pub const fn status(self) -> u16 {
                 match self { $(Self::$variant => $status,)* }
             }
 
-            /// Gives the kind in a few words.
+            /// Returns a short summary.
             pub const fn title(self) -> &'static str {
                 match self { $(Self::$variant => $title,)* }
             }
 
-            /// Gives the URI.
+            /// Returns the type URI.
             pub fn uri(self) -> String {
                 match self { $(Self::$variant => $constant.to_owned(),)* }
             }
 
-            /// Reads a URI.
+            /// Parses a type URI.
             pub fn of(uri: &str) -> Option<Self> {
                 match uri { $($constant => Some(Self::$variant),)* _ => None }
             }
@@ -140,46 +138,45 @@ macro_rules! kinds {
 }
 
 kinds! {
-    /// 422: the plan is JSON but not a plan; `errors` lists every fault.
-    InvalidPlan, INVALID_PLAN, "invalid_plan", 422, "the plan is not valid";
-    /// 400: the body is not JSON, repeats a key, or holds a value that cannot be kept.
-    InvalidJson, INVALID_JSON, "invalid_json", 400, "the body is not acceptable JSON";
-    /// 422: the body is JSON but not this request, or a query parameter is wrong.
-    InvalidRequest, INVALID_REQUEST, "invalid_request", 422, "the request is not valid";
-    /// 400: a cursor is damaged, or belongs to another list or task.
-    BadCursor, BAD_CURSOR, "bad_cursor", 400, "the cursor is not of this list";
-    /// 401: there is no token, or it is unknown or has expired.
-    Unauthorized, UNAUTHORIZED, "unauthorized", 401, "a valid token is needed";
-    /// 403: the principal may see the task but lacks the right that the detail names.
-    Forbidden, FORBIDDEN, "forbidden", 403, "the right is missing";
-    /// 404: there is none, or the principal may not see it.
+    /// 422: the plan failed validation. See `errors` for details.
+    InvalidPlan, INVALID_PLAN, "invalid_plan", 422, "invalid plan";
+    /// 400: the body is malformed JSON, or has a duplicate key or an unsupported value.
+    InvalidJson, INVALID_JSON, "invalid_json", 400, "invalid JSON";
+    /// 422: a body field or query parameter is invalid.
+    InvalidRequest, INVALID_REQUEST, "invalid_request", 422, "invalid request";
+    /// 400: the cursor is malformed, or belongs to another list or task.
+    BadCursor, BAD_CURSOR, "bad_cursor", 400, "invalid cursor";
+    /// 401: the token is missing, unknown or expired.
+    Unauthorized, UNAUTHORIZED, "unauthorized", 401, "authentication required";
+    /// 403: the caller lacks the permission named in `detail`.
+    Forbidden, FORBIDDEN, "forbidden", 403, "permission denied";
+    /// 404: the resource does not exist, or is not visible to the caller.
     NotFound, NOT_FOUND, "not_found", 404, "not found";
-    /// 405: the path exists, the method does not.
-    MethodNotAllowed, METHOD_NOT_ALLOWED, "method_not_allowed", 405, "the method is not allowed";
+    /// 405: the path does not support this method.
+    MethodNotAllowed, METHOD_NOT_ALLOWED, "method_not_allowed", 405, "method not allowed";
     /// 409: the idempotency key was used with another body, or header and body disagree.
-    KeyReused, KEY_REUSED, "key_reused", 409, "the idempotency key names another request";
-    /// 409: the claim is no longer held: it expired, was taken over, or its epoch is over.
+    KeyReused, KEY_REUSED, "key_reused", 409, "idempotency key already used";
+    /// 409: the claim expired, was taken over, or belongs to an earlier epoch.
     Fenced, FENCED, "fenced", 409, "the claim is no longer held";
-    /// 409: the state does not allow it; the detail says what it does allow.
-    NotApplicable, NOT_APPLICABLE, "not_applicable", 409, "the state does not allow this";
-    /// 409: a stop or rewind demanded a plan that is not the task's any more; `stop_plan` or
-    /// `rewind_plan` is the one of now.
-    PlanMoved, PLAN_MOVED, "plan_moved", 409, "what was previewed is another by now";
-    /// 409: the lease of the task has no room for what the attempt is about to cost.
-    LimitReached, LIMIT_REACHED, "limit_reached", 409, "the lease of the task has no room for it";
-    /// 413: the body passes a limit, which the detail names.
-    TooLarge, TOO_LARGE, "too_large", 413, "the body is too large";
-    /// 415: the media type of the body is another one than the detail names.
+    /// 409: the operation is not allowed in the current state. `detail` lists the alternatives.
+    NotApplicable, NOT_APPLICABLE, "not_applicable", 409, "not allowed in the current state";
+    /// 409: the task changed after the preview. `stop_plan` or `rewind_plan` has the new preview.
+    PlanMoved, PLAN_MOVED, "plan_moved", 409, "the preview is outdated";
+    /// 409: the reservation would exceed a limit of the task's lease.
+    LimitReached, LIMIT_REACHED, "limit_reached", 409, "lease limit reached";
+    /// 413: the body exceeds the limit named in `detail`.
+    TooLarge, TOO_LARGE, "too_large", 413, "request body too large";
+    /// 415: the body does not have the media type named in `detail`.
     UnsupportedMediaType, UNSUPPORTED_MEDIA_TYPE, "unsupported_media_type", 415,
-        "the media type is not supported";
-    /// 421: the host name is not one that this api answers to (a guard of loopback apis).
-    BadHost, BAD_HOST, "bad_host", 421, "the host name is not served here";
-    /// 429: a limit of the installation is reached; see `retry_after_ms`.
-    TooMany, TOO_MANY, "too_many", 429, "a limit is reached";
-    /// 500: an error of ours; the detail holds the id to search the logs for.
-    Internal, INTERNAL, "internal", 500, "an internal error";
-    /// 503: the store or broker does not answer, or the outbox is full; see `retry_after_ms`.
-    Unavailable, UNAVAILABLE, "unavailable", 503, "not available now";
+        "unsupported media type";
+    /// 421: an API on a loopback address received an unexpected `Host` header.
+    BadHost, BAD_HOST, "bad_host", 421, "host not allowed";
+    /// 429: a server limit was reached. See `retry_after_ms`.
+    TooMany, TOO_MANY, "too_many", 429, "too many requests";
+    /// 500: an internal error. `detail` contains an ID to search for in the server logs.
+    Internal, INTERNAL, "internal", 500, "internal error";
+    /// 503: the store or broker is unavailable, or the outbox is full. See `retry_after_ms`.
+    Unavailable, UNAVAILABLE, "unavailable", 503, "service unavailable";
 }
 
 #[cfg(test)]

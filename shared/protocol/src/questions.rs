@@ -1,4 +1,4 @@
-//! What people are asked: approvals and input, and the inbox that collects what waits for somebody.
+//! Approval requests, input requests and the inbox.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -6,100 +6,100 @@ use utoipa::{IntoParams, ToSchema};
 
 use crate::holds::HoldView;
 
-/// What a step asks people.
+/// A step's request for approval or input.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Question {
-    /// The task.
+    /// The task's ID.
     pub task: String,
-    /// The step.
+    /// The step's ID.
     pub step: String,
     /// `approval` or `input`.
     pub reason: String,
-    /// SHA-256 of the canonical form (RFC 8785) of `asked`, in hex. An approval names it.
+    /// The hex SHA-256 digest of `asked` in canonical form (RFC 8785). Required to approve.
     pub digest: String,
-    /// Exactly what would run, and what is said of it.
+    /// The exact operation under review, with its description.
     pub asked: Asked,
-    /// Who may answer: `user:ana`, `group:finance`.
+    /// The principals that may answer, such as `user:ana` or `group:finance`.
     pub by: Vec<String>,
-    /// How many must approve.
+    /// The number of approvals required.
     pub quorum: u32,
-    /// Who has approved so far.
+    /// The principals that have approved so far.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub approved_by: Vec<String>,
-    /// False if the task's owner may not answer.
+    /// Whether the task's owner may answer.
     pub owner: bool,
-    /// The handler that can undo the effect; absent if nothing can.
+    /// The handler that undoes the side effect. Absent if it cannot be undone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undo: Option<String>,
-    /// True if `standfast run --yes` may approve it without asking.
+    /// Whether `standfast run --yes` may approve the request automatically.
     #[serde(default, skip_serializing_if = "crate::is_false")]
     pub unattended: bool,
-    /// When it was asked.
+    /// When the request was opened.
     pub since: String,
-    /// Until when an answer is taken.
+    /// When the request expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<String>,
-    /// What happens then: `fail`, `skip` or `escalate`.
+    /// The action taken on expiry: `fail`, `skip` or `escalate`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_expiry: Option<String>,
 }
 
-/// Exactly what would run, and what is said of it.
+/// The exact operation under review, with its description.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Asked {
-    /// The handler; `approval` or `input` for a step that only asks.
+    /// The handler name, or `approval` or `input` for a step without a handler.
     pub handler: String,
-    /// Its whole input, templates resolved. Of `input`: the `schema` of the answer, and what is
-    /// `suggested`.
+    /// The resolved input. For an `input` step, it holds the answer's `schema` and the `suggested`
+    /// value.
     pub input: Value,
     /// The effect that the step declares: its `class`, and its `target` if the plan names one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub effect: Option<Value>,
-    /// In the plan's words: `says`, `scope`, `evidence`, `uncertain`, `consequences`; and
-    /// `modified_by` if a person has changed the input. What the plan does not say is absent.
-    /// `artifacts` has the digests of the files that the step receives. `reason` explains why an
-    /// approval upstream does not cover the step.
+    /// Context for the approver. `says`, `scope`, `evidence`, `uncertain` and `consequences` come
+    /// from the plan, if set. `modified_by` identifies who edited the input. `artifacts` has the
+    /// digests of the step's input files. `reason` explains why an upstream approval does not cover
+    /// the step.
     pub card: Value,
 }
 
-/// Query of the inbox.
+/// Query parameters for the inbox.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct InboxQuery {
-    /// Entries a page, 1 to 200; 50 when not given.
+    /// The page size, from 1 to 200. Defaults to 50.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<u32>,
-    /// `next_cursor` of the previous page.
+    /// The `next_cursor` of the previous page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
 }
 
-/// Something that waits for the caller.
+/// A hold that the caller can answer.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct InboxItem {
-    /// The task.
+    /// The task's ID.
     pub task: String,
-    /// What the task is for.
+    /// The task's kind.
     pub kind: String,
-    /// Its goal.
+    /// The task's goal.
     #[serde(default)]
     pub goal: String,
-    /// Who owns it.
+    /// The principal that owns the task.
     pub owner: String,
-    /// What waits, and what can be answered.
+    /// The hold and its accepted answers.
     pub hold: HoldView,
-    /// What is asked, if it is an approval or input.
+    /// The approval or input request, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub question: Option<Question>,
 }
 
-/// What waits for the caller, the longest wait first.
+/// A page of the caller's inbox, oldest hold first.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct InboxPage {
     /// The entries.
     pub items: Vec<InboxItem>,
-    /// Cursor of the next page; absent on the last one.
+    /// The cursor for the next page. Absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_cursor: Option<String>,
 }
@@ -109,23 +109,23 @@ pub struct InboxPage {
 #[serde(deny_unknown_fields)]
 #[schema(as = AnswerRequest)]
 pub struct AnswerBody {
-    /// One of the hold's answers: `approve`, `reject`, `retry`, `skip`, `stop` and others. One that
-    /// does not fit is refused with `not_applicable` and the answers that do.
+    /// One of the hold's answers, such as `approve`, `reject`, `retry`, `skip` or `stop`. Any other
+    /// value fails with `not_applicable` and a list of the accepted answers.
     pub answer: String,
-    /// The reason, stored in the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes.
+    /// The reason to record in the task's history. At most 1 KiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
-    /// With `approve` and `modify`: the digest of what you were shown, or at least its first 8
+    /// For `approve` and `modify`: the reviewed request's digest, or at least its first 8
     /// characters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<String>,
-    /// With `modify`: the whole new input. With `respond`: the output.
+    /// For `modify`: the complete new input. For `respond`: the step's output.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub input: Option<Value>,
-    /// With `happened` or `not_happened`: which effect, where several are uncertain.
+    /// For `happened` and `not_happened`: the effect's name, if several effects are uncertain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub effect: Option<String>,
-    /// With `happened`: what the outside world answered; later steps read it as the output.
+    /// For `happened`: the response from the external system, which becomes the step's output.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub receipt: Option<Value>,
 }

@@ -1,37 +1,37 @@
-//! Queues: how much waits in each, who takes from it, and how its attempts have ended.
+//! Queue statistics.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// One queue as it stands.
+/// A queue's backlog, workers and recent throughput.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct QueueView {
-    /// Its name.
+    /// The queue's name.
     pub queue: String,
-    /// Steps that are ready and not claimed.
+    /// The number of steps waiting for a worker.
     pub ready: u64,
-    /// How long the oldest of these has been ready, in milliseconds; absent if there is none.
+    /// How long the oldest ready step has waited, in milliseconds. Absent if the queue is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest_ready_ms: Option<u64>,
-    /// Live workers that take from it.
+    /// The number of online workers that consume the queue.
     pub workers: u32,
-    /// How its attempts ended in the last hour, the oldest minute first; minutes in which none
-    /// ended are left out. A few seconds old.
+    /// Attempt outcomes per minute for the last hour, oldest first. Idle minutes are omitted, and
+    /// the counts may lag by a few seconds.
     pub minutes: Vec<QueueMinute>,
 }
 
 /// The attempts of a queue that ended within one minute.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct QueueMinute {
-    /// When the minute began.
+    /// The start of the minute.
     pub at: String,
     /// Attempts that succeeded.
     pub succeeded: u64,
-    /// Attempts that failed, whatever the plan makes of it; those given back do not count.
+    /// Attempts that failed, whether or not they were retried. Hand-backs are not counted.
     pub failed: u64,
 }
 
-/// All queues in which steps have ever been ready, by name.
+/// All queues that have ever had a ready step, ordered by name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct QueueList {
     /// The queues.

@@ -1,4 +1,4 @@
-//! Taking a task back: to a step, or to where a value was wrong.
+//! Rewinding a task and correcting its values.
 
 use std::collections::BTreeMap;
 
@@ -6,29 +6,30 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::{IntoParams, ToSchema};
 
+pub use crate::deprecated::rewinds::*;
 use crate::tasks::TaskState;
 
-/// Query of what taking a task back would do.
+/// Query parameters for a rewind preview.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct RewindQuery {
-    /// The first step that runs again; or a checkpoint by its number or name, after which all that
-    /// has settled runs again. By default the steps that have failed.
+    /// The first step to rerun, or a checkpoint number or name to rerun everything after it.
+    /// Defaults to the failed steps.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
 }
 
-/// An effect that has happened.
+/// A confirmed side effect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RewoundEffect {
-    /// The step.
+    /// The step's ID.
     pub step: String,
     /// The effect's name.
     pub name: String,
-    /// Whether it is undone before its step runs again, and then sent anew. Else it stays and is
-    /// not sent again: who would send the same gets the receipt, and who would send something else
-    /// is held (`effect_changed`).
+    /// Whether the effect is undone and then performed again. Otherwise it is kept: an identical
+    /// request returns the stored receipt, and a different one holds the step with
+    /// `effect_changed`.
     #[serde(default)]
     pub undone: bool,
     /// Whether its step has an `undo`.
@@ -36,34 +37,34 @@ pub struct RewoundEffect {
     pub can_undo: bool,
 }
 
-/// What becomes of the tasks that a step has run, when it runs again.
+/// How to handle the child tasks of a rewound step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum TasksChoice {
-    /// Those that have not ended are stopped, and all are started anew.
+    /// Cancel unfinished child tasks, then start all of them again.
     #[default]
     Stop,
-    /// Those that have not ended go on as tasks of their own, and all are started anew.
+    /// Detach unfinished child tasks and let them continue, then start all of them again.
     Keep,
-    /// They count for the new course: only those that did not complete are started anew.
+    /// Reuse the existing child tasks, restarting only those that did not complete.
     Adopt,
 }
 
-/// The tasks that a step has run.
+/// The child tasks of a rewound step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RewoundTasks {
-    /// The step.
+    /// The step's ID.
     pub step: String,
-    /// How many there are.
+    /// The number of child tasks.
     pub total: u32,
-    /// Of them, those that have not ended.
+    /// The number of unfinished child tasks.
     pub open: u32,
-    /// What becomes of them. One that is started anew does not send again what the one before it
-    /// has sent.
+    /// How the child tasks are handled. A restarted task does not repeat its predecessor's side
+    /// effects.
     pub choice: TasksChoice,
 }
 
-/// What taking a task back does.
+/// A preview of a rewind.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RewindPlan {
     /// Steps that run again.
@@ -71,79 +72,75 @@ pub struct RewindPlan {
     /// Added steps that are withdrawn, because the step that added them runs again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub withdrawn: Vec<String>,
-    /// How many of the plan's steps stay as they are.
+    /// The number of unaffected steps.
     pub kept: u32,
-    /// Effects of `steps` and `withdrawn` that have happened, and what becomes of each.
+    /// The confirmed side effects of `steps` and `withdrawn`.
     pub effects: Vec<RewoundEffect>,
-    /// The tasks that `steps` have run, and what becomes of them.
+    /// The child tasks of `steps`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tasks: Vec<RewoundTasks>,
-    /// Whether the task has ended, and goes on by this.
+    /// Whether the rewind reopens a finished task.
     pub reopens: bool,
-    /// Names all this; to be sent along.
+    /// The preview's digest, to pass in the rewind request.
     pub digest: String,
 }
 
-/// What a step should have given.
+/// A replacement for a step's output.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CorrectedOutput {
-    /// The step.
+    /// The step's ID.
     pub step: String,
-    /// Its output from now on.
+    /// The new output.
     pub value: Value,
 }
 
-/// Takes a task back. By default what has failed runs again; or one of `to`, `input` and `output`
-/// says what does. All that depends on it follows.
+/// A request to rewind a task. By default, the failed steps run again; set one of `to`, `input` and
+/// `output` to select other steps. Their dependents also run again.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RewindRequest {
-    /// The first step that runs again; or a checkpoint by its number or name, after which all that
-    /// has settled runs again.
+    /// The first step to rerun, or a checkpoint number or name to rerun everything after it.
+    /// Defaults to the failed steps.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
-    /// New values of fields of the task's input: the steps that read them run again.
+    /// Corrected fields of the task's input. The steps that read them run again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub input: Option<BTreeMap<String, Value>>,
-    /// Another output of a step that is done: the steps that depend on it run again.
+    /// A corrected output for a finished step. Its dependents run again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output: Option<CorrectedOutput>,
-    /// Effects to be undone before their steps run again, each `STEP` or `STEP/EFFECT`.
+    /// Side effects to undo before rerunning their steps, as `STEP` or `STEP/EFFECT`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub undo: Vec<String>,
-    /// Whether all effects are to be undone, except those in `keep`.
+    /// Whether to undo all side effects except those in `keep`.
     #[serde(default)]
     pub undo_all: bool,
-    /// Effects that stay, each `STEP` or `STEP/EFFECT`.
+    /// Side effects to keep, as `STEP` or `STEP/EFFECT`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keep: Vec<String>,
-    /// What becomes of the tasks that these steps have run.
+    /// How to handle child tasks, by step ID.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tasks: BTreeMap<String, TasksChoice>,
-    /// What becomes of the tasks of all other steps; by default `stop`.
+    /// How to handle the child tasks of steps not listed in `tasks`. Defaults to `stop`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub all_tasks: Option<TasksChoice>,
-    /// The digest of the plan that it is to follow, whole or at least its first 8 digits. If the
-    /// plan is another by now, the request is refused with `plan_moved`.
+    /// The preview's digest, or at least its first 8 characters. If the preview is outdated, the
+    /// request fails with `plan_moved`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub digest: String,
-    /// Why, for the history.
+    /// The reason to record in the task's history.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
 
-/// What taking a task back came to.
+/// The result of a rewind.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RewindResponse {
-    /// The task's id.
+    /// The task's ID.
     pub id: String,
-    /// False if this very request had done it before.
+    /// False if this request had already been applied.
     pub changed: bool,
     /// The task's state.
     pub state: TaskState,
 }
-
-/// The former name of [`RewoundEffect`].
-#[deprecated(note = "renamed to `RewoundEffect`")]
-pub type KeptEffect = RewoundEffect;

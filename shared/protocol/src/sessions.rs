@@ -1,15 +1,15 @@
-//! Who a caller is, and how a browser stays signed in.
+//! Caller identity and browser sessions.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// As whom the api knows the caller.
+/// The authenticated caller.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SessionView {
     /// The principal, such as `user:ana`.
     pub principal: String,
-    /// What its token allows: `admin`, `publisher`, `participant`, `worker`.
+    /// The caller's roles: `admin`, `publisher`, `participant` or `worker`.
     pub roles: Vec<String>,
-    /// Whether a token names it. Without one, the api is open to this machine.
+    /// Whether the caller authenticated with a token. False for unauthenticated local access.
     pub by_token: bool,
 }

@@ -1,4 +1,4 @@
-//! Signals: what other programs tell tasks that wait for it.
+//! Signals: external events that tasks wait for.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -8,31 +8,32 @@ use utoipa::ToSchema;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SignalRequest {
-    /// Its name, as in the plan.
+    /// The signal name, as declared in the plan.
     pub name: String,
-    /// What it is about, such as an order's number. It must be the one that the step names.
+    /// The correlation key, such as an order number. It must match the waiting step's key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
     /// The deduplication ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// The output of the step that waits for it.
+    /// The payload, which becomes the output of the waiting step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub payload: Option<Value>,
 }
 
-/// What became of a signal to one task.
+/// The result of sending a signal to one task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SignalTaskResponse {
-    /// The task.
+    /// The task's ID.
     pub task: String,
-    /// `taken` by a step that waited, `kept` until one does, or `known` since it came before.
+    /// `taken` if a waiting step received the signal, `kept` if it was buffered, or `known` if it
+    /// is a duplicate.
     pub became: String,
 }
 
-/// What became of a signal to all that wait for it.
+/// The result of broadcasting a signal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SignalResponse {
-    /// The tasks that have taken it; at least one.
+    /// The tasks that received the signal. Never empty.
     pub tasks: Vec<String>,
 }

@@ -1,29 +1,29 @@
-//! Where a task and a step stand, and why a ready step does not start.
+//! Task states, step states and wait reasons.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Where a task stands.
+/// The state of a task.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema,
 )]
 #[serde(rename_all = "snake_case")]
 pub enum TaskState {
-    /// Accepted; no step has started.
+    /// The task was accepted, but no step has started.
     Queued,
     /// A step is ready or running.
     Running,
-    /// Every open branch waits for something that ends by itself or by what it waits for.
+    /// Every open branch is waiting for a timer or an expected event.
     Waiting,
-    /// An open branch needs a person.
+    /// An open branch needs an operator.
     Blocked,
-    /// Stopped; running attempts, undos and `finally` steps are ending.
+    /// Cancellation was requested. Attempts, undo steps or `finally` steps are still finishing.
     Cancelling,
-    /// Stopped for good.
+    /// The task was cancelled.
     Cancelled,
-    /// All is done and checked.
+    /// All steps finished and the completion checks passed.
     Completed,
-    /// Failed for good.
+    /// The task failed.
     Failed,
 }
 
@@ -40,7 +40,7 @@ impl TaskState {
         Self::Failed,
     ];
 
-    /// Says whether nothing will change any more.
+    /// Returns whether this is a terminal state.
     pub const fn is_ended(self) -> bool {
         match self {
             Self::Cancelled | Self::Completed | Self::Failed => true,
@@ -50,7 +50,7 @@ impl TaskState {
         }
     }
 
-    /// Gives the state as it is written.
+    /// Returns the wire name.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Queued => "queued",
@@ -71,34 +71,34 @@ impl std::fmt::Display for TaskState {
     }
 }
 
-/// Where a step stands.
+/// The state of a step.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema,
 )]
 #[serde(rename_all = "snake_case")]
 pub enum StepState {
-    /// Waits for other steps.
+    /// The step is waiting for its dependencies.
     Pending,
-    /// Waits for a worker.
+    /// The step is waiting for a worker.
     Ready,
     /// A worker has claimed an attempt.
     Running,
-    /// Waits for its next attempt.
+    /// The step is waiting for its next attempt.
     Retrying,
-    /// Has an open hold.
+    /// The step has an open hold.
     Held,
-    /// Done.
+    /// The step succeeded.
     Succeeded,
-    /// Failed for good.
+    /// The step failed and will not be retried.
     Failed,
-    /// Left out: its `if` was false, or a step it needs was skipped.
+    /// The step was skipped, for example because its `if` was false or a dependency was skipped.
     Skipped,
-    /// Ended by a stop.
+    /// The task was cancelled before the step finished.
     Cancelled,
 }
 
 impl StepState {
-    /// Gives the state as it is written.
+    /// Returns the wire name.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Pending => "pending",
@@ -120,21 +120,19 @@ impl std::fmt::Display for StepState {
     }
 }
 
-/// Why a ready step does not start.
+/// Why a ready step has not started.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema,
 )]
 #[serde(rename_all = "snake_case")]
 pub enum WaitingFor {
-    /// No live worker of the queue announces the handler.
+    /// No online worker on the queue has the handler.
     NoWorker,
-    /// Live workers of the queue announce the handler, but none takes from the queue at the
-    /// moment: they are cut off from the broker, or it does not serve the queue.
+    /// Workers with the handler are online, but the broker is not delivering the queue to them.
     Unsubscribed,
-    /// All live workers of the queue that announce the handler run as many attempts as they can,
-    /// as far as they tell; or as many run at once as are allowed.
+    /// All workers with the handler are busy, or a concurrency limit was reached.
     Concurrency,
-    /// As many started in a span as are allowed.
+    /// A rate limit was reached.
     Rate,
     /// The queue is paused.
     QueuePaused,
@@ -145,7 +143,7 @@ impl WaitingFor {
     pub const ALL: [Self; 5] =
         [Self::NoWorker, Self::Unsubscribed, Self::Concurrency, Self::Rate, Self::QueuePaused];
 
-    /// Gives the reason as it is written.
+    /// Returns the wire name.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::NoWorker => "no_worker",
@@ -156,22 +154,24 @@ impl WaitingFor {
         }
     }
 
-    /// Reads a reason as it is written.
+    /// Parses a wire name.
     pub fn parse(text: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|reason| reason.as_str() == text)
     }
 
-    /// Says what is in the way of a step of this queue that runs this handler.
+    /// Describes the reason for a step with the given queue and handler.
     pub fn message(self, queue: &str, handler: &str) -> String {
         match self {
-            Self::NoWorker => format!("no live worker of queue `{queue}` has handler `{handler}`"),
+            Self::NoWorker => {
+                format!("no online worker on queue `{queue}` has handler `{handler}`")
+            }
             Self::Unsubscribed => format!(
-                "no worker takes from queue `{queue}`: the broker is away or does not serve it"
+                "no worker is consuming queue `{queue}`: the broker or queue is unavailable"
             ),
             Self::Concurrency => {
-                format!("all workers of queue `{queue}` that have handler `{handler}` are full")
+                format!("all workers on queue `{queue}` with handler `{handler}` are busy")
             }
-            Self::Rate => "as many steps have started as may in this span".to_owned(),
+            Self::Rate => "the rate limit was reached".to_owned(),
             Self::QueuePaused => format!("queue `{queue}` is paused"),
         }
     }

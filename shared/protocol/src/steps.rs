@@ -1,4 +1,4 @@
-//! Steps as readers see them.
+//! Step details and listings.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -12,80 +12,79 @@ pub use crate::states::StepState;
 pub use crate::states::WaitingFor;
 use crate::tasks::FailureView;
 
-/// One step as it stands.
+/// A step and its current state.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct StepView {
-    /// The step's name within its plan.
+    /// The step's ID, unique within the task.
     pub id: String,
-    /// The handler it runs, or `timer`, `approval`, `input`, `signal`, `task`.
+    /// The handler name, or one of `timer`, `approval`, `input`, `signal` and `task`.
     pub uses: String,
-    /// The queue whose workers run it.
+    /// The step's queue.
     pub queue: String,
-    /// Where it stands.
+    /// The step's current state.
     pub state: StepState,
     /// Why it was skipped: `condition`, `need`, `answer`, `expired` or `withdrawn`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub skip_reason: Option<String>,
-    /// The round, from 1; raised by `redo`.
+    /// The round, which starts at 1 and increases with each `redo`.
     pub round: u32,
-    /// The number of the last attempt, 0 before the first; never reused.
+    /// The latest attempt number, or 0 before the first attempt. Numbers are never reused.
     pub attempt: u32,
-    /// Attempts that count against `retry.max_attempts`; a hand-back does not.
+    /// The number of attempts counted against `retry.max_attempts`. Hand-backs are not counted.
     pub charged: u32,
-    /// `retry.max_attempts` of the plan, or the default that holds.
+    /// The effective value of `retry.max_attempts`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attempts_max: Option<u32>,
-    /// The steps it needs.
+    /// The step's dependencies.
     #[serde(default)]
     pub needs: Vec<String>,
-    /// When it came into its state; for a pending step, when the task was accepted.
+    /// When the step entered its state. For a pending step, when the task was created.
     pub since: String,
-    /// When its last attempt started.
+    /// When the latest attempt started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_at: Option<String>,
-    /// When it was settled.
+    /// When the step finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_at: Option<String>,
-    /// When its last attempt ended; a hold may lie between that and its settling.
+    /// When the latest attempt ended. This precedes `ended_at` if the step was held in between.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attempt_ended_at: Option<String>,
     /// When the next attempt may start; present when `retrying`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_at: Option<String>,
-    /// Id of the worker that runs, or last ran, it.
+    /// The ID of the worker that claimed the latest attempt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub worker: Option<String>,
-    /// Why it does not start; present when `ready` and something is in the way.
+    /// Why the step cannot start, if it is `ready` but delayed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting_for: Option<WaitingFor>,
-    /// Whether a heartbeat is overdue: its worker's by an interval and a half, or its handler's
-    /// by `timeout.heartbeat`.
+    /// Whether the worker's heartbeat is overdue by 1.5 intervals, or the handler has exceeded
+    /// `timeout.heartbeat`.
     #[serde(default, skip_serializing_if = "is_false")]
     pub stalled: bool,
-    /// What the running attempt last said of its progress, in a line such as `20 commits`; between
-    /// attempts, what the next one is told.
+    /// The latest progress report, such as `20 commits`. It is also passed to the next attempt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub summary: Option<String>,
-    /// Why its last attempt failed, or why it failed before any.
+    /// The step's most recent failure, which may have occurred before any attempt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<FailureView>,
-    /// Its open hold.
+    /// The step's open hold, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hold: Option<HoldView>,
-    /// What its successful attempt left.
+    /// The artifacts that the step produced.
     #[serde(default)]
     pub artifacts: Vec<ArtifactView>,
-    /// What its attempts cost, in micro-dollars.
+    /// The total reported cost of all attempts, in micro-dollars.
     #[serde(default)]
     pub cost_usd_micros: u64,
-    /// Of a step that runs tasks: how many stand where, once it was released.
+    /// Child task counts, once the step has been released to start them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub children: Option<ChildCounts>,
-    /// What it runs with, templates resolved and secrets as references; only where one step is
-    /// asked for, and only once it has become ready.
+    /// The resolved input, with secrets shown as references. Included only when fetching a single
+    /// step that has become ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub input: Option<Value>,
-    /// Its output; only where one step is asked for, and only once it has succeeded.
+    /// The output. Included only when fetching a single step that has succeeded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output: Option<Value>,
     /// Whether it is one of the plan's `finally` steps.
@@ -93,25 +92,25 @@ pub struct StepView {
     pub finally: bool,
 }
 
-/// Query of a list of steps.
+/// Query parameters for listing steps.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct StepQuery {
-    /// Steps a page, 1 to 200; 50 when not given.
+    /// The page size, from 1 to 200. Defaults to 50.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<u32>,
-    /// `next_cursor` of the previous page.
+    /// The `next_cursor` of the previous page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
 }
 
-/// One page of steps, in the order of the plan, added steps after it, `finally` steps last.
+/// A page of steps: plan steps in order, then added steps, then `finally` steps.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct StepPage {
     /// The steps, without their outputs.
     pub steps: Vec<StepView>,
-    /// Cursor of the next page; absent on the last one.
+    /// The cursor for the next page. Absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_cursor: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! What a stop would do, and what it came to.
+//! Cancellation previews and reports.
 
 use std::collections::BTreeMap;
 
@@ -9,159 +9,156 @@ use crate::holds::AnswerView;
 use crate::is_false;
 use crate::tasks::{StopMode, StopView, TaskState};
 
-/// The fewest hex digits by which a plan's digest may be named.
+/// The minimum length of an abbreviated preview digest.
 pub const DIGEST_CHARS_MIN: usize = 8;
 
-/// Which stop plan is asked for, as query parameters.
+/// Query parameters for a cancellation preview.
 #[derive(
     Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema, utoipa::IntoParams,
 )]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct StopPlanQuery {
-    /// The mode; by default `halt`.
+    /// The cancellation mode. Defaults to `halt`.
     #[serde(default)]
     pub mode: StopMode,
 }
 
-/// What a stop of a task would find and do, as of one moment.
+/// A preview of cancelling a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct StopPlan {
-    /// The task's id.
+    /// The task's ID.
     pub id: String,
-    /// The mode.
+    /// The cancellation mode.
     pub mode: StopMode,
     /// The task's state.
     pub state: TaskState,
-    /// When this was so, by the store's clock.
+    /// The time of this snapshot, by the store's clock.
     pub at: String,
-    /// SHA-256 over all items, in hex, for the `digest` of a stop request; absent if the task
-    /// moved so fast that it could not be read as of one moment.
+    /// The hex SHA-256 digest of all items, to pass in the cancellation request. Absent if the task
+    /// changed too quickly for a consistent snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<String>,
-    /// Whether the digest tells apart which of the steps that may run do; it does not if there
-    /// are more than 400 of them.
+    /// Whether the digest covers which steps are running. False above 400 runnable steps.
     pub covers_claims: bool,
-    /// How many items there are of each kind, those left out included.
+    /// The number of items of each kind, including those omitted from `items`.
     pub counts: BTreeMap<String, u64>,
-    /// The items, in the order of the plan; of each kind the first 200.
+    /// Up to 200 items of each kind, in plan order.
     pub items: Vec<StopItem>,
-    /// The same in short, as lines to show.
+    /// A summary, as lines of text.
     pub text: Vec<String>,
 }
 
-/// What a stop came to, or has come to so far: the items of the last plan before it, and what
-/// became of each.
+/// A cancellation report: the affected items and the outcome of each so far.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Settlement {
-    /// The task's id.
+    /// The task's ID.
     pub id: String,
     /// The task's state.
     pub state: TaskState,
-    /// Who stopped it, when, why and how.
+    /// The cancellation request.
     pub stop: StopView,
-    /// Digest of the plan that the stop was asked for by.
+    /// The digest of the preview that the request confirmed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plan_digest: Option<String>,
-    /// When the task ended; absent while the stop is under way.
+    /// When the task ended. Absent while cancellation is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_at: Option<String>,
-    /// How long the stop took, in milliseconds; absent while it is under way.
+    /// The duration of the cancellation in milliseconds. Absent while it is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub took_ms: Option<u64>,
-    /// How many items there are of each kind, those left out included.
+    /// The number of items of each kind, including those omitted from `items`.
     pub counts: BTreeMap<String, u64>,
-    /// The items, in the order of the plan; of each kind the first 200.
+    /// Up to 200 items of each kind, in plan order.
     pub items: Vec<StopItem>,
-    /// What the stop still waits for, a line each; empty once the task has ended.
+    /// The work that the cancellation is waiting for. Empty once the task has ended.
     #[serde(default)]
     pub waits_for: Vec<String>,
-    /// The same in short, as lines to show.
+    /// A summary, as lines of text.
     pub text: Vec<String>,
 }
 
-/// One thing that a stop touches.
+/// An item affected by a cancellation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct StopItem {
-    /// What it is: `effect`, `attempt`, `step`, `hold`, `deadline`, `finally`, or a kind that a
-    /// later version adds.
+    /// The item kind: `effect`, `attempt`, `step`, `hold`, `deadline` or `finally`. New values may
+    /// be added.
     pub kind: String,
-    /// Its identity within the task, the same in a plan and in the settlement after it, such as
-    /// `pay/main/1` of an effect or `build#2` of an attempt.
+    /// An ID that is stable between the preview and the report, such as `pay/main/1` for a side
+    /// effect or `build#2` for an attempt.
     pub id: String,
-    /// The step that it belongs to.
+    /// The step that the item belongs to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub step: Option<String>,
-    /// What it is doing when the stop is asked for: `landed`, `in_flight`, `uncertain`;
-    /// `running`, `pending`, `ready`, `retrying`, `held`; `waiting`.
+    /// The state at the time of the request: `landed`, `in_flight`, `uncertain`, `running`,
+    /// `pending`, `ready`, `retrying`, `held` or `waiting`.
     pub now: String,
-    /// What the stop does with it: `stays`, `may_land`, `undone`, `to_settle`,
-    /// `stays_uncertain`; `told_to_end`, `may_finish`, `will_not_happen`; `lapses`; `runs`.
+    /// The expected outcome: `stays`, `may_land`, `undone`, `to_settle`, `stays_uncertain`,
+    /// `told_to_end`, `may_finish`, `will_not_happen`, `lapses` or `runs`.
     pub fate: String,
-    /// Of what is undone: its turn, from 1; the last to land is undone first.
+    /// The position in the undo order, starting at 1. The most recent effect is undone first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub position: Option<u32>,
-    /// Of an effect, and of a step that declares one: its class.
+    /// The effect class, for a side effect or a step that declares one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub class: Option<String>,
-    /// Of an effect, and of a step that declares one: whom or what it touches.
+    /// The resource or recipient that the side effect affects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
-    /// Of an effect, and of a step that declares one: what it does.
+    /// A description of the side effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub says: Option<String>,
-    /// Of a step that runs tasks: how many of them are open.
+    /// The number of unfinished child tasks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub open_children: Option<u32>,
-    /// What becomes of these unless they are stopped too: `wait` or `detach`.
+    /// How child tasks are handled if they are not cancelled too: `wait` or `detach`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_stop: Option<String>,
-    /// Of an effect, and of a step that declares one: the handler that undoes it; absent if it
-    /// cannot be undone.
+    /// The handler that undoes the side effect. Absent if it cannot be undone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undo: Option<String>,
-    /// Since when it is as it is.
+    /// When the item entered its state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<String>,
-    /// When a clock would move it, were it not stopped.
+    /// When the item's timer would have fired.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub due: Option<String>,
-    /// Who runs it, or sent it.
+    /// The worker that runs the attempt or sent the side effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub worker: Option<String>,
-    /// The attempt that runs it or sent it; of a step, its next one.
+    /// The attempt number. For a step, the number of its next attempt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attempt: Option<u32>,
-    /// Of what is held: why.
+    /// The hold reason, for a held item.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// Of an effect: digest of what was sent.
+    /// The SHA-256 digest of the side effect's request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_sha256: Option<String>,
-    /// Of an effect that has landed: digest of what came back.
+    /// The SHA-256 digest of a confirmed side effect's receipt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub receipt_sha256: Option<String>,
-    /// In a settlement: what became of it. `stays`, `landed_late`, `not_landed`, `in_flight`,
-    /// `to_settle`, `stays_uncertain`, `undone`, `undoing`, `to_undo`, `undo_held`, `left`;
-    /// `running`, `cancelled`, `succeeded`, `failed`; `lapsed`; `waiting`, `skipped`.
+    /// The actual outcome, in a report: `stays`, `landed_late`, `not_landed`, `in_flight`,
+    /// `to_settle`, `stays_uncertain`, `undone`, `undoing`, `to_undo`, `undo_held`, `left`,
+    /// `running`, `cancelled`, `succeeded`, `failed`, `lapsed`, `waiting` or `skipped`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub became: Option<String>,
-    /// Beside `became`: how it is known, or the class of a failure.
+    /// The evidence for the outcome, or the failure class.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub how: Option<String>,
-    /// When it came to that.
+    /// When the outcome was recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub became_at: Option<String>,
-    /// Whether it came only after the stop was asked for, so that no plan could name it.
+    /// Whether the item appeared after the request, and so was not in the preview.
     #[serde(default, skip_serializing_if = "is_false")]
     pub since_stop: bool,
-    /// Whether its worker told a result after the attempt had been taken from it.
+    /// Whether the worker reported a result after losing its claim.
     #[serde(default, skip_serializing_if = "is_false")]
     pub told_late: bool,
-    /// Who must still settle it.
+    /// The principals that can resolve the item.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub settled_by: Vec<String>,
-    /// With which answers.
+    /// The answers that resolve the item.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub answers: Vec<AnswerView>,
 }

@@ -1,4 +1,4 @@
-//! Steps that a person does instead of a worker, and questions that go to somebody else.
+//! Taking over steps manually and adding approvers.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -6,34 +6,34 @@ use utoipa::ToSchema;
 use crate::states::TaskState;
 use crate::steps::StepState;
 
-/// Body of a take: a person does the step instead of a worker.
+/// A request to perform a step manually instead of on a worker.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TakeRequest {
-    /// The reason, stored in the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes.
+    /// The reason to record in the task's history. At most 1 KiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
 
-/// Body of an escalation: somebody else is asked too.
+/// A request to add an approver to a step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EscalateRequest {
-    /// Who: `user:ben`, `group:finance`.
+    /// The principal to add, such as `user:ben` or `group:finance`.
     pub to: String,
-    /// The reason, stored in the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes.
+    /// The reason to record in the task's history. At most 1 KiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
 
-/// Where step and task stand after a person has changed who does what.
+/// The result of taking over or escalating a step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct StepChangeResponse {
-    /// The task's id.
+    /// The task's ID.
     pub task: String,
-    /// The step.
+    /// The step's ID.
     pub step: String,
-    /// False if it was so already.
+    /// Whether the request changed anything.
     pub changed: bool,
     /// The task's state.
     pub state: TaskState,

@@ -1,30 +1,31 @@
-//! What a task has changed outside, or may have: its effects as readers see them.
+//! Side effect details and listings.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::{IntoParams, ToSchema};
 
+pub use crate::deprecated::task_effects::*;
 use crate::holds::AnswerView;
 
-/// Where an effect stands.
+/// The state of the side effect.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema,
 )]
 #[serde(rename_all = "snake_case")]
 #[schema(as = EffectStanding)]
 pub enum EffectState {
-    /// Its attempt is about to send it, or has.
+    /// The intent is recorded, and the attempt may have sent the request.
     InFlight,
-    /// Its attempt has ended, and it is not known whether it has happened.
+    /// The attempt ended without reporting whether the effect was applied.
     Uncertain,
-    /// It has happened; it is never sent again.
+    /// The effect was applied and will not be sent again.
     Landed,
-    /// It is known not to have happened.
+    /// The effect was not applied.
     NotLanded,
 }
 
 impl EffectState {
-    /// Gives the standing as it is written.
+    /// Returns the wire name.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::InFlight => "in_flight",
@@ -41,115 +42,105 @@ impl std::fmt::Display for EffectState {
     }
 }
 
-/// A request or a receipt. What fits inline has its `value`, what does not has its `blob`.
+/// A request or receipt: either an inline `value` or a `blob` reference.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[schema(as = Exchange)]
 pub struct PayloadView {
-    /// The value itself. Secrets in it are references, as in the plan.
+    /// The value, with secrets shown as references.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<Value>,
-    /// Where the value is kept, if it is too large to be given here.
+    /// The blob that holds the value, if it is too large to include.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blob: Option<BlobView>,
 }
 
-/// A value that is kept in the blobs.
+/// A reference to a value in blob storage.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BlobView {
     /// The blob's name.
     pub name: String,
-    /// Its size in bytes.
+    /// The size in bytes.
     pub bytes: u64,
-    /// SHA-256 of its bytes, in 64 lower-case hex digits.
+    /// The SHA-256 digest of the content, in lowercase hex.
     pub sha256: String,
 }
 
-/// One change to the outside world, in its newest generation.
+/// The latest generation of a side effect.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct EffectView {
-    /// The step that makes it.
+    /// The step that the side effect belongs to.
     pub step: String,
-    /// Its name within the step; the one that a plan declares is `main`.
+    /// The effect's name within the step. An effect declared in the plan is named `main`.
     pub name: String,
-    /// What may be done while it is not known whether it has happened: `none`, `idempotent`,
-    /// `checkable`, `irreversible`.
+    /// The effect class: `none`, `idempotent`, `checkable` or `irreversible`.
     pub class: String,
-    /// Rises each time a person lets it be sent additionally; the first is 1.
+    /// Starts at 1 and increases each time an operator allows the effect to be repeated.
     pub generation: u32,
-    /// The key under which the outside world may know it.
+    /// The idempotency key for the external system. It is stable across retries.
     pub key: String,
-    /// Where it stands.
+    /// The state of the side effect.
     pub standing: EffectState,
-    /// How it is known that it has not happened: `not_sent`, `refused`, `checked`, `answered`;
-    /// present when `not_landed`.
+    /// The evidence for `not_landed`: `not_sent`, `refused`, `checked` or `answered`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub how: Option<String>,
-    /// Since when it stands there.
+    /// When the effect entered its state.
     pub since: String,
-    /// When its undo was done; only when `landed`, and only if a stop has undone it.
+    /// When the effect was undone, if it was.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undone_at: Option<String>,
-    /// The task that has sent it, or may have, if that is the one from which this one was forked.
+    /// The source task, if the effect was inherited through a fork.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sent_by: Option<String>,
     /// When its intent was recorded.
     pub intended_at: String,
-    /// Nothing is sent after this.
+    /// The end of the send window.
     pub send_before: String,
-    /// No check and no repeat comes before this.
+    /// The earliest time at which the effect may be checked or retried.
     pub settled_by: String,
     /// The worker that recorded the intent.
     pub worker: String,
-    /// The attempt that did.
+    /// The attempt that recorded the intent.
     pub attempt: u32,
-    /// Whom or what it touches, in the author's words.
+    /// The resource or recipient that the side effect affects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
-    /// What it does, in the author's words.
+    /// A description of the side effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub says: Option<String>,
-    /// Digest of the exact request.
+    /// The SHA-256 digest of the side effect's request.
     pub request_sha256: String,
-    /// The stored request, or the step's resolved input where that is the request; absent if a
-    /// `redo` many rounds ago has replaced it.
+    /// The stored request, or the step's resolved input if that is the request. Absent if later
+    /// `redo` rounds have replaced it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<PayloadView>,
-    /// What the outside world answered; present when `landed`.
+    /// The response from the external system. Present when `landed`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub receipt: Option<PayloadView>,
-    /// What may be answered, with the commands; only when `uncertain`, and not while an attempt
-    /// runs that may still find out.
+    /// The answers that resolve an `uncertain` effect. Empty while a running attempt may still
+    /// determine the outcome.
     #[serde(default)]
     pub answers: Vec<AnswerView>,
 }
 
-/// Query of a list of effects.
+/// Query parameters for listing side effects.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct EffectQuery {
-    /// Effects a page, 1 to 200; 50 when not given.
+    /// The page size, from 1 to 200. Defaults to 50.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<u32>,
-    /// `next_cursor` of the previous page.
+    /// The `next_cursor` of the previous page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
 }
 
-/// One page of effects, in the order of the plan and by name. It may hold fewer than `limit`.
+/// A page of side effects, in plan order and then by name. It may be shorter than `limit`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct EffectPage {
     /// The effects.
     pub effects: Vec<EffectView>,
-    /// Cursor of the next page; absent on the last one.
+    /// The cursor for the next page. Absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_cursor: Option<String>,
 }
-
-/// The former name of [`PayloadView`].
-#[deprecated(note = "renamed to `PayloadView`")]
-pub type Exchange = PayloadView;
-
-/// The former name of [`EffectState`].
-#[deprecated(note = "renamed to `EffectState`")]
-pub type EffectStanding = EffectState;

@@ -1,4 +1,4 @@
-//! Tasks: submitting, reading, listing, stopping.
+//! Submitting, listing and controlling tasks.
 
 use std::collections::BTreeMap;
 
@@ -8,6 +8,7 @@ use serde_json::{Map, Value};
 use utoipa::ToSchema;
 
 use crate::children::ParentView;
+pub use crate::deprecated::tasks::*;
 use crate::error_details::ErrorDetails;
 use crate::fault::Fault;
 use crate::forks::ForkOriginView;
@@ -18,16 +19,15 @@ use crate::limits::{LABEL_FILTERS_MAX, PAGE_LIMIT_DEFAULT, PAGE_LIMIT_MAX};
 pub use crate::states::TaskState;
 use crate::states::WaitingFor;
 
-/// Body of a submission, over HTTP and AMQP.
+/// A task submission, over HTTP or AMQP.
 ///
-/// A body without a `plan` key is the plan itself: `SubmitRequest` reads both forms and writes
-/// the long one. (A plan has no field of that name.)
+/// A body without a `plan` key is treated as the plan itself.
 #[derive(Clone, Debug, PartialEq, Serialize, ToSchema)]
 pub struct SubmitRequest {
     /// The plan; its JSON Schema is at `/v1/plan-schema.json`.
     pub plan: Value,
-    /// Folder of the plan's file, absolute, for `${{ plan.dir }}`; set by the client, accepted
-    /// by an api on a loopback address alone.
+    /// The absolute path of the plan file's directory, used for `${{ plan.dir }}`. Only an API on a
+    /// loopback address accepts it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub plan_dir: Option<String>,
 }
@@ -41,7 +41,7 @@ impl<'de> Deserialize<'de> for SubmitRequest {
         let plan_dir = match body.remove("plan_dir") {
             None | Some(Value::Null) => None,
             Some(Value::String(dir)) => Some(dir),
-            Some(_) => return Err(D::Error::custom("`plan_dir` is not a string")),
+            Some(_) => return Err(D::Error::custom("`plan_dir` must be a string")),
         };
         match body.keys().next() {
             Some(key) => Err(D::Error::unknown_field(key, &["plan", "plan_dir"])),
@@ -54,83 +54,82 @@ impl<'de> Deserialize<'de> for SubmitRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = Submitted)]
 pub struct SubmitResponse {
-    /// The task's id; the same for every submission with the same principal, key and body.
+    /// The task's ID. Submissions with the same principal, key and body return the same ID.
     pub id: String,
-    /// Whether this submission made the task (201) or found it (200).
+    /// Whether the task was created (201) or already existed (200).
     pub created: bool,
-    /// The task's state now.
+    /// The task's current state.
     pub state: TaskState,
-    /// Path of the task on this api.
+    /// The task's API path.
     pub url: String,
 }
 
-/// One task as it stands.
+/// A task and its current state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TaskView {
-    /// The task's id, given by the server.
+    /// The task's ID.
     pub id: String,
-    /// What the task is for; from the plan.
+    /// The task's kind.
     pub kind: String,
-    /// The goal in a sentence; from the plan.
+    /// The task's goal.
     pub goal: String,
-    /// Where it stands.
+    /// The task's current state.
     pub state: TaskState,
-    /// Whether a running attempt's heartbeat is overdue; shown beside `running`.
+    /// Whether a running attempt's heartbeat is overdue.
     #[serde(default, skip_serializing_if = "is_false")]
     pub stalled: bool,
-    /// Why its next ready step does not start; present when steps are ready, none runs, and
-    /// something is in the way.
+    /// Why the next ready step cannot start. Present only if no step is running.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting_for: Option<WaitingFor>,
-    /// The principal who owns it now; at first from the plan, by default who submitted it.
+    /// The current owner. Defaults to the submitter unless the plan sets one.
     pub owner: String,
-    /// Who may act on it besides the owner; from the plan.
+    /// The principals that may control the task, in addition to its owner.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub operators: Vec<String>,
-    /// Who decides its approvals; from the plan.
+    /// The principals that may approve the task's steps.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub approvers: Vec<String>,
-    /// Who may see it; from the plan.
+    /// The principals that may view the task.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub viewers: Vec<String>,
-    /// The task and step that run it, if it is no root.
+    /// The parent task and step, if this is a child task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<ParentView>,
-    /// Where it was forked from another task.
+    /// The source task and checkpoint, if this task is a fork.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub forked_from: Option<ForkOriginView>,
-    /// Labels to find it by; from the plan.
+    /// The labels from the plan.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
-    /// When it was accepted; by the store's clock.
+    /// When the task was created, by the store's clock.
     pub created_at: String,
-    /// When its last event happened.
+    /// The time of the task's latest event.
     pub changed_at: String,
-    /// When it was completed, cancelled or failed.
+    /// When the task completed, failed or was cancelled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_at: Option<String>,
-    /// How many steps stand where, `finally` steps included.
+    /// The number of steps in each state, including `finally` steps.
     pub steps: StepCounts,
     /// Attempts started so far, over all steps.
     pub attempts: u64,
-    /// What the attempts cost, as handlers reported it, in micro-dollars.
+    /// The total reported cost of all attempts, in micro-dollars.
     pub cost_usd_micros: u64,
-    /// The limits of its lease, and what was spent of them.
+    /// The lease's limits and their usage.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub limits: Vec<LimitView>,
-    /// Every open hold, the task's own first.
+    /// All open holds, with task-level holds first.
     #[serde(default)]
     pub holds: Vec<HoldView>,
-    /// When the plan's deadline ends; absent without one, and once it is decided how the task ends.
+    /// The task's deadline. Absent if it has none or its outcome is already decided.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline: Option<String>,
     /// The last named checkpoint passed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checkpoint: Option<String>,
-    /// The pause, while there is one.
+    /// Present while the task is paused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pause: Option<PauseView>,
-    /// The stop, once one was asked for.
+    /// The cancellation request, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop: Option<StopView>,
     /// Why it failed; present when the state is `failed`.
@@ -138,110 +137,109 @@ pub struct TaskView {
     pub failure: Option<FailureView>,
 }
 
-/// How many steps stand where; the states add up to `total`.
+/// The number of steps in each state. The counts add up to `total`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct StepCounts {
-    /// All steps of the task so far, added ones included.
+    /// All steps, including those added at run time.
     pub total: u64,
-    /// Steps that wait for others.
+    /// Steps waiting for their dependencies.
     #[serde(default)]
     pub pending: u64,
-    /// Steps that wait for a worker.
+    /// Steps waiting for a worker.
     #[serde(default)]
     pub ready: u64,
     /// Steps with a claimed attempt.
     #[serde(default)]
     pub running: u64,
-    /// Steps that wait for their next attempt.
+    /// Steps waiting for their next attempt.
     #[serde(default)]
     pub retrying: u64,
     /// Steps with an open hold.
     #[serde(default)]
     pub held: u64,
-    /// Steps done.
+    /// Steps that succeeded.
     #[serde(default)]
     pub succeeded: u64,
-    /// Steps failed for good.
+    /// Steps that failed and will not be retried.
     #[serde(default)]
     pub failed: u64,
-    /// Steps left out.
+    /// Skipped steps.
     #[serde(default)]
     pub skipped: u64,
-    /// Steps ended by a stop.
+    /// Cancelled steps.
     #[serde(default)]
     pub cancelled: u64,
 }
 
-/// Why a step's attempt, a step or a task failed.
+/// The failure of an attempt, step or task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct FailureView {
-    /// The step that failed; in a step's own view absent.
+    /// The step that failed. Omitted within a step's own details.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub step: Option<String>,
-    /// The class: `retryable`, `permanent`, `rate_limited`, `timeout`, `cancelled`, `lost`,
-    /// `rejected`, or one that a later version adds.
+    /// The failure class: `retryable`, `permanent`, `rate_limited`, `timeout`, `cancelled`, `lost`
+    /// or `rejected`. New values may be added.
     pub class: String,
-    /// What the handler or the engine said, without control characters.
+    /// The error message, without control characters.
     pub message: String,
     /// The exception that the handler raised.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<ErrorDetails>,
-    /// When.
+    /// When the failure occurred.
     pub at: String,
 }
 
-/// A stop that was asked for; written once, never taken back.
+/// A recorded cancellation request. It cannot be withdrawn.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct StopView {
-    /// What happens to running attempts and to what has landed: `drain`, `halt`, `undo`, or a
-    /// mode that a later version adds.
+    /// The cancellation mode: `drain`, `halt` or `undo`. New values may be added.
     pub mode: String,
-    /// Why, in the words of who asked.
+    /// The reason provided by the caller.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// The principal who asked.
+    /// The principal that requested the cancellation.
     pub by: String,
-    /// When.
+    /// When the cancellation was requested.
     pub at: String,
 }
 
-/// Body of a stop.
+/// A request to cancel a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StopRequest {
-    /// What happens to running attempts and to what has landed; by default `halt`.
+    /// The cancellation mode. Defaults to `halt`.
     #[serde(default)]
     pub mode: StopMode,
-    /// The reason, stored in the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes.
+    /// The reason to record in the task's history. At most 1 KiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// The digest of the stop plan that it is to follow, whole or at least its first 8 digits;
-    /// if the task's plan is another by now, the stop is refused with `plan_moved`.
+    /// The preview's digest, or at least its first 8 characters. If the preview is outdated, the
+    /// request fails with `plan_moved`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<String>,
 }
 
-/// What happens at a stop to running attempts and to what has landed. Each is stronger than the
-/// one before it; a stronger one that comes while attempts still run takes its place.
+/// How a cancellation treats running attempts and confirmed side effects. While attempts are still
+/// running, another request can escalate from `drain` to `halt` to `undo`.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema,
 )]
 #[serde(rename_all = "snake_case")]
 pub enum StopMode {
-    /// Nothing starts; running attempts may finish, and their results count.
+    /// Start no new attempts. Running attempts finish, and their results are recorded.
     Drain,
-    /// Nothing starts and nothing new is sent; running attempts are told to end.
+    /// Start no new attempts or side effects, and cancel running attempts.
     #[default]
     Halt,
-    /// As `halt`; then what has landed is undone, the last first.
+    /// Like `halt`, then undo confirmed side effects in reverse order.
     Undo,
 }
 
 impl StopMode {
-    /// All modes, the mildest first.
+    /// All modes, from weakest to strongest.
     pub const ALL: [Self; 3] = [Self::Drain, Self::Halt, Self::Undo];
 
-    /// Gives the word used everywhere.
+    /// Returns the wire name.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Drain => "drain",
@@ -250,143 +248,143 @@ impl StopMode {
         }
     }
 
-    /// Reads the word.
+    /// Parses a wire name.
     pub fn parse(text: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|mode| mode.as_str() == text)
     }
 }
 
-/// Response to a stop. A second stop is answered like the first.
+/// The response to a cancellation request. The request is idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = Stopped)]
 pub struct StopResponse {
-    /// The task's id.
+    /// The task's ID.
     pub id: String,
-    /// Its state now: `cancelling` or `cancelled`.
+    /// The task's current state: `cancelling` or `cancelled`.
     pub state: TaskState,
-    /// The stop that holds: the first one, whoever asked again.
+    /// The cancellation in effect, which may come from an earlier request.
     pub stop: StopView,
 }
 
-/// Body of a pause, and of what ends it.
+/// A request to pause or resume a task.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PauseRequest {
-    /// The reason, stored in the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes.
+    /// The reason to record in the task's history. At most 1 KiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
 
-/// Response to a pause, and to what ends it. Idempotent.
+/// The response to a pause or resume request. Both are idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = Paused)]
 pub struct PauseResponse {
-    /// The task's id.
+    /// The task's ID.
     pub id: String,
-    /// Its state now.
+    /// The task's current state.
     pub state: TaskState,
-    /// The pause that holds; absent once it has ended.
+    /// Present while the task is paused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pause: Option<PauseView>,
 }
 
-/// A pause: nothing new starts, and the task's clocks stand still.
+/// A pause, during which no attempts start and the task's timers are suspended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PauseView {
-    /// Since when.
+    /// When the task was paused.
     pub since: String,
-    /// Whether no attempt runs any more.
+    /// Whether all running attempts have finished.
     pub drained: bool,
 }
 
-/// Body of a change of what is still to come; what is not named stays.
+/// A request to change a task's remaining work. Omitted fields are unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AmendRequest {
-    /// The new goal, at most [`crate::limits::NOTE_BYTES_MAX`] bytes.
+    /// The new goal. At most 1 KiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub goal: Option<String>,
-    /// The new deadline: a span from now such as `48h`, or a time.
+    /// The new deadline: a duration from now, such as `48h`, or a timestamp.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline: Option<String>,
-    /// Whole inputs, without templates, by the names of steps that still wait for others.
+    /// Complete replacement inputs for pending steps, by step ID. They cannot contain templates.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub inputs: BTreeMap<String, Value>,
-    /// The reason, stored in the history; at most [`crate::limits::NOTE_BYTES_MAX`] bytes.
+    /// The reason to record in the task's history. At most 1 KiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
 
-/// What a change came to.
+/// The result of amending a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AmendResponse {
-    /// The task's id.
+    /// The task's ID.
     pub id: String,
-    /// False if all was so already.
+    /// Whether the request changed anything.
     pub changed: bool,
     /// The task's state.
     pub state: TaskState,
-    /// Its deadline, if it has one.
+    /// The task's deadline, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline: Option<String>,
 }
 
-/// Body of a hand-over.
+/// A request to transfer a task to another owner.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct HandOverRequest {
-    /// The principal who is to own the task, such as `user:ben` or `group:finance`.
+    /// The new owner, such as `user:ben` or `group:finance`.
     pub to: String,
-    /// Why, for the history.
+    /// The reason to record in the task's history.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
 
-/// Response to a hand-over. A second one to the same owner is answered like the first.
+/// The response to an ownership transfer. The request is idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = HandedOver)]
 pub struct HandOverResponse {
-    /// The task's id.
+    /// The task's ID.
     pub id: String,
-    /// Who owns it now.
+    /// The principal that owns the task.
     pub owner: String,
-    /// Its state.
+    /// The task's current state.
     pub state: TaskState,
 }
 
-/// Filters of a list of tasks, as query parameters. A task must match all of them.
+/// Query parameters for listing tasks. A task must match every filter.
 ///
-/// `label` may be repeated, which `serde` does not read from a query: use
-/// [`TaskQuery::from_pairs`] and [`TaskQuery::to_pairs`].
+/// Use [`TaskQuery::from_pairs`] and [`TaskQuery::to_pairs`] instead of serde, because `label` may
+/// be repeated.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TaskQuery {
-    /// In this state.
+    /// Only tasks in this state.
     pub state: Option<TaskState>,
-    /// Of this kind.
+    /// Only tasks of this kind.
     pub kind: Option<String>,
-    /// Of this owner, such as `user:ana`, or `ana` for short.
+    /// Only tasks with this owner, such as `user:ana`. The `user:` prefix is optional.
     pub owner: Option<String>,
-    /// With all of these labels; `label=team=tools` in the query.
+    /// Only tasks with all of these labels, encoded as `label=team=tools`.
     pub labels: Vec<(String, String)>,
-    /// With an open hold: `any`, or one of this reason. Then the longest wait comes first.
+    /// Only tasks with an open hold for this reason, or `any`. Orders results by longest wait.
     pub waiting: Option<String>,
-    /// With an open hold of at least this age, in milliseconds; without `waiting`, of any reason.
+    /// Only tasks with a hold that has been open for at least this many milliseconds.
     pub older_ms: Option<u64>,
-    /// With `waiting` or `older_ms`: held at this time already, from which ages count back
-    /// (RFC 3339, any offset); the server's time if absent.
+    /// The reference time for `waiting` and `older_ms` (RFC 3339). Holds opened later are ignored.
+    /// Defaults to the current server time.
     pub as_of: Option<String>,
-    /// Accepted at or after this time (RFC 3339, any offset).
+    /// Only tasks created at or after this time (RFC 3339).
     pub created_after: Option<String>,
-    /// Accepted before this time.
+    /// Only tasks created before this time (RFC 3339).
     pub created_before: Option<String>,
-    /// Tasks a page, 1 to [`PAGE_LIMIT_MAX`]; by default [`PAGE_LIMIT_DEFAULT`].
+    /// The page size, from 1 to [`PAGE_LIMIT_MAX`]. Defaults to [`PAGE_LIMIT_DEFAULT`].
     pub limit: Option<u32>,
-    /// `next_cursor` of the previous page, with the same filters.
+    /// The `next_cursor` of the previous page. Keep the other parameters unchanged.
     pub cursor: Option<String>,
 }
 
 impl TaskQuery {
-    /// Reads the decoded parameters of a query; reports every fault.
+    /// Parses decoded query parameters, reporting all validation errors.
     pub fn from_pairs<K, V>(pairs: impl IntoIterator<Item = (K, V)>) -> Result<Self, Vec<Fault>>
     where
         K: AsRef<str>,
@@ -406,7 +404,11 @@ impl TaskQuery {
         match name {
             "state" => {
                 let state = TaskState::ALL.iter().find(|state| state.as_str() == value);
-                let state = *state.ok_or("not a state of a task")?;
+                let state = *state.ok_or_else(|| {
+                    let states: Vec<_> =
+                        TaskState::ALL.iter().map(|state| state.as_str()).collect();
+                    format!("expected one of: {}", states.join(", "))
+                })?;
                 once(&mut self.state, state)
             }
             "kind" => once(&mut self.kind, value),
@@ -414,14 +416,14 @@ impl TaskQuery {
             "label" => {
                 let (key, value) = value.split_once('=').ok_or("expected `key=value`")?;
                 if self.labels.len() == LABEL_FILTERS_MAX {
-                    return Err(format!("more than {LABEL_FILTERS_MAX} labels"));
+                    return Err(format!("expected at most {LABEL_FILTERS_MAX} labels"));
                 }
                 self.labels.push((key.to_owned(), value.to_owned()));
                 Ok(())
             }
             "waiting" => once(&mut self.waiting, value),
             "older_ms" => {
-                let older = value.parse().map_err(|_| "expected whole milliseconds")?;
+                let older = value.parse().map_err(|_| "expected milliseconds as an integer")?;
                 once(&mut self.older_ms, older)
             }
             "as_of" => once(&mut self.as_of, value),
@@ -429,7 +431,8 @@ impl TaskQuery {
             "created_before" => once(&mut self.created_before, value),
             "limit" => {
                 let limit = value.parse().ok().filter(|n| (1..=PAGE_LIMIT_MAX).contains(n));
-                let limit = limit.ok_or(format!("expected 1 to {PAGE_LIMIT_MAX}"))?;
+                let limit =
+                    limit.ok_or(format!("expected an integer from 1 to {PAGE_LIMIT_MAX}"))?;
                 once(&mut self.limit, limit)
             }
             "cursor" => once(&mut self.cursor, value),
@@ -437,7 +440,7 @@ impl TaskQuery {
         }
     }
 
-    /// Writes the parameters; the caller encodes them.
+    /// Returns the query parameters, without percent-encoding.
     pub fn to_pairs(&self) -> Vec<(&'static str, String)> {
         let mut pairs = Vec::new();
         let mut add = |name, value: Option<String>| pairs.extend(value.map(|value| (name, value)));
@@ -457,28 +460,28 @@ impl TaskQuery {
         pairs
     }
 
-    /// True if tasks are looked for by their open holds.
+    /// Returns whether any condition refers to open holds.
     pub fn by_holds(&self) -> bool {
         self.waiting.is_some() || self.older_ms.is_some()
     }
 
-    /// Gives the tasks a page.
+    /// Returns the effective page size.
     pub fn page_limit(&self) -> u32 {
         self.limit.unwrap_or(PAGE_LIMIT_DEFAULT)
     }
 }
 
-/// Query of a list of tasks that are looked for by a text too.
+/// A task query with a text search.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TaskSearch {
     /// All other filters.
     pub query: TaskQuery,
-    /// With this text in its id, its kind, its goal or a label's value, in capitals or not.
+    /// Only tasks whose ID, kind, goal or a label value contains this text, ignoring case.
     pub text: Option<String>,
 }
 
 impl TaskSearch {
-    /// Reads the decoded parameters of a query; reports every fault.
+    /// Parses decoded query parameters, reporting all validation errors.
     pub fn from_pairs(
         pairs: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Self, Vec<Fault>> {
@@ -498,7 +501,7 @@ impl TaskSearch {
         }
     }
 
-    /// Writes the parameters; the caller encodes them.
+    /// Returns the query parameters, without percent-encoding.
     pub fn to_pairs(&self) -> Vec<(&'static str, String)> {
         let mut pairs = self.query.to_pairs();
         pairs.extend(self.text.clone().map(|text| ("text", text)));
@@ -509,7 +512,7 @@ impl TaskSearch {
 fn once<T>(place: &mut Option<T>, value: T) -> Result<(), String> {
     match place.replace(value) {
         None => Ok(()),
-        Some(_) => Err("given more than once".to_owned()),
+        Some(_) => Err("must not be repeated".to_owned()),
     }
 }
 
@@ -518,26 +521,10 @@ fn once<T>(place: &mut Option<T>, value: T) -> Result<(), String> {
 pub struct TaskPage {
     /// The tasks that the principal may see.
     pub tasks: Vec<TaskView>,
-    /// Cursor of the next page; absent on the last one.
+    /// The cursor for the next page. Absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_cursor: Option<String>,
 }
-
-/// The former name of [`HandOverResponse`].
-#[deprecated(note = "renamed to `HandOverResponse`")]
-pub type HandedOver = HandOverResponse;
-
-/// The former name of [`PauseResponse`].
-#[deprecated(note = "renamed to `PauseResponse`")]
-pub type Paused = PauseResponse;
-
-/// The former name of [`StopResponse`].
-#[deprecated(note = "renamed to `StopResponse`")]
-pub type Stopped = StopResponse;
-
-/// The former name of [`SubmitResponse`].
-#[deprecated(note = "renamed to `SubmitResponse`")]
-pub type Submitted = SubmitResponse;
 
 #[cfg(test)]
 mod tests {

@@ -1,45 +1,47 @@
-//! Tokens, as commands and later endpoints show them.
+//! API tokens.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// What a principal may do in the whole installation.
+pub use crate::deprecated::tokens::*;
+
+/// An installation-wide role.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema,
 )]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
-    /// Everything, tokens included.
+    /// Has full access, including token management.
     Admin,
-    /// Submits tasks; sees and steers its own.
+    /// Submits tasks, and views and controls its own tasks.
     Publisher,
     /// Announces handlers and claims attempts.
     Worker,
 }
 
-/// Asks for a token.
+/// A request to create a token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TokenRequest {
-    /// Whom it names, such as `user:ana`.
+    /// The principal that the token authenticates, such as `user:ana`.
     pub principal: String,
-    /// What it allows in the whole installation.
+    /// The roles that the token grants.
     pub roles: Vec<Role>,
     /// Groups that the principal is a member of, such as `group:finance`.
     #[serde(default)]
     pub groups: Vec<String>,
-    /// How long it is valid, in milliseconds; without end when not given.
+    /// The token's lifetime in milliseconds. If absent, it never expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub valid_ms: Option<u64>,
 }
 
-/// A token just made. Only here is the secret shown; the server keeps its SHA-256.
+/// A new token. The secret is returned only once; the server stores its SHA-256 digest.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = TokenIssued)]
 pub struct TokenResponse {
     /// The secret, to be sent as `Authorization: Bearer SECRET`.
     pub secret: String,
-    /// What is kept of it.
+    /// The token's metadata.
     pub token: TokenView,
 }
 
@@ -50,21 +52,21 @@ impl std::fmt::Debug for TokenResponse {
     }
 }
 
-/// A token as it is kept.
+/// The token's metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TokenView {
-    /// Names the token without giving it away.
+    /// The token's public ID.
     pub id: String,
-    /// Whom it names.
+    /// The principal that the token authenticates, such as `user:ana`.
     pub principal: String,
-    /// What it allows.
+    /// The roles that the token grants.
     pub roles: Vec<Role>,
     /// Groups of the principal.
     #[serde(default)]
     pub groups: Vec<String>,
-    /// When it was made.
+    /// When the token was created.
     pub created_at: String,
-    /// When it ends; absent without end.
+    /// When the token expires. Absent if it never does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<String>,
 }
@@ -75,7 +77,3 @@ pub struct TokenPage {
     /// The tokens, oldest first.
     pub tokens: Vec<TokenView>,
 }
-
-/// The former name of [`TokenResponse`].
-#[deprecated(note = "renamed to `TokenResponse`")]
-pub type TokenIssued = TokenResponse;

@@ -1,46 +1,46 @@
-//! Whether a task's history and records agree, and putting right where they do not.
+//! Verifying and repairing a task's history and records.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// What a check of one task found.
+/// The result of verifying a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct VerifyReport {
-    /// Whether the chain of events is whole and folding it gives the stored records.
+    /// Whether the event chain is intact and replaying it reproduces the stored records.
     pub ok: bool,
-    /// Events that were read and found whole.
+    /// The number of events verified.
     pub events: u64,
-    /// The first fault found.
+    /// The first inconsistency found.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fault: Option<VerifyFault>,
-    /// All faults found, those of events first.
+    /// All inconsistencies, with those in events first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub faults: Vec<VerifyFault>,
 }
 
-/// Where history and records differ.
+/// An inconsistency in a task's history or records.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct VerifyFault {
-    /// The event at which the chain breaks, or which vouches for the record.
+    /// The event at which the chain breaks, or against which the record was checked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sequence: Option<u64>,
     /// The record that differs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub record: Option<String>,
-    /// What is wrong, in a sentence.
+    /// A description of the error.
     pub message: String,
-    /// Whether a repair puts it right.
+    /// Whether a repair can fix the inconsistency.
     #[serde(default)]
     pub repairable: bool,
 }
 
-/// What a repair of one task did.
+/// The result of repairing a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RepairReport {
-    /// The names of the records that were put right.
+    /// The names of the restored records.
     pub restored: Vec<String>,
-    /// The blobs that hold, as JSON, what stood there before.
+    /// The blobs that hold JSON backups of the replaced records.
     pub copies: Vec<String>,
-    /// What a check found afterwards.
+    /// The result of verifying the task after the repair.
     pub verified: VerifyReport,
 }

@@ -1,18 +1,18 @@
-//! Webhooks: addresses that are told over HTTP what happens to tasks.
+//! Webhooks: HTTP notifications of task events.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Body of a request that adds a webhook.
+/// A request to create a webhook.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AddWebhookRequest {
-    /// Its name: letters, digits, `.`, `_` and `-`.
+    /// The webhook's name, made of letters, digits, `.`, `_` and `-`.
     pub name: String,
-    /// Where it is told: `https://…` or `http://…`.
+    /// The HTTP or HTTPS URL that receives events.
     pub url: String,
-    /// What it is told: `hold.opened`, `hold.reminded`, `task.completed`, `task.failed`,
-    /// `task.cancelled`; without any, all of them.
+    /// The event types to deliver: `hold.opened`, `hold.reminded`, `task.completed`, `task.failed`
+    /// or `task.cancelled`. Defaults to all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub events: Vec<String>,
 }
@@ -22,29 +22,29 @@ pub struct AddWebhookRequest {
 pub struct AddWebhookResponse {
     /// The webhook.
     pub webhook: WebhookView,
-    /// The key of its signatures, in the form of Standard Webhooks: `whsec_…`. It is shown once.
+    /// The signing secret, in Standard Webhooks format (`whsec_…`). It is returned only once.
     pub secret: String,
 }
 
 /// A webhook.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct WebhookView {
-    /// Its name.
+    /// The webhook's name.
     pub name: String,
-    /// Where it is told.
+    /// The HTTP or HTTPS URL that receives events.
     pub url: String,
-    /// What it is told; nothing: everything.
+    /// The subscribed event types. Empty means all types.
     pub events: Vec<String>,
-    /// Who added it.
+    /// The principal that created the webhook.
     pub created_by: String,
-    /// When.
+    /// When the webhook was created.
     pub created_at: String,
-    /// True if it is told nothing any more: it has taken nothing for a day, or wants nothing more.
+    /// Whether delivery is disabled, because the endpoint failed for a day or unsubscribed.
     pub disabled: bool,
-    /// Since when it has taken nothing.
+    /// When deliveries started failing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failing_since: Option<String>,
-    /// What went wrong last.
+    /// The most recent delivery error.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }
@@ -56,11 +56,11 @@ pub struct WebhookList {
     pub webhooks: Vec<WebhookView>,
 }
 
-/// Response to a removal.
+/// The result of deleting a webhook.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RemoveWebhookResponse {
-    /// Its name.
+    /// The webhook's name.
     pub name: String,
-    /// False if there was none.
+    /// False if the webhook did not exist.
     pub removed: bool,
 }

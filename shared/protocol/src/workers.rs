@@ -1,4 +1,4 @@
-//! Workers, as they announce themselves.
+//! Worker announcements and listings.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -15,9 +15,9 @@ use crate::is_false;
 pub struct Announcement {
     /// The worker's ID. A worker chooses a new one each time its process starts.
     pub worker: String,
-    /// The queues that it takes steps from.
+    /// The queues that the worker consumes.
     pub queues: Vec<String>,
-    /// Its handlers.
+    /// The worker's handlers.
     pub handlers: Vec<AnnouncedHandler>,
     /// The maximum number of concurrent attempts. Without it, the worker never counts as full.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -64,22 +64,22 @@ pub struct ClaimPoll {
 /// A worker that is online.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct WorkerView {
-    /// Its id; new at each start of its process.
+    /// The worker's ID. A worker chooses a new one each time its process starts.
     pub worker: String,
-    /// As whom it announced itself.
+    /// The principal that the worker authenticated as.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub principal: Option<String>,
-    /// Queues it takes from.
+    /// The queues that the worker consumes.
     pub queues: Vec<String>,
-    /// Those of its queues that the broker does not give it at the moment.
+    /// The queues for which the worker currently has no broker subscription.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unsubscribed: Vec<String>,
-    /// Handlers it has.
+    /// The worker's handlers.
     pub handlers: Vec<String>,
-    /// How many attempts it runs, if it says so.
+    /// The number of running attempts, if reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub running: Option<u32>,
-    /// How many it can run at once, if it says so.
+    /// The maximum number of concurrent attempts, if reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub concurrency: Option<u32>,
     /// The name of the worker's host.
@@ -90,7 +90,7 @@ pub struct WorkerView {
     pub pid: Option<u32>,
 }
 
-/// The workers that live, by id.
+/// The online workers, ordered by ID.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct WorkerList {
     /// The workers.
