@@ -1,4 +1,4 @@
-//! Connects to a broker the way both the publisher and the worker need it.
+//! AMQP connection helpers for the publisher and the worker.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -9,16 +9,15 @@ use lapin::{Connection, ConnectionProperties, ErrorKind};
 
 use crate::error::Error;
 
-/// Longest wait for a connection, a declaration or a confirm.
+/// The timeout for connecting, declaring and confirming.
 pub(crate) const BROKER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Seconds between heartbeats when the address names none: a dead peer is known after twice
-/// that, where the broker's own value would take two minutes.
+/// The default heartbeat interval. The broker's default takes two minutes to detect a dead peer.
 const HEARTBEAT_SECS: u16 = 10;
 /// AMQP reply codes.
 const ACCESS_REFUSED: u16 = 403;
 const NOT_ALLOWED: u16 = 530;
 
-/// Reads the address of a broker.
+/// Parses a broker URL.
 pub(crate) fn parse_uri(url: &str) -> Result<AMQPUri, Error> {
     // The address may hold a password, so the error does not repeat it.
     let mut uri = AMQPUri::from_str(url.trim()).map_err(|_| {
@@ -59,21 +58,21 @@ fn configuration_error(error: &lapin::Error, uri: &AMQPUri) -> Option<String> {
     }
 }
 
-/// Waits for the broker, but not for ever.
+/// Applies [`BROKER_TIMEOUT`] to a broker operation.
 pub(crate) async fn in_time<T>(
     what: &str,
     answer: impl Future<Output = lapin::Result<T>>,
 ) -> Result<T, Error> {
     match tokio::time::timeout(BROKER_TIMEOUT, answer).await {
         Ok(answer) => Ok(answer?),
-        Err(_) => Err(Error::NotPublished(format!("the broker did not answer in time: {what}"))),
+        Err(_) => Err(Error::NotPublished(format!("the broker timed out: {what}"))),
     }
 }
 
-/// Makes an AMQP short string; one that is too long is an error, never a panic.
+/// Converts to an AMQP short string, returning an error if it is too long.
 pub(crate) fn short(what: &str, text: &str) -> Result<ShortString, Error> {
     ShortString::try_new(text).map_err(|_| {
-        Error::Setup(format!("use this {what}: {} bytes, at most 255 fit", text.len()))
+        Error::Setup(format!("use this {what}: expected at most 255 bytes, found {}", text.len()))
     })
 }
 

@@ -1,36 +1,37 @@
-//! Growing pauses between tries, so that a server that comes back is not run over.
+//! The retry schedule: exponential backoff with jitter.
 
 use std::time::Duration;
 
-/// First pause: long enough for a restart of a connection, short enough not to be felt.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-/// Longest pause: what a person will wait after a server is back.
+use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
+
+/// The upper bound of the first delay, short enough to hide a brief disconnect.
+const FIRST_PAUSE_MAX: Duration = Duration::from_millis(100);
+/// The upper bound of any delay, which limits the recovery time after an outage.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// Pauses that double up to [`PAUSE_MAX`], each shortened at random by up to a quarter so that
-/// many clients do not come back at the same moment.
+/// An endless sequence of retry delays.
 #[derive(Debug)]
-pub(crate) struct Backoff {
-    next: Duration,
-}
+pub(crate) struct Backoff(ExponentialBackoff);
 
 impl Backoff {
     pub(crate) fn new() -> Self {
-        Self { next: PAUSE_MIN }
+        // Jitter can double a delay.
+        let schedule = ExponentialBuilder::new()
+            .with_min_delay(FIRST_PAUSE_MAX / 2)
+            .with_max_delay(PAUSE_MAX / 2)
+            .with_jitter()
+            .without_max_times();
+        Self(schedule.build())
     }
 
-    /// Returns the next pause; at least `at_least`, if the server asked for one.
-    pub(crate) fn next_pause(&mut self, at_least: Option<Duration>) -> Duration {
-        let whole = self.next;
-        self.next = (whole * 2).min(PAUSE_MAX);
-        let random = u32::from(uuid::Uuid::now_v7().as_bytes()[15]);
-        let pause = whole - whole / 4 * random / 255;
-        pause.max(at_least.unwrap_or_default())
+    /// Returns the next delay, or the server's `retry_after` if that is longer.
+    pub(crate) fn next_pause(&mut self, retry_after: Option<Duration>) -> Duration {
+        self.0.next().unwrap_or(PAUSE_MAX).max(retry_after.unwrap_or_default())
     }
 
-    /// Begins again, after something went well.
+    /// Restarts the schedule after a success.
     pub(crate) fn reset(&mut self) {
-        self.next = PAUSE_MIN;
+        *self = Self::new();
     }
 }
 
@@ -39,14 +40,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_grow_to_a_bound_and_honour_what_the_server_asks() {
+    fn delays_grow_to_the_limit_and_respect_retry_after() {
         let mut backoff = Backoff::new();
-        assert!((PAUSE_MIN * 3 / 4..=PAUSE_MIN).contains(&backoff.next_pause(None)));
+        assert!((FIRST_PAUSE_MAX / 2..=FIRST_PAUSE_MAX).contains(&backoff.next_pause(None)));
         for _ in 0..20 {
             assert!(backoff.next_pause(None) <= PAUSE_MAX);
         }
+        assert!(backoff.next_pause(None) >= PAUSE_MAX / 2);
         assert_eq!(backoff.next_pause(Some(PAUSE_MAX * 2)), PAUSE_MAX * 2);
         backoff.reset();
-        assert!(backoff.next_pause(None) <= PAUSE_MIN);
+        assert!(backoff.next_pause(None) <= FIRST_PAUSE_MAX);
     }
 }

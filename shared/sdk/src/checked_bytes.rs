@@ -1,4 +1,4 @@
-//! Reads bytes that must be what their digest says.
+//! Downloads with SHA-256 verification.
 
 use bytes::Bytes;
 use reqwest::Method;
@@ -12,7 +12,7 @@ pub(crate) fn sha256(bytes: &[u8]) -> String {
     hex::encode(Sha256::digest(bytes))
 }
 
-/// Reads the bytes at a path and refuses them if they are not those meant.
+/// Downloads a path and verifies the content against its digest.
 pub(crate) async fn checked(http: &HttpClient, path: &str, digest: &str) -> Result<Bytes, Error> {
     let response = http.send(http.call(Method::GET, path).timeout(None)).await?;
     let url = response.url().clone();

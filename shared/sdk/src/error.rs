@@ -2,7 +2,7 @@
 
 use standfast_protocol::problem::{Problem, ProblemKind};
 
-/// An error of the client, the publisher or the worker; the text fits after "failed to".
+/// A client, publisher or worker error. Its `Display` form completes the phrase "failed to".
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -10,9 +10,9 @@ pub enum Error {
     #[error("complete the request: {0}")]
     Problem(Box<Problem>),
     /// The server was unreachable until the retry timeout.
-    #[error("reach {url}: {}; is the api running there?", root_cause(source))]
+    #[error("reach {url}: {}; is the API running?", root_cause(source))]
     Unreachable {
-        /// The address that was asked.
+        /// The request URL.
         url: String,
         /// The last attempt's error.
         source: reqwest::Error,
@@ -20,29 +20,29 @@ pub enum Error {
     /// The response timed out.
     #[error("get a response from {url} in time")]
     Silent {
-        /// The address that was asked.
+        /// The request URL.
         url: String,
     },
     /// The response is not from a Standfast API.
     #[error("read the response of {url}: {why}")]
     Unexpected {
-        /// The address that was asked.
+        /// The request URL.
         url: String,
-        /// What was wrong with the answer.
+        /// Why the response is invalid.
         why: String,
     },
     /// An argument or the configuration is invalid. Retrying will not help.
     #[error("{0}")]
     Setup(String),
-    /// The AMQP broker could not be used.
+    /// An AMQP operation failed.
     #[error("use the broker: {0}")]
     Broker(#[from] lapin::Error),
-    /// The broker did not do its part in time, or refused it.
+    /// The broker rejected an operation or did not respond in time.
     #[error("publish: {0}")]
     NotPublished(String),
-    /// The broker has the submission, but no reply came in time. Submitting again with the same
-    /// key gives the task's id.
-    #[error("get a reply for key `{key}` in time; submit it again with the same key to ask again")]
+    /// The broker accepted the submission, but the reply timed out. Submit again with the same key
+    /// to get the task's ID.
+    #[error("get a reply for key `{key}` in time; resubmit with the same key to get the task")]
     NoReply {
         /// The idempotency key that was used.
         key: String,
@@ -50,17 +50,17 @@ pub enum Error {
     /// A file could not be read.
     #[error("read {path}: {source}")]
     File {
-        /// The file.
+        /// The file's path.
         path: String,
-        /// Why not.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// A value could not be written as JSON.
-    #[error("write JSON: {0}")]
+    /// A value could not be serialized as JSON.
+    #[error("serialize JSON: {0}")]
     Json(#[from] serde_json::Error),
 }
 
-/// Writes the sentence, since this is what a `main` that returns the error shows.
+/// Prints a readable message, because `main` uses `Debug` to report a returned error.
 impl std::fmt::Debug for Error {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "failed to {self}")
@@ -86,7 +86,7 @@ impl Error {
         }
     }
 
-    /// Returns the kind of problem, if the server refused with one that is known here.
+    /// Returns the problem kind, if the server responded with a known one.
     pub fn problem(&self) -> Option<ProblemKind> {
         match self {
             Self::Problem(problem) => problem.known(),
@@ -94,8 +94,8 @@ impl Error {
         }
     }
 
-    /// Returns whether the first try of a repeated request is still running: a conflict that is no
-    /// problem of the api's own (draft-ietf-httpapi-idempotency-key-header).
+    /// Returns whether a gateway reported that an earlier request with the same idempotency key is
+    /// still running (draft-ietf-httpapi-idempotency-key-header).
     pub(crate) fn is_in_progress(&self) -> bool {
         matches!(self, Self::Problem(problem) if problem.status == 409 && problem.known().is_none())
     }
@@ -117,7 +117,7 @@ impl Error {
     }
 }
 
-/// Returns whether a status means "not now" rather than "no".
+/// Returns whether a status code indicates a transient error.
 pub(crate) fn is_transient_status(status: u16) -> bool {
     status == 429 || status >= 500
 }

@@ -1,4 +1,4 @@
-//! A task's events as they happen, without gaps, over connections that may break.
+//! Resumable streams of task events.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -17,16 +17,15 @@ use crate::error::Error;
 use crate::http::{HttpClient, RetryMode, retry_after, unexpected, unreachable_error};
 use crate::sse::{SseMessage, SseParser};
 
-/// Longest silence before a stream counts as broken: the server speaks at least every
-/// [`SSE_SILENCE_MS_MAX`].
+/// The idle timeout: three missed keep-alives.
 const SILENCE_MAX: Duration = Duration::from_millis(SSE_SILENCE_MS_MAX * 3);
-/// Asked for in case the server, or a proxy before it, answers with pages.
+/// The long-poll duration, used if the server responds with pages instead of a stream.
 const WAIT_MS: u64 = 20_000;
 
-/// The events of one task. [`EventStream::next`] gives them one by one.
+/// A stream of one task's events. Read them with [`EventStream::next`].
 ///
-/// The stream is asked for as Server-Sent Events and resumed with `Last-Event-ID`; a server
-/// that answers with pages is asked for the next page instead.
+/// It uses Server-Sent Events and resumes with `Last-Event-ID`. If the server responds with pages
+/// instead, it falls back to long polling.
 pub struct EventStream {
     http: HttpClient,
     task: String,
@@ -69,14 +68,14 @@ impl EventStream {
         }
     }
 
-    /// Returns the cursor after the last event given, to go on from in another process.
+    /// Returns a cursor from which another stream can resume.
     pub fn cursor(&self) -> Option<&str> {
         self.cursor.as_deref()
     }
 
-    /// Returns the next event, or nothing once the task has ended and all were given.
+    /// Returns the next event, or `None` after the last event of a finished task.
     ///
-    /// May be dropped while it waits: no event is lost by that.
+    /// This method is cancel safe: dropping the future does not lose events.
     pub async fn next(&mut self) -> Result<Option<EventView>, Error> {
         loop {
             while let Some((cursor, event)) = self.ready.pop_front() {
@@ -98,14 +97,15 @@ impl EventStream {
         }
     }
 
-    /// Takes in a chunk of the open stream, or opens one.
+    /// Reads the next chunk, or connects if there is no open stream.
     async fn fill(&mut self) -> Result<(), Error> {
         let Some(open) = &mut self.open else { return self.connect().await };
         let chunk = tokio::time::timeout(SILENCE_MAX, open.chunks.next()).await;
         let messages = match chunk {
-            Ok(Some(Ok(chunk))) => open.parser.push(&chunk).map_err(|_| {
-                unexpected(&open.url, "a message of the stream is longer than 4 MiB")
-            })?,
+            Ok(Some(Ok(chunk))) => open
+                .parser
+                .push(&chunk)
+                .map_err(|_| unexpected(&open.url, "an event exceeds the 4 MiB limit"))?,
             Ok(Some(Err(source))) => return Err(unreachable_error(&open.url, source)),
             Ok(None) | Err(_) => {
                 self.open = None;
@@ -155,13 +155,13 @@ impl EventStream {
             return Ok(());
         }
         let event = serde_json::from_str(&message.data)
-            .map_err(|error| unexpected(url, format!("an event: {error}")))?;
+            .map_err(|error| unexpected(url, format!("invalid event: {error}")))?;
         self.backoff.reset();
         self.ready.push_back((Some(message.id), event));
         Ok(())
     }
 
-    /// Waits before the next try, unless the error will not pass or patience has ended.
+    /// Waits before reconnecting. Fails if the error is permanent or the retry timeout has elapsed.
     async fn wait_before_retry(&mut self, error: Error) -> Result<(), Error> {
         self.open = None;
         let since = *self.failing_since.get_or_insert_with(Instant::now);
@@ -169,7 +169,7 @@ impl EventStream {
             return Err(error);
         }
         let pause = self.backoff.next_pause(retry_after(&error));
-        tracing::debug!(%error, task = self.task, "following the events again");
+        tracing::debug!(%error, task = self.task, "reconnecting the event stream");
         tokio::time::sleep(pause).await;
         Ok(())
     }

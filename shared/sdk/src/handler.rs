@@ -30,7 +30,7 @@ pub struct HandlerError {
     class: FailureClass,
     message: String,
     retry_after: Option<Duration>,
-    // Apart, since an error is passed on by value.
+    // Boxed to keep the error small.
     output: Box<Value>,
     effect: Option<Box<EffectResult>>,
     /// True for invalid input and for a rejected reservation.
@@ -60,7 +60,7 @@ impl HandlerError {
     /// Creates the error of an attempt that was cancelled.
     #[track_caller]
     pub fn cancelled() -> Self {
-        Self::new(FailureClass::Cancelled, "the attempt was told to end")
+        Self::new(FailureClass::Cancelled, "the attempt was cancelled")
     }
 
     /// Creates an error of any class.
@@ -110,27 +110,27 @@ impl HandlerError {
         self.trace.details(&self.message)
     }
 
-    /// Adds what is known nevertheless, for the round that a `redo` opens.
+    /// Attaches partial output, which is available as `failure.output` after a `redo`.
     pub fn with_output(mut self, output: Value) -> Self {
         *self.output = output;
         self
     }
 
-    /// Reports whether the effect that the step declares happened. Without this, the effect is
-    /// uncertain, and its class decides what follows.
+    /// Reports whether the step's declared side effect was applied. Otherwise the effect is
+    /// uncertain, and its class determines how it is recovered.
     pub fn with_effect(mut self, end: EffectResult) -> Self {
         self.effect = Some(Box::new(end));
         self
     }
 
-    /// Returns what this error says about the declared effect.
+    /// Returns the declared effect's outcome, if this error implies one.
     pub(crate) fn effect_result(&self) -> Option<EffectResult> {
         let is_unsent = self.precedes_effect || self.class == FailureClass::RateLimited;
         let not_sent = EffectResult::NotLanded(NotAppliedReason::NotSent);
         self.effect.as_deref().cloned().or(is_unsent.then_some(not_sent))
     }
 
-    /// Takes over what another error tells of the declared effect.
+    /// Copies the declared effect's outcome from another error.
     pub(crate) fn with_effect_of(self, other: Self) -> Self {
         Self { effect: other.effect, ..self }
     }
@@ -211,7 +211,7 @@ pub(crate) fn encode(what: &str, value: impl Serialize) -> Result<Value, Handler
     match serde_path_to_error::serialize(&value, serde_json::value::Serializer) {
         Ok(value) => Ok(value),
         Err(error) => {
-            Err(HandlerError::permanent(format!("the {what} cannot be written as JSON: {error}")))
+            Err(HandlerError::permanent(format!("the {what} is not JSON-serializable: {error}")))
         }
     }
 }

@@ -1,58 +1,9 @@
-//! The Rust SDK for Standfast: a [`Worker`] runs your handlers, a [`Client`] starts tasks and waits
-//! for their results, and an [`AmqpPublisher`] does the same over RabbitMQ.
+//! The Rust SDK for Standfast. Start with [`Worker`] and [`Client`].
 //!
-//! # A worker
-//!
-//! ```no_run
-//! use standfast_sdk::{Context, Error, Worker};
-//!
-//! #[derive(serde::Deserialize)]
-//! struct Shout {
-//!     text: String,
-//! }
-//!
-//! #[derive(serde::Serialize)]
-//! struct Shouted {
-//!     text: String,
-//! }
-//!
-//! #[tokio::main]
-//! async fn main() -> Result<(), Error> {
-//!     let token = std::env::var("STANDFAST_TOKEN").unwrap_or_default();
-//!     Worker::connect("http://127.0.0.1:8080", token)?
-//!         .queue("default")
-//!         .concurrency(4)
-//!         .handler("shout", |_: Context, input: Shout| async move {
-//!             Ok(Shouted { text: input.text.to_uppercase() })
-//!         })
-//!         .run()
-//!         .await
-//! }
-//! ```
-//!
-//! # A client
-//!
-//! ```no_run
-//! # #[derive(serde::Deserialize)]
-//! # struct Shouted { text: String }
-//! # async fn example() -> Result<(), standfast_sdk::ResultError> {
-//! use std::time::Duration;
-//!
-//! let client = standfast_sdk::Client::new("http://127.0.0.1:8080", "TOKEN")?;
-//! let task = client.start("shout", serde_json::json!({"text": "hello"})).await?;
-//! let shouted: Shouted = task.result(Duration::from_secs(10)).await?;
-//! assert_eq!(shouted.text, "HELLO");
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! # Side effects
-//!
-//! A worker can crash between sending a request and receiving its response. [`Context::effect`]
-//! records the request before it is sent and the response afterwards, so that a later attempt does
-//! not repeat it. The effect's class decides what happens when the outcome is unknown.
+#![doc = include_str!("../README.md")]
 
 mod client;
+mod deprecated;
 mod error;
 mod events;
 mod result;

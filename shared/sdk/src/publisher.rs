@@ -30,7 +30,7 @@ use crate::http::trim_token;
 use crate::lock;
 use crate::result::{ResultError, decode};
 
-/// How long a reply is waited for when the caller says nothing else.
+/// The default reply timeout.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delivery mode of a message that outlives a restart of the broker.
 const PERSISTENT: u8 = 2;
@@ -73,9 +73,10 @@ struct Submission<'a> {
     awaits_result: bool,
 }
 
-/// Submits plans over AMQP. Connects at the first call, and again at the next call after the
-/// connection broke. May be shared; one message at a time is published, replies are waited for
-/// side by side.
+/// Submits plans over AMQP.
+///
+/// The publisher connects on first use and reconnects as needed. It can be shared: messages are
+/// published one at a time, and replies are awaited concurrently.
 pub struct AmqpPublisher {
     uri: AMQPUri,
     token: Option<String>,
@@ -104,7 +105,7 @@ struct PublisherSession {
 }
 
 impl AmqpPublisher {
-    /// Makes a publisher that acts as the broker's user; nothing is sent yet.
+    /// Creates a publisher that authenticates as the broker user, without connecting yet.
     pub fn new(url: &str) -> Result<Self, Error> {
         Ok(Self {
             uri: parse_uri(url)?,
@@ -123,20 +124,20 @@ impl AmqpPublisher {
         self
     }
 
-    /// Publishes to another exchange than `standfast`.
+    /// Sets the exchange. The default is `standfast`.
     pub fn exchange(mut self, exchange: impl Into<String>) -> Self {
         self.exchange = exchange.into();
         self
     }
 
-    /// Sets how long a reply is waited for; 30 seconds by default.
+    /// Sets the reply timeout. The default is 30 seconds.
     pub fn reply_timeout(mut self, timeout: Duration) -> Self {
         self.reply_timeout = timeout;
         self
     }
 
-    /// Has the result of each submitted task published to an existing queue, at least once, as
-    /// `{"task": …, "result": …}`. Use a durable queue if they must outlive this process.
+    /// Requests that each task's result be published to an existing queue, at least once, as
+    /// `{"task": …, "result": …}`. Use a durable queue if results must outlive this process.
     pub fn results_to(mut self, queue: impl Into<String>) -> Self {
         self.result_queue = Some(queue.into());
         self
@@ -199,10 +200,10 @@ impl AmqpPublisher {
         self.submit_keyed(&SubmitRequest { plan, plan_dir: None }, &key).await
     }
 
-    /// Submits a plan under the caller's key: the same key and plan lead to the same task.
+    /// Submits a plan with an idempotency key. The same key and plan return the same task.
     ///
-    /// Once the broker has confirmed the message the submission will be worked on, even if this
-    /// ends with [`Error::NoReply`].
+    /// A submission that the broker has confirmed is processed even if this method returns
+    /// [`Error::NoReply`].
     pub async fn submit_keyed(
         &self,
         request: &SubmitRequest,
@@ -217,8 +218,8 @@ impl AmqpPublisher {
         }
     }
 
-    /// Publishes once; a second time over a new connection if an old one turned out broken. The
-    /// key makes the two one submission.
+    /// Publishes a submission, retrying once under the same key if an existing connection is
+    /// broken.
     async fn publish(&self, submission: &Submission<'_>) -> Result<Replies, Error> {
         let mut slot = self.session.lock().await;
         slot.take_if(|session| session.replies.is_finished());
@@ -271,8 +272,8 @@ impl AmqpPublisher {
         if self.token.is_some() {
             return Ok(properties);
         }
-        // The broker refuses a message whose user is not the connection's. With other ways to
-        // log in the user is not known here; the intake then refuses the message by name.
+        // The broker requires `user_id` to match the connection's user, which is unknown with these
+        // mechanisms. The scheduler then rejects the message with an explanation.
         match self.uri.query.auth_mechanism {
             Some(SASLMechanism::External | SASLMechanism::Anonymous) => Ok(properties),
             _ => Ok(properties.with_user_id(short("user", &self.uri.authority.userinfo.username)?)),
@@ -307,7 +308,7 @@ impl PublisherSession {
         let correlation = new_key();
         let properties = publisher
             .properties(&self.reply_queue, submission)?
-            .with_correlation_id(short("correlation id", &correlation)?);
+            .with_correlation_id(short("correlation ID", &correlation)?);
         let exchange = short("exchange", &publisher.exchange)?;
         let routing_key = short("routing key", SUBMIT)?;
         let (sender, messages) = mpsc::unbounded_channel();
@@ -336,20 +337,19 @@ impl PublisherSession {
         match in_time("confirm the message", publish).await? {
             Confirmation::Ack(None) => Ok(()),
             Confirmation::Ack(Some(_)) => Err(Error::NotPublished(format!(
-                "no queue takes submissions from exchange `{exchange}`; has the api declared it?"
+                "no queue is bound to exchange `{exchange}` for submissions; start Standfast first"
             ))),
             Confirmation::Nack(_) => {
-                Err(Error::NotPublished("the broker refused the message".to_owned()))
+                Err(Error::NotPublished("the broker rejected the message".to_owned()))
             }
             Confirmation::NotRequested => {
-                Err(Error::NotPublished("the broker gives no confirms".to_owned()))
+                Err(Error::NotPublished("publisher confirms are not enabled".to_owned()))
             }
         }
     }
 }
 
-/// Hands replies to those who wait. When the connection is gone, whoever still waits is told so
-/// by the drop of their sender.
+/// Routes replies to their callers. On disconnect, dropping the senders wakes all callers.
 async fn dispatch_replies(mut replies: Consumer, pending: PendingReplies) {
     while let Some(Ok(delivery)) = replies.next().await {
         let correlation = delivery.properties.correlation_id().as_ref().map(ToString::to_string);
@@ -357,7 +357,7 @@ async fn dispatch_replies(mut replies: Consumer, pending: PendingReplies) {
         match (waiting, serde_json::from_slice(&delivery.data)) {
             (Some(waiting), Ok(reply)) => drop(waiting.send(reply)),
             (Some(_), Err(error)) => tracing::warn!(%error, "could not read a reply"),
-            (None, _) => tracing::debug!("a reply came that nobody waits for"),
+            (None, _) => tracing::debug!("ignoring a reply with no pending request"),
         }
     }
     lock(&pending).clear();

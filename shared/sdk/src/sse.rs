@@ -1,8 +1,8 @@
-//! Reads Server-Sent Events, as the HTML standard defines them, from chunks of bytes.
+//! An incremental Server-Sent Events parser.
 
 use bytes::Bytes;
 
-/// Bytes kept of one message: a message beyond that is not one of ours.
+/// The maximum message size in bytes, well above any event that the API sends.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
 
 /// One message of a stream.
@@ -16,7 +16,7 @@ pub(crate) struct SseMessage {
     pub(crate) data: String,
 }
 
-/// Says that a message passed [`MESSAGE_BYTES_MAX`].
+/// A message exceeded [`MESSAGE_BYTES_MAX`].
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct SseMessageTooLong;
 
@@ -30,7 +30,7 @@ pub(crate) struct SseParser {
 }
 
 impl SseParser {
-    /// Takes a chunk and gives the messages that it completes.
+    /// Parses a chunk and returns the messages that it completes.
     pub(crate) fn push(&mut self, chunk: &Bytes) -> Result<Vec<SseMessage>, SseMessageTooLong> {
         let mut messages = Vec::new();
         for &byte in chunk {

@@ -1,4 +1,4 @@
-//! Runs handlers without a server, for the tests of those who write them.
+//! Utilities for unit testing handlers without a server.
 //!
 //! ```
 //! use standfast_sdk::{Context, HandlerError, testing};
@@ -32,43 +32,44 @@ use standfast_protocol::effects::{
 };
 use standfast_protocol::results::ErrorDetails;
 
+pub use crate::deprecated::testing::*;
 use crate::handler::{HandlerError, erase};
 use crate::worker::{Context, ContextBackend, flatten_result, to_outcome};
 
-/// What came of a handler that was run without a server.
+/// The result of running a handler in a test.
 #[derive(Clone, Debug)]
 pub struct TestRun {
-    /// What a worker would have reported.
+    /// The outcome that a worker would report.
     pub outcome: Outcome,
     /// The task result that the handler set, if it succeeded.
     pub result: Option<Value>,
     /// The type, cause and stack trace of the handler's error.
     pub error: Option<ErrorDetails>,
-    /// All that was logged.
+    /// The attempt's log.
     pub log: String,
-    /// The artifacts left, by name.
+    /// The uploaded artifacts, by name.
     pub artifacts: BTreeMap<String, Bytes>,
     /// The details of the last heartbeat.
     pub details: Option<String>,
-    /// The effects that were intended, by name.
+    /// The recorded side effects, by name.
     pub effects: BTreeMap<String, TestedEffect>,
 }
 
-/// An effect that a handler under test has intended, and what it told of it.
+/// A side effect recorded by a handler under test.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TestedEffect {
-    /// Its class.
+    /// The effect class.
     pub class: EffectClass,
-    /// The exact request; null: the step's input.
+    /// The request. `null` stands for the step's input.
     pub request: Value,
-    /// Whom or what it touches.
+    /// The affected resource or recipient.
     pub target: Option<String>,
-    /// What it does.
+    /// The effect's description.
     pub says: Option<String>,
-    /// Its receipt, if the handler told that it has happened.
+    /// The receipt, if the effect was applied.
     pub receipt: Option<Value>,
-    /// How it is known that it has not happened, if the handler told that. With neither, it is
-    /// uncertain.
+    /// The evidence that the effect was not applied. If both this and `receipt` are `None`, the
+    /// outcome is uncertain.
     pub not_landed: Option<NotAppliedReason>,
 }
 
@@ -82,7 +83,7 @@ impl TestRun {
     }
 }
 
-/// An attempt to run a handler in: task `test`, step `step`, attempt and round 1.
+/// A configurable test attempt. It defaults to task `test`, step `step`, attempt 1 and round 1.
 #[derive(Clone, Debug)]
 pub struct TestAttempt {
     claim: Claim,
@@ -116,52 +117,45 @@ impl Default for TestAttempt {
 }
 
 impl TestAttempt {
-    /// Adds an artifact of a step that this one needs.
+    /// Provides an artifact from one of the step's dependencies.
     pub fn input_artifact(self, step: &str, name: &str, bytes: impl Into<Bytes>) -> Self {
         self.api.lock().inputs.insert((step.to_owned(), name.to_owned()), bytes.into());
         self
     }
 
-    /// Runs in a later round, which a failure led to.
+    /// Sets the round and the failure that triggered it.
     pub fn round(mut self, round: u32, failure: Value) -> Self {
         self.claim.round = round;
         self.claim.failure = Some(failure);
         self
     }
 
-    /// Runs after an attempt that said this of its progress and did not succeed.
+    /// Sets the progress reported by the previous attempt.
     pub fn last_details(mut self, details: impl Into<String>) -> Self {
         self.claim.last_details = Some(details.into());
         self
     }
 
-    /// Says that an effect has happened in an earlier attempt, with this receipt: a handler that
-    /// intends it is not to send it.
+    /// Simulates a side effect confirmed by an earlier attempt. The handler receives this receipt
+    /// instead of sending the request.
     pub fn confirmed_effect(self, effect: &str, receipt: Value) -> Self {
         self.intent(effect, IntentResponse::Kept { receipt })
     }
 
-    /// The former name of [`TestAttempt::confirmed_effect`].
-    #[deprecated(note = "renamed to `confirmed_effect`")]
-    pub fn kept(self, effect: &str, receipt: Value) -> Self {
-        self.confirmed_effect(effect, receipt)
-    }
-
-    /// Answers the intents of an effect with this rather than with `send`, until the handler
-    /// tells what became of it.
+    /// Overrides the response to an effect's intent until the handler reports an outcome.
     pub fn intent(self, effect: &str, answer: IntentResponse) -> Self {
         self.api.lock().answers.insert(effect.to_owned(), answer);
         self
     }
 
-    /// Tells the handler to end before it begins.
+    /// Cancels the attempt before the handler starts.
     pub fn cancelled(mut self) -> Self {
         self.cancelled = true;
         self
     }
 
-    /// Runs a handler with an input, through JSON as a worker does. A panic is caught and
-    /// becomes a failure.
+    /// Runs a handler, passing its input and output through JSON as a worker would. A panic is
+    /// reported as a failure.
     pub async fn run<I, O, F, Fut>(self, handler: F, input: impl Serialize) -> TestRun
     where
         I: DeserializeOwned + Send + 'static,
@@ -177,7 +171,7 @@ impl TestAttempt {
         }
         let ended = match serde_json::to_value(input) {
             Ok(input) => flatten_result(tokio::spawn(erase(handler)(context.clone(), input)).await),
-            Err(error) => Err(HandlerError::permanent(format!("write the input: {error}"))),
+            Err(error) => Err(HandlerError::permanent(format!("invalid test input: {error}"))),
         };
         let state = self.api.lock().clone();
         TestRun {
@@ -192,7 +186,7 @@ impl TestAttempt {
     }
 }
 
-/// Runs a handler with an input in an attempt of its own.
+/// Runs a handler in a default [`TestAttempt`].
 pub async fn run_handler<I, O, F, Fut>(handler: F, input: impl Serialize) -> TestRun
 where
     I: DeserializeOwned + Send + 'static,
@@ -202,14 +196,6 @@ where
 {
     TestAttempt::default().run(handler, input).await
 }
-
-/// The former name of [`TestAttempt`].
-#[deprecated(note = "renamed to `TestAttempt`")]
-pub type Attempt = TestAttempt;
-
-/// The former name of [`TestRun`].
-#[deprecated(note = "renamed to `TestRun`")]
-pub type Ended = TestRun;
 
 /// Artifacts and effects in memory.
 #[derive(Clone, Debug, Default)]
@@ -226,7 +212,7 @@ struct MockApiState {
 }
 
 impl MockApi {
-    /// Records an intent and answers it as the test says, or with `send`.
+    /// Records an intent and returns the configured response, or `send`.
     pub(crate) fn intend(
         &self,
         context: &Context,

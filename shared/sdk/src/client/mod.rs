@@ -31,7 +31,7 @@ use standfast_protocol::logs::{LogPage, LogQuery};
 use standfast_protocol::paths::{self, fill};
 use standfast_protocol::questions::{AnswerBody, InboxPage, InboxQuery, Question};
 use standfast_protocol::queues::QueueList;
-use standfast_protocol::reports::ReportPage;
+use standfast_protocol::reports::{ReportPage, ReportTotals};
 use standfast_protocol::results::TaskResult;
 use standfast_protocol::rewinds::{RewindPlan, RewindQuery, RewindRequest, RewindResponse};
 use standfast_protocol::signals::{SignalRequest, SignalResponse, SignalTaskResponse};
@@ -58,8 +58,8 @@ use crate::error::Error;
 use crate::events::EventStream;
 use crate::http::{ANSWER_TIMEOUT, HttpClient, RetryMode};
 
-/// How long a repair may take: it reads all of a task, and writes much of it.
-const REPAIR_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+/// The timeout of requests that read many records: repairs and report totals.
+const SCAN_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 
 /// A client of the HTTP API. Clones are cheap and share their connections.
 ///
@@ -89,12 +89,6 @@ impl Client {
         Self::with_http(self.http)
     }
 
-    /// The former name of [`Client::retry_timeout`].
-    #[deprecated(note = "renamed to `retry_timeout`")]
-    pub fn patience(self, timeout: Duration) -> Self {
-        self.retry_timeout(timeout)
-    }
-
     /// Acts as another principal. Only the local token of an embedded installation may do this.
     pub fn acting_as(mut self, principal: &str) -> Result<Self, Error> {
         self.http.act_as(principal)?;
@@ -107,7 +101,7 @@ impl Client {
         self.submit_keyed(&SubmitRequest { plan, plan_dir: None }, &key).await
     }
 
-    /// Submits a plan under the caller's key: the same key and plan lead to the same task.
+    /// Submits a plan with an idempotency key. The same key and plan return the same task.
     pub async fn submit_keyed(
         &self,
         request: &SubmitRequest,
@@ -122,12 +116,12 @@ impl Client {
         self.http.fetch(self.http.call(Method::GET, paths::TASKS).query(query.to_pairs())).await
     }
 
-    /// Lists tasks that contain a text.
+    /// Searches tasks by ID, kind, goal and label values.
     pub async fn search(&self, search: &TaskSearch) -> Result<TaskPage, Error> {
         self.http.fetch(self.http.call(Method::GET, paths::TASKS).query(search.to_pairs())).await
     }
 
-    /// Lists the queues, with what waits in each and how its attempts have ended.
+    /// Lists the queues with their backlog and recent throughput.
     pub async fn queues(&self) -> Result<QueueList, Error> {
         self.read(paths::QUEUES).await
     }
@@ -142,7 +136,13 @@ impl Client {
         self.http.fetch(self.http.call(Method::GET, paths::REPORT).query(query.to_pairs())).await
     }
 
-    /// Says what a task may do, and what it has spent.
+    /// Returns outcomes and costs for all matching tasks, by kind and in total.
+    pub async fn report_totals(&self, query: &TaskQuery) -> Result<ReportTotals, Error> {
+        let call = self.http.call(Method::GET, paths::REPORT_TOTALS).query(query.to_pairs());
+        self.http.fetch(call.timeout(Some(SCAN_TIMEOUT))).await
+    }
+
+    /// Returns a task's budget, permissions and spending.
     pub async fn lease(&self, task: &str) -> Result<LeaseView, Error> {
         self.read(&fill(paths::LEASE, &[task])).await
     }
@@ -152,7 +152,7 @@ impl Client {
         self.read(&fill(paths::TASK_INPUT, &[task])).await
     }
 
-    /// Changes what a task may do.
+    /// Renews, narrows or revokes a task's lease.
     pub async fn change_lease(
         &self,
         task: &str,
@@ -162,7 +162,7 @@ impl Client {
         self.http.fetch(call.retry_mode(RetryMode::Always)).await
     }
 
-    /// Reads a task.
+    /// Returns a task's current state.
     pub async fn get(&self, task: &str) -> Result<TaskView, Error> {
         self.read(&fill(paths::TASK, &[task])).await
     }
@@ -172,7 +172,7 @@ impl Client {
         self.read(&fill(paths::RESULT, &[task])).await
     }
 
-    /// Waits until a task has ended, however long that is, and reads it.
+    /// Waits without a timeout for a task to reach a terminal state, then returns it.
     pub async fn wait(&self, task: &str) -> Result<TaskView, Error> {
         let view = self.get(task).await?;
         if view.state.is_ended() {
@@ -183,7 +183,7 @@ impl Client {
         self.get(task).await
     }
 
-    /// Answers the six questions about a task.
+    /// Explains a task's status, blockers, next steps and side effects.
     pub async fn explain(&self, task: &str) -> Result<TaskExplanation, Error> {
         self.read(&fill(paths::EXPLAIN, &[task])).await
     }
@@ -194,7 +194,7 @@ impl Client {
         self.http.fetch(call.query(query_pairs(query)?)).await
     }
 
-    /// Reads a step, its output included.
+    /// Returns a step, including its input and output.
     pub async fn step(&self, task: &str, step: &str) -> Result<StepView, Error> {
         self.read(&fill(paths::STEP, &[task, step])).await
     }
@@ -210,7 +210,7 @@ impl Client {
         self.http.fetch(call.query(query_pairs(query)?)).await
     }
 
-    /// Lists the points that a task has passed: one after every step that has settled.
+    /// Lists a task's checkpoints. One is recorded whenever a step finishes.
     pub async fn checkpoints(
         &self,
         task: &str,
@@ -226,7 +226,7 @@ impl Client {
         self.http.fetch(call.query(query_pairs(query)?)).await
     }
 
-    /// Reads a part of the log of a step's attempt.
+    /// Returns a page of an attempt's log.
     pub async fn log(&self, task: &str, step: &str, query: &LogQuery) -> Result<LogPage, Error> {
         let call = self.http.call(Method::GET, &fill(paths::STEP_LOG, &[task, step]));
         let call = call.timeout(Some(waiting(query.wait_ms)));
@@ -246,20 +246,20 @@ impl Client {
         }
     }
 
-    /// Reads a page of a task's events.
+    /// Returns a page of a task's events.
     pub async fn event_page(&self, task: &str, query: &EventQuery) -> Result<EventPage, Error> {
         let call = self.http.call(Method::GET, &fill(paths::EVENTS, &[task]));
         let call = call.timeout(Some(waiting(query.wait_ms)));
         self.http.fetch(call.query(query_pairs(query)?)).await
     }
 
-    /// Follows a task's events until it has ended, from the beginning or after a cursor. A
-    /// broken stream is resumed where it broke.
+    /// Streams a task's events until it finishes, from the start or after a cursor. The stream
+    /// resumes automatically after a disconnect.
     pub fn events(&self, task: &str, after: Option<String>) -> EventStream {
         EventStream::new(self.http.clone(), task.to_owned(), after)
     }
 
-    /// Answers the hold of a step, or without a step the task's own.
+    /// Answers a step's hold, or the task's hold if `step` is `None`.
     pub async fn answer(
         &self,
         task: &str,
@@ -274,8 +274,7 @@ impl Client {
         self.http.fetch(call.retry_mode(RetryMode::IfNotAccepted)).await
     }
 
-    /// Answers a hold like [`Client::answer`], with what questions to people need besides: the
-    /// digest of what was shown, and an input or output.
+    /// Like [`Client::answer`], with the digest and value needed for approval and input requests.
     pub async fn respond(
         &self,
         task: &str,
@@ -290,20 +289,20 @@ impl Client {
         self.http.fetch(call.retry_mode(RetryMode::IfNotAccepted)).await
     }
 
-    /// Changes what is still to come of a task.
+    /// Changes a task's goal, deadline or pending step inputs.
     pub async fn amend(&self, task: &str, request: &AmendRequest) -> Result<AmendResponse, Error> {
         let call = self.http.call(Method::POST, &fill(paths::AMEND, &[task])).json(request)?;
         self.http.fetch(call.retry_mode(RetryMode::Always)).await
     }
 
-    /// Says what taking a task back to a step would do; without a step, to those that have failed.
+    /// Previews a rewind to a step or checkpoint, or to the failed steps if `to` is `None`.
     pub async fn rewind_plan(&self, task: &str, to: Option<&str>) -> Result<RewindPlan, Error> {
         let query = RewindQuery { to: to.map(str::to_owned) };
         let call = self.http.call(Method::GET, &fill(paths::REWIND, &[task]));
         self.http.fetch(call.query(query_pairs(&query)?).retry_mode(RetryMode::Always)).await
     }
 
-    /// Says what this rewind would do; a digest in it plays no part.
+    /// Previews a rewind request. The request's digest is ignored.
     pub async fn rewind_preview(
         &self,
         task: &str,
@@ -314,7 +313,7 @@ impl Client {
         self.http.fetch(call.retry_mode(RetryMode::Always)).await
     }
 
-    /// Rewinds a task: a step and all that depends on it run again. Idempotent.
+    /// Rewinds a task, rerunning the selected steps and their dependents. Idempotent.
     pub async fn rewind(
         &self,
         task: &str,
@@ -324,7 +323,7 @@ impl Client {
         self.http.fetch(call.retry_mode(RetryMode::Always)).await
     }
 
-    /// Counts a page of what a rewind by a filter would do.
+    /// Returns one page of a bulk rewind preview.
     pub async fn count_rewinds(
         &self,
         request: &CountRewindsRequest,
@@ -333,8 +332,8 @@ impl Client {
         self.http.fetch(call.retry_mode(RetryMode::Always)).await
     }
 
-    /// Takes back a page of the tasks that match a filter and in which something has failed; call
-    /// it again with `next_cursor` until there is none.
+    /// Rewinds one page of matching tasks with failed steps. Repeat with `next_cursor` until it is
+    /// `None`.
     pub async fn rewind_many(
         &self,
         request: &RewindManyRequest,
@@ -343,18 +342,18 @@ impl Client {
         self.http.fetch(call.retry_mode(RetryMode::Always)).await
     }
 
-    /// Says what a fork would take over.
+    /// Previews a fork.
     pub async fn fork_plan(&self, task: &str, request: &ForkRequest) -> Result<ForkPlan, Error> {
         let call = self.http.call(Method::POST, &fill(paths::FORK_PLAN, &[task])).json(request)?;
         self.http.fetch(call.retry_mode(RetryMode::Always)).await
     }
 
-    /// Forks a task under a key made here: a new one goes on from where it stood.
+    /// Creates a new task that continues from a checkpoint of an existing one.
     pub async fn fork(&self, task: &str, request: &ForkRequest) -> Result<SubmitResponse, Error> {
         self.fork_keyed(task, request, &new_key()).await
     }
 
-    /// Forks a task under the caller's key: the same key and request lead to the same task.
+    /// Forks a task with an idempotency key. The same key and request return the same fork.
     pub async fn fork_keyed(
         &self,
         task: &str,
@@ -365,7 +364,7 @@ impl Client {
         self.http.fetch(call.header(IDEMPOTENCY_KEY, key)?.retry_mode(RetryMode::Always)).await
     }
 
-    /// Takes a step from the workers, to do it by hand. Idempotent.
+    /// Takes over a step to perform it manually. Idempotent.
     pub async fn take(
         &self,
         task: &str,
@@ -389,7 +388,7 @@ impl Client {
         self.http.fetch(call.retry_mode(RetryMode::Always)).await
     }
 
-    /// Says what a step asks people.
+    /// Returns a step's approval or input request.
     pub async fn question(&self, task: &str, step: &str) -> Result<Question, Error> {
         self.read(&fill(paths::QUESTION, &[task, step])).await
     }
@@ -413,30 +412,30 @@ impl Client {
         self.http.fetch(call.retry_mode(retry)).await
     }
 
-    /// Sends a signal to all tasks that wait for it now.
+    /// Sends a signal to all tasks currently waiting for it.
     pub async fn signal_all(&self, signal: &SignalRequest) -> Result<SignalResponse, Error> {
         let call = self.http.call(Method::POST, paths::SIGNALS).json(signal)?;
         self.http.fetch(call.retry_mode(RetryMode::IfNotAccepted)).await
     }
 
-    /// Stops a task. Idempotent.
+    /// Cancels a task. Idempotent.
     pub async fn stop(&self, task: &str, request: &StopRequest) -> Result<StopResponse, Error> {
         let call = self.http.call(Method::POST, &fill(paths::STOP, &[task])).json(request)?;
         self.http.fetch(call.retry_mode(RetryMode::Always)).await
     }
 
-    /// Says what a stop would do now.
+    /// Previews a cancellation.
     pub async fn stop_plan(&self, task: &str, query: &StopPlanQuery) -> Result<StopPlan, Error> {
         let call = self.http.call(Method::GET, &fill(paths::STOP_PLAN, &[task]));
         self.http.fetch(call.query(query_pairs(query)?)).await
     }
 
-    /// Says what a stop came to, or has come to so far.
+    /// Returns the report of a finished or ongoing cancellation.
     pub async fn settlement(&self, task: &str) -> Result<Settlement, Error> {
         self.read(&fill(paths::SETTLEMENT, &[task])).await
     }
 
-    /// Counts a page of the tasks that a stop by a filter would stop.
+    /// Returns one page of a bulk cancellation preview.
     pub async fn count_stops(
         &self,
         request: &CountStopsRequest,
@@ -445,14 +444,13 @@ impl Client {
         self.http.fetch(call.retry_mode(RetryMode::Always)).await
     }
 
-    /// Stops a page of the tasks that match a filter; call it again with `next_cursor` until
-    /// there is none.
+    /// Cancels one page of matching tasks. Repeat with `next_cursor` until it is `None`.
     pub async fn stop_many(&self, request: &StopManyRequest) -> Result<StopManyResponse, Error> {
         let call = self.http.call(Method::POST, paths::STOPS).json(request)?;
         self.http.fetch(call.retry_mode(RetryMode::Always)).await
     }
 
-    /// Stops one attempt of a step, so that another one starts, at no charge. Idempotent.
+    /// Cancels one attempt so that another starts, without using up a retry. Idempotent.
     pub async fn stop_attempt(
         &self,
         task: &str,
@@ -471,7 +469,7 @@ impl Client {
         self.http.fetch(call.retry_mode(RetryMode::Always)).await
     }
 
-    /// Ends every pause of a task. Idempotent.
+    /// Resumes a paused task. Idempotent.
     pub async fn resume(&self, task: &str, request: &PauseRequest) -> Result<PauseResponse, Error> {
         let call = self.http.call(Method::POST, &fill(paths::RESUME, &[task])).json(request)?;
         self.http.fetch(call.retry_mode(RetryMode::Always)).await
@@ -492,7 +490,7 @@ impl Client {
         self.read(paths::WEBHOOKS).await
     }
 
-    /// Adds a webhook; the answer has the key of its signatures, this once.
+    /// Creates a webhook. The signing secret is returned only in this response.
     pub async fn add_webhook(
         &self,
         request: &AddWebhookRequest,
@@ -518,7 +516,7 @@ impl Client {
         self.read(&fill(paths::ARTIFACTS, &[task])).await
     }
 
-    /// Reads the bytes of an artifact and checks them against its digest.
+    /// Downloads an artifact and verifies its digest.
     pub async fn artifact(&self, task: &str, artifact: &ArtifactView) -> Result<Bytes, Error> {
         let path = fill(paths::ARTIFACT, &[task, &artifact.step, &artifact.name]);
         checked(&self.http, &path, &artifact.sha256).await
@@ -529,10 +527,10 @@ impl Client {
         self.read(&fill(paths::VERIFY, &[task])).await
     }
 
-    /// Restores the records of a task that follow from its history. Idempotent.
+    /// Rebuilds a task's corrupt records from its history. Idempotent.
     pub async fn repair(&self, task: &str) -> Result<RepairReport, Error> {
         let call = self.http.call(Method::POST, &fill(paths::REPAIR, &[task]));
-        let call = call.timeout(Some(REPAIR_TIMEOUT)).retry_mode(RetryMode::IfNotAccepted);
+        let call = call.timeout(Some(SCAN_TIMEOUT)).retry_mode(RetryMode::IfNotAccepted);
         self.http.fetch(call).await
     }
 
@@ -551,12 +549,12 @@ pub(crate) fn new_key() -> String {
     uuid::Uuid::now_v7().to_string()
 }
 
-/// Returns the time to allow a call that asks the server to wait.
+/// Returns the request timeout for a long poll.
 pub(crate) fn waiting(wait_ms: Option<u64>) -> Duration {
     ANSWER_TIMEOUT + Duration::from_millis(wait_ms.unwrap_or(0))
 }
 
-/// Writes a flat structure as query parameters; what is absent is left out.
+/// Converts a flat struct to query parameters.
 pub(crate) fn query_pairs(query: &impl Serialize) -> Result<Vec<(String, String)>, Error> {
     let fields: std::collections::BTreeMap<String, serde_json::Value> =
         serde_json::from_value(serde_json::to_value(query)?)?;

@@ -40,7 +40,7 @@ pub(crate) enum RetryMode {
     Never,
 }
 
-/// A call to the api.
+/// An API request.
 #[derive(Clone, Debug)]
 pub(crate) struct ApiRequest {
     method: Method,
@@ -52,10 +52,10 @@ pub(crate) struct ApiRequest {
 }
 
 impl ApiRequest {
-    /// Adds a header; refuses a value that cannot be one.
+    /// Adds a header, or fails if the value is invalid.
     pub(crate) fn header(mut self, name: &'static str, value: &str) -> Result<Self, Error> {
         let value = HeaderValue::from_str(value)
-            .map_err(|_| Error::Setup(format!("send `{name}`: it has a control character")))?;
+            .map_err(|_| Error::Setup(format!("send `{name}`: control characters are invalid")))?;
         self.headers.insert(HeaderName::from_static(name), value);
         Ok(self)
     }
@@ -85,28 +85,28 @@ impl ApiRequest {
         self
     }
 
-    /// Says when the call may be sent again.
+    /// Sets when the request may be retried.
     pub(crate) fn retry_mode(mut self, repeat: RetryMode) -> Self {
         self.retry_mode = repeat;
         self
     }
 
-    /// Sets the longest wait for the whole answer; `None` for a stream without end.
+    /// Sets the timeout for the whole response. Use `None` for streams.
     pub(crate) fn timeout(mut self, timeout: Option<Duration>) -> Self {
         self.timeout = timeout;
         self
     }
 }
 
-/// The address of an api, with a token and a pool of connections.
+/// An API's base URL, token and connection pool.
 #[derive(Clone)]
 pub(crate) struct HttpClient {
     base_url: Url,
-    /// None where the token is empty: an api that is open on this machine needs none.
+    /// `None` for an empty token, which a local API may accept.
     token: Option<HeaderValue>,
     client: reqwest::Client,
     retry_timeout: Duration,
-    /// For whom the caller acts, if not for itself.
+    /// The principal to act as.
     acting_as: Option<HeaderValue>,
     /// Whether the API has ever responded to this client or a clone.
     reached_api: Arc<AtomicBool>,
@@ -132,8 +132,8 @@ impl HttpClient {
         })
     }
 
-    /// Makes a twin with connections of its own. A connection is driven by the runtime that
-    /// opened it, so a runtime that must not wait for another needs its own pool.
+    /// Clones the client with a new pool. A connection is driven by the runtime that opened it, so
+    /// independent runtimes need separate pools.
     pub(crate) fn with_own_connections(&self) -> Result<Self, Error> {
         Ok(Self { client: new_pool(&self.base_url)?, ..self.clone() })
     }
@@ -144,7 +144,7 @@ impl HttpClient {
 
     pub(crate) fn act_as(&mut self, principal: &str) -> Result<(), Error> {
         let value = HeaderValue::from_str(principal)
-            .map_err(|_| Error::Setup(format!("act as `{principal}`: not visible ASCII")))?;
+            .map_err(|_| Error::Setup(format!("act as `{principal}`: expected printable ASCII")))?;
         self.acting_as = Some(value);
         Ok(())
     }
@@ -153,7 +153,7 @@ impl HttpClient {
         self.retry_timeout
     }
 
-    /// Begins a call to a path of this api, which may carry a query.
+    /// Starts building a request. The path may include a query.
     pub(crate) fn call(&self, method: Method, path: &str) -> ApiRequest {
         let mut url = self.base_url.clone();
         let (path, query) = path.split_once('?').map_or((path, None), |(p, q)| (p, Some(q)));

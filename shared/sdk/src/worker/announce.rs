@@ -14,12 +14,11 @@ use crate::backoff::Backoff;
 use crate::error::Error;
 use crate::http::{Retries, retry_after};
 
-/// Shortest interval that is taken from the api.
+/// The lower bound on the announcement interval.
 const ANNOUNCE_INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// Shortest time between becoming full or free and saying so: short attempts make a worker both
-/// many times a second.
+/// Debounces load announcements, because short attempts change the load many times a second.
 const LOAD_ANNOUNCE_DELAY: Duration = Duration::from_secs(1);
-/// Longest wait for the answer to a farewell.
+/// The timeout for withdrawing the announcement.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Announces the worker, with retries. Returns the interval until the next announcement, or `None`
@@ -86,7 +85,7 @@ async fn wait_for_load_change(worker: &RunningWorker, told_full: bool) {
     tokio::time::sleep(LOAD_ANNOUNCE_DELAY).await;
 }
 
-/// Says that the worker leaves, so that the api ends its long polls and lets nobody wait for it.
+/// Withdraws the announcement, which also ends the worker's long polls.
 pub(crate) async fn announce_leaving(worker: Arc<RunningWorker>) {
     let farewell = tokio::time::timeout(LEAVE_TIMEOUT, announce_once(&worker, true)).await;
     if !matches!(farewell, Ok(Ok(_))) {

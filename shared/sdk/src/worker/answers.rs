@@ -1,4 +1,4 @@
-//! What an answer of the api means for an attempt.
+//! Converts API responses to inputs for the attempt state machine.
 
 use standfast_attempt::{IntentAnswer, ReportAnswer};
 use standfast_protocol::effects::IntentResponse;
@@ -7,14 +7,13 @@ use standfast_protocol::problem::ProblemKind;
 use crate::error::Error;
 use crate::http::retry_after;
 
-/// Returns whether the server has said that the claim is not held. A task that is not there is one
-/// whose records are gone, and the claim with them.
+/// Returns whether the claim is lost, including because its task was deleted.
 pub(crate) fn is_fenced(error: &Error) -> bool {
     matches!(error.problem(), Some(ProblemKind::Fenced | ProblemKind::NotFound))
 }
 
-/// Reads the answer to a report. What says nothing of the report itself, such as that the token is
-/// no longer valid, is no refusal of it.
+/// Classifies the response to a report. An unrelated error, such as an expired token, does not
+/// count as a rejection of its content.
 pub(super) fn report_answer<T>(answer: &Result<T, Error>) -> ReportAnswer {
     match answer {
         Ok(_) => ReportAnswer::Accepted,
@@ -27,7 +26,7 @@ pub(super) fn report_answer<T>(answer: &Result<T, Error>) -> ReportAnswer {
     }
 }
 
-/// Reads the answer to an intent.
+/// Classifies the response to an intent.
 pub(super) fn intent_answer(answer: &Result<IntentResponse, Error>) -> IntentAnswer {
     match answer {
         Ok(IntentResponse::Send { .. }) => IntentAnswer::Send,
@@ -42,7 +41,7 @@ pub(super) fn intent_answer(answer: &Result<IntentResponse, Error>) -> IntentAns
     }
 }
 
-/// Waits for as long as an api that did not take a request asks for.
+/// Waits for the response's retry delay, if any.
 pub(super) async fn wait_as_asked<T>(answer: &Result<T, Error>) {
     if let Err(error) = answer
         && let Some(pause) = retry_after(error)

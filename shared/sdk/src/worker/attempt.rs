@@ -1,4 +1,4 @@
-//! Runs a handler for a claim and reports what came of it, as the attempt's machine says.
+//! Runs the handler for a claim and reports its outcome, driven by the attempt state machine.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,19 +21,18 @@ use super::link::Slot;
 use super::report::AttemptReporter;
 use crate::handler::{ErasedHandler, HandlerError};
 
-/// A claim, and when it was asked for.
+/// A claim and the time at which it was requested.
 pub(crate) struct ReceivedClaim {
     pub(crate) claim: Claim,
     pub(crate) requested_at: Instant,
 }
 
-/// The largest part by which pauses between repeats are shorter, in thousandths: many attempts do
-/// not come back at the same moment then.
+/// The maximum retry jitter in thousandths, which keeps attempts from retrying in lockstep.
 const JITTER_PERMILLE_MAX: u16 = 250;
 /// How long an aborted handler may keep running before that is logged.
 const ABORT_WARNING_DELAY: Duration = Duration::from_secs(1);
 
-/// Makes the machine of an attempt whose claim was asked for at a time.
+/// Creates the state machine for a claimed attempt.
 pub(super) fn start_driver(claim: &Claim, requested_at: Instant) -> AttemptDriver {
     let terms = ClaimTerms {
         requested_at: Duration::ZERO,
@@ -75,7 +74,7 @@ async fn run(worker: &RunningWorker, context: &Context, mut slot: Option<Slot>) 
     let handler = worker.handlers.get(&context.claim().handler);
     if handler.is_none() {
         let name = &context.claim().handler;
-        tracing::error!(handler = name, "the api gave a claim for a handler not announced");
+        tracing::error!(handler = name, "received a claim for an unregistered handler");
     }
     if handler.is_none() || slot.is_none() || worker.shutdown.drain.is_cancelled() {
         attempt.handle(Input::Shutdown); // what cannot start here is handed back
@@ -125,7 +124,7 @@ async fn run_or_abandon(
         () = context.driver().handler_abandoned() => {
             running.abort();
             tokio::spawn(keep_slot(running, context.clone(), slot.take()));
-            let why = "the handler did not end when it was told to";
+            let why = "the handler ignored cancellation and was aborted";
             Err(HandlerError::new(FailureClass::Cancelled, why))
         }
     };
@@ -154,7 +153,7 @@ async fn keep_slot<T>(mut handler: JoinHandle<T>, context: Context, _slot: Optio
     }
 }
 
-/// Makes an outcome of what a handler returned.
+/// Converts a handler's result to an outcome.
 pub(crate) fn to_outcome(context: &Context, ended: Result<Value, HandlerError>) -> Outcome {
     match ended {
         Ok(output) => context.succeeded(output),

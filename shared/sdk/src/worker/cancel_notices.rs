@@ -1,7 +1,7 @@
-//! Learns over AMQP at once what heartbeats would say later: that attempts are to end.
+//! Receives cancellation notices over AMQP.
 //!
-//! A message is never believed. It makes the attempt send a heartbeat now, and the api's answer is
-//! what counts. Without the right to listen, heartbeats do alone.
+//! A notice only triggers an immediate heartbeat; the API's response is authoritative. A worker
+//! without permission to subscribe detects cancellation at its next regular heartbeat.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,14 +18,14 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::amqp::{in_time, short};
 use crate::error::Error;
 
-/// Messages that wait for a worker that hangs; the oldest go first.
+/// The queue length limit for an unresponsive worker. The oldest messages are dropped first.
 const MESSAGES_MAX: i32 = 10_000;
 
-/// The attempts of this worker, each with what asks it for a heartbeat.
+/// Routes cancellation notices to this worker's attempts.
 #[derive(Default)]
 pub(crate) struct CancelNoticeReceiver {
     listeners: Mutex<BTreeMap<String, Vec<ListeningAttempt>>>,
-    /// Queues that this worker has had: each connection has its own.
+    /// A counter that makes each connection's queue name unique.
     queues: AtomicU64,
 }
 
@@ -35,7 +35,7 @@ struct ListeningAttempt {
     heartbeat_now: Arc<Notify>,
 }
 
-/// One attempt's place in the table, for as long as it lives.
+/// An attempt's registration, removed on drop.
 pub(crate) struct AttemptListener<'r> {
     notices: &'r CancelNoticeReceiver,
     task: String,
@@ -55,7 +55,7 @@ impl Drop for AttemptListener<'_> {
 }
 
 impl CancelNoticeReceiver {
-    /// Begins to listen for an attempt. Called before it is claimed: a stop may come right after.
+    /// Registers an attempt. Call this before claiming it, so that no notice is missed.
     pub(crate) fn listen(&self, task: &str, step: &str, attempt: u32) -> AttemptListener<'_> {
         let beat = Arc::new(Notify::new());
         let listening =
@@ -82,7 +82,7 @@ impl CancelNoticeReceiver {
     }
 }
 
-/// Listens over a connection until what is given is dropped.
+/// Subscribes to notices until the returned handle is dropped.
 pub(crate) async fn subscribe(
     recalls: &Arc<CancelNoticeReceiver>,
     connection: &Connection,
@@ -91,11 +91,11 @@ pub(crate) async fn subscribe(
     let mut consumer = match open_queue(recalls, connection, worker).await {
         Ok(consumer) => consumer,
         Err(error) => {
-            tracing::info!(%error, "stops are heard of by heartbeats alone");
+            tracing::info!(%error, "relying on heartbeats to detect cancellation");
             return None;
         }
     };
-    recalls.notify_all(); // what was said while nobody listened
+    recalls.notify_all(); // notices may have been missed while disconnected
     let recalls = Arc::clone(recalls);
     Some(AbortOnDropHandle::new(tokio::spawn(async move {
         while let Some(Ok(delivery)) = consumer.next().await {
@@ -104,8 +104,7 @@ pub(crate) async fn subscribe(
     })))
 }
 
-/// Declares a queue of this worker's own, which goes with the connection, and reads it. On a
-/// channel of its own: a refusal ends that one alone.
+/// Declares and consumes an exclusive queue, on a separate channel to isolate permission errors.
 async fn open_queue(
     recalls: &CancelNoticeReceiver,
     connection: &Connection,

@@ -1,8 +1,6 @@
-//! Waits over HTTP for notice that an attempt is to end, so that its next heartbeat is not the
-//! first to hear of a stop.
+//! Long-polls for cancellation notices over HTTP.
 //!
-//! The notice is never believed: it makes the attempt send a heartbeat now, whose answer is
-//! what counts. Without notices heartbeats do alone.
+//! A notice only triggers an immediate heartbeat; the API's response is authoritative.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,10 +17,10 @@ use crate::client::{query_pairs, waiting};
 use crate::error::Error;
 use crate::http::{HttpClient, RetryMode, retry_after};
 
-/// Shortest time from one wait to the next, whatever the api or a proxy before it makes of it.
+/// The minimum poll interval, in case the API or a proxy responds early.
 const POLL_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
-/// Waits for word of one attempt, and passes it on once: what follows, heartbeats tell.
+/// Waits for an attempt's first cancellation notice and forwards it.
 pub(super) fn wait_for_cancel(
     http: HttpClient,
     worker: &str,
@@ -46,12 +44,12 @@ pub(super) fn wait_for_cancel(
                     backoff.reset();
                     POLL_INTERVAL_MIN.saturating_sub(began.elapsed())
                 }
-                // A claim that is lost; or an api that is older than this, which a heartbeat
-                // tells from it.
+                // Either the claim is lost or the API predates this route. A heartbeat
+                // distinguishes the two.
                 Err(error) if is_fenced(&error) => return cancel_notice.notify_one(),
                 Err(error) if error.is_passing() => backoff.next_pause(retry_after(&error)),
                 Err(error) => {
-                    tracing::debug!(%error, "stops are heard of by heartbeats alone");
+                    tracing::debug!(%error, "relying on heartbeats to detect cancellation");
                     return;
                 }
             };

@@ -1,4 +1,4 @@
-//! What a handler knows of its attempt, and what it can leave there.
+//! The context passed to handlers.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -29,10 +29,10 @@ use crate::handler::{HandlerError, encode};
 use crate::http::{HttpClient, RetryMode};
 use crate::testing::MockApi;
 
-/// Longest time for one artifact to be sent: the largest, over a slow line.
+/// The upload timeout: enough for the largest artifact on a slow connection.
 const ARTIFACT_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// An attempt as its handler sees it. Cheap to clone.
+/// A handler's access to its attempt: metadata, logs, artifacts and side effects. Cheap to clone.
 #[derive(Clone)]
 pub struct Context {
     inner: Arc<ContextInner>,
@@ -51,7 +51,7 @@ struct ContextInner {
 
 /// Where artifacts come from and go to.
 pub(crate) enum ContextBackend {
-    /// The api that gave the claim.
+    /// The API that issued the claim.
     Api(HttpClient),
     /// A test without a server.
     Mock(MockApi),
@@ -78,7 +78,7 @@ impl std::fmt::Debug for Context {
 }
 
 impl Context {
-    /// Makes the context of a claim that was asked for at a time.
+    /// Creates the context for a claim.
     pub(crate) fn new(
         claim: Claim,
         requested_at: Instant,
@@ -98,12 +98,12 @@ impl Context {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Returns the task's id.
+    /// Returns the task's ID.
     pub fn task(&self) -> &str {
         &self.inner.claim.task
     }
 
-    /// Returns the step's name.
+    /// Returns the step's ID.
     pub fn step(&self) -> &str {
         &self.inner.claim.step
     }
@@ -113,12 +113,12 @@ impl Context {
         self.inner.claim.attempt
     }
 
-    /// Returns the step's round, from 1.
+    /// Returns the step's round, starting at 1.
     pub fn round(&self) -> u32 {
         self.inner.claim.round
     }
 
-    /// Returns the failure that led to this round; nothing in round one.
+    /// Returns the failure that triggered this round, or `None` in the first round.
     pub fn failure(&self) -> Option<&Value> {
         self.inner.claim.failure.as_ref()
     }
@@ -128,15 +128,15 @@ impl Context {
         self.inner.claim.traceparent.as_deref()
     }
 
-    /// Returns a key that is the same for all attempts of this step in this round, to send along
-    /// with a request that the other side should carry out once. Where it must not happen twice
-    /// whatever fails, use [`Context::effect`], whose key stays the same in every round.
+    /// Returns an idempotency key shared by all attempts of this step in the current round.
+    ///
+    /// For an operation that must not be repeated in a later round either, use [`Context::effect`].
     pub fn idempotency_key(&self) -> String {
         format!("{}/{}/{}", self.task(), self.step(), self.round())
     }
 
-    /// Returns the token that is cancelled when the attempt should end: the task is stopped, the
-    /// attempt's time is over, its claim is lost, or the worker shuts down.
+    /// Returns a token that is cancelled when the task is cancelled, the attempt times out, the
+    /// claim is lost, or the worker shuts down.
     pub fn cancellation(&self) -> &CancellationToken {
         self.inner.attempt.cancellation()
     }
@@ -146,47 +146,46 @@ impl Context {
         self.cancellation().is_cancelled()
     }
 
-    /// Returns whether the claim is certainly still held, so that no other attempt of the step can
-    /// run. To be asked right before a request that changes something outside without
-    /// [`Context::effect`], such as the one that a step declares as `idempotent`.
+    /// Returns whether the claim is known to be valid, so that no other attempt can be running.
+    ///
+    /// Check this immediately before a side effect that does not use [`Context::effect`], such as
+    /// one that the step declares as `idempotent`.
     pub fn holds_claim(&self) -> bool {
         self.inner.attempt.holds_claim()
     }
 
-    /// Writes a line to the attempt's log. It is sent soon; a log that cannot be sent does not
-    /// fail the attempt.
+    /// Appends a line to the attempt's log. Logs are uploaded in the background, and an upload
+    /// failure does not fail the attempt.
     pub fn log(&self, line: impl AsRef<str>) {
         self.inner.log.push_line(line.as_ref());
     }
 
-    /// Says how far the attempt is, in a line that is shown beside the step, and gives a sign of
-    /// life: under a `timeout.heartbeat` of its step, a handler must do so within that time
-    /// again and again. If the attempt does not succeed, the next one finds the last details in
-    /// [`Context::last_details`]; so they may be what it needs to go on from there, at most 4
-    /// KiB. Costs nothing: details travel with the worker's own heartbeats.
+    /// Reports progress and resets the step's `timeout.heartbeat`.
+    ///
+    /// The details, up to 4 KiB, are shown with the step. If the attempt fails, the next one can
+    /// resume from them with [`Context::last_details`]. They are sent with the worker's regular
+    /// heartbeats, so this method is cheap to call.
     pub fn heartbeat(&self, details: impl Into<String>) {
         self.progress().details = Some(details.into());
         self.inner.attempt.handle(Input::Progress { details: true });
     }
 
-    /// Returns what the attempt before this one last said of its progress, in the same round;
-    /// nothing in a first attempt.
+    /// Returns the last progress reported by the previous attempt in this round, if any.
     pub fn last_details(&self) -> Option<&str> {
         self.inner.claim.last_details.as_deref()
     }
 
-    /// Adds to what the attempt costs, in micro-dollars.
+    /// Adds to the attempt's cost, in micro-dollars.
     pub fn add_cost(&self, usd_micros: u64) {
         self.inner.cost_usd_micros.fetch_add(usd_micros, Ordering::Relaxed);
     }
 
-    /// Adds to what the attempt uses besides money, such as `tokens`: what the lease of its task
-    /// may limit. It is told with each heartbeat, so that an attempt which goes beyond a limit is
-    /// cancelled.
+    /// Adds to a usage meter, such as `tokens`. Usage is reported with each heartbeat, and an
+    /// attempt that exceeds a lease limit is cancelled.
     ///
     /// # Panics
     ///
-    /// If Standfast counts it by itself, as `seconds`, or if it is no name.
+    /// Panics if the meter name is invalid, or is one that Standfast tracks, such as `seconds`.
     pub fn add_usage(&self, meter: impl Into<String>, amount: u64) {
         let meter = meter.into();
         let is_part = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
@@ -194,22 +193,25 @@ impl Context {
             meter.starts_with(|first: char| first.is_ascii_alphanumeric())
                 && meter.bytes().all(is_part)
                 && meter.len() <= 64,
-            "a meter has a name such as `tokens`, not {meter:?}"
+            "invalid meter name {meter:?}: expected a name such as `tokens`"
         );
-        assert!(!COUNTED_METERS.contains(&meter.as_str()), "`{meter}` is counted by itself");
+        assert!(!COUNTED_METERS.contains(&meter.as_str()), "`{meter}` is tracked automatically");
         *self.progress().usage.entry(meter).or_default() += amount;
     }
 
-    /// Reserves money for the next call, in micro-dollars, before it is made. Fails if the lease of
-    /// the task has no room for it; then the call must not be made. A handler that ends with this
-    /// error is tried again once there is room. What the call has cost is told with
-    /// [`Context::add_cost`] all the same.
+    /// Reserves budget for an upcoming call, in micro-dollars. Report the actual cost afterwards
+    /// with [`Context::add_cost`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the reservation would exceed the task's budget. Do not make the call in that case:
+    /// return the error, and the step is retried when budget is available.
     pub async fn reserve_cost(&self, usd_micros: u64) -> Result<(), Error> {
         let cost = dollars(self.cost_usd_micros() + usd_micros);
         self.reserve(BTreeMap::from([("usd".to_owned(), cost)])).await
     }
 
-    /// Reserves what the next call uses besides money, as [`Context::reserve_cost`] does.
+    /// Like [`Context::reserve_cost`], for a usage meter such as `tokens`.
     pub async fn reserve_usage(&self, meter: &str, amount: u64) -> Result<(), Error> {
         let so_far = self.progress().usage.get(meter).copied().unwrap_or(0);
         self.reserve(BTreeMap::from([(meter.to_owned(), (so_far + amount).into())])).await
@@ -224,7 +226,7 @@ impl Context {
         http.fetch::<HeartbeatResponse>(call.retry_mode(RetryMode::Always)).await.map(drop)
     }
 
-    /// Names the point that is reached when the attempt succeeds.
+    /// Names the checkpoint that is recorded when the attempt succeeds.
     pub fn checkpoint(&self, name: impl Into<String>) {
         self.progress().checkpoint = Some(name.into());
     }
@@ -246,7 +248,7 @@ impl Context {
         self.progress().added_steps.push(step);
     }
 
-    /// Leaves an artifact: bytes under a name. The same name again replaces it.
+    /// Uploads an artifact, replacing any earlier upload with the same name.
     pub async fn artifact(
         &self,
         name: &str,
@@ -281,7 +283,7 @@ impl Context {
         Ok(view)
     }
 
-    /// Leaves an artifact that is a file.
+    /// Uploads a file as an artifact.
     pub async fn artifact_file(
         &self,
         name: &str,
@@ -294,11 +296,12 @@ impl Context {
         self.artifact(name, bytes).await
     }
 
-    /// Reads an artifact of a step that this one needs, and checks it against its digest.
+    /// Downloads an artifact from one of the step's dependencies and verifies its digest.
     pub async fn input_artifact(&self, step: &str, name: &str) -> Result<Bytes, Error> {
         let mut inputs = self.inner.claim.inputs.iter();
         let input = inputs.find(|input| input.step == step && input.name == name);
-        let missing = || Error::Setup(format!("read artifact {step}/{name}: not an input"));
+        let missing =
+            || Error::Setup(format!("read artifact {step}/{name}: no step in `needs` produced it"));
         match &self.inner.backend {
             ContextBackend::Api(http) => {
                 let input = input.ok_or_else(missing)?;
@@ -308,7 +311,7 @@ impl Context {
         }
     }
 
-    /// Returns the machine that says what the attempt does next.
+    /// Returns the attempt's state machine.
     pub(crate) fn driver(&self) -> &AttemptDriver {
         &self.inner.attempt
     }
@@ -333,18 +336,18 @@ impl Context {
         &self.inner.log
     }
 
-    /// Returns the last details, told or not.
+    /// Returns the latest progress, whether or not it has been sent.
     pub(crate) fn details(&self) -> Option<String> {
         self.progress().details.clone()
     }
 
-    /// Returns what the attempt has used besides money.
+    /// Returns the usage meters, excluding money.
     pub(crate) fn usage(&self) -> BTreeMap<String, Value> {
         let progress = self.progress();
         progress.usage.iter().map(|(meter, amount)| (meter.clone(), (*amount).into())).collect()
     }
 
-    /// Returns all that the attempt has cost so far; nothing if it has cost nothing.
+    /// Returns the cumulative cost by meter, or `None` if there is none.
     pub(crate) fn cost_so_far(&self) -> Option<BTreeMap<String, Value>> {
         let (mut cost, usd_micros) = (self.usage(), self.cost_usd_micros());
         if usd_micros > 0 {
@@ -357,7 +360,7 @@ impl Context {
         self.inner.cost_usd_micros.load(Ordering::Relaxed)
     }
 
-    /// Makes the outcome of a handler that gave an output.
+    /// Builds a successful outcome.
     pub(crate) fn succeeded(&self, output: Value) -> Outcome {
         let notes = self.progress();
         Outcome::Succeeded {
@@ -374,7 +377,7 @@ impl Context {
     }
 }
 
-/// Writes micro-dollars as dollars, without a loss.
+/// Formats micro-dollars as an exact decimal amount of dollars.
 fn dollars(usd_micros: u64) -> Value {
     format!("{}.{:06}", usd_micros / 1_000_000, usd_micros % 1_000_000).into()
 }

@@ -1,4 +1,4 @@
-//! Runs a whole handler as the request of the effect that its step declares.
+//! Records a step's declared side effect around its whole handler.
 
 use std::time::Duration;
 

@@ -1,13 +1,11 @@
-//! Receives steps by AMQP messages.
+//! Receives steps from AMQP queues.
 //!
-//! A message is acked once the report of its attempt is answered, or once the api says that
-//! there is nothing to claim. While the api does not answer, messages are held and, through the
-//! prefetch, no more come. A broken channel ends nothing but the reception: attempts go on, and
-//! their messages come again and find nothing to claim.
+//! A message is acknowledged after its attempt is reported, or when there is nothing to claim.
+//! During an API outage, messages stay unacknowledged and the prefetch limit pauses delivery.
+//! Attempts survive a broken channel; their redelivered messages find nothing to claim.
 //!
-//! The broker may cancel a consumer and keep its channel, as RabbitMQ does from 4.3 on with one
-//! that has not acked in time. Then the queue is consumed again at once over a channel of its own,
-//! and the old one lives on until the last of its messages is acked.
+//! RabbitMQ 4.3 and later cancel a slow consumer without closing its channel. The worker then
+//! subscribes on a new channel and keeps the old one until its messages are acknowledged.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,8 +33,7 @@ use crate::http::retry_after;
 
 /// How long the connection is kept for acks after the attempts have ended.
 const FINAL_ACK_TIMEOUT: Duration = Duration::from_secs(1);
-/// A queue whose consumers are cancelled sooner after one another than this is not consumed again
-/// at once: something is wrong with it.
+/// If a queue's consumers are cancelled more often than this, the worker reconnects with backoff.
 const CANCEL_INTERVAL_MIN: Duration = Duration::from_secs(5);
 
 /// Consumes all queues until the worker shuts down.
@@ -63,7 +60,7 @@ async fn consume_with_reconnects(worker: &Arc<RunningWorker>, uri: &AMQPUri) -> 
             Err(error @ Error::Setup(_)) if !has_connected => return Err(error),
             Err(error) => error,
         };
-        tracing::warn!(%error, "the broker does not deliver");
+        tracing::warn!(%error, "failed to consume from the broker; reconnecting");
         tokio::select! {
             () = tokio::time::sleep(backoff.next_pause(None)) => {}
             () = worker.shutdown.drain.cancelled() => return Ok(()),
@@ -88,7 +85,7 @@ struct QueueConsumer {
     replaced: Option<Instant>,
 }
 
-/// What a consumer gives; nothing at its end.
+/// A delivery, or `None` when the consumer ends.
 type ConsumerEvent = (Arc<QueueConsumer>, Option<lapin::Result<Delivery>>);
 
 impl AmqpReceiver {
@@ -103,8 +100,8 @@ impl AmqpReceiver {
         Ok(Self { connection, deliveries, control })
     }
 
-    /// Takes deliveries until the worker is told to end. An error of one consumer ends the use of
-    /// the connection: after it, the others may never speak again.
+    /// Processes deliveries until shutdown. Any consumer error abandons the connection, because the
+    /// other consumers may have stalled.
     async fn deliver(
         mut self,
         worker: &Arc<RunningWorker>,
@@ -141,10 +138,10 @@ impl AmqpReceiver {
         let queue = &ended.queue;
         let in_a_row = ended.replaced.is_some_and(|before| before.elapsed() < CANCEL_INTERVAL_MIN);
         if in_a_row || !ended.channel.status().connected() {
-            return Err(Error::NotPublished(format!("the broker ended `{queue}`")));
+            return Err(Error::NotPublished(format!("the consumer of `{queue}` was cancelled")));
         }
         tracing::info!(queue, "the broker cancelled the consumer; consuming again");
-        // RabbitMQ may go on with it once a late ack has come, and nobody would hear what it gives.
+        // Otherwise RabbitMQ may revive the consumer after a late ack, with no reader attached.
         let cancel = ended.channel.basic_cancel(ended.tag.clone(), BasicCancelOptions::default());
         in_time("cancel", cancel).await?;
         let now = Some(Instant::now());
@@ -177,8 +174,8 @@ async fn consume(
     Ok(with_end.map(move |delivery| (Arc::clone(&source), delivery)).boxed())
 }
 
-/// Keeps the connection for the acks of attempts that still run, and for hearing that they are
-/// to end; what was delivered beyond them goes back to the queue when it closes.
+/// Keeps the connection open for the acks and cancellation notices of running attempts. Other
+/// deliveries are requeued when it closes.
 fn hold_open_for_acks(
     worker: &Arc<RunningWorker>,
     connection: Connection,
@@ -204,7 +201,7 @@ async fn handle_delivery(worker: &Arc<RunningWorker>, queue: &str, delivery: Del
     let message: StepMessage = match serde_json::from_slice(&delivery.data) {
         Ok(message) => message,
         Err(error) => {
-            tracing::error!(%error, queue, "a message is not one of ours; it is dead-lettered");
+            tracing::error!(%error, queue, "dead-lettering an invalid step message");
             let options = BasicRejectOptions { requeue: false };
             if let Err(error) = delivery.acker.reject(options).await {
                 tracing::debug!(%error, "could not reject a message");
@@ -236,7 +233,7 @@ enum DeliveryClaim {
     GaveUp,
 }
 
-/// Holds a message until the api says whether there is something to claim.
+/// Claims a message's step, retrying while the API is unavailable.
 async fn claim_with_retry(
     worker: &RunningWorker,
     queue: &str,
@@ -254,7 +251,7 @@ async fn claim_with_retry(
             worker.fail(error);
             return DeliveryClaim::GaveUp;
         }
-        tracing::warn!(%error, queue, "a message is held while the api does not answer");
+        tracing::warn!(%error, queue, "the API is unavailable; retrying the claim");
         tokio::select! {
             () = tokio::time::sleep(backoff.next_pause(retry_after(&error))) => {}
             () = worker.shutdown.drain.cancelled() => return DeliveryClaim::GaveUp,
@@ -262,11 +259,10 @@ async fn claim_with_retry(
     }
 }
 
-/// Acks, if the channel of the delivery is still there. If not, the message comes again and
-/// finds nothing to claim.
+/// Acknowledges a delivery. If the channel has closed, the redelivery is harmless.
 async fn ack(delivery: &Delivery) {
     match delivery.acker.ack(BasicAckOptions::default()).await {
         Ok(true) => {}
-        Ok(false) | Err(_) => tracing::debug!("could not ack; the message will come again"),
+        Ok(false) | Err(_) => tracing::debug!("could not ack; the message will be redelivered"),
     }
 }

@@ -1,20 +1,11 @@
-//! Changes to the outside world: intended, sent at most once by one attempt, and reported.
+//! Side effects: record the intent, send the request at most once per attempt, report the outcome.
 //!
-//! ```text
-//!   intend ──▶ send ──▶ the closure, with the key ──▶ receipt      it has happened
-//!      │                                         └──▶ not landed   it is known not to have
-//!      ├─────▶ kept ──▶ its receipt, nothing is sent
-//!      ├─────▶ check ─▶ the check, then reported, and asked again if it has not happened
-//!      └─────▶ ended ─▶ an error that ends the handler; nothing is reported
-//! ```
+//! The state machine in `standfast-attempt` orders these operations and allows sending only while
+//! the claim is valid. API requests run in a separate Tokio task, which outlives a dropped handler.
 //!
-//! When each of these is done, and that nothing is sent unless the claim surely holds, is decided
-//! by the attempt's machine (`standfast-attempt`). What the api is told has a task of its own,
-//! which a handler that is dropped does not take along.
-//!
-//! Not excluded: a process that is frozen between the last look at its clock and the write to its
-//! socket, and sends when it is thawed. That is why nothing is repeated before the window and
-//! the request's time are over, and why the key travels along.
+//! A process can still be suspended between its last clock check and the socket write. For that
+//! reason, retries wait for the send window and request timeout, and requests carry an idempotency
+//! key.
 
 use std::fmt;
 use std::future::{Future, IntoFuture};
@@ -34,11 +25,11 @@ use super::effect_exchange::EffectExchange;
 use super::handler_intent::HANDLER_EFFECT;
 use crate::handler::HandlerError;
 
-/// Why an effect was not carried out, and what is known of it.
+/// An error from sending a side effect, and whether the effect may have been applied.
 ///
-/// Every error of the standard library's trait becomes [`SendError::unknown`], so `?` never
-/// claims more than is known. Only what is proven may be said to be not sent or refused: then
-/// the effect may be sent again.
+/// Any [`std::error::Error`] converts to [`SendError::unknown`], so `?` is always safe. Use
+/// [`SendError::not_sent`] or [`SendError::refused`] only when you are certain, because they allow
+/// the request to be sent again.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SendError {
     not_applied: Option<NotAppliedReason>,
@@ -46,19 +37,17 @@ pub struct SendError {
 }
 
 impl SendError {
-    /// Makes an error that came before anything was sent: a name that does not resolve, a
-    /// refused connection, a check of one's own.
+    /// Creates an error for a request that was never sent, such as after a DNS or connect failure.
     pub fn not_sent(error: impl Into<HandlerError>) -> Self {
         Self { not_applied: Some(NotAppliedReason::NotSent), error: error.into() }
     }
 
-    /// Makes an error for when the other side has said no and changed nothing.
+    /// Creates an error for a request that the external system rejected without making changes.
     pub fn refused(error: impl Into<HandlerError>) -> Self {
         Self { not_applied: Some(NotAppliedReason::Refused), error: error.into() }
     }
 
-    /// Makes an error after which nobody knows whether it has happened: a time-out, a broken
-    /// connection.
+    /// Creates an error for a request with an unknown outcome, such as after a timeout.
     pub fn unknown(error: impl Into<HandlerError>) -> Self {
         Self { not_applied: None, error: error.into() }
     }
@@ -80,7 +69,7 @@ impl From<HandlerError> for SendError {
 type EffectCheckFn<'a, R> =
     Box<dyn FnOnce(String) -> BoxFuture<'a, Result<Option<R>, HandlerError>> + Send + 'a>;
 
-/// What an effect's intent says.
+/// The fields of an effect's intent.
 #[derive(Clone, Debug)]
 pub(super) struct EffectOptions {
     pub(super) name: String,
@@ -104,8 +93,7 @@ impl EffectOptions {
     }
 }
 
-/// A change to the outside world that is about to be made; awaiting it makes it. See
-/// [`Context::effect`].
+/// A side effect that runs when awaited. Created by [`Context::effect`].
 #[must_use = "nothing is sent before it is awaited"]
 pub struct Effect<'a, Q, R, S> {
     context: &'a Context,
@@ -122,20 +110,21 @@ impl<Q, R, S> fmt::Debug for Effect<'_, Q, R, S> {
 }
 
 impl Context {
-    /// Changes the outside world once, however often this handler is started.
+    /// Performs a side effect and records it, so that retries do not repeat it.
     ///
-    /// The intent is stored first: the name within the step, the class, and the exact request.
-    /// Only then, and only if the answer came within the window, `send` is called with the
-    /// request and a key that is the same on every repeat; pass that key on as the other side's
-    /// idempotency key. What `send` gives is the receipt: it is stored, and a later attempt or
-    /// round gets it without sending.
+    /// The name, class and request are stored first. If that succeeds within the send window,
+    /// `send` is called with the request and a stable idempotency key, which you should pass to the
+    /// external system. Its return value is stored as the receipt. Later attempts and rounds
+    /// receive that receipt without calling `send`.
     ///
-    /// The class says what a later attempt may do if this one dies in between:
-    /// [`EffectClass::Idempotent`]: send again; [`EffectClass::Irreversible`]: nothing, a person
-    /// is asked. For [`EffectClass::Checkable`] use [`Context::checkable`].
+    /// If the worker crashes before storing the receipt, the class determines what happens:
     ///
-    /// The error ends the handler; return it with `?`. When the attempt is over, as after a
-    /// stop, the worker reports nothing of it, whatever the handler returns.
+    /// - [`EffectClass::Idempotent`]: the request is sent again with the same key.
+    /// - [`EffectClass::Irreversible`]: the step is held for an operator.
+    /// - [`EffectClass::Checkable`]: the outcome is checked first. Use [`Context::checkable`].
+    ///
+    /// Propagate errors with `?`. If the attempt has already ended, for example after a
+    /// cancellation, the handler's return value is ignored.
     ///
     /// ```
     /// # use standfast_sdk::{Context, EffectClass, HandlerError, SendError, testing};
@@ -182,10 +171,10 @@ impl Context {
         Effect { context: self, options: ask, request, check: None, send }
     }
 
-    /// Changes the outside world once, as [`Context::effect`] does, where the other side can be
-    /// asked. If an earlier attempt may have sent the request, `check` is called with it and
-    /// its key: it gives the receipt if that has happened, and nothing if it has not, in which
-    /// case `send` sends it.
+    /// Like [`Context::effect`], for an external system that can be queried for the outcome.
+    ///
+    /// If an earlier attempt may have sent the request, `check` is called with the request and its
+    /// key. Return the receipt if the effect was applied, or `None` to have `send` called.
     pub fn checkable<'a, Q, R, C, S, Found, Fut>(
         &'a self,
         name: impl Into<String>,
@@ -221,33 +210,28 @@ impl Context {
 }
 
 impl<'a, Q, R, S> Effect<'a, Q, R, S> {
-    /// Says whom or what it touches, for people; at most 256 bytes.
+    /// Sets the affected resource or recipient, as shown to operators. At most 256 bytes.
     pub fn target(mut self, target: impl Into<String>) -> Self {
         self.options.target = Some(target.into());
         self
     }
 
-    /// Says what it does, for people; at most 256 bytes.
+    /// Sets the description shown to operators. At most 256 bytes.
     pub fn description(mut self, description: impl Into<String>) -> Self {
         self.options.description = Some(description.into());
         self
     }
 
-    /// The former name of [`Effect::description`].
-    #[deprecated(note = "renamed to `description`")]
-    pub fn says(self, description: impl Into<String>) -> Self {
-        self.description(description)
-    }
-
-    /// Sets how long after its intent it may be sent; 10 seconds by default.
+    /// Sets how long after recording the intent the request may be sent. The default is 10 seconds.
     pub fn window(mut self, window: Duration) -> Self {
         self.options.window = window;
         self
     }
 
-    /// Sets how long the request may take; 60 seconds by default. Then it is dropped, and
-    /// nobody knows what became of it. A worker that is told to end an attempt waits for it so
-    /// long, since a receipt that is not heard has to be found out by a person.
+    /// Sets the request timeout. The default is 60 seconds.
+    ///
+    /// On timeout, the request is dropped and its outcome is uncertain. A cancelled attempt waits
+    /// up to this long for an in-flight request, so that its receipt is not lost.
     pub fn request_timeout(mut self, request_timeout: Duration) -> Self {
         self.options.request_timeout = request_timeout;
         self
@@ -266,7 +250,7 @@ impl<'a, Q, R, S> Effect<'a, Q, R, S> {
             return Err(HandlerError::permanent(why));
         }
         let exact = serde_json::to_value(&request).map_err(|error| {
-            HandlerError::permanent(format!("the request cannot be written as JSON: {error}"))
+            HandlerError::permanent(format!("the request is not JSON-serializable: {error}"))
         })?;
         if context.is_cancelled() {
             return Err(HandlerError::cancelled());
@@ -297,13 +281,13 @@ impl<'a, Q, R, S> Effect<'a, Q, R, S> {
                 HandlerStep::Check => {
                     let found = match check.take() {
                         Some(check) => check(key).await,
-                        None => Err(HandlerError::retryable("it was checked once already")),
+                        None => Err(HandlerError::retryable("the effect was already checked")),
                     };
                     let result = checked(&exchange, found, &mut value);
                     Input::EffectChecked { effect, result }
                 }
                 HandlerStep::Send { before } => {
-                    // The last look at the clock.
+                    // Check the clock as late as possible.
                     let result = match sending.take_if(|_| attempt.now() < before) {
                         Some((request, send)) => {
                             sent(&exchange, send(request, key), &mut value).await
@@ -332,13 +316,13 @@ where
     }
 }
 
-/// What is to be done by the handler's own code.
+/// An action that runs user code.
 enum HandlerStep {
     Check,
     Send { before: Duration },
 }
 
-/// Notes what a check has found.
+/// Records the result of a check.
 fn checked<R: Serialize>(
     exchange: &EffectExchange,
     found: Result<Option<R>, HandlerError>,
@@ -358,7 +342,7 @@ fn checked<R: Serialize>(
     }
 }
 
-/// Waits for what is sent, and notes what came of it.
+/// Awaits the external request and records its result.
 async fn sent<R: Serialize>(
     exchange: &EffectExchange,
     sending: impl Future<Output = Result<R, SendError>>,
@@ -367,7 +351,7 @@ async fn sent<R: Serialize>(
     let EffectOptions { name, request_timeout, .. } = exchange.options();
     let late = || {
         let seconds = request_timeout.as_secs_f64();
-        let why = format!("effect `{name}` had no answer within {seconds} s");
+        let why = format!("effect `{name}` timed out after {seconds} s");
         Err(SendError::unknown(HandlerError::new(FailureClass::Timeout, why)))
     };
     let ended = tokio::time::timeout(*request_timeout, sending).await;
@@ -388,7 +372,7 @@ async fn sent<R: Serialize>(
     }
 }
 
-/// Returns the handler what came of its effect.
+/// Converts an effect's outcome to the handler's result.
 fn result<R: DeserializeOwned>(
     exchange: &EffectExchange,
     name: &str,
@@ -402,14 +386,14 @@ fn result<R: DeserializeOwned>(
     match (end, value) {
         (EffectEnd::AlreadyConfirmed, _) => {
             serde_json::from_value(learned.receipt.take()).map_err(|error| {
-                let why = "has happened, and its receipt does not fit";
+                let why = "was applied, but its receipt does not have the expected type";
                 HandlerError::permanent(format!("effect `{name}` {why}: {error}"))
             })
         }
         (EffectEnd::Reported, Some(value)) => Ok(value),
         (EffectEnd::Cancelled, _) => Err(HandlerError::cancelled()),
         (EffectEnd::TooLate, _) => {
-            let why = format!("effect `{name}` was not sent: the answers came too late");
+            let why = format!("effect `{name}` was not sent: the send window expired");
             Err(HandlerError::retryable(why))
         }
         (
@@ -418,14 +402,14 @@ fn result<R: DeserializeOwned>(
             | EffectEnd::Unknown
             | EffectEnd::IntentRefused,
             _,
-        ) => Err(HandlerError::retryable(format!("effect `{name}` was not carried out"))),
+        ) => Err(HandlerError::retryable(format!("effect `{name}` did not complete"))),
     }
 }
 
-/// Writes what the outside world answered; null if it cannot be written.
+/// Serializes a receipt, falling back to `null`.
 fn receipt(answer: &impl Serialize) -> Value {
     serde_json::to_value(answer).unwrap_or_else(|error| {
-        tracing::error!(%error, "a receipt cannot be written as JSON");
+        tracing::error!(%error, "a receipt is not JSON-serializable");
         Value::Null
     })
 }

@@ -1,4 +1,4 @@
-//! What the api is told of one effect, and what it answers, as the attempt's machine says.
+//! Sends one side effect's intent and outcome to the API, driven by the attempt state machine.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -23,7 +23,7 @@ use crate::http::HttpClient;
 /// The name of the one effect that a step declares in its plan.
 const DECLARED_EFFECT: &str = "main";
 
-/// The exchange with the api about one effect; clones share what they learn.
+/// The API requests for one side effect. Clones share their state.
 #[derive(Clone)]
 pub(super) struct EffectExchange {
     context: Context,
@@ -32,18 +32,18 @@ pub(super) struct EffectExchange {
     learned: Arc<Mutex<Learned>>,
 }
 
-/// What is known of the effect by now.
+/// The effect's state so far.
 #[derive(Default)]
 pub(super) struct Learned {
-    /// Under which the outside world may know it.
+    /// The idempotency key.
     pub(super) key: String,
-    /// What the outside world answered.
+    /// The response from the external system.
     pub(super) receipt: Value,
-    /// Why it ends the handler.
+    /// The error to return to the handler.
     pub(super) error: Option<HandlerError>,
 }
 
-/// What is to be done towards the api.
+/// An action that calls the API.
 enum ApiStep {
     Record,
     Report(EffectFact),
@@ -63,7 +63,7 @@ impl EffectExchange {
         self.learned.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Tells the api what it is to hear until the effect has ended.
+    /// Sends the required API requests until the effect ends.
     pub(super) async fn run(self) -> EffectEnd {
         let name = &self.options.name;
         let api_step = |action: &Action| match action {
@@ -123,19 +123,19 @@ impl EffectExchange {
             Ok(IntentResponse::Send { key } | IntentResponse::Check { key }) => learned.key = key,
             Ok(IntentResponse::Kept { receipt }) => learned.receipt = receipt,
             Ok(IntentResponse::Ended) => {
-                let why = "the attempt is over: its task is ending, or a person is needed";
+                let why = "the attempt ended because its task is ending or needs an operator";
                 learned.error = Some(HandlerError::new(FailureClass::Cancelled, why));
             }
             Err(error) if meaning == IntentAnswer::Refused => {
-                let why = format!("the intent of effect `{name}` was refused: {error}");
+                let why = format!("the intent of effect `{name}` was rejected: {error}");
                 learned.error = Some(HandlerError::permanent(why));
             }
-            Err(error) => tracing::debug!(%error, effect = name, "an intent is not recorded"),
+            Err(error) => tracing::debug!(%error, effect = name, "failed to record an intent"),
         }
     }
 
-    /// Reports what is known. A receipt that cannot be kept is kept as null: that it has happened
-    /// must be known all the same.
+    /// Reports the outcome. A rejected receipt is replaced by `null`, so that the effect is still
+    /// recorded as applied.
     async fn report(&self, fact: EffectFact) -> ReportAnswer {
         let result = match fact {
             EffectFact::Confirmed => EffectResult::Landed(self.learned().receipt.clone()),
@@ -156,7 +156,7 @@ impl EffectExchange {
             && let Err(Error::Problem(problem)) = &answer
             && matches!(problem.status, 400 | 413 | 422)
         {
-            tracing::error!(%problem, effect = name, "a receipt was refused, and is kept as null");
+            tracing::error!(%problem, effect = name, "receipt rejected; storing null instead");
             answer = self.report_once(http, EffectResult::Landed(Value::Null)).await;
         }
         wait_as_asked(&answer).await;
@@ -190,12 +190,12 @@ impl EffectExchange {
     }
 }
 
-/// Makes the error of a handler whose effect's end the api does not take. It tells that end, as far
-/// as a failure can: of the effect that the step declares.
+/// Creates the error for an outcome that the API rejected. For the declared effect, the error
+/// carries the outcome, so that the completion reports it instead.
 fn not_reported(name: &str, error: &Error, result: EffectResult) -> HandlerError {
     let happened = match &result {
-        EffectResult::Landed(_) => "has happened, and its receipt is not kept",
-        EffectResult::NotLanded(_) => "has not happened, which could not be told",
+        EffectResult::Landed(_) => "was applied, but its receipt could not be stored",
+        EffectResult::NotLanded(_) => "was not applied, but this could not be recorded",
     };
     let failure = HandlerError::retryable(format!("effect `{name}` {happened}: {error}"));
     if name == DECLARED_EFFECT { failure.with_effect(result) } else { failure }

@@ -1,8 +1,7 @@
-//! Keeps claims alive from a thread of its own.
+//! Renews claims and uploads logs on a dedicated thread.
 //!
-//! A handler may block the thread it runs on, and with it every task there. Heartbeats and the
-//! time of an attempt must not wait for that, so they have their own thread, runtime and
-//! connections. Logs travel the same way.
+//! A handler may block its runtime, so heartbeats and attempt timeouts use their own thread,
+//! runtime and connection pool.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -37,7 +36,7 @@ const LOG_GATHER: Duration = Duration::from_millis(300);
 pub(crate) struct HeartbeatThread {
     runtime: Handle,
     transport: Transport,
-    /// Cancelled when the worker must go.
+    /// Cancelled on a forced shutdown.
     force_shutdown: CancellationToken,
     _alive: oneshot::Sender<()>,
 }
@@ -69,8 +68,8 @@ impl HeartbeatThread {
         &self.transport.http
     }
 
-    /// Keeps an attempt going and sends its log until what is given is dropped. A cancel notice
-    /// makes it ask the api at once whether it is to go on.
+    /// Renews a claim and uploads its log until the guard is dropped. A cancellation notice
+    /// triggers an immediate heartbeat.
     pub(crate) fn keep(&self, context: &Context, cancel_notice: Arc<Notify>) -> DropGuard {
         let end = CancellationToken::new();
         let renewer = ClaimRenewer {
@@ -86,7 +85,7 @@ impl HeartbeatThread {
         end.drop_guard()
     }
 
-    /// Waits for word that an attempt is to end, until what is given is dropped.
+    /// Polls for cancellation until the guard is dropped.
     pub(crate) fn listen_for_cancel(
         &self,
         worker: &str,
@@ -101,8 +100,8 @@ impl HeartbeatThread {
     }
 }
 
-/// Sends the heartbeats of one attempt and tells its machine what comes from outside. An api that
-/// does not answer fences nobody: the attempt goes on.
+/// Sends one attempt's heartbeats and forwards external events to its state machine. An unavailable
+/// API does not end the attempt.
 struct ClaimRenewer {
     transport: Transport,
     context: Context,
@@ -149,7 +148,7 @@ impl ClaimRenewer {
             }
             Err(error) => {
                 if !std::mem::replace(is_silent, true) {
-                    tracing::warn!(%error, task, step, "heartbeats do not get through");
+                    tracing::warn!(%error, task, step, "failed to send a heartbeat");
                 }
                 HeartbeatAnswer::Unreachable
             }

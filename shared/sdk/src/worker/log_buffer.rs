@@ -1,4 +1,4 @@
-//! An attempt's log between the handler that writes it and the task that sends it.
+//! Buffers an attempt's log until it is uploaded.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -6,8 +6,7 @@ use bytes::Bytes;
 use standfast_protocol::limits::LOG_BYTES_MAX;
 use tokio::sync::Notify;
 
-/// Bytes kept while they cannot be sent: a handler that writes without end must not fill the
-/// memory of a worker that is cut off.
+/// The buffer limit in bytes, which bounds memory use during an outage.
 const BUFFERED_BYTES_MAX: usize = 1 << 20;
 
 /// Text that waits to be sent, and how much was sent before it.
@@ -26,7 +25,7 @@ struct LogBufferState {
 }
 
 impl LogBuffer {
-    /// Adds a line. Beyond what is kept, lines are dropped and counted.
+    /// Appends a line, or counts it as dropped if the buffer is full.
     pub(crate) fn push_line(&self, line: &str) {
         let mut state = self.lock();
         if state.text.len() + line.len() >= BUFFERED_BYTES_MAX {
@@ -40,7 +39,7 @@ impl LogBuffer {
         self.written.notify_one();
     }
 
-    /// Returns the next text to send and the offset it belongs at; nothing when all is sent.
+    /// Returns the next chunk and its offset, or `None` if the buffer is empty.
     pub(crate) fn next(&self) -> Option<(u64, Bytes)> {
         let mut state = self.lock();
         if state.text.is_empty() {
@@ -51,14 +50,14 @@ impl LogBuffer {
         (!chunk.is_empty()).then_some((state.sent_bytes, chunk))
     }
 
-    /// Lets go of text that was taken by the server.
+    /// Removes uploaded text.
     pub(crate) fn mark_sent(&self, bytes: usize) {
         let mut state = self.lock();
         state.text.drain(..bytes);
         state.sent_bytes += bytes as u64;
     }
 
-    /// Takes the right to send: two senders would let go of the same text twice.
+    /// Serializes uploads, so that no chunk is removed twice.
     pub(crate) async fn lock_sending(&self) -> tokio::sync::MutexGuard<'_, ()> {
         self.sending.lock().await
     }

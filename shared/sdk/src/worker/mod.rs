@@ -56,10 +56,9 @@ pub(crate) use context::ContextBackend;
 pub use effect::Effect;
 pub use effect::SendError;
 
-/// The queue of steps that name none.
+/// The queue used by steps that do not set one.
 const DEFAULT_QUEUE: &str = "default";
-/// How long running attempts may go on after the worker was told to end, by default: below the
-/// 30 seconds after which common supervisors kill.
+/// The default shutdown grace period: below the 30 seconds that common supervisors allow.
 const GRACE: Duration = Duration::from_secs(20);
 
 /// Runs handlers for the steps in its queues.
@@ -86,7 +85,7 @@ impl std::fmt::Debug for Worker {
     }
 }
 
-/// A worker at work: what its receivers and attempts share.
+/// The state shared by a running worker's receivers and attempts.
 pub(crate) struct RunningWorker {
     /// The runtime of handlers, and its connections.
     runtime: Handle,
@@ -98,7 +97,7 @@ pub(crate) struct RunningWorker {
     handlers: BTreeMap<String, ErasedHandler>,
     heartbeats: HeartbeatThread,
     cancel_notices: Arc<CancelNoticeReceiver>,
-    /// Attempts that run; the announcer is told of each change.
+    /// The number of running attempts.
     running: AtomicU32,
     load_changed: Notify,
     attempts: TaskTracker,
@@ -108,7 +107,7 @@ pub(crate) struct RunningWorker {
 }
 
 impl Worker {
-    /// Makes a worker for the api at an address; nothing is sent yet.
+    /// Creates a worker for the API at `url`. It connects when it is run.
     pub fn connect(url: &str, token: impl AsRef<str>) -> Result<Self, Error> {
         Ok(Self {
             http: HttpClient::new(url, token.as_ref())?,
@@ -121,20 +120,19 @@ impl Worker {
         })
     }
 
-    /// Takes steps from a queue. May be called several times; without, it is `default`.
+    /// Adds a queue to consume. If none is added, the worker consumes `default`.
     pub fn queue(mut self, queue: impl Into<String>) -> Self {
         self.queues.push(queue.into());
         self
     }
 
-    /// Runs up to this many attempts at once; 1 by default.
+    /// Sets the maximum number of concurrent attempts. The default is 1.
     pub fn concurrency(mut self, attempts: usize) -> Self {
         self.concurrency = attempts.clamp(1, Semaphore::MAX_PERMITS);
         self
     }
 
-    /// Sets how long running attempts may go on after the worker was told to end; 20 seconds by
-    /// default.
+    /// Sets how long shutdown waits for running attempts. The default is 20 seconds.
     pub fn grace(mut self, grace: Duration) -> Self {
         self.grace = grace;
         self
@@ -147,8 +145,8 @@ impl Worker {
         self
     }
 
-    /// Adds a handler. An attempt may run again after a crash, so what it changes in the outside
-    /// world goes through [`Context::effect`], or must bear that.
+    /// Registers a handler. A handler may run again after a crash, so make its side effects
+    /// idempotent or wrap them in [`Context::effect`].
     pub fn handler<I, O, F, Fut>(mut self, name: impl Into<String>, handler: F) -> Self
     where
         I: DeserializeOwned + Send + 'static,
@@ -160,7 +158,7 @@ impl Worker {
         self
     }
 
-    /// Works until SIGTERM or Ctrl-C, or until the api refuses the worker for good.
+    /// Runs until SIGTERM, Ctrl-C or a permanent error, such as an invalid token.
     pub async fn run(self) -> Result<(), Error> {
         let signals = shutdown::TerminationSignals::listen()?;
         let shutdown = Shutdown::default();
@@ -170,8 +168,7 @@ impl Worker {
         ended
     }
 
-    /// Works until a future is ready, or until the api refuses the worker for good. Signals are
-    /// left to the caller.
+    /// Runs until `end` completes or a permanent error occurs. Installs no signal handlers.
     pub async fn run_until(
         self,
         end: impl Future<Output = ()> + Send + 'static,
@@ -189,7 +186,9 @@ impl Worker {
 
     async fn run_with_shutdown(mut self, shutdown: Shutdown) -> Result<(), Error> {
         if self.handlers.is_empty() {
-            return Err(Error::Setup("run a worker without handlers".to_owned()));
+            return Err(Error::Setup(
+                "run a worker without handlers; add one with `Worker::handler`".to_owned(),
+            ));
         }
         if self.queues.is_empty() {
             self.queues.push(DEFAULT_QUEUE.to_owned());
@@ -215,7 +214,7 @@ impl Worker {
         });
         let mut receivers = JoinSet::new();
         receivers.spawn_on(Arc::clone(&worker).receive(broker), worker.heartbeats.runtime());
-        // Receivers end when the worker is told to; what they hold is dropped after the attempts.
+        // Receivers stop at shutdown, but their connections must outlive the attempts.
         worker.shutdown.drain.cancelled().await;
         receivers
             .spawn_on(announce::announce_leaving(Arc::clone(&worker)), worker.heartbeats.runtime());
@@ -248,13 +247,13 @@ impl RunningWorker {
         self.has_older_api.load(Ordering::Relaxed)
     }
 
-    /// Ends the worker because of an error that will not pass.
+    /// Shuts the worker down after a permanent error.
     fn fail(&self, error: Error) {
         self.fatal.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(error);
         self.shutdown.drain.cancel();
     }
 
-    /// Counts an attempt that runs until what is given is dropped.
+    /// Counts an attempt as running until the guard is dropped.
     fn track_attempt(&self) -> RunningAttemptGuard<'_> {
         self.running.fetch_add(1, Ordering::Relaxed);
         self.load_changed.notify_one();

@@ -1,4 +1,4 @@
-//! Receives steps by long polls.
+//! Claims steps with HTTP long polling.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,8 +20,7 @@ use crate::http::retry_after;
 const WAIT_MS: u64 = 10_000;
 /// How long a poll waits while it keeps another queue from the only slot.
 const WAIT_SHARED_MS: u64 = 1_000;
-/// Shortest time from one poll to the next when there is nothing to claim, whatever the api or
-/// a proxy before it makes of the wait.
+/// The minimum idle poll interval, in case the API or a proxy responds early.
 const POLL_MIN: Duration = Duration::from_millis(100);
 
 /// Polls for at least `period`, or until shutdown.
@@ -41,7 +40,7 @@ async fn poll(worker: &Arc<RunningWorker>, queues: &[String], wait_ms: u64, unti
         let slot = worker.shutdown.drain.run_until_cancelled(worker.transport.link.slot()).await;
         let Some(slot) = slot else { return };
         let began = Instant::now();
-        // The call is not dropped when the worker is told to end: it may have claimed already.
+        // A graceful shutdown waits for this request, because it may already have claimed a step.
         let answer = tokio::select! {
             answer = claim(worker, queues, &key, wait_ms, None) => answer,
             () = worker.shutdown.force.cancelled() => return,
@@ -77,7 +76,7 @@ async fn poll(worker: &Arc<RunningWorker>, queues: &[String], wait_ms: u64, unti
     }
 }
 
-/// Waits, but not when the worker is told to end.
+/// Sleeps, returning early at shutdown.
 pub(crate) async fn pause(worker: &RunningWorker, span: Duration) {
     tokio::select! {
         () = tokio::time::sleep(span) => {}
@@ -85,8 +84,7 @@ pub(crate) async fn pause(worker: &RunningWorker, span: Duration) {
     }
 }
 
-/// Asks once for a claim, of any step or of the one that a message spoke of. The same key again
-/// gives the same claim again.
+/// Sends one claim request. Repeating it with the same key returns the same claim.
 pub(crate) async fn claim(
     worker: &RunningWorker,
     queues: &[String],

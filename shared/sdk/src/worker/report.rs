@@ -1,4 +1,4 @@
-//! Reports how an attempt ended, each time that its machine says so.
+//! Reports an attempt's completion or hand-back.
 
 use std::time::Duration;
 
@@ -33,10 +33,10 @@ struct Reported {
 pub(super) struct AttemptReporter<'a> {
     transport: &'a Transport,
     context: &'a Context,
-    /// What the handler came to; none if it was not started.
+    /// The handler's outcome, or `None` if it never started.
     pub(super) outcome: Option<Outcome>,
     pub(super) error: Option<ErrorDetails>,
-    /// Why the api refused an outcome for what it holds.
+    /// Why the API rejected the outcome.
     refusal: Option<String>,
     is_log_sent: bool,
 }
@@ -98,7 +98,7 @@ impl<'a> AttemptReporter<'a> {
             Ok(Reported { errors }) => {
                 for Fault { pointer, message } in errors {
                     let (task, step) = (self.context.task(), self.context.step());
-                    tracing::error!(task, step, pointer, message, "a step to add was refused");
+                    tracing::error!(task, step, pointer, message, "an added step was rejected");
                 }
             }
             Err(error) => self.log(&error, meaning),
@@ -112,7 +112,7 @@ impl<'a> AttemptReporter<'a> {
                 .await;
         if !matches!(log, Ok(Ok(()))) {
             let (task, step) = (self.context.task(), self.context.step());
-            tracing::warn!(task, step, "lost the end of a log");
+            tracing::warn!(task, step, "failed to upload the end of the log");
         }
     }
 
@@ -121,10 +121,10 @@ impl<'a> AttemptReporter<'a> {
         match meaning {
             ReportAnswer::Accepted => {}
             ReportAnswer::Fenced => {
-                tracing::warn!(%error, task, step, "the result came too late and is not used");
+                tracing::warn!(%error, task, step, "discarding the result of a lost claim");
             }
             ReportAnswer::Refused => {
-                tracing::error!(%error, task, step, "the result was refused");
+                tracing::error!(%error, task, step, "the result was rejected");
                 self.refusal = Some(match error {
                     Error::Problem(problem) => problem.to_string(),
                     other => other.to_string(),
@@ -133,11 +133,13 @@ impl<'a> AttemptReporter<'a> {
             ReportAnswer::Denied => {
                 tracing::error!(%error, task, step, "the result could not be reported");
             }
-            ReportAnswer::Unreachable => tracing::warn!(%error, task, step, "result kept"),
+            ReportAnswer::Unreachable => {
+                tracing::warn!(%error, task, step, "failed to report the result; retrying")
+            }
         }
     }
 
-    /// Makes the failure that is reported instead of what the handler says.
+    /// Builds the failure that replaces the handler's outcome.
     fn failed(&self, failure: ReportedFailure) -> Outcome {
         let class = match failure.class {
             ReportedClass::Retryable => FailureClass::Retryable,
@@ -153,18 +155,18 @@ impl<'a> AttemptReporter<'a> {
                 (message.as_str(), output, effect.clone())
             }
             Some(Outcome::Succeeded { .. }) | None => {
-                ("it was told to end before it began", Value::Null, None)
+                ("cancelled before the handler started", Value::Null, None)
             }
         };
         let message = match failure.cause {
-            FailureCause::Deadline => format!("the attempt's time was over: {own}"),
+            FailureCause::Deadline => format!("the attempt timed out: {own}"),
             FailureCause::Silence => {
-                "the handler gave no sign of life within the step's `timeout.heartbeat`".to_owned()
+                "the handler reported no progress within the step's `timeout.heartbeat`".to_owned()
             }
             FailureCause::Cancelled => own.to_owned(),
             FailureCause::OutcomeRefused => {
                 let why = self.refusal.as_deref().unwrap_or_default();
-                format!("the outcome was refused: {why}")
+                format!("the outcome was rejected: {why}")
             }
         };
         Outcome::Failed {

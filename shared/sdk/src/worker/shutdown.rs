@@ -1,4 +1,4 @@
-//! How a worker ends.
+//! Graceful worker shutdown.
 
 use std::time::Duration;
 
@@ -8,12 +8,12 @@ use tokio_util::sync::CancellationToken;
 use super::RunningWorker;
 use crate::error::Error;
 
-/// The two stages of an end.
+/// The two stages of shutdown.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Shutdown {
-    /// Take nothing new.
+    /// Stop claiming steps.
     pub(crate) drain: CancellationToken,
-    /// Hand back what still runs.
+    /// Hand back running attempts.
     pub(crate) force: CancellationToken,
 }
 
@@ -37,10 +37,10 @@ impl TerminationSignals {
         Ok(Self {})
     }
 
-    /// Takes the first signal as "end", the second as "now".
+    /// Starts a graceful shutdown on the first signal, and forces it on the second.
     pub(crate) async fn apply(mut self, shutdown: Shutdown) {
         self.next().await;
-        tracing::info!("ending: nothing new is taken; once more to hand back what runs");
+        tracing::info!("shutting down; send the signal again to hand back running attempts");
         shutdown.drain.cancel();
         self.next().await;
         shutdown.force.cancel();
@@ -57,8 +57,8 @@ impl TerminationSignals {
     }
 }
 
-/// Lets attempts end within the grace period, then has them handed back. Receivers are waited
-/// for first: a claim that is under way would otherwise be lost, and charged.
+/// Waits for attempts until the grace period ends, then hands them back. Receivers finish first, so
+/// that an in-flight claim is not lost and counted as a failed attempt.
 pub(crate) async fn drain(worker: &RunningWorker, receivers: &mut JoinSet<()>, grace: Duration) {
     let all_ended = async {
         while receivers.join_next().await.is_some() {}

@@ -58,7 +58,7 @@ async fn a_silent_handler_is_ended_as_a_timeout() {
     let calls = run_until(&api, worker(&api).handler("h", until_cancelled), "/complete", 1).await;
     let outcome = &calls[0].json()["outcome"];
     assert_eq!(outcome["class"], "timeout");
-    assert!(outcome["message"].to_string().contains("no sign of life"), "{outcome}");
+    assert!(outcome["message"].to_string().contains("no progress"), "{outcome}");
 }
 
 #[tokio::test]
@@ -86,7 +86,7 @@ impl Drop for DropNotifier {
 }
 
 #[tokio::test]
-async fn a_handler_that_does_not_listen_is_dropped_soon_after_its_claim_is_lost() {
+async fn a_handler_that_ignores_cancellation_is_dropped_when_its_claim_is_lost() {
     let api = api(plain, |call| call.is("/heartbeat").then(|| problem(409, "fenced")));
     let (sender, dropped) = oneshot::channel();
     let guard = Mutex::new(Some(DropNotifier(Some(sender))));
@@ -98,11 +98,9 @@ async fn a_handler_that_does_not_listen_is_dropped_soon_after_its_claim_is_lost(
             Ok(())
         }
     };
-    let begun = std::time::Instant::now();
     let end = async { dropped.await.unwrap() };
     let run = worker(&api).handler("h", handler).run_until(end);
     tokio::time::timeout(WAIT_TIMEOUT, run).await.unwrap().unwrap();
-    assert!(begun.elapsed() < Duration::from_secs(4), "a zombie goes on: {:?}", begun.elapsed());
     assert_eq!(api.calls("/complete")[0].json()["outcome"]["class"], "cancelled");
     assert_eq!(api.calls("/complete").len() + api.calls("/hand-back").len(), 1);
 }

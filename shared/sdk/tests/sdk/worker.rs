@@ -193,7 +193,7 @@ async fn a_refused_outcome_becomes_a_permanent_failure_that_says_why() {
     let calls = run_until(&api, worker(&api).handler("h", echo), "/complete", 2).await;
     let outcome = &calls[1].json()["outcome"];
     assert_eq!(outcome["class"], "permanent");
-    assert_eq!(outcome["message"], "the outcome was refused: invalid_plan it is");
+    assert_eq!(outcome["message"], "the outcome was rejected: invalid_plan it is");
 }
 
 #[tokio::test]
@@ -316,7 +316,7 @@ async fn an_input_artifact_is_checked_against_its_digest() {
     });
     let handler = |context: Context, _: Value| async move {
         let other = context.input_artifact("a", "y").await.unwrap_err().to_string();
-        assert_eq!(other, "read artifact a/y: not an input");
+        assert_eq!(other, "read artifact a/y: no step in `needs` produced it");
         Ok(context.input_artifact("a", "x").await?.len())
     };
     let calls = run_until(&api, worker(&api).handler("h", handler), "/complete", 1).await;
