@@ -39,6 +39,7 @@ pub fn analyze_plan(plan: &Plan, handlers: &dyn HandlerCatalog, now: Time) -> Pl
     let PlanAnalysis { mut faults, mut warnings } =
         analyze(plan, &plan.input, handlers, (true, ""));
     warnings.extend(present.warnings);
+    warnings.extend(plan.typo_warnings());
     // What a task that a step runs cannot do, that step may tolerate.
     for (at, child) in plan.with_nested().into_iter().skip(1) {
         let found = analyze(child, &Value::Object(Map::new()), handlers, (true, &at));
@@ -133,6 +134,9 @@ impl StepAnalyzer<'_> {
         if let Some(check) = step.effect.as_ref().and_then(|effect| effect.check.as_ref()) {
             let place = format!("{place}/effect/check/with");
             self.input(check.uses.as_str(), &check.with, &LiteralInput::None, &place, is_decisive);
+        }
+        if let Some(labels) = step.effect_templates() {
+            self.templates(&labels, &format!("{place}/effect"), is_decisive);
         }
         if let Some(undo) = &step.undo {
             let place = format!("{place}/undo");

@@ -396,7 +396,9 @@ impl PlanChecker<'_> {
         let check = step.effect.as_ref().and_then(|effect| effect.check.as_ref());
         let check = check.map(|check| (&check.with, format!("{base}/effect/check/with")));
         let templates = step.templates();
-        for (input, place) in [(&*templates, format!("{base}/with"))].into_iter().chain(check) {
+        let labels = step.effect_templates();
+        let effect = labels.iter().map(|labels| (labels, format!("{base}/effect"))).chain(check);
+        for (input, place) in [(&*templates, format!("{base}/with"))].into_iter().chain(effect) {
             addition.templated |= standfast_expressions::has_templates(input);
             let references = self.input(input, &place, reachable, faults);
             if references.effect {
@@ -453,7 +455,9 @@ impl PlanChecker<'_> {
         };
         let check = undo.effect.as_ref().and_then(|effect| effect.check.as_ref());
         let check = check.map(|check| (&check.with, format!("{place}/effect/check/with")));
-        for (input, place) in [(&undo.with, format!("{place}/with"))].into_iter().chain(check) {
+        let labels = undo.effect.as_ref().and_then(EffectPlan::templates);
+        let effect = labels.iter().map(|labels| (labels, format!("{place}/effect"))).chain(check);
+        for (input, place) in [(&undo.with, format!("{place}/with"))].into_iter().chain(effect) {
             self.input(input, &place, &reachable, faults);
         }
         self.handler(undo.uses.as_str(), &undo.with, &LiteralInput::None, place, faults);
@@ -488,7 +492,7 @@ impl PlanChecker<'_> {
         match self.handlers.effect_class(handler.as_str(), with) {
             Ok(EffectClass::None) => {}
             Ok(class) => {
-                *effect = Some(EffectPlan { class, target: None, says: None, check: None });
+                *effect = Some(EffectPlan::new(class));
             }
             Err(why) => faults.push(fault_at(place, why)),
         }

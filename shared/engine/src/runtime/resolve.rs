@@ -6,7 +6,7 @@ use standfast_domain::commit::batch::Evaluator;
 use standfast_domain::error::DecideError;
 use standfast_domain::ids::StepId;
 use standfast_domain::plan::read::timer_due;
-use standfast_domain::plan::{ChildrenInput, StepPlan, Uses};
+use standfast_domain::plan::{CARD_EFFECT, ChildrenInput, StepPlan, Uses};
 use standfast_domain::rules::{Resolution, StepReads, to_resolve};
 use standfast_domain::state::record::{
     Definition, Key, Payload, Record, StepStatus, UndoOf, effect_key,
@@ -124,11 +124,12 @@ fn evaluate(view: &View, definition: &Definition, now: Time) -> Result<Resolutio
     let mut references = References::default();
     let card = plan.ask().map(|ask| &ask.card);
     let given = given_input(view, &plan.id)?;
-    let templates = plan.templates();
+    let (templates, labels) = (plan.templates(), plan.effect_templates());
     let inputs = [
         given.is_none().then_some((&*templates, "with")),
         check.map(|check| (&check.with, CHECK_WITH)),
         card.map(|card| (card, CARD)),
+        labels.as_ref().map(|labels| (labels, CARD_EFFECT)),
     ];
     for (input, place) in inputs.iter().flatten() {
         let (found, faults) = find_faults_and_references(input, place);
@@ -156,8 +157,8 @@ fn evaluate(view: &View, definition: &Definition, now: Time) -> Result<Resolutio
         Ok(check) => check.flatten(),
         Err(message) => return Ok(Resolution::Fault { message }),
     };
-    let card = match card.map(|card| resolve_card(card, &context)).transpose() {
-        Ok(card) => card.flatten(),
+    let card = match resolve_card(plan, &context) {
+        Ok(card) => card,
         Err(message) => return Ok(Resolution::Fault { message }),
     };
     let with = match given {
@@ -229,8 +230,13 @@ fn undone_effect(view: &View, of: &UndoOf) -> Result<Result<Value, String>, Deci
 }
 
 /// Resolves what people are told; `None` if it holds no template.
-fn resolve_card(card: &Value, context: &EvaluationContext) -> Result<Option<Value>, String> {
-    let card = resolve_input("approval", card, CARD, context)?;
+fn resolve_card(plan: &StepPlan, context: &EvaluationContext) -> Result<Option<Value>, String> {
+    let own = plan.ask().map_or(&Value::Null, |ask| &ask.card);
+    let mut card = resolve_input("approval", own, CARD, context)?;
+    if let Some(labels) = plan.effect_templates() {
+        let resolved = resolve_input("approval", &labels, CARD_EFFECT, context)?;
+        card.get_or_insert_with(|| own.clone())[CARD_EFFECT] = resolved.unwrap_or(labels);
+    }
     let bytes = card.as_ref().map_or(0, |card| card.to_string().len());
     match bytes > CARD_BYTES_MAX {
         true => Err(format!("{CARD}: expected at most {CARD_BYTES_MAX} bytes, found {bytes}")),

@@ -260,7 +260,11 @@ impl ClaimService {
         if plan.class == EffectClass::None {
             return Ok(None);
         }
-        let keys = [Key::Effects(step.clone()), Key::Check(step.clone(), round)];
+        let keys = [
+            Key::Effects(step.clone()),
+            Key::Check(step.clone(), round),
+            Key::Card(step.clone(), round),
+        ];
         let mut records = self.engine().read(task, &keys).await?;
         let mut effects = match records.remove(&keys[0]).flatten() {
             Some(Record::Effects(effects)) => effects,
@@ -287,11 +291,15 @@ impl ClaimService {
             let with = resolved.unwrap_or_else(|| defined_with.clone());
             ClaimedEffectCheck { uses: check.uses.clone(), with, defined_with }
         });
+        let labels = match records.remove(&keys[2]).flatten() {
+            Some(Record::Value(card)) => plan.labels(&card).shortened(),
+            _ => plan.labels(&Value::Null),
+        };
         Ok(Some(ClaimedEffect {
             class: plan.class,
             key,
-            target: plan.target.clone(),
-            says: plan.says.clone(),
+            target: labels.target,
+            says: labels.says,
             receipt: kept,
             check,
             is_repeated,

@@ -134,3 +134,22 @@ fn a_release_evaluates_its_step_in_the_batch_and_trusts_no_earlier_answer() {
     let found = view.get(&resolution).expect("it is known");
     assert_eq!(found, Some(&Record::Value(json!({"n": 7}))));
 }
+
+#[test]
+fn effect_labels_are_evaluated_at_release_and_covered_by_the_approval() {
+    use standfast_domain::queries::stop_plan;
+    use standfast_domain::state::record::StopMode;
+
+    let digest = |approval: bool, says: &str, target: &str| {
+        let effect = json!({"class": "irreversible", "says": says, "target": target});
+        let step = json!({"id": "a", "uses": "exec", "effect": effect, "approval": approval});
+        let view = submitted_view(json!({"kind": "test", "input": {"n": 7}, "steps": [step]}));
+        let item = stop_plan::plan(&view, StopMode::Halt).unwrap().items.remove(0);
+        assert_eq!((item.says.as_deref(), item.target.as_deref()), (Some("Pay 7"), Some("7")));
+        view.step(&StepId::new("a").unwrap()).unwrap().ask.as_ref().map(|ask| ask.digest.clone())
+    };
+    for approval in [false, true] {
+        let templated = digest(approval, "Pay ${{ input.n }}", "${{ input.n }}");
+        assert_eq!(templated, digest(approval, "Pay 7", "7"));
+    }
+}
