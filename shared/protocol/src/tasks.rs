@@ -301,7 +301,7 @@ pub struct PauseView {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AmendRequest {
-    /// The new goal. At most 1 KiB.
+    /// The new goal. At most 4 KiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub goal: Option<String>,
     /// The new deadline: a duration from now, such as `48h`, or a timestamp.
