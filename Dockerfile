@@ -5,22 +5,20 @@
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /src
 COPY . .
-# The caches live beside the layers, so a change of ours compiles only ours. The
-# binary is copied out because a cache mount is not part of the layer.
+# Cache mounts avoid recompiling dependencies. They are not part of the layer, so the binary is
+# copied out.
 RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked \
     --mount=type=cache,target=/src/target,sharing=locked \
     cargo build --locked --profile dist -p standfast \
     && install -D target/dist/standfast /out/standfast
 
 FROM debian:bookworm-slim
-# git for plans that read repositories, certificates for `http` steps, tini to
-# reap what `exec` steps leave behind and to pass SIGTERM on, so that a worker
-# hands its attempts back before it ends.
+# git is for plans that read repositories, and certificates for `http` steps. tini reaps orphans of
+# `exec` steps and forwards SIGTERM, so that workers shut down gracefully.
 RUN apt-get update \
     && apt-get install -y --no-install-recommends ca-certificates git tini \
     && rm -rf /var/lib/apt/lists/*
-# Made here with the right owner: a new named volume takes over the owner of the
-# folder that it is mounted on.
+# A new named volume inherits the owner of its mount point, so create those here.
 RUN useradd --system --uid 10001 --user-group --home-dir /var/lib/standfast standfast \
     && install -d -o standfast -g standfast \
         /var/lib/standfast /var/lib/standfast/blobs /var/lib/standfast/setup

@@ -1,19 +1,17 @@
 # A whole installation on one machine: `docker compose up --build`.
 #
-# The api answers at http://127.0.0.1:8080. It listens beyond its own loopback
-# only once a token exists, so `setup` makes the first one before it starts and
-# keeps it in a volume of its own; read it with
+# The API listens at http://127.0.0.1:8080. It needs a token to listen beyond the container's
+# loopback, so `setup` creates one and stores it in a volume. Read it with
 #
 #     docker compose run --rm --no-deps --entrypoint cat setup \
 #         /var/lib/standfast/setup/admin.token
 #
-# and pass it as STANDFAST_TOKEN. Once you have noted it down, delete it there:
+# and set it as STANDFAST_TOKEN. After saving it elsewhere, delete the file:
 #
 #     docker compose run --rm --no-deps --entrypoint rm setup \
 #         /var/lib/standfast/setup/admin.token
 #
-# `setup` makes no second token while one exists. If the first is lost, make
-# another:
+# `setup` only creates the first token. If you lose it, create another:
 #
 #     docker compose run --rm --entrypoint standfast setup \
 #         token create --role admin --principal user:admin
@@ -30,12 +28,12 @@ x-standfast: &standfast
   security_opt: ["no-new-privileges:true"]
   networks: [inside]
 
-# Every process reads the same settings; flags of the same names would do too.
+# Settings shared by all processes.
 x-settings: &settings
   STANDFAST_REDIS: redis://redis:6379
   STANDFAST_AMQP: amqp://standfast:${RABBITMQ_PASSWORD:-standfast}@rabbitmq:5672/%2f
   STANDFAST_BLOBS: file:///var/lib/standfast/blobs
-  # Health and metrics, inside the container only: the health check runs there.
+  # Serves health checks and metrics inside the container only.
   STANDFAST_ADMIN_ADDR: 127.0.0.1:9090
 
 x-healthy: &healthy
@@ -50,12 +48,11 @@ x-needs: &needs
   rabbitmq: { condition: service_healthy }
 
 services:
-  # The records. Effects that cannot be undone need a store that syncs every
-  # write, and nothing may be evicted to make room: an evicted lease or
-  # idempotency record is work done twice.
+  # Stores all task state. Irreversible effects require syncing every write, and an evicted record
+  # could cause work to run twice.
   redis:
-    # A minor version, here and below, so that only patches come by themselves:
-    # see "Upgrading RabbitMQ and Redis" in docs/guides/operations.md.
+    # Minor versions are pinned, so that a pull only fetches patches. See "Upgrading RabbitMQ and
+    # Redis" in docs/guides/operations.md.
     image: redis:8.10
     command:
       - redis-server
@@ -72,22 +69,22 @@ services:
     restart: unless-stopped
     stop_grace_period: 30s
     healthcheck:
-      # `ping` answers with an error while the log is being loaded.
+      # `ping` returns an error while Redis loads its data.
       test: [CMD-SHELL, "redis-cli ping | grep -q PONG"]
       interval: 5s
       timeout: 3s
       retries: 5
       start_period: 30s
 
-  # The messages. They only wake; losing this volume loses no work.
+  # Delivers messages. Losing this volume loses no accepted task.
   rabbitmq:
     image: rabbitmq:4.4
-    # The node's name, and with it its data folder, follows the host name.
+    # The host name determines the node's name and data directory.
     hostname: rabbitmq
     environment:
       RABBITMQ_DEFAULT_USER: standfast
-      # Not published beyond this file's network; set RABBITMQ_PASSWORD where
-      # others can reach that network. It counts at the volume's first start.
+      # RabbitMQ is only reachable on the internal network. If others can reach that, set
+      # RABBITMQ_PASSWORD before the first start.
       RABBITMQ_DEFAULT_PASS: ${RABBITMQ_PASSWORD:-standfast}
     volumes: ["rabbitmq:/var/lib/rabbitmq"]
     networks: [inside]
@@ -95,15 +92,14 @@ services:
     stop_grace_period: 60s
     healthcheck:
       test: [CMD, rabbitmq-diagnostics, --quiet, check_port_connectivity]
-      # Each check starts an Erlang node of its own, so not too often.
+      # Each check starts an Erlang node, so keep them infrequent.
       interval: 15s
       timeout: 10s
       retries: 5
       start_period: 60s
 
-  # Runs to its end at each `up`. The token goes to a file that only its owner
-  # may read, under another name until it is complete; where a token exists
-  # already, nothing is printed and nothing is written.
+  # Runs on every `up`. If no token exists, it creates one and writes it atomically to a file that
+  # only its owner can read.
   setup:
     <<: *standfast
     restart: "no"
@@ -131,15 +127,14 @@ services:
       setup: { condition: service_completed_successfully }
     environment:
       <<: *settings
-      # All addresses of the container, of which only the published one is
-      # reached from outside.
+      # Listens on all container interfaces. The port is only published on the host's loopback.
       STANDFAST_LISTEN: 0.0.0.0:8080
     ports: ["127.0.0.1:8080:8080"]
     volumes: ["blobs:/var/lib/standfast/blobs"]
     healthcheck: *healthy
     stop_grace_period: 20s
 
-  # Any number may run; they share the partitions out among themselves.
+  # Can be scaled: schedulers share the partitions automatically.
   scheduler:
     <<: *standfast
     command: [scheduler]
@@ -149,8 +144,8 @@ services:
     healthcheck: *healthy
     stop_grace_period: 20s
 
-  # A worker that is told to end finishes what fits in its grace period and
-  # hands back the rest, so it is given longer than that before it is killed.
+  # `stop_grace_period` exceeds the worker's own grace period, so that it can hand back unfinished
+  # attempts before it is killed.
   worker-default:
     <<: *standfast
     command: [worker]
@@ -163,7 +158,7 @@ services:
     healthcheck: *healthy
     stop_grace_period: 60s
 
-  # Long attempts on a queue of their own, so that they hold up nothing short.
+  # A separate queue keeps long attempts from delaying short ones.
   worker-research:
     <<: *standfast
     command: [worker]

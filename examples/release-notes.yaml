@@ -1,24 +1,21 @@
-# Release notes of the repository that this file lies in: read its history, draft the notes,
-# check the draft, and publish it once a person has agreed. Needs git and sh, and works from any
-# folder:
+# Drafts release notes from this repository's history, checks them, and publishes them after
+# approval. Needs git and sh:
 #
 #   standfast run examples/release-notes.yaml
-#   standfast run examples/release-notes.yaml --yes      # agrees for you
+#   standfast run examples/release-notes.yaml --yes      # approves automatically
 #   standfast run examples/release-notes.yaml --input count=5
 #
-# Interrupt it whenever you like: `standfast run --resume` goes on behind the last step that
-# was settled, and runs none of the settled ones again.
+# After an interruption, `standfast run --resume` continues without repeating finished steps.
 
 kind: release-notes
 goal: Release notes of the last commits, grouped by area
 
-# What `--input NAME=VALUE` can set; templates read it as `input.NAME`.
+# Defaults for `--input NAME=VALUE`. Templates read them as `input.NAME`.
 input: { count: 20 }
 
 steps:
-  # `exec` runs a program without a shell, so nothing in a value is ever taken for a command.
-  # `plan.dir` is the folder of this file. The `-c` is for a clone that another user owns: git
-  # calls its ownership dubious and refuses to read it otherwise.
+  # `exec` uses no shell, so values cannot inject commands. `plan.dir` is this file's directory.
+  # `safe.directory` lets git read a clone that another user owns.
   - id: log
     uses: exec
     with:
@@ -34,10 +31,10 @@ steps:
         - --max-count=${{ input.count }}
         - --format=%h%x09%s         # hash, tab, subject
     timeout: { attempt: 30s }
-    retry: { max_attempts: 1 }      # where there is no repository now, there is none in a second
-    on_failure: fail                # and nobody has to be asked what to do about it
+    retry: { max_attempts: 1 }      # a retry cannot fix a missing repository
+    on_failure: fail                # fail instead of waiting for an operator
 
-  # `needs` makes the order. What a step has put out is there for those that come after it.
+  # `needs` sets the order and makes the earlier step's output available.
   - id: draft
     needs: [log]
     uses: exec
@@ -45,11 +42,11 @@ steps:
       command: [sh, "${{ plan.dir }}/release-notes/draft.sh"]
       stdin: "${{ steps.log.output.stdout }}"
       env: { PREVIEW: "${{ plan.dir }}/release-notes/.draft" }
-    artifact: RELEASE_NOTES.md      # a file (or folder) of the attempt that is kept
-    checkpoint: drafted             # a name for this place in the task's history
+    artifact: RELEASE_NOTES.md      # a file or directory to keep
+    checkpoint: drafted             # a named target for rewinds and forks
     retry: { max_attempts: 4, backoff: 1s, factor: 2, max_backoff: 1m, max_elapsed: 10m }
 
-  # Who writes should not be who checks. The kept file is back at inputs/STEP/NAME.
+  # A separate step checks the draft. It finds the artifact at inputs/STEP/NAME.
   - id: check
     needs: [log, draft]
     uses: exec
@@ -58,8 +55,7 @@ steps:
       stdin: "${{ steps.log.output.stdout }}"
     timeout: { attempt: 30s }
 
-  # Nothing is published before a person has seen what would be. `run` asks in the terminal;
-  # `standfast inbox` lists it for everybody else who may answer.
+  # Waits for approval. `run` prompts in the terminal; other approvers use `standfast inbox`.
   - id: publish
     needs: [draft, check]
     uses: exec
@@ -73,15 +69,15 @@ steps:
       uncertain: the wording is drafted by a script
       consequences: { reputation: readers will quote it }
       expires: 24h
-      unattended: true              # `run --yes` may agree
+      unattended: true              # allows `run --yes` to approve
 
-# Runs at every end: when the task completes, when it fails, and when somebody stops it.
+# Runs whether the task completes, fails or is cancelled.
 finally:
   - id: tidy
     uses: exec
     with:
       command: [sh, "${{ plan.dir }}/release-notes/tidy.sh", "${{ plan.dir }}/release-notes/.draft"]
 
-# Done is not what a step says of itself. Standfast looks, before it calls the task completed.
+# The task only completes if these checks pass.
 artifacts: [draft/RELEASE_NOTES.md]
 complete_when: steps.check.status == "succeeded" && artifacts["draft/RELEASE_NOTES.md"].bytes > 0

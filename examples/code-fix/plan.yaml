@@ -1,29 +1,27 @@
-# An agent's loop without a model: read an issue, search the code for it, patch, test, and go
-# back to the patch for as long as the test fails. A script stands where a model would; what is
-# around it, and what keeps it honest, would be the same. Needs sh, sed, grep, awk and diff:
+# An agent loop: read an issue, search the code, then patch and test until the tests pass. A script
+# stands in for the model. Needs sh, sed, grep, awk and diff:
 #
 #   standfast run examples/code-fix/plan.yaml
 #
-# The first patch is a wrong one on purpose. Look at what came of it afterwards:
+# The first patch is deliberately wrong. Inspect both rounds afterwards:
 #
 #   standfast logs TASK test        standfast events TASK
 
 kind: code-fix
-goal: Mend what the issue describes, and prove it with the project's own test
+goal: Fix the issue and pass the project's tests
 
 steps:
   - id: issue
     uses: exec
     with: { command: [cat, "${{ plan.dir }}/issue.md"] }
 
-  # An artifact can be a whole folder. From here on the project goes from step to step as one;
-  # the files that you have checked out are never touched.
+  # The project moves between steps as a directory artifact, so the original is never modified.
   - id: checkout
     uses: exec
     with: { command: [cp, -R, "${{ plan.dir }}/project", project] }
     artifact: project
 
-  # What this script writes into the file $STANDFAST_OUTCOME becomes the step's output.
+  # This script sets the step's output by writing to $STANDFAST_OUTCOME.
   - id: search
     needs: [issue, checkout]
     uses: exec
@@ -31,9 +29,8 @@ steps:
       command: [sh, "${{ plan.dir }}/scripts/search.sh", inputs/checkout/project]
       stdin: "${{ steps.issue.output.stdout }}"
 
-  # Where the loop comes back to. `failure` is null in the first round; in the others it is what
-  # opened the round, so whoever patches can learn from it. Every round starts from the checkout:
-  # a wrong patch leaves nothing behind.
+  # The start of the loop. `failure` is null in the first round, and then holds the previous test
+  # failure. Every round starts from a clean checkout.
   - id: patch
     needs: [checkout, search]
     uses: exec
@@ -46,16 +43,15 @@ steps:
         ISSUE: "${{ steps.issue.output.stdout }}"
     artifact: project
 
-  # There is nothing to test in what does not even parse.
+  # Checks the syntax before running the tests.
   - id: build
     needs: [patch]
     uses: exec
     with: { command: [sh, inputs/patch/project/build.sh] }
     retry: { max_attempts: 1 }
 
-  # The same code fails the same way again, so one attempt is enough. What follows a failure is
-  # a new round of `patch` and of all that lies between it and here; at most three of them are
-  # opened, then the task waits for a person.
+  # Retrying the same code would not help. A failure instead starts a new round at `patch`, up to
+  # three times. After that, the task waits for an operator.
   - id: test
     needs: [patch, build]
     uses: exec
@@ -65,7 +61,7 @@ steps:
     on_failure: { redo: patch, max: 3 }
     checkpoint: green
 
-  # What a person wants of all this: a diff to read, and to apply with `git apply` or `patch -p1`.
+  # Produces a diff to review and apply with `git apply` or `patch -p1`.
   - id: diff
     needs: [checkout, patch, test]
     uses: exec
@@ -77,6 +73,6 @@ steps:
         - inputs/patch/project
     artifact: fix.diff
 
-# A loop needs an end that does not depend on its own judgement.
+# Bounds the loop and verifies its result independently of the agent.
 deadline: { in: 10m, then: fail }
 complete_when: steps.test.status == "succeeded" && artifacts["diff/fix.diff"].bytes > 0

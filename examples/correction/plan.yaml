@@ -1,12 +1,12 @@
-# A report on prices, and a mail that it is ready. One price turns out wrong afterwards: it is put right,
-# two of seven steps run again, and the mail is not sent twice. Needs sh:
+# Writes a price report and announces it by email. Correcting one price reruns two of the seven
+# steps without sending a second email. Needs sh:
 #
 #   standfast run examples/correction/plan.yaml
 #   standfast correct TASK --output birch='{"stdout": "12 € a month"}'
 #   standfast run --resume TASK
 
 kind: price-report
-goal: What our competitors charge, mailed to whoever wants to know
+goal: Report competitor prices and notify the reader
 input: { reader: ana }
 
 steps:
@@ -20,7 +20,7 @@ steps:
   - id: alder
     uses: exec
     with: { command: [echo, 8 € a month] }
-  # This page gives the price of a year.
+  # The mistake: this is the annual price.
   - id: birch
     uses: exec
     with: { command: [echo, 144 € a month] }
@@ -41,7 +41,7 @@ steps:
         - Cedar: ${{ steps.cedar.output.stdout }}
     artifact: REPORT.md
 
-  # Runs again with the report. What it sends is what it has sent before, so it gets the receipt.
+  # After a correction, the request is unchanged, so the step reuses its stored receipt.
   - id: mail
     needs: [report, address]
     uses: exec

@@ -1,14 +1,12 @@
-# Three requests at the same time, one of them to a service that is down at first, and a report
-# of what they answered. Needs the small server beside this file, and nothing else:
+# Builds a report from three parallel requests, one of which fails at first:
 #
 #   examples/fetch-report/run.sh            starts the server, runs the plan, stops the server
 #
-# or, with the server in a terminal of its own (python3 examples/fetch-report/server.py):
+# Or start `python3 examples/fetch-report/server.py` in another terminal and run:
 #
 #   standfast run examples/fetch-report/plan.yaml --allow-private-addresses
 #
-# Without that last word a step reaches public addresses only, so that no plan can look around
-# in the network of the machine that runs it.
+# Without that flag, `http` steps can only reach public addresses.
 
 kind: fetch-report
 goal: A report of the shop's day, from three services
@@ -16,7 +14,7 @@ goal: A report of the shop's day, from three services
 input: { base_url: "http://127.0.0.1:8099" }
 
 steps:
-  # None of the three needs another, so they run side by side.
+  # These three steps are independent, so they run in parallel.
   - id: orders
     uses: http
     with: { url: "${{ input.base_url }}/orders" }
@@ -29,17 +27,15 @@ steps:
     timeout: { attempt: 10s }
     retry: *patient
 
-  # This service answers 503 twice before it works. The first time it says how long to wait
-  # (`Retry-After`), which counts if it is longer than the plan's own wait. A 404 would fail
-  # the step at once: it does not go away by asking again.
+  # Returns 503 twice. The first response has `Retry-After`, which applies if it is longer than the
+  # backoff. A 404 would fail the step without a retry.
   - id: stock
     uses: http
     with: { url: "${{ input.base_url }}/stock" }
     timeout: { attempt: 10s }
     retry: *patient
 
-  # Needs all three, so it starts when the last has answered. JSON bodies are values that
-  # templates can walk through; text, numbers and lists are put in place as they are read here.
+  # Waits for all three requests. Templates can read the fields of their JSON bodies.
   - id: report
     needs: [orders, visits, stock]
     uses: exec

@@ -1,8 +1,8 @@
 #!/bin/sh
 # Starts the shop's server on a free port, runs the plan against it, stops the server.
 #
-# Arguments are passed on: `run.sh --json`. STANDFAST names the program; without it the one on
-# the PATH is taken, or else it is built from this repository.
+# Arguments are forwarded, as in `run.sh --json`. Uses the binary in $STANDFAST or on the PATH, or
+# else builds it.
 set -eu
 here=$(cd "$(dirname "$0")" && pwd)
 
@@ -17,10 +17,10 @@ tidy() {
     rm -rf "$scratch"
 }
 trap tidy EXIT
-# Once the program has ended this shell goes on by itself, so that the code stays the program's.
+# Lets Standfast handle the signal, so that the script returns its exit code.
 trap : INT TERM
 
-# The server's first line is its address; there is nothing to wait for once it was read.
+# The server prints its address once it is ready.
 mkfifo "$scratch/address"
 python3 "$here/server.py" --port 0 >"$scratch/address" 2>"$scratch/requests" &
 server=$!

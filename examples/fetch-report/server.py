@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Three small services of a shop on one port, one of which is down now and then.
+"""A mock shop with three endpoints, one of which is unreliable.
 
-/stock answers 503 twice and then works, over and over: the first time with `Retry-After`, the
-second time without. /orders and /visits always work. Python's standard library is enough.
+/stock repeats a cycle: 503 with `Retry-After`, 503 without it, then 200. /orders and /visits
+always succeed.
 
-The first line on standard output is the address; requests are logged on standard error.
+Prints its address when it is ready, and logs requests to standard error.
 """
 
 import argparse
@@ -28,12 +28,12 @@ ANSWERS = {
 STOCK_ANSWERS = itertools.cycle(
     [(503, {"Retry-After": "1"}), (503, {}), (200, {})],
 )
-# Requests are served by a thread each, and an iterator is no place for two of them.
+# Request threads share the iterator.
 STOCK_LOCK = threading.Lock()
 
 
 class Shop(BaseHTTPRequestHandler):
-    """Answers one request."""
+    """Handles one request."""
 
     def do_GET(self):  # the name is prescribed by the base class
         path = self.path.partition("?")[0]

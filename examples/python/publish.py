@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Publishes plans to Standfast over AMQP and prints the answers as JSON, one a line.
+"""Publishes plans over AMQP and prints the replies as JSON Lines.
 
-Needs pika (`pip install pika`). The exit code is 0 if every answer is a task, else 1.
+Needs pika (`pip install pika`). Exits with 1 if any submission fails.
 """
 
 import argparse
@@ -27,7 +27,7 @@ def arguments():
     parser.add_argument("--count", type=int, default=1, metavar="N", help="publish N tasks")
     parser.add_argument("--key", help="idempotency key; the first of N, by default a new one")
     parser.add_argument("--token", help="act as this token's principal, not as the broker's user")
-    parser.add_argument("--wait", action="store_true", help="wait for the answers")
+    parser.add_argument("--wait", action="store_true", help="wait for the replies")
     parser.add_argument("--timeout", type=float, default=30, metavar="SECONDS")
     args = parser.parse_args()
     if args.count < 1:
@@ -54,7 +54,7 @@ def keys(args):
 
 
 def properties(args, key, reply_to):
-    """The key makes repeated messages one task. The broker checks `user_id`."""
+    """The key deduplicates messages. The broker verifies `user_id`."""
     user = unquote(urlparse(args.amqp).username or "guest")
     return pika.BasicProperties(
         message_id=key,
@@ -128,7 +128,7 @@ def run(args):
 
 def reason(error):
     text = getattr(error, "reply_text", None) or str(error)
-    return text or "it does not answer there; is the address right?"
+    return text or "no response; check the address"
 
 
 def main():

@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Receives what Standfast tells a webhook, checks the signature, and prints each event once.
+"""Receives webhooks, verifies their signatures and prints each event once.
 
     standfast webhook add me http://127.0.0.1:9000/        prints a key
     STANDFAST_WEBHOOK_SECRET=whsec_… python3 webhook.py --port 9000
 
-Needs nothing but Python. Standfast reaches this address only with --allow-private-addresses.
+Standfast needs --allow-private-addresses to reach this address.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from email.message import Message
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from typing import ClassVar
 
-# A signature is good for this long, so that nobody can send an old event again.
+# Older signatures are rejected, to prevent replays.
 TOLERANCE_SECONDS = 300
 
 
 def is_genuine(secret: str, headers: Message, body: bytes) -> bool:
-    """Checks a signature as Standard Webhooks says: HMAC-SHA256 over id, time and body."""
+    """Verifies a Standard Webhooks signature: HMAC-SHA256 over ID, timestamp and body."""
     key = base64.b64decode(secret.removeprefix("whsec_"))
     event_id, sent_at = headers.get("webhook-id", ""), headers.get("webhook-timestamp", "0")
     if not sent_at.isdigit() or abs(time.time() - int(sent_at)) > TOLERANCE_SECONDS:
@@ -37,7 +37,7 @@ def is_genuine(secret: str, headers: Message, body: bytes) -> bool:
 
 
 class Receiver(BaseHTTPRequestHandler):
-    """Answers 204 once an event is taken; anything else is sent again later."""
+    """Returns 204 for an accepted event. Standfast retries after an error."""
 
     secret = ""
     seen: ClassVar[set[str]] = set()
@@ -45,17 +45,17 @@ class Receiver(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         body = self.rfile.read(int(self.headers.get("content-length", "0")))
         if not is_genuine(self.secret, self.headers, body):
-            self.send_error(401, "the signature is not right")
+            self.send_error(401, "invalid signature")
             return
         event_id = self.headers["webhook-id"]
-        if event_id not in self.seen:  # an event can come twice, under the same id
+        if event_id not in self.seen:  # duplicates have the same ID
             self.seen.add(event_id)
             print(json.dumps(json.loads(body)), flush=True)
         self.send_response(204)
         self.end_headers()
 
     def log_message(self, format: str, *args: object) -> None:
-        """Keeps the output to the events."""
+        """Suppresses the request log."""
 
 
 def main() -> None:

@@ -1,12 +1,10 @@
 #!/usr/bin/env python3
-"""Serves two handlers for Standfast over HTTP, with the standard library alone.
+"""A Standfast worker that polls over HTTP, using only the standard library.
 
-Replace `shout` by your own function: it gets the step's `with` and an Attempt, and returns the
-output or raises. Any exception is retryable, unless it is one of those below. A handler that
-takes long calls `attempt.heartbeat("row 400")` now and then and looks at `attempt.cancelled`;
-the next attempt finds what it said last in `attempt.last_details`. `order` shows a handler that
-changes the outside world once, however often it is started. The exit code is 0 after an ordinary
-end, 1 after an error.
+A handler takes the step's input and an Attempt, and returns the output. Exceptions are retried,
+except as noted below. A long handler should call `attempt.heartbeat("row 400")` and check
+`attempt.cancelled` regularly; the next attempt reads its progress from `attempt.last_details`.
+`order` shows how to perform a side effect once. Exits with 1 after an error.
 """
 
 import argparse
@@ -23,12 +21,12 @@ import urllib.parse
 import urllib.request
 import uuid
 
-WORD_MS = 30_000  # how long a request waits for word that an attempt is to end
-WAIT_MS = 10_000  # how long a claim waits for a step; a worker that ends waits for it
-ANSWER_SECONDS = 30  # how long an answer may take beyond that
-GRACE_SECONDS = 20  # how long an attempt may go on after SIGTERM
+CONTROL_WAIT_MS = 30_000  # long-poll duration for cancel notices
+WAIT_MS = 10_000  # long-poll duration for claims
+RESPONSE_SECONDS = 30  # response timeout, in addition to the long poll
+GRACE_SECONDS = 20  # how long an attempt may continue after SIGTERM
 WINDOW_SECONDS = 10  # how long after its intent an effect may be sent
-TELL_SECONDS = 600  # how long what became of an effect is told to a silent api
+REPORT_SECONDS = 600  # how long to retry reporting an effect's outcome
 
 
 class Permanent(Exception):
@@ -36,7 +34,7 @@ class Permanent(Exception):
 
 
 class RateLimited(Exception):
-    """Raised by a handler when somebody asked for fewer requests: until when, in seconds."""
+    """Raised by a handler to retry after a delay in seconds."""
 
     def __init__(self, message, retry_after=None):
         super().__init__(message)
@@ -53,10 +51,10 @@ def shout(text_input, attempt):
 
 
 def order(text_input, attempt):
-    """Posts an order to the shop at `url`, which knows the header `Idempotency-Key`.
+    """Posts an order to the shop at `url`, which supports `Idempotency-Key`.
 
-    An effect of class `idempotent` may be sent again under its key. Where the other side knows
-    no such key, say `irreversible`: then a person is asked when nobody knows what became of it.
+    An `idempotent` effect may be resent with its key. If the receiver does not deduplicate, use
+    `irreversible`, so that an operator resolves an unknown outcome.
     """
 
     def send(key):
@@ -64,16 +62,16 @@ def order(text_input, attempt):
         headers = {"Content-Type": "application/json", "Idempotency-Key": key}
         request = urllib.request.Request(text_input["url"], body, headers)
         try:
-            with urllib.request.urlopen(request, timeout=ANSWER_SECONDS) as response:
+            with urllib.request.urlopen(request, timeout=RESPONSE_SECONDS) as response:
                 return json.loads(response.read())
         except urllib.error.HTTPError as error:
             if error.code in (400, 422):
-                raise NotLanded("refused", f"the shop said {error.code}") from error
-            raise  # nobody knows: 409 means that the first request with this key still runs
+                raise NotLanded("refused", f"the shop returned {error.code}") from error
+            raise  # uncertain; 409 means that the first request is still running
         except urllib.error.URLError as error:
             if isinstance(error.reason, ConnectionRefusedError):
-                raise NotLanded("not_sent", "the shop is not there") from error
-            raise  # nobody knows
+                raise NotLanded("not_sent", "the shop is unreachable") from error
+            raise  # uncertain
 
     return attempt.effect("order", "idempotent", text_input["order"], send)
 
@@ -82,9 +80,9 @@ HANDLERS = {"shout": shout, "order": order}
 
 
 class NotLanded(Exception):
-    """Raised by the `send` of an effect when it is proven that it has not happened.
+    """Raised by `send` if the effect certainly did not happen.
 
-    `how` is `not_sent` or `refused`. Every other error means that nobody knows.
+    `how` is `not_sent` or `refused`. Any other exception leaves the effect uncertain.
     """
 
     def __init__(self, how, message):
@@ -93,22 +91,22 @@ class NotLanded(Exception):
 
 
 class Over(Exception):
-    """The api has ended the attempt: nothing more is sent or reported."""
+    """The API ended the attempt, so nothing more is sent or reported."""
 
 
 class Problem(Exception):
-    """The api refused."""
+    """The API rejected the request."""
 
     def __init__(self, status, body):
         super().__init__(body.get("detail") or body.get("title") or f"status {status}")
         self.status = status
         self.kind = str(body.get("type", "")).rsplit("/", 1)[-1]
-        still_runs = status == 409 and self.kind in ("", "about:blank")  # the first try of it
+        still_runs = status == 409 and self.kind in ("", "about:blank")  # an earlier request
         self.passing = status == 429 or status >= 500 or still_runs
 
 
 class Unreachable(Exception):
-    """The api did not answer."""
+    """The API did not respond."""
 
 
 class Api:
@@ -116,7 +114,7 @@ class Api:
         self.url, self.token = url.rstrip("/"), token
 
     def call(self, method, path, body=None, wait_ms=0, text=None, key=None):
-        """Sends one request; gives the JSON answer, or None for an empty one."""
+        """Sends one request and returns the JSON response, or None if it is empty."""
         data, media_type = text, "text/plain; charset=utf-8"
         if body is not None:
             data, media_type = json.dumps(body, allow_nan=False).encode(), "application/json"
@@ -124,7 +122,7 @@ class Api:
         headers |= {"Idempotency-Key": key} if key else {}
         request = urllib.request.Request(self.url + path, data, headers, method=method)
         try:
-            timeout = ANSWER_SECONDS + wait_ms / 1000
+            timeout = RESPONSE_SECONDS + wait_ms / 1000
             with urllib.request.urlopen(request, timeout=timeout) as response:
                 answer = response.read()
                 return json.loads(answer) if answer else None
@@ -143,7 +141,7 @@ def problem_body(error):
 
 
 def pauses():
-    """Growing pauses, so that an api that comes back is not run over."""
+    """Yields increasing delays, to avoid overloading a recovering API."""
     pause = 0.1
     while True:
         yield pause * random.uniform(0.75, 1)
@@ -151,7 +149,7 @@ def pauses():
 
 
 class Attempt:
-    """One claim: its heartbeat runs on a thread of its own until the end is reported."""
+    """One claim. A thread sends its heartbeats until the outcome is reported."""
 
     def __init__(self, api, worker, claim, asked):
         self.api, self.claim, self.number = api, claim, claim["attempt"]
@@ -159,28 +157,28 @@ class Attempt:
         self.path = "/v1/claims/" + "/".join(
             urllib.parse.quote(claim[part], safe="") for part in ("task", "step")
         )
-        self.cancelled = threading.Event()  # a handler should look at it now and then
+        self.cancelled = threading.Event()  # handlers should check this regularly
         self.fenced = threading.Event()
         self.reported = threading.Event()
-        self.ended = False  # by the api, at one of its effects
-        self.under_way = False  # an effect is being sent or told
+        self.ended = False  # the API ended the attempt in response to an intent
+        self.under_way = False  # an effect is being sent or reported
         self.log_bytes = 0
-        self.last_details = claim.get("last_details")  # of the attempt before this one
+        self.last_details = claim.get("last_details")  # the previous attempt's progress
         self.details = self.told = None
         self.started = self.heard = time.monotonic()
-        self.holds_until = asked + claim["expires_ms"] / 1000  # before that, nobody else has it
-        self.due = threading.Event()  # set when a heartbeat is to be sent at once
+        self.holds_until = asked + claim["expires_ms"] / 1000  # the claim is exclusive until then
+        self.due = threading.Event()  # requests an immediate heartbeat
         threading.Thread(target=self.beat, daemon=True).start()
         threading.Thread(target=self.listen, daemon=True).start()
 
     def listen(self):
-        """Waits for word that the attempt is to end. The heartbeat that it causes decides."""
-        query = urllib.parse.urlencode({**self.holder, "wait_ms": WORD_MS})
+        """Waits for a cancel notice, then triggers a heartbeat to confirm it."""
+        query = urllib.parse.urlencode({**self.holder, "wait_ms": CONTROL_WAIT_MS})
         for pause in pauses():
             began = time.monotonic()
             try:
                 while not self.reported.is_set():
-                    answer = self.api.call("GET", f"{self.path}/control?{query}", wait_ms=WORD_MS)
+                    answer = self.api.call("GET", f"{self.path}/control?{query}", wait_ms=CONTROL_WAIT_MS)
                     if answer["stop"]:
                         self.due.set()
                         return
@@ -188,7 +186,7 @@ class Attempt:
                     began = time.monotonic()
             except Problem as problem:
                 if not problem.passing:
-                    self.due.set()  # the claim is lost, or the api older than this
+                    self.due.set()  # the claim is lost, or the API lacks this route
                     return
             except Unreachable:
                 pass
@@ -208,14 +206,14 @@ class Attempt:
                     self.lose_claim()
                     return
             except Unreachable:
-                pass  # the attempt goes on; the api decides when it is back
+                pass  # keep running until the API is available again
 
     def lose_claim(self):
         self.fenced.set()
         self.cancelled.set()
 
     def beat_once(self):
-        """Keeps the claim; with details if the handler has said something since the last time."""
+        """Renews the claim, and includes any new progress."""
         details, asked = self.details, time.monotonic()
         news = {} if details is self.told else {"details": details[0]}
         answer = self.api.call("POST", self.path + "/heartbeat", {**self.holder, **news})
@@ -224,25 +222,25 @@ class Attempt:
             self.cancelled.set()
 
     def heartbeat(self, details):
-        """Says how far the attempt is, which is a sign of life, and what the next one may need."""
-        self.details = (str(details),)  # a new tuple, also for the same words
+        """Records progress, which resets the heartbeat timeout and reaches the next attempt."""
+        self.details = (str(details),)  # a new tuple marks even repeated text as progress
         self.heard = time.monotonic()
 
     def over(self):
-        """Says why the attempt's time is over, if it is."""
+        """Returns the reason if the attempt has timed out."""
         now = time.monotonic()
         total, silent = (
             self.claim.get(name, float("inf")) / 1000
             for name in ("attempt_deadline_ms", "heartbeat_timeout_ms")
         )
         if now - self.started >= total:
-            return "it was not done at the end of its time"
+            return "the attempt timed out"
         if now - self.heard >= silent:
-            return f"its handler gave no sign of life for {silent} s"
+            return f"the handler reported no progress for {silent} s"
         return None
 
     def last_words(self):
-        """Tells what the handler said last, so that the next attempt can go on from there."""
+        """Sends the latest progress, so that the next attempt can resume from it."""
         try:
             if self.details is not self.told:
                 self.beat_once()
@@ -260,15 +258,15 @@ class Attempt:
             pass
 
     def effect(self, name, kind, request, send, check=None):
-        """Changes the outside world once; gives the receipt, be it of an earlier attempt.
+        """Performs a side effect once and returns its receipt, possibly from an earlier attempt.
 
-        `send(key)` sends exactly `request` and returns the other side's answer. `kind` is the
-        effect's class: `idempotent`, `irreversible`, or `checkable` with `check(key)`, which
-        returns the answer if it has happened and None if it has not.
+        `send(key)` sends exactly `request` and returns the response. `kind` is `idempotent`,
+        `irreversible` or `checkable`. The last needs `check(key)`, which returns the receipt if
+        the effect happened, and otherwise None.
         """
         for _ in range(4):
             self.hold_claim()
-            asked = time.monotonic()  # before the api can have recorded anything
+            asked = time.monotonic()  # the window starts before the request
             answer = self.intend(name, kind, request)
             if answer["do"] == "kept":
                 return answer["receipt"]
@@ -295,19 +293,19 @@ class Attempt:
         raise RuntimeError(f"effect {name} was not sent: the answers came too late")
 
     def hold_claim(self):
-        """Waits for the renewal of a claim that may run out: another attempt may send then."""
+        """Waits for an expiring claim to be renewed, so that no other attempt can send."""
         while True:
             if self.cancelled.is_set():
-                raise Cancelled("the attempt was told to end")
+                raise Cancelled("the attempt was cancelled")
             if time.monotonic() + self.claim["heartbeat_ms"] / 1000 < self.holds_until:
                 return
             self.due.set()
             self.cancelled.wait(0.2)
 
     def intend(self, name, kind, request):
-        """Records what is about to be sent; gives what to do: send, kept or check."""
+        """Records the intent and returns the API's instruction: send, kept or check."""
         more = {"class": kind, "request": request, "window_ms": WINDOW_SECONDS * 1000}
-        more["request_timeout_ms"] = ANSWER_SECONDS * 1000
+        more["request_timeout_ms"] = RESPONSE_SECONDS * 1000
         try:
             answer = self.tell(f"effects/{urllib.parse.quote(name, safe='')}", more)
         except Problem as problem:
@@ -321,16 +319,16 @@ class Attempt:
         return answer
 
     def receipt(self, name, receipt):
-        """Tells that an effect has happened; taken also when the claim is long over."""
+        """Confirms an effect. The API accepts this even after the claim has expired."""
         self.tell(f"effects/{urllib.parse.quote(name, safe='')}/receipt", {"receipt": receipt})
 
     def not_landed(self, name, how):
-        """Tells that an effect is known not to have happened."""
+        """Reports that an effect did not happen."""
         self.tell(f"effects/{urllib.parse.quote(name, safe='')}/not-landed", {"how": how})
 
     def tell(self, action, more):
-        """Repeats a call until the api answers: each of them may be said twice."""
-        end = time.monotonic() + TELL_SECONDS
+        """Retries an idempotent request until the API responds."""
+        end = time.monotonic() + REPORT_SECONDS
         for pause in pauses():
             try:
                 return self.api.call("POST", f"{self.path}/{action}", {**self.holder, **more})
@@ -343,9 +341,9 @@ class Attempt:
             time.sleep(pause)
 
     def report(self, action, more, deadline):
-        """Offers the end until the api takes it, or refuses it because the claim is lost.
+        """Reports the outcome, retrying until the API accepts or rejects it.
 
-        `deadline()` gives the time at which to stop trying, or None while there is none.
+        `deadline()` returns when to give up, or None to keep trying.
         """
         try:
             for pause in pauses():
@@ -376,7 +374,7 @@ class Worker:
         self.running = False
 
     def on_signal(self, _number, _frame):
-        """Ends within the grace period; a second signal ends it now."""
+        """Starts a graceful shutdown. A second signal ends the grace period."""
         self.end_at = time.monotonic() + (0 if self.ending.is_set() else GRACE_SECONDS)
         self.ending.set()
 
@@ -393,26 +391,26 @@ class Worker:
             except (Problem, Unreachable):
                 again_ms = 1000
         try:
-            self.announce(leaving=True)  # ends the claim that may be waiting
+            self.announce(leaving=True)  # interrupts a pending claim request
         except (Problem, Unreachable):
             pass
 
     def patiently(self, call):
-        """Repeats a call while the api is away; gives None when the worker is told to end."""
+        """Retries a request while the API is unavailable. Returns None on shutdown."""
         for pause in pauses():
             try:
                 return call()
             except Problem as problem:
                 if not problem.passing:
                     raise
-                say(f"the api says: {problem}")
+                say(f"API error: {problem}")
             except Unreachable as error:
-                say(f"the api does not answer: {error}")
+                say(f"the API is unavailable: {error}")
             if self.ending.wait(pause):
                 return None
 
     def claim(self):
-        """Asks for a step; gives the attempt. A repeat with the same key gets the same claim."""
+        """Claims a step and returns its attempt. A retry with the same key gets the same claim."""
         body = {"worker": self.id, "queue": self.queue, "handlers": list(HANDLERS)}
         body, asked = {**body, "wait_ms": WAIT_MS}, time.monotonic()
         claim = self.api.call("POST", "/v1/claims", body, WAIT_MS, key=self.claim_key)
@@ -439,9 +437,9 @@ class Worker:
         announcer.join(timeout=5)
 
     def run(self, attempt):
-        """Runs the handler on a thread, so that signals, lost claims and its time are noticed.
+        """Runs the handler on a thread, and watches for signals, timeouts and a lost claim.
 
-        Python cannot end a thread: one that does not look at `cancelled` goes on unheard.
+        Python cannot kill a thread, so a handler that ignores `cancelled` keeps running.
         """
         if self.ending.is_set():
             self.hand_back(attempt)
@@ -449,7 +447,7 @@ class Worker:
         outcome = []
         thread = threading.Thread(target=lambda: outcome.append(outcome_of(attempt)), daemon=True)
         thread.start()
-        # A lost claim does not cut off what is being sent: its receipt is taken all the same.
+        # Let an in-flight effect finish: its receipt is accepted even without the claim.
         while thread.is_alive() and (attempt.under_way or not attempt.fenced.is_set()):
             thread.join(0.05)
             if self.end_at is not None and time.monotonic() >= self.end_at and thread.is_alive():
@@ -466,7 +464,7 @@ class Worker:
             say(f"the api has ended the attempt of {attempt.claim['step']}")
             return
         if attempt.fenced.is_set():
-            # It is not used, but what it cost counts, and the history says that it came.
+            # The result is discarded, but its cost and arrival are recorded.
             say(f"the claim of {attempt.claim['step']} was lost; its result is reported once")
             outcome.append(failed("cancelled", "its claim was lost"))
         if outcome[0]["status"] == "failed":
@@ -498,7 +496,7 @@ def outcome_of(attempt):
         return failed("timeout", error)
     except Problem as problem:
         return failed("retryable" if problem.passing else "permanent", problem)
-    except Exception as error:  # whatever it is, the next attempt may go better
+    except Exception as error:  # unknown errors are retryable
         return failed("cancelled" if attempt.cancelled.is_set() else "retryable", error)
 
 
@@ -520,8 +518,8 @@ def main():
     parser.add_argument("--url", default=default_url)
     parser.add_argument("--token", default=os.environ.get("STANDFAST_TOKEN", ""))
     parser.add_argument("--queue", default="default")
-    parser.add_argument("--once", action="store_true", help="end after one attempt")
-    parser.add_argument("--max", type=int, metavar="N", help="end after N attempts")
+    parser.add_argument("--once", action="store_true", help="exit after one attempt")
+    parser.add_argument("--max", type=int, metavar="N", help="exit after N attempts")
     worker = Worker(parser.parse_args())
     signal.signal(signal.SIGTERM, worker.on_signal)
     signal.signal(signal.SIGINT, worker.on_signal)

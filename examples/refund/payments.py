@@ -1,11 +1,10 @@
 #!/usr/bin/env python3
-"""A small payment service that takes refunds, and now and then hangs up before it answers.
+"""A mock payment service that can lose a response.
 
-GET /orders/ID says what a customer has paid. POST /refunds pays back, once for each
-`Idempotency-Key`; a refund of exactly 13.00 is paid too, but its sender gets no answer.
-GET /refunds lists what was paid, by key. Python's standard library is enough.
+GET /orders/ID returns an order. POST /refunds pays once per `Idempotency-Key`; for 1,300 cents, it
+pays and then disconnects. GET /refunds lists the payments by key.
 
-The first line on standard output is the address.
+Prints its address when it is ready.
 """
 
 from __future__ import annotations
@@ -16,12 +15,12 @@ import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import ClassVar
 
-# A refund of this many cents is paid without an answer.
+# A refund of this amount is paid without a response.
 SILENT_CENTS = 1300
 
 
 class Payments(BaseHTTPRequestHandler):
-    """Answers one request."""
+    """Handles one request."""
 
     paid: ClassVar[dict[str, dict[str, object]]] = {}
     lock = threading.Lock()

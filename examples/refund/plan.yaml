@@ -1,14 +1,13 @@
-# A refund that two people must agree to, and that is never paid twice. Needs the small payment
-# service beside this file, in a terminal of its own:
+# A refund that needs two approvals and is never paid twice. Start the mock payment service in
+# another terminal:
 #
 #   python3 examples/refund/payments.py
 #   standfast run examples/refund/plan.yaml --allow-private-addresses
 #
-# examples/README.md goes through it: approving as two people, changing the amount, and what happens
-# when the payment service takes the money and never answers.
+# examples/README.md shows how to approve it, change the amount and resolve a lost response.
 
 kind: refund
-goal: Pay back a customer once two people have agreed
+goal: Refund a customer after two approvals
 
 input: { base_url: "http://127.0.0.1:8098", order: "4711", customer: ana@shop.example, cents: 1200 }
 
@@ -20,8 +19,8 @@ steps:
     with: { url: "${{ input.base_url }}/orders/${{ input.order }}" }
     timeout: { attempt: 10s }
 
-  # Held until two people have approved exactly this request. `http` sends the effect's key as
-  # Idempotency-Key. A POST is irreversible: if its answer is lost, a person looks and decides.
+  # Waits for two approvals of this exact request. `http` sends the effect's key as Idempotency-Key.
+  # If the response is lost, an operator decides whether the refund happened.
   - id: refund
     needs: [order]
     uses: http
@@ -38,7 +37,7 @@ steps:
       on_expiry: { escalate: user:boss }
       scope: "${{ input.cents }} cents to ${{ input.customer }}, once"
       evidence: ["order ${{ input.order }}: ${{ steps.order.output.body.paid_cents }} cents paid"]
-      uncertain: whether the goods have come back
+      uncertain: whether the goods were returned
       consequences: { money: the amount above, data: none, reputation: none }
 
   - id: letter

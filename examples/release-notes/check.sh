@@ -1,5 +1,5 @@
 #!/bin/sh
-# Checks that the notes in the file $1 hold every commit on standard input: HASH TAB SUBJECT.
+# Checks that the file $1 lists every commit on standard input (HASH TAB SUBJECT).
 set -eu
 
 notes=$1

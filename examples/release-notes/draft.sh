@@ -1,20 +1,18 @@
 #!/bin/sh
-# Drafts RELEASE_NOTES.md out of commits on standard input, one a line: HASH TAB SUBJECT.
+# Drafts RELEASE_NOTES.md from the commits on standard input, one per line: HASH TAB SUBJECT.
 #
-# A subject such as `domain: plans have deadlines` belongs to the area `domain`; `api!: …`
-# breaks something in the area `api`. Areas come in the order of their newest commit, and
-# what has no area comes last.
+# The subject `domain: add deadlines` belongs to the area `domain`, and `api!: …` marks a breaking
+# change. Areas are sorted by their newest commit. Commits without an area come last.
 #
-# While the task goes on, a copy lies in the folder $PREVIEW for whoever cannot wait. It is a
-# courtesy: where that folder cannot be written, the draft is made all the same.
+# If the directory $PREVIEW is writable, it holds a copy while the task runs.
 set -eu
 
-# Subjects are bytes to this script: no locale can make one of them invalid.
+# Treats subjects as bytes, so that none is invalid in the current locale.
 LC_ALL=C
 export LC_ALL
 
 awk '
-    # Takes the meaning for Markdown from all that is not within a pair of backticks.
+    # Escapes Markdown outside code spans.
     function plain(text,    parts, count, at, whole) {
         count = split(text, parts, "`")
         if (count % 2 == 0) {

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Removes this task's preview from the folder $1, and the folder if no other task has one there.
+# Removes this task's preview from the directory $1, and the directory if it is then empty.
 set -eu
 
 rm -f "$1/$STANDFAST_TASK.md"

@@ -1,5 +1,5 @@
-# Three competitors, one task for each, and a report that comes even though one of them fails: the
-# page of `cedar` is missing on purpose. Needs sh, sed and cat:
+# Starts a child task for each competitor, and writes a report even though one fails: the page for
+# `cedar` is deliberately missing. Needs sh, sed and cat:
 #
 #   standfast run examples/research/plan.yaml
 #
@@ -12,11 +12,10 @@ goal: What our competitors charge, from their own pages
 input: { competitors: [alder, birch, cedar] }
 
 steps:
-  # One task runs for each item. Each has steps, retries and a history of its own, and each can be
-  # explained and stopped by itself.
+  # Each item gets a child task with its own steps, retries and history.
   - id: competitors
     uses: task
-    join: settled # the next step runs when all have ended, however they did
+    join: settled # wait for all child tasks, and tolerate failures
     with:
       each: "${{ input.competitors }}"
       plan:
@@ -26,7 +25,7 @@ steps:
             uses: exec
             with: { command: [cat, "${{ plan.dir }}/pages/${{ each.value }}.html"] }
             retry: { max_attempts: 1 }
-          # What the last step gives is what the task gives.
+          # The last step's output is the child task's result.
           - id: summarize
             needs: [read]
             uses: exec
@@ -34,7 +33,7 @@ steps:
               command: [sh, "${{ plan.dir }}/summarize.sh"]
               stdin: "${{ steps.read.output.stdout }}"
 
-  # Results stand in the order of the items.
+  # Results are in the same order as the items.
   - id: report
     needs: [competitors]
     uses: exec

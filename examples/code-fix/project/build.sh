@@ -1,5 +1,5 @@
 #!/bin/sh
-# There is nothing to compile in a shell script, but it must parse.
+# Checks the syntax of the shell scripts.
 set -eu
 cd "$(dirname "$0")"
 

@@ -6,7 +6,7 @@
 set -eu
 
 set -f
-# Splitting into words is what is wanted here.
+# Word splitting is intended.
 # shellcheck disable=SC2048,SC2086
 set -- $*
 echo "$#"

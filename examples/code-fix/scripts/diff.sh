@@ -1,11 +1,11 @@
 #!/bin/sh
-# Writes fix.diff: what leads from the project in the folder $1 to the one in the folder $2.
+# Writes the differences between the directories $1 and $2 to fix.diff.
 set -eu
 
 cp -R "$1" a
 cp -R "$2" b
 
-# Only the code 1 means that there are differences: 0 would be a fix that changes nothing.
+# Exit code 1 means that there are differences. With 0, the fix changed nothing.
 code=0
 diff -ruN a b >with-times.diff || code=$?
 if [ "$code" -ne 1 ]; then
@@ -13,7 +13,7 @@ if [ "$code" -ne 1 ]; then
     exit 1
 fi
 
-# The times of files that were just copied say nothing to a reader.
+# Removes the timestamps, which only show when the files were copied.
 tab=$(printf '\t')
 sed -e "/^diff /{n;s/$tab.*//;n;s/$tab.*//;}" with-times.diff >fix.diff
 

@@ -1,10 +1,9 @@
 #!/bin/sh
 # Patches $FILE in a copy of the checked out project, with one of the fixes in the folder $1.
 #
-# This script stands where a model would. It takes the fix whose description has most words in
-# common with what is known: in the first round that is the issue, in later ones the tests that
-# failed, which stand on standard input. The issue speaks of an exclamation mark, and so the
-# first choice is to treat the symptom; the failed tests then tell of the cause.
+# Stands in for a model. It picks the fix whose description shares the most words with the issue or,
+# in later rounds, with the test failures on standard input. The issue mentions an exclamation mark,
+# so the first pick treats the symptom. The test failures then reveal the cause.
 set -eu
 LC_ALL=C
 export LC_ALL
@@ -27,7 +26,7 @@ for fix in "$1"/*.sed; do
 done
 
 if [ -z "$best" ]; then
-    echo "no fix has to do with it" >&2
+    echo "no fix matches" >&2
     exit 1
 fi
 
@@ -39,5 +38,5 @@ if cmp -s "inputs/checkout/project/$FILE" "project/$FILE"; then
     exit 1
 fi
 
-# One line on standard output is what is shown of a step; all else is in its log.
+# A single line of standard output becomes the step's summary.
 echo "round $STANDFAST_ROUND takes ${best##*/}"

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Searches the program in the folder $1 that has most to do with the issue on standard input:
-# the one with most lines that hold a word of it.
+# Finds the script in the directory $1 with the most lines that match a word of the issue on
+# standard input.
 set -eu
 LC_ALL=C
 export LC_ALL
@@ -11,7 +11,7 @@ best=
 most=0
 for path in "$1"/*.sh; do
     lines=$(grep -ciF -f issue-words "$path" || :)
-    echo "$lines lines of ${path##*/} have words of the issue" >&2
+    echo "$lines lines of ${path##*/} match the issue" >&2
     if [ "$lines" -gt "$most" ]; then
         best=${path##*/}
         most=$lines
@@ -19,7 +19,7 @@ for path in "$1"/*.sh; do
 done
 
 if [ -z "$best" ]; then
-    echo "no program has a word of the issue" >&2
+    echo "no script matches the issue" >&2
     exit 1
 fi
 printf '{ "output": { "file": "%s", "lines": %d } }\n' "$best" "$most" >"$STANDFAST_OUTCOME"

@@ -1,7 +1,7 @@
 # shellcheck shell=sh
 # Sourced by the other scripts.
 
-# words: prints the words of standard input, one a line, each once. Short ones say nothing.
+# Prints the distinct words of standard input, one per line, omitting short ones.
 words() {
     tr '[:upper:]' '[:lower:]' | tr -cs '[:lower:]' '\n' | awk 'length >= 4' | sort -u
 }

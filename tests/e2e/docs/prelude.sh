@@ -1,0 +1,31 @@
+# shellcheck shell=bash
+# Sourced before each shell block. Maps the commands that a reader would install or build to the
+# ones in this checkout, so that the tests neither compile nor download anything.
+
+standfast() { "$DOCS_BINARY" "$@"; }
+
+python() { PYTHONPATH="$DOCS_ROOT/shared/sdks/python/src:${PYTHONPATH:-}" "$DOCS_PYTHON" "$@"; }
+
+cargo() { [ "$1 $2" = "run --" ] && standfast "${@:3}"; }
+
+npx() {
+    [ "$1" = tsx ] &&
+        node_modules/standfast/node_modules/.bin/esbuild "$2" --log-level=error --outfile="$2.mjs" &&
+        node "$2.mjs" "${@:3}"
+}
+
+# Provides the TypeScript SDK, the examples, and a git history for the release notes example.
+prepare_directory() {
+    mkdir node_modules
+    ln -s "$DOCS_ROOT/shared/sdks/typescript" node_modules/standfast
+    cp -R "$DOCS_ROOT/examples" .
+    git init --quiet
+    git -c user.name=test -c user.email=test@example.com -c commit.gpgsign=false \
+        commit --quiet --allow-empty --message "Initial commit"
+}
+
+save_variables() { export -p >.variables; }
+
+# shellcheck source=/dev/null
+if [ -f .variables ]; then . ./.variables; fi
+set -aeuo pipefail

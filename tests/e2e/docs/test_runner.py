@@ -1,0 +1,42 @@
+"""Checks that the runner rejects incorrect and untested documentation."""
+
+import tempfile
+import unittest
+from pathlib import Path
+
+from blocks import Command, PageError, missing_line, parse
+from links import broken_links
+from terminal import run_page
+
+
+class RunnerTests(unittest.TestCase):
+    def test_untested_blocks_need_a_reason(self) -> None:
+        for block in (
+            "```\nls\n```",
+            "  ~~~python\n  print(1)\n  ~~~",
+            "```python\n# unused.py\n```",
+            "```text\noutput without a command\n```",
+        ):
+            with self.subTest(block):
+                self.assertRaises(PageError, parse, block)
+                self.assertRaises(PageError, parse, f"<!-- not run:  -->\n{block}")
+                self.assertEqual(parse(f"<!-- not run: needs Docker -->\n{block}"), [])
+
+    def test_expected_lines_match_whole_lines_in_order(self) -> None:
+        self.assertIsNone(missing_line("a …\nin 0.1 s", "a b\nother\nin  12 s"))
+        self.assertEqual(missing_line("b\na", "a\nb"), "a")
+        self.assertEqual(missing_line("paid 1", "paid 10"), "paid 1")
+
+    def test_a_failed_command_fails_the_page(self) -> None:
+        with self.assertRaisesRegex(PageError, "line 7: exit code 1"):
+            run_page([Command(7, "false | cat\ntrue")])
+
+    def test_different_output_fails_the_page(self) -> None:
+        with self.assertRaisesRegex(PageError, "lacks 'b'"):
+            run_page(parse("```sh\necho a\n```\n```text\nb\n```"))
+
+    def test_missing_files_and_anchors_are_reported(self) -> None:
+        with tempfile.TemporaryDirectory() as folder:
+            page = Path(folder, "a.md")
+            page.write_text("# `A`, b\n```\n# c\n```\n[1](a.md#a-b) [2](#c) [3](b.md)")
+            self.assertEqual(list(broken_links(page)), ["#c", "b.md"])
