@@ -1,4 +1,4 @@
-//! What both sides run on, private servers or a folder, and what those have counted.
+//! The servers or data directory that a benchmark uses, and their counters.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Runs the jobs in turn, ours and the least loop's, so that both meet the same machine.
+//! Alternates between Standfast and the baseline, so that both run under the same conditions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

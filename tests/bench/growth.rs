@@ -1,5 +1,4 @@
-//! What grows with tasks: what a step costs in tasks of more and more steps, what it costs beside
-//! more and more stored tasks, and what Redis keeps of one that has ended.
+//! Measures how the cost of a step scales with task size and with the number of stored tasks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

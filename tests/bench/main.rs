@@ -1,7 +1,5 @@
-//! The benchmark beside its measure: each job on Standfast and as the least loop that is durable
-//! at all, in turn, on the same Redis and RabbitMQ, in one run. Beside that, on request: the jobs
-//! embedded, the jobs over processes of their own, what grows with tasks, and the SDKs. See
-//! `docs/PERFORMANCE.md`.
+//! Compares Standfast with a minimal durable step loop on the same Redis and RabbitMQ. Options add
+//! embedded mode, separate processes, scaling and the SDKs.
 
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "it prints what it measures")]
 

@@ -1,4 +1,4 @@
-//! What Redis keeps of tasks that have ended, and where the bytes are.
+//! Measures the Redis memory that finished tasks use.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,10 +1,10 @@
-//! What may be typed.
+//! Command-line options.
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Parser, ValueEnum};
 use standfast_bench::BenchJob;
 
-/// Measures Standfast and the least durable loop side by side.
+/// Measures Standfast and a minimal durable loop side by side.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "bench", max_term_width = 100, after_help = BenchJob::help())]
 pub struct Options {
@@ -12,44 +12,43 @@ pub struct Options {
     #[arg(long, value_name = "JOB", value_delimiter = ',', default_value = BenchJob::DEFAULT)]
     #[arg(value_parser = job(), hide_possible_values = true)]
     pub jobs: Vec<BenchJob>,
-    /// Attempts under way at a time; each is a run of its own
+    /// Concurrent attempts; one run per value
     #[arg(long, value_delimiter = ',', default_value = "32,256")]
     pub in_flight: Vec<u16>,
-    /// How Redis keeps what is written; each is a run of its own
+    /// Redis persistence modes; one run per value
     #[arg(long, value_delimiter = ',', default_value = "everysec")]
     pub persistence: Vec<RedisPersistence>,
-    /// Runs of each job, besides one to warm up
+    /// Runs of each job, after one warm-up run
     #[arg(long, default_value_t = 5)]
     pub repeats: usize,
-    /// Steps that a worker may take over without a message, in a row
+    /// Consecutive steps that a worker may claim without a broker message
     #[arg(long, default_value_t = 0)]
     pub stay: u32,
-    /// Times the usual amount of work in jobs A, B and C
+    /// Workload multiplier for jobs A, B and C
     #[arg(long, default_value_t = 1)]
     pub factor: usize,
-    /// Run the jobs embedded too: redb in a folder, queues in this process, no least loop
+    /// Also run the jobs in embedded mode, without a baseline
     #[arg(long)]
     pub embedded: bool,
-    /// Instead: the jobs over an api, a scheduler and a worker of their own, the built binary
+    /// Run the jobs against separate API, scheduler and worker processes
     #[arg(long, conflicts_with = "embedded")]
     pub processes: bool,
-    /// Instead: what a step costs in tasks of more and more steps, and beside more and more stored
-    /// tasks, and what a stored task takes
+    /// Measure how step cost and memory scale with task size and the number of stored tasks
     #[arg(long, conflicts_with = "processes")]
     pub growth: bool,
-    /// Instead: the same steps by workers of the Rust, the Python and the TypeScript SDK
+    /// Compare workers of the Rust, Python and TypeScript SDKs
     #[arg(long, conflicts_with_all = ["embedded", "processes", "growth"])]
     pub sdks: bool,
-    /// Steps of a task, for --growth; as many tasks as make the most of them
+    /// Steps per task, for --growth; every run executes the same total number of steps
     #[arg(long, value_name = "N", value_delimiter = ',', default_value = "10,100,1000,10000")]
     pub steps: Vec<usize>,
     /// Tasks that are stored before the jobs run, for --growth
     #[arg(long, value_name = "N", value_delimiter = ',', default_value = "1000,100000")]
     pub stored: Vec<usize>,
-    /// A RabbitMQ that runs already, instead of one of this run's own
+    /// Use this RabbitMQ instead of starting a private node
     #[arg(long, value_name = "URL")]
     pub amqp: Option<String>,
-    /// The id of that RabbitMQ's process, to watch what it uses
+    /// Process ID of that RabbitMQ, to measure its resource usage
     #[arg(long, value_name = "PID", requires = "amqp")]
     pub amqp_pid: Option<u32>,
     /// Print one JSON document instead of tables
@@ -63,19 +62,19 @@ fn job() -> impl TypedValueParser<Value = BenchJob> {
         .map(|name| BenchJob::from_name(&name).expect("one of the possible values"))
 }
 
-/// How Redis keeps what is written.
+/// The persistence mode of Redis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum RedisPersistence {
-    /// On disk before each answer.
+    /// Synced to disk before each response.
     Always,
     /// On disk within a second.
     Everysec,
-    /// In memory alone.
+    /// In memory only.
     None,
 }
 
 impl RedisPersistence {
-    /// Gives the arguments of `redis-server`.
+    /// Returns the arguments of `redis-server`.
     pub fn arguments(self) -> &'static [&'static str] {
         match self {
             Self::Always => &["--appendonly", "yes", "--appendfsync", "always"],
@@ -84,7 +83,7 @@ impl RedisPersistence {
         }
     }
 
-    /// Gives its name.
+    /// Returns its name.
     pub fn name(self) -> &'static str {
         match self {
             Self::Always => "always",

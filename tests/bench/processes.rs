@@ -1,5 +1,4 @@
-//! The same jobs over processes of their own: the built binary as api, scheduler and worker, asked
-//! over HTTP as a client asks. What each of them uses stands apart.
+//! Runs the jobs over HTTP against separate service processes, and measures each process.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -23,8 +22,6 @@ use crate::comparison::{WARM_UP, size};
 use crate::options::{Options, RedisPersistence};
 use crate::report::{ComparisonReport, ComparisonRow, ComparisonSetup, MeasuredRun};
 
-/// How long a process may take until it works.
-const START: Duration = Duration::from_secs(60);
 /// How often the worker's metrics are read: each reading costs it some of its time.
 const LOOK: Duration = Duration::from_millis(20);
 /// The worker's count of what has succeeded.
@@ -87,7 +84,7 @@ impl MeasuredProcesses {
             ManagedProcess::start(&own, "worker", &worker, &[]),
         ];
         for member in &members {
-            member.wait_until_ready(START).await;
+            member.wait_until_ready().await;
         }
         own.wait_for_intake().await;
         let (client, front) = (own.client(), SubmitClient::http(&own.url(), &own.token)?);

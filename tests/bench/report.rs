@@ -1,4 +1,4 @@
-//! What is printed: medians, ranges, and what each figure has cost.
+//! Prints medians, ranges and resource usage.
 
 use std::collections::BTreeMap;
 

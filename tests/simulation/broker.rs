@@ -1,5 +1,4 @@
-//! The way from one process to the broker and back: messages are lost, doubled, late, in another
-//! order; publishes are not confirmed; consumers are lost. The queues are the product's own.
+//! Wraps the in-process broker to drop, duplicate, delay and reorder messages.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,5 +1,4 @@
-//! What clients ask of a task: to stop it in all ways, to stop one attempt, to pause it and let it
-//! go on, to take a signal, to go back.
+//! Client commands: cancel, stop an attempt, pause, resume, signal and rewind.
 
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{Principal, StepId, TaskId};

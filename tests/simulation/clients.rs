@@ -1,5 +1,4 @@
-//! Those who use an installation: clients that submit and stop, and a person who answers holds.
-//! They know what they were told, and ask again for as long as they were told nothing.
+//! Simulated clients and an operator who resolves holds. They retry until they get a response.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,6 +1,4 @@
-//! What the code of a handler does about effects: the one that its step declares, through the
-//! gate of the shipped worker; others, of names of its own, as a worker outside does, by intent
-//! and receipt. Each goes to the outside only after the product has let it.
+//! Side effects of simulated handlers, both declared in the plan and started from code.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,4 @@
-//! The world outside: takes requests, acts on them or not, answers or not, and keeps a ledger of
-//! all of it. Nothing in it comes from the product's own records, and what it did stays done.
+//! An unreliable external system that keeps an independent log of the requests it executed.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

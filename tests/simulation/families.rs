@@ -1,5 +1,4 @@
-//! Tasks that steps of other tasks run: plans that have some, and what every world must have kept
-//! of them.
+//! Plans with child tasks, and the invariants that apply to them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,7 @@
-//! What goes wrong: which faults a world has, how often, and those that last for a while.
+//! Fault types and rates.
 //!
-//! Each world draws a subset of the faults and a rate for each, so that some worlds have one
-//! kind of trouble in plenty and others a little of everything.
+//! Each seed selects a subset of the faults and a rate for each, so that some runs stress one fault
+//! and others mix many.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;

@@ -1,5 +1,4 @@
-//! The handlers' code, and a ledger of its starts. The ledger is what the oracle believes; nothing
-//! in it comes from the product's own records.
+//! Scripted handlers, and the independent log of their starts that the oracle checks.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock};

@@ -223,7 +223,7 @@ fn run_seeds(
     record_panics();
     let only = number("STANDFAST_TEST_SEED");
     let from = only.or(number("STANDFAST_TEST_SEED_FROM")).unwrap_or(1);
-    let usual = length::daily_or_long(daily, long);
+    let usual = length::default_or_long(daily, long);
     let wanted = only.map_or_else(|| number("STANDFAST_TEST_SEEDS").unwrap_or(usual), |_| 1);
     let (began, mut counts, mut broken) = (Instant::now(), BTreeMap::new(), Vec::new());
     let (required, mut seeds) = (if wanted >= daily { required } else { &[] }, 0);
@@ -262,7 +262,7 @@ fn assert_occurred(wanted: impl Iterator<Item = String>, counts: &BTreeMap<Strin
 
 #[test]
 fn the_same_seed_gives_the_same_bytes() {
-    let seeds = length::daily_or_long(&[1, 8][..], &[1, 2, 3, 5, 8, 13]);
+    let seeds = length::default_or_long(&[1, 8][..], &[1, 2, 3, 5, 8, 13]);
     let runs = [run_seed, guarantees::run_seed];
     for (seed, run) in seeds.iter().flat_map(|seed| runs.map(|run| (*seed, run))) {
         let (first, second) = (run(seed), run(seed));

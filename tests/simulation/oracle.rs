@@ -1,5 +1,4 @@
-//! What every world must have kept: only what a client was promised, checked against the ledger of
-//! starts and the order in which things happened.
+//! Checks client-visible guarantees against the start log and the order of events.
 
 mod effects;
 mod leases;

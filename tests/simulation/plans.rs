@@ -1,4 +1,4 @@
-//! Plans from a seed: what is submitted to a world, and when it is to be stopped.
+//! Generates plans and cancellation times from a seed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Numbers from a seed: the only source of chance in a simulated world.
+//! The seeded generator, which is the only source of randomness in a simulation.
 
 use std::time::Duration;
 

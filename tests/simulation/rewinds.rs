@@ -1,4 +1,4 @@
-//! Takes tasks back at any moment, and undoes some of what has happened.
+//! Rewinds tasks at random moments, sometimes undoing their side effects.
 
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{StepId, TaskId};

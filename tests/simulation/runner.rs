@@ -1,4 +1,4 @@
-//! One world from its first process to the verdict.
+//! Runs one seed, from starting the processes to checking the result.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

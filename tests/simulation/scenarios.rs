@@ -1,5 +1,4 @@
-//! Single turns of fate that random worlds come to seldom, each in a world where nothing else
-//! goes wrong.
+//! Scripted scenarios that random seeds rarely reach.
 
 use std::sync::Arc;
 use std::time::Duration;

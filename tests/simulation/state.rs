@@ -1,4 +1,4 @@
-//! One world: a store, its processes, the people who use it, and what was seen of it all.
+//! The state of one simulation: store, processes, clients and observations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;

@@ -1,5 +1,4 @@
-//! What a stop was to do, and what it came to: the plan as it was in the very commit that brought
-//! the stop, and after each later commit the settlement beside it.
+//! Records the stop plan of each cancellation, and the settlement after each later commit.
 
 use std::collections::{BTreeMap, BTreeSet};
 

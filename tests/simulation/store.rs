@@ -1,4 +1,4 @@
-//! The way from one process to the store: slow, lossy, sometimes shut.
+//! Wraps the store to inject delays, lost responses and outages.
 
 use std::sync::Arc;
 use std::time::Duration;

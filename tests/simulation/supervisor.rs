@@ -1,5 +1,4 @@
-//! The processes of an installation and what befalls them: started, frozen, killed, told to end,
-//! started again under a new name.
+//! Starts, freezes, kills, shuts down and restarts simulated processes.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

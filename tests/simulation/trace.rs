@@ -1,4 +1,4 @@
-//! What happened in a world, in order: one line each, and a count by kind.
+//! The ordered trace of a simulation, with counts by event type.
 
 use std::collections::BTreeMap;
 use std::fmt;

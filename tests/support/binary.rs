@@ -1,4 +1,4 @@
-//! The `standfast` binary as a user starts it.
+//! Runs the `standfast` binary.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
@@ -51,7 +51,21 @@ pub fn run_json(directory: &Path, arguments: &[&str], codes: &[i32]) -> Value {
     serde_json::from_str(&text).unwrap_or_else(|error| panic!("{arguments:?}: {error}: {text}"))
 }
 
-/// A process that is ended with the test.
+/// Starts `standfast dev` on a free port and waits until it is ready. It logs to the file `log`.
+pub async fn start_dev(directory: &Path, options: &[&str]) -> ChildProcess {
+    let mut command = command(directory);
+    command.args(["dev", "--listen", "127.0.0.1:0"]).args(options);
+    let log = directory.join("log");
+    let mut dev = ChildProcess::start(command, &log);
+    crate::wait::until("standfast dev to be ready", async || {
+        assert_eq!(dev.0.try_wait().unwrap(), None, "{:?}", std::fs::read_to_string(&log));
+        directory.join(".standfast/endpoint").exists().then_some(())
+    })
+    .await;
+    dev
+}
+
+/// A process that is killed when it is dropped.
 pub struct ChildProcess(pub Child);
 
 impl ChildProcess {

@@ -1,4 +1,4 @@
-//! Certificates of an authority that a test makes for itself.
+//! Generates a private CA and a server certificate.
 
 use std::process::Command;
 

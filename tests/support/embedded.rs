@@ -1,5 +1,4 @@
-//! A whole embedded installation within the test's process: one file, in-process queues, a
-//! worker, a scheduler.
+//! An embedded installation inside the test process: store, queues, worker and scheduler.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -50,6 +49,15 @@ pub struct TestInstallation {
 }
 
 impl TestInstallation {
+    /// Starts an installation in a temporary directory, with a scheduler and one worker.
+    pub async fn start(concurrency: u16) -> (tempfile::TempDir, Self) {
+        let directory = tempfile::tempdir().unwrap();
+        let mut installation = Self::open(directory.path()).await;
+        installation.start_worker(&["default"], concurrency);
+        installation.start_scheduler();
+        (directory, installation)
+    }
+
     /// Opens an installation in a directory, without worker and scheduler.
     pub async fn open(directory: &std::path::Path) -> Self {
         let store: Arc<dyn Store> = Arc::new(RedbStore::open(directory).unwrap());

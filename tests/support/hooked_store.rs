@@ -1,4 +1,4 @@
-//! A store between the engine and a real one, through which a test meddles with single calls.
+//! A store wrapper that lets a test delay, fail or alter individual calls.
 
 use std::sync::Arc;
 

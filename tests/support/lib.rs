@@ -1,4 +1,4 @@
-//! What the tests share: worlds of real parts within one process, and conditions to wait for.
+//! Shared test infrastructure: installations, private servers, mocks and polling.
 #![allow(missing_docs, clippy::unwrap_used, clippy::print_stdout)]
 
 pub mod binary;
@@ -13,6 +13,7 @@ pub mod namespace;
 pub mod private_rabbit;
 pub mod private_redis;
 pub mod processes;
+pub mod redis_monitor;
 pub mod sdk_workers;
 pub mod wait;
 

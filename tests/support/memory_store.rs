@@ -1,6 +1,4 @@
-//! A store in memory for the simulator: what the port promises and nothing else, without threads,
-//! files or a clock of its own, so that the same calls always give the same answers. The
-//! conformance suite holds it to the same cases as the stores of the product.
+//! A deterministic in-memory store for the simulator. It passes the store conformance suite.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

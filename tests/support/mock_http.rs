@@ -1,4 +1,4 @@
-//! A server outside of the product: it keeps what it was sent, and answers what a test says.
+//! A mock HTTP server that records requests and returns scripted responses.
 
 use std::future::Future;
 use std::pin::Pin;

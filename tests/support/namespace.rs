@@ -1,4 +1,4 @@
-//! Redis and RabbitMQ as the tests use them: the addresses, and a name of one's own in each.
+//! Addresses of the shared Redis and RabbitMQ, and a unique prefix for each test.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,6 @@
-//! A RabbitMQ node of the test's own, on free ports and with its own directory.
+//! A private RabbitMQ node, on free ports and in a temporary directory.
 //!
-//! A watcher process ends it when the test process ends, however that ends: a killed test would
-//! leave an Erlang machine behind.
+//! A watcher process stops the node when the test exits, even if the test is killed.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! A Redis of the test's own, on a free port, ended with the test.
+//! A private Redis server on a free port, stopped when the test ends.
 
 use std::process::{Child, Command, Stdio};
 

@@ -1,4 +1,4 @@
-//! An installation of separate processes: the real binary over RabbitMQ and a Redis of its own.
+//! An installation of separate `standfast` processes, with RabbitMQ and a private Redis.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -171,6 +171,16 @@ impl ServiceInstallation {
             (queue.consumer_count() > 0).then_some(())
         })
         .await;
+    }
+
+    /// Removes the messages of a queue.
+    pub async fn purge(&self, queue: &str) {
+        let properties = lapin::ConnectionProperties::default();
+        let connection = lapin::Connection::connect(&self.amqp, properties).await.unwrap();
+        let channel = connection.create_channel().await.unwrap();
+        let name = format!("{}.steps.{queue}", self.namespace.prefix);
+        channel.queue_purge(name.as_str().into(), Default::default()).await.unwrap();
+        connection.close(200, "done".into()).await.unwrap();
     }
 
     /// Publishes plans with the example script; gives the tasks' ids.

@@ -1,23 +1,25 @@
-//! Waiting for a condition, bounded; the only place where tests sleep.
+//! Polls for conditions. The timeouts turn a hang into a failure; they do not measure speed.
 
+use std::fmt::Debug;
 use std::time::{Duration, Instant};
 
-/// How long a condition may take before the test fails.
+/// The default timeout.
 pub const WAIT_MAX: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Lets a span pass: the length of an outage, never a wait for something.
-pub async fn elapse(span: Duration) {
-    tokio::time::sleep(span).await;
+/// Lets time pass, such as the length of an outage. Never use it for synchronisation.
+pub async fn elapse(duration: Duration) {
+    tokio::time::sleep(duration).await;
 }
 
-/// Polls until `check` gives a value; panics with `what` when patience is over.
+/// Polls until `check` returns a value. Panics after [`WAIT_MAX`].
 pub async fn until<T>(what: &str, check: impl AsyncFnMut() -> Option<T>) -> T {
     within(WAIT_MAX, what, check).await
 }
 
-/// The same with a bound of the caller's: where a promise names one, or a start takes longer.
+/// Like [`until`], for conditions that need a longer timeout.
 pub async fn within<T>(
-    bound: Duration,
+    timeout: Duration,
     what: &str,
     mut check: impl AsyncFnMut() -> Option<T>,
 ) -> T {
@@ -26,7 +28,20 @@ pub async fn within<T>(
         if let Some(value) = check().await {
             return value;
         }
-        assert!(start.elapsed() < bound, "waited {bound:?} in vain for: {what}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        assert!(start.elapsed() < timeout, "timed out after {timeout:?} waiting for {what}");
+        elapse(POLL_INTERVAL).await;
+    }
+}
+
+/// Like [`until`], but reports the last error on timeout.
+pub async fn until_ok<T, E: Debug>(what: &str, mut check: impl AsyncFnMut() -> Result<T, E>) -> T {
+    let start = Instant::now();
+    loop {
+        let error = match check().await {
+            Ok(value) => return value,
+            Err(error) => error,
+        };
+        assert!(start.elapsed() < WAIT_MAX, "timed out waiting for {what}: {error:?}");
+        elapse(POLL_INTERVAL).await;
     }
 }

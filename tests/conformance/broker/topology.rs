@@ -1,4 +1,4 @@
-//! What RabbitMQ promises beyond the port: its topology, its returns, the rejected queue.
+//! RabbitMQ-specific behaviour: topology, returned messages and the rejected queue.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,7 +23,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-use crate::rig::{
+use super::support::{
     BOUND, BrokerUnderTest, RabbitUnderTest, RawAmqpConnection, connect, id_of_next, message, next,
     other_queue, publish_one, run, steps, take, until, url, work_queue,
 };
@@ -297,7 +297,7 @@ fn library_threads() -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tries_of_a_broker_that_only_listens_do_not_pile_up() {
+async fn connection_attempts_to_a_frozen_broker_do_not_accumulate() {
     let before = library_threads();
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("amqp://{}/", listener.local_addr().unwrap());

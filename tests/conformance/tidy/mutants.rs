@@ -1,5 +1,5 @@
-//! The mutants of `tests/fixtures/mutants` still fit what they change, so that the script that tries
-//! them, which takes minutes, finds no surprise.
+//! Checks that the patches in `tests/fixtures/mutants` still apply. Running them takes minutes and
+//! is left to `tests/scripts/mutants`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -15,7 +15,7 @@ fn every_mutant_still_applies_and_names_a_test_that_exists() {
     for path in patches {
         let name = relative(&root, &path);
         if !has_extension(&path, &["patch"]) {
-            faults.push(format!("{name}: is no patch"));
+            faults.push(format!("{name}: not a .patch file"));
             continue;
         }
         let text = read(&path);
@@ -26,11 +26,11 @@ fn every_mutant_still_applies_and_names_a_test_that_exists() {
         };
         for (what, count) in [("Removes:", 1), ("Package:", 1), ("Target:", 1)] {
             if field(what).len() != count {
-                faults.push(format!("{name}: its head says `{what}` once"));
+                faults.push(format!("{name}: the header needs exactly one `{what}`"));
             }
         }
         if field("Test:").is_empty() {
-            faults.push(format!("{name}: its head names no `Test:` that must fail"));
+            faults.push(format!("{name}: the header needs a `Test:` that must fail"));
         }
         for test in field("Test:") {
             let function = format!("fn {test}(");
@@ -40,7 +40,7 @@ fn every_mutant_still_applies_and_names_a_test_that_exists() {
         }
         faults.extend(applies(&root, &path).err().map(|error| format!("{name}: {error}")));
     }
-    report("mutants that no longer fit; see docs/TESTING.md", &faults);
+    report("outdated mutants", &faults);
 }
 
 /// Checks a patch against the files as they are; no history is looked at.
@@ -50,7 +50,7 @@ fn applies(root: &Path, patch: &Path) -> Result<(), String> {
     if let Some(above) = root.parent() {
         git.env("GIT_CEILING_DIRECTORIES", above); // a repository above is not this one
     }
-    let output = git.output().map_err(|error| format!("git is needed to look: {error}"))?;
+    let output = git.output().map_err(|error| format!("cannot run git: {error}"))?;
     match output.status.success() {
         true => Ok(()),
         false => Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()),

@@ -1,17 +1,19 @@
-//! `code-fix`: the test fails in the first round, passes in a later one, and the diff is good.
+//! The `code-fix` example retries until its test passes and produces a diff that applies.
 
 use std::process::Command;
 
 use standfast_domain::state::event::Change;
 use standfast_domain::state::record::TaskState;
+use standfast_tests::embedded::TestInstallation;
+use standfast_tests::processes::examples_directory;
 
-use crate::support;
+use super::support;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failed_test_leads_to_another_patch_and_the_diff_mends_the_project() {
-    let example = support::examples().join("code-fix");
+async fn a_failed_test_leads_to_another_patch_that_fixes_the_project() {
+    let example = examples_directory().join("code-fix");
     let plan = support::read_plan(&example.join("plan.yaml"));
-    let (_directory, world) = support::world().await;
+    let (_directory, world) = TestInstallation::start(8).await;
     let task = support::submit(&world, &example, plan).await;
     let header = support::ended(&world, &task, TaskState::Completed).await;
     assert_eq!((header.round, header.succeeded), (2, 7));

@@ -1,5 +1,4 @@
-//! `correction`: a price that was wrong is put right; what has used it runs again, and nothing is
-//! sent twice.
+//! The `correction` example reruns only the steps that used the wrong price.
 
 use serde_json::json;
 use standfast_domain::error::CommandRejection;
@@ -7,13 +6,15 @@ use standfast_domain::ids::{Principal, StepId};
 use standfast_domain::rules::{Command, RewindRequest, RewindTarget};
 use standfast_domain::state::record::{Payload, TaskState};
 use standfast_engine::EngineError;
+use standfast_tests::embedded::TestInstallation;
+use standfast_tests::processes::examples_directory;
 
-use crate::support;
+use super::support;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_of_seven_steps_run_again_and_the_mail_is_not_sent_twice() {
-    let plan = support::read_plan(&support::examples().join("correction/plan.yaml"));
-    let (directory, world) = support::world().await;
+    let plan = support::read_plan(&examples_directory().join("correction/plan.yaml"));
+    let (directory, world) = TestInstallation::start(8).await;
     let folder = directory.path().join("report");
     std::fs::create_dir(&folder).unwrap();
     let task = support::submit(&world, &folder, plan).await;

@@ -1,4 +1,4 @@
-//! `fetch-report`, against the server that it ships.
+//! The `fetch-report` example, against its bundled server.
 
 use std::io::{BufRead, BufReader};
 use std::net::TcpStream;
@@ -8,8 +8,10 @@ use std::process::{Child, Command, Stdio};
 use serde_json::json;
 use standfast_domain::state::event::Change;
 use standfast_domain::state::record::TaskState;
+use standfast_tests::embedded::TestInstallation;
+use standfast_tests::processes::examples_directory;
 
-use crate::support;
+use super::support;
 
 /// The server of the example, ended with this.
 struct ExampleServer {
@@ -20,7 +22,7 @@ struct ExampleServer {
 impl ExampleServer {
     fn start() -> Self {
         let mut process = Command::new("python3")
-            .arg(support::examples().join("fetch-report/server.py"))
+            .arg(examples_directory().join("fetch-report/server.py"))
             .args(["--port", "0"])
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
@@ -44,12 +46,12 @@ impl Drop for ExampleServer {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_answers_make_a_report_though_one_service_fails_twice() {
+async fn the_report_completes_although_one_service_fails_twice() {
     let server = ExampleServer::start();
-    let example = support::examples().join("fetch-report");
+    let example = examples_directory().join("fetch-report");
     let mut plan = support::read_plan(&example.join("plan.yaml"));
     plan["input"]["base_url"] = json!(server.base_url);
-    let (_directory, world) = support::world().await;
+    let (_directory, world) = TestInstallation::start(8).await;
     let task = support::submit(&world, &example, plan).await;
     let header = support::ended(&world, &task, TaskState::Completed).await;
     assert_eq!((header.succeeded, header.attempts), (4, 6));
@@ -85,7 +87,7 @@ fn the_script_runs_the_program_against_a_live_server_and_stops_it() {
     );
     std::fs::write(&program, stand_in).unwrap();
     std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
-    let example = support::examples().join("fetch-report");
+    let example = examples_directory().join("fetch-report");
     let mut command = Command::new(example.join("run.sh"));
     let output = support::run(command.arg("--json").env("STANDFAST", &program));
     assert_eq!(output.status.code(), Some(4), "{}", String::from_utf8_lossy(&output.stderr));

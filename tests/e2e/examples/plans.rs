@@ -1,4 +1,4 @@
-//! What holds for every plan that is shipped.
+//! Checks that apply to every example plan.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
@@ -9,8 +9,9 @@ use standfast_engine::commands::submission::{
     RETENTION_DEFAULT, SubmissionInput, prepare_submission,
 };
 use standfast_tests::embedded::TestInstallation;
+use standfast_tests::processes::examples_directory;
 
-use crate::support;
+use super::support;
 
 /// Handlers of example workers: known once one of them has announced itself.
 const ANNOUNCED: [&str; 1] = ["shout"];
@@ -30,11 +31,11 @@ fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
 }
 
 #[tokio::test]
-async fn every_plan_is_without_fault() {
+async fn every_example_plan_is_valid() {
     let directory = tempfile::tempdir().unwrap();
     let world = TestInstallation::open(directory.path()).await;
     let announced: BTreeSet<String> = ANNOUNCED.map(str::to_owned).into();
-    let plans = files(&support::examples(), "yaml");
+    let plans = files(&examples_directory(), "yaml");
     assert!(plans.len() >= 4, "{plans:?}");
     for file in plans {
         let submitted = SubmissionInput {
@@ -53,8 +54,8 @@ async fn every_plan_is_without_fault() {
 }
 
 #[test]
-fn every_shell_script_that_is_run_by_its_name_can_be() {
-    for file in files(&support::examples(), "sh") {
+fn directly_invoked_scripts_are_executable() {
+    for file in files(&examples_directory(), "sh") {
         let shebang = std::fs::read(&file).unwrap().starts_with(b"#!");
         let mode = std::fs::metadata(&file).unwrap().permissions().mode();
         assert_eq!(mode & 0o111 != 0, shebang, "{}", file.display());

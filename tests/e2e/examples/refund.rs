@@ -1,16 +1,13 @@
-//! `refund`, against the payment service that it ships: two people, a changed amount, and money of
-//! which nobody knows whether it was paid.
+//! The `refund` example: two approvers, a changed amount, and a payment with a lost response.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use serde_json::{Value, json};
-use standfast_tests::binary::{self, ChildProcess};
-use standfast_tests::private_redis::free_port;
+use standfast_tests::binary;
+use standfast_tests::processes::examples_directory;
 use standfast_tests::{http_client, wait};
-
-use crate::support;
 
 /// The payment service, ended with this.
 struct Payments {
@@ -21,7 +18,7 @@ struct Payments {
 impl Payments {
     fn start() -> Self {
         let mut process = Command::new("python3")
-            .arg(support::examples().join("refund/payments.py"))
+            .arg(examples_directory().join("refund/payments.py"))
             .args(["--port", "0"])
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
@@ -45,18 +42,6 @@ impl Drop for Payments {
     }
 }
 
-async fn dev(directory: &Path) -> ChildProcess {
-    let mut command = binary::command(directory);
-    let listen = format!("127.0.0.1:{}", free_port());
-    command.args(["dev", "--allow-private-addresses", "--listen", &listen]);
-    let dev = ChildProcess::start(command, &directory.join("log"));
-    wait::until("standfast dev to answer", async || {
-        directory.join(".standfast/endpoint").exists().then_some(())
-    })
-    .await;
-    dev
-}
-
 /// Waits until the refund is held for a reason; gives what is asked, if something is.
 async fn held(directory: &Path, task: &str, reason: &str) -> Value {
     wait::until(&format!("the hold `{reason}`"), async || {
@@ -72,7 +57,7 @@ async fn held(directory: &Path, task: &str, reason: &str) -> Value {
 fn recomputed_digest(directory: &Path) -> String {
     let inbox = binary::run(directory, &["inbox", "--json"]);
     std::fs::write(directory.join("inbox.json"), inbox.stdout).unwrap();
-    let script = support::examples().join("python/digest.py");
+    let script = examples_directory().join("python/digest.py");
     let inbox = std::fs::File::open(directory.join("inbox.json")).unwrap();
     let output = Command::new("python3").arg(script).stdin(inbox).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -80,11 +65,11 @@ fn recomputed_digest(directory: &Path) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_people_agree_and_money_is_paid_once_though_the_answer_is_lost() {
+async fn a_refund_with_two_approvers_is_paid_once_despite_a_lost_response() {
     let (payments, place) = (Payments::start(), tempfile::tempdir().unwrap());
     let directory = place.path();
-    let _dev = dev(directory).await;
-    let plan = support::examples().join("refund/plan.yaml");
+    let _dev = binary::start_dev(directory, &["--allow-private-addresses"]).await;
+    let plan = examples_directory().join("refund/plan.yaml");
     let base_url = format!("base_url={}", payments.url);
     let submit = ["submit", plan.to_str().unwrap(), "--input", &base_url];
     let task = binary::run_json(directory, &submit, &[0])["id"].as_str().unwrap().to_owned();
@@ -134,6 +119,6 @@ fn the_digest_script_writes_numbers_as_the_rfc_does() {
     let inbox = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&inbox, format!(r#"{{"items": [{{"question": {question}}}]}}"#)).unwrap();
     let mut script = Command::new("python3");
-    script.arg(support::examples().join("python/digest.py")).stdin(inbox.reopen().unwrap());
+    script.arg(examples_directory().join("python/digest.py")).stdin(inbox.reopen().unwrap());
     assert!(script.output().unwrap().stdout.starts_with(digest.as_bytes()));
 }

@@ -1,4 +1,4 @@
-//! `release-notes.yaml`, in repositories made for it and in the one it lies in.
+//! The `release-notes.yaml` example, in generated repositories and in this one.
 
 use std::io::Write;
 use std::path::Path;
@@ -7,8 +7,9 @@ use std::process::{Command, Stdio};
 use serde_json::{Value, json};
 use standfast_domain::state::record::TaskState;
 use standfast_tests::embedded::TestInstallation;
+use standfast_tests::processes::examples_directory;
 
-use crate::support;
+use super::support;
 
 /// Git with nothing of this machine's settings.
 fn git(folder: &Path) -> Command {
@@ -44,13 +45,13 @@ fn repository(subjects: &[&[u8]]) -> tempfile::TempDir {
 }
 
 fn with_example(root: &Path) {
-    let (from, to) = (support::examples(), root.join("examples"));
+    let (from, to) = (examples_directory(), root.join("examples"));
     support::copy(&from.join("release-notes"), &to.join("release-notes"));
     std::fs::copy(from.join("release-notes.yaml"), to.join("release-notes.yaml")).unwrap();
 }
 
 fn plan() -> Value {
-    support::read_plan(&support::examples().join("release-notes.yaml"))
+    support::read_plan(&examples_directory().join("release-notes.yaml"))
 }
 
 /// Runs a plan to its good end; gives the notes and what the check said.
@@ -68,7 +69,7 @@ async fn notes(world: &TestInstallation, examples: &Path, plan: Value) -> (Strin
 
 async fn notes_of(subjects: &[&[u8]]) -> (String, String) {
     let repository = repository(subjects);
-    let (_directory, world) = support::world().await;
+    let (_directory, world) = TestInstallation::start(8).await;
     let read = notes(&world, &repository.path().join("examples"), plan()).await;
     world.shut_down().await;
     read
@@ -157,14 +158,14 @@ async fn odd_characters_in_subjects_are_only_characters() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_shallow_clone_gives_what_it_has() {
+async fn a_shallow_clone_lists_the_available_commits() {
     let subjects: [&[u8]; 3] = [b"a: one", b"a: two", b"a: three"];
     let origin = repository(&subjects);
     let clone = tempfile::tempdir().unwrap();
     let url = format!("file://{}", origin.path().display());
     support::stdout(git(clone.path()).args(["clone", "--quiet", "--depth=1", &url, "."]));
     with_example(clone.path());
-    let (_directory, world) = support::world().await;
+    let (_directory, world) = TestInstallation::start(8).await;
     let (notes, _) = notes(&world, &clone.path().join("examples"), plan()).await;
     assert!(notes.contains("three") && !notes.contains("two"), "{notes}");
     world.shut_down().await;
@@ -174,7 +175,7 @@ async fn a_shallow_clone_gives_what_it_has() {
 async fn the_number_of_commits_is_an_input() {
     let subjects: [&[u8]; 3] = [b"a: one", b"a: two", b"a: three"];
     let repository = repository(&subjects);
-    let (_directory, world) = support::world().await;
+    let (_directory, world) = TestInstallation::start(8).await;
     let mut plan = plan();
     plan["input"]["count"] = json!(2);
     let (notes, checked) = notes(&world, &repository.path().join("examples"), plan).await;
@@ -191,7 +192,7 @@ async fn a_clone_that_another_user_owns_is_read() {
     let refused = support::run(git(repository.path()).env(foreign.0, foreign.1).arg("log"));
     let why = String::from_utf8_lossy(&refused.stderr);
     assert!(!refused.status.success() && why.contains("dubious ownership"), "{why}");
-    let (_directory, world) = support::world().await;
+    let (_directory, world) = TestInstallation::start(8).await;
     let mut plan = plan();
     plan["steps"][0]["with"]["env"] = json!({ foreign.0: foreign.1 });
     let (notes, _) = notes(&world, &repository.path().join("examples"), plan).await;
@@ -203,7 +204,7 @@ async fn a_clone_that_another_user_owns_is_read() {
 async fn without_a_repository_the_task_fails_and_says_why() {
     let folder = tempfile::tempdir().unwrap();
     with_example(folder.path());
-    let (_directory, world) = support::world().await;
+    let (_directory, world) = TestInstallation::start(8).await;
     let task = support::submit(&world, &folder.path().join("examples"), plan()).await;
     let header = support::ended(&world, &task, TaskState::Failed).await;
     assert_eq!(header.attempts, 2, "log once, tidy once");
@@ -214,7 +215,7 @@ async fn without_a_repository_the_task_fails_and_says_why() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_notes_of_this_repository_are_drafted() {
-    let examples = support::examples();
+    let examples = examples_directory();
     let here = ["-c", "safe.directory=*", "log", "--no-merges", "-n1", "--format=%h"];
     let newest = support::run(git(&examples).args(here));
     if !newest.status.success() {
@@ -224,7 +225,7 @@ async fn the_notes_of_this_repository_are_drafted() {
         return;
     }
     let newest = String::from_utf8_lossy(&newest.stdout).trim().to_owned();
-    let (directory, world) = support::world().await;
+    let (directory, world) = TestInstallation::start(8).await;
     let mut plan = plan();
     // Other tests read the repository meanwhile, so the preview is not made within it.
     let preview = json!(directory.path().join("preview"));

@@ -1,15 +1,17 @@
-//! `research`: a task for each competitor, one of which fails, and a report all the same.
+//! The `research` example produces a partial report when one child task fails.
 
 use standfast_domain::ids::StepId;
 use standfast_domain::state::record::TaskState;
+use standfast_tests::embedded::TestInstallation;
+use standfast_tests::processes::examples_directory;
 
-use crate::support;
+use super::support;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_missing_page_leaves_a_partial_report() {
-    let example = support::examples().join("research");
+    let example = examples_directory().join("research");
     let plan = support::read_plan(&example.join("plan.yaml"));
-    let (_directory, world) = support::world().await;
+    let (_directory, world) = TestInstallation::start(8).await;
     let task = support::submit(&world, &example, plan).await;
     let header = support::ended(&world, &task, TaskState::Completed).await;
     assert_eq!((header.children, header.children_open), (3, 0));

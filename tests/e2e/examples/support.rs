@@ -1,6 +1,6 @@
-//! Examples as they lie in the repository, and an installation to run them in.
+//! Loads example plans and runs them in an embedded installation.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command as Process, Output};
 
 use serde_json::Value;
@@ -11,26 +11,12 @@ use standfast_domain::state::record::{Header, Key, Record, TaskState};
 use standfast_tests::embedded::TestInstallation;
 use standfast_tests::wait;
 
-/// The folder of all examples.
-pub fn examples() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("examples")
-}
-
 /// Reads a plan in YAML as the command line does: only `true` and `false` are truth values.
 pub fn read_plan(file: &Path) -> Value {
     let text = std::fs::read_to_string(file).unwrap();
     let options = serde_saphyr::options! { strict_booleans: true };
     serde_saphyr::from_str_with_options(&text, options)
         .unwrap_or_else(|fault| panic!("{}: {fault}", file.display()))
-}
-
-/// An installation with a worker and a scheduler, and the folder it lives in.
-pub async fn world() -> (tempfile::TempDir, TestInstallation) {
-    let directory = tempfile::tempdir().unwrap();
-    let mut world = TestInstallation::open(directory.path()).await;
-    world.start_worker(&["default"], 8);
-    world.start_scheduler();
-    (directory, world)
 }
 
 /// Submits a plan of a folder that has no faults.

@@ -1,5 +1,4 @@
-//! What goes wrong: at each moment something is drawn that breaks, stands still or goes missing,
-//! and is brought back a while later.
+//! Kills, freezes or disconnects a random component, and restores it later.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -229,7 +228,7 @@ impl FaultInjector {
                 // one that runs all the same keeps its name and port
                 self.installation.rabbit.spawn_node();
                 self.broker_restart = Some(now);
-                self.count("start the broker once more");
+                self.count("retry the broker start");
             }
         }
     }
@@ -240,7 +239,7 @@ impl FaultInjector {
         let state = match &self.states[number] {
             ProcessFaultState::Up => match ended {
                 Some(_) if self.installation.processes[number].found_no_service() => {
-                    self.count("ended at its start without store or broker");
+                    self.count("start-up failed during an outage");
                     ProcessFaultState::Down(now)
                 }
                 Some(status) => {

@@ -1,4 +1,4 @@
-//! A person who looks at what is blocked, finds out what is true, and answers.
+//! A simulated operator who investigates and resolves holds.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! All processes of the run: the product's, those outside, the broker and the store.
+//! The processes of a chaos run: services, SDK workers, RabbitMQ and Redis.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Who submits over HTTP and AMQP, and who stops tasks in mid-run.
+//! Submits tasks over HTTP and AMQP, and cancels some of them.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -60,7 +60,7 @@ impl LoadGenerator {
 
     /// Notes something that must not be.
     pub fn report_fault(&self, what: String) {
-        println!("FAULT {what}");
+        println!("VIOLATION {what}");
         self.faults.lock().unwrap_or_else(PoisonError::into_inner).push(what);
     }
 

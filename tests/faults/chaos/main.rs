@@ -1,5 +1,5 @@
-//! `./tests/scripts/chaos`: a fleet under load while everything around it breaks, and a count of what was
-//! promised. See docs/TESTING.md.
+//! The program behind `tests/scripts/chaos`. It injects random faults into a cluster under load,
+//! then checks the guarantees.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 mod fault_injector;

@@ -1,5 +1,4 @@
-//! The world outside: a shop that carries orders out or not, answers or not, and keeps count by
-//! the orders' own names, which mean nothing to the product.
+//! An unreliable external service that counts how often it executed each order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

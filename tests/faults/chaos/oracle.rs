@@ -1,4 +1,4 @@
-//! What must be true once everything has run out, by ledgers that stand outside of the product.
+//! Checks the guarantees after a run, against logs kept outside Standfast.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -78,12 +78,12 @@ pub async fn check_tasks(
             Ok(report) => {
                 counts.unverified += 1;
                 load.report_fault(format!(
-                    "the log of {} has a fault: {:?}",
+                    "the log of {} failed verification: {:?}",
                     view.id, report.fault
                 ));
             }
             Err(error) => {
-                load.report_fault(format!("the log of {} was not read: {error}", view.id))
+                load.report_fault(format!("the log of {} could not be read: {error}", view.id))
             }
         }
     }
@@ -160,7 +160,7 @@ fn starts(
         let (round, attempt): (u64, u64) = (words[1].parse().unwrap(), words[2].parse().unwrap());
         if settled.get(&(words[0].to_owned(), round)).is_some_and(|done| attempt > *done) {
             counts.settled_again += 1;
-            load.report_fault(format!("a settled step has started again: {line}"));
+            load.report_fault(format!("a finished step started again: {line}"));
         }
     }
 }

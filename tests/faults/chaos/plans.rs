@@ -1,4 +1,4 @@
-//! What is submitted: plans of every kind, each under a name of its own that its orders carry.
+//! Generates the plans of a chaos run. Each has a unique name, which its orders include.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! One run, from the first process to the table.
+//! Coordinates a chaos run and prints its report.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -24,8 +24,6 @@ const PAUSE: Duration = Duration::from_millis(1_500);
 /// How long the rest may take once everything is back: some effects may be settled only 40 s
 /// after their intent, and a task has up to six in a row.
 const COMPLETION_MAX: Duration = Duration::from_secs(480);
-/// How long a start of the fleet may take on a busy machine.
-const START_MAX: Duration = Duration::from_secs(90);
 
 /// Runs it and prints the table; gives the number of faults.
 pub async fn run(length: Duration, seed: u64) -> usize {
@@ -33,7 +31,7 @@ pub async fn run(length: Duration, seed: u64) -> usize {
     let mut site = ChaosInstallation::start().await;
     for member in &site.processes {
         if let ChaosProcessHandle::Service(process) = &member.process {
-            process.wait_until_ready(START_MAX).await;
+            process.wait_until_ready().await;
         }
     }
     site.start_external_workers();
@@ -53,7 +51,7 @@ pub async fn run(length: Duration, seed: u64) -> usize {
         .push(tokio::spawn(load.clone().publish_over_amqp(PAUSE, TestRng::from_seed(seed ^ 2))));
     let mut demon = FaultInjector::new(site, load.clone(), TestRng::from_seed(seed ^ 3));
     demon.inject_until(Instant::now() + length).await;
-    println!("everything is back; the rest runs out");
+    println!("all components restored; waiting for the remaining tasks");
     load.stop_submitting.cancel();
     let mut counts = ChaosCounts::default();
     let views = tokio::select! {
@@ -66,7 +64,7 @@ pub async fn run(length: Duration, seed: u64) -> usize {
     oracle::check_tasks(&load, &demon.installation, &views, &mut counts).await;
     let faults = load.faults.lock().unwrap_or_else(PoisonError::into_inner).clone();
     print_summary(&load, &demon, &answered, &counts);
-    println!("{} faults; seed {seed}", faults.len());
+    println!("{} violations; seed {seed}", faults.len());
     if !faults.is_empty() {
         for fault in &faults {
             println!("  {fault}");
@@ -130,7 +128,7 @@ async fn wait_for_all_tasks(
         }
         wait::elapse(Duration::from_millis(500)).await;
     }
-    println!("the rest took {} s", start.elapsed().as_secs());
+    println!("the remaining tasks took {} s", start.elapsed().as_secs());
     for task in &tasks {
         if views.contains_key(task) {
             continue;
@@ -153,7 +151,7 @@ fn print_summary(
 ) {
     let row = |name: &str, value: String| println!("  {name:<42} {value}");
     let sent = load.sent().clone();
-    println!("tried");
+    println!("injected faults");
     for (what, times) in &demon.fault_counts {
         row(what, times.to_string());
     }
@@ -164,25 +162,25 @@ fn print_summary(
     for (state, times) in &counts.states {
         row(state, times.to_string());
     }
-    println!("answered by a person");
+    println!("holds resolved by the operator");
     for (what, times) in answered {
         row(what, times.to_string());
     }
     println!("steps");
     row("attempts started", counts.starts.to_string());
     row("attempts lost and taken over", counts.lost_attempts.to_string());
-    row("settled steps started again", counts.settled_again.to_string());
+    row("finished steps started again", counts.settled_again.to_string());
     println!("effects");
     for (class, (orders, asked, done)) in &counts.effects {
-        row(class, format!("{orders} orders, sent {asked} times, carried out {done} times"));
+        row(class, format!("{orders} orders, sent {asked} times, executed {done} times"));
     }
-    row("carried out twice without a person", counts.doubled.to_string());
-    row("said to have landed and did not", counts.missing.to_string());
-    println!("in the end");
+    row("executed twice without an operator", counts.doubled.to_string());
+    row("confirmed but not executed", counts.missing.to_string());
+    println!("final state");
     row("lost tasks", counts.lost.to_string());
     row("stuck tasks", counts.stuck.to_string());
     row("events in logs", counts.events.to_string());
-    row("logs with a fault", counts.unverified.to_string());
+    row("logs that failed verification", counts.unverified.to_string());
 }
 
 /// Keeps what the processes have said.
@@ -194,5 +192,5 @@ fn save_logs(site: &ChaosInstallation) {
             let _ = std::fs::copy(entry.path(), to.join(entry.file_name()));
         }
     }
-    println!("logs and ledgers: {}", to.display());
+    println!("logs: {}", to.display());
 }

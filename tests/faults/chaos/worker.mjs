@@ -2,7 +2,7 @@
 // queue has mixed handler sets. It records each attempt in the file STANDFAST_LEDGER.
 
 import { appendFileSync } from "node:fs";
-import { NotSent, Worker } from "../../shared/sdks/typescript/dist/index.js";
+import { NotSent, Worker } from "../../../shared/sdks/typescript/dist/index.js";
 
 const TIMEOUT_MS = 30_000;
 

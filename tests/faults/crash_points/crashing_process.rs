@@ -1,4 +1,4 @@
-//! Processes that are to die at a point.
+//! Starts a process with an armed crash point.
 
 use std::os::unix::process::ExitStatusExt;
 

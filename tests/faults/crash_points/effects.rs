@@ -1,5 +1,4 @@
-//! Workers and apis that die anywhere on an effect's way. What has come to the outside world is
-//! counted there; a person is asked only where nobody else could know, and looks there too.
+//! Crashes at each stage of a side effect. A mock server counts the requests it receives.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -16,7 +15,7 @@ use standfast_tests::namespace::amqp_url;
 use standfast_tests::processes::ServiceInstallation;
 use standfast_tests::{length, wait};
 
-use crate::crashing_process;
+use super::crashing_process;
 
 /// How long a claim lasts here: short, and longer than a busy machine keeps a worker waiting.
 const CLAIM: &str = "5s";
@@ -206,7 +205,7 @@ async fn ended(own: &ServiceInstallation, task: &str, sent: impl Fn() -> bool) -
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_effect_is_what_its_class_promises_wherever_its_worker_dies() {
+async fn effect_class_guarantees_hold_at_every_worker_crash_point() {
     // The slow ones first: a check waits until the request before it must be over.
     let cases = OTHERS.iter().rev().chain(&IRREVERSIBLE);
     let wanted =
@@ -274,7 +273,7 @@ async fn order(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_worker_outside_that_dies_in_its_effect_keeps_what_its_class_promises() {
+async fn effect_class_guarantees_hold_when_an_sdk_worker_crashes() {
     let own = ServiceInstallation::start_synced(&amqp_url(), CLAIM).await;
     let world = EffectReceiver::open(own.path().join("orders")).await;
     let token = own.make_token("worker", "worker:outside");

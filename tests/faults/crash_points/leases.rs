@@ -1,5 +1,5 @@
-//! Twenty steps at once, of which the lease pays one: whoever dies on the way, what was spent is
-//! exact, nothing stays reserved, and a person is asked.
+//! Twenty steps compete for a budget that covers one. After any crash, spending is exact and
+//! nothing stays reserved.
 
 use futures::StreamExt;
 use serde_json::json;
@@ -7,7 +7,7 @@ use standfast_protocol::leases::LeaseView;
 use standfast_tests::processes::ServiceInstallation;
 use standfast_tests::wait;
 
-use crate::crashing_process;
+use super::crashing_process;
 
 const CLAIM: &str = "5s";
 /// Where a worker dies, and how many handlers start in all. What a lost attempt may have spent

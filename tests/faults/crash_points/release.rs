@@ -1,4 +1,4 @@
-//! What is shipped has no crash points: neither their names nor the variable that arms them.
+//! Release builds contain no crash points.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,5 +1,5 @@
-//! A scheduler that dies anywhere on an AMQP submission's way: one task, and its reply arrives,
-//! at least once and always under one message id.
+//! Scheduler crashes during an AMQP submission. One task is created, and its reply arrives at least
+//! once, always with the same message ID.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use standfast_tests::namespace::amqp_url;
 use standfast_tests::processes::ServiceInstallation;
 use standfast_tests::wait;
 
-use crate::crashing_process;
+use super::crashing_process;
 
 const POINTS: [&str; 5] =
     ["submit.before", "submit.stored", "submit.woken", "outbox.before", "outbox.confirmed"];

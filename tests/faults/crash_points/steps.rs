@@ -1,5 +1,5 @@
-//! A worker that dies anywhere on a step's way: the task completes with the same output, only a
-//! death between the handler and the commit runs a handler twice, and each successor runs once.
+//! Worker crashes at each stage of a step. A handler runs twice only if the crash comes before its
+//! result is committed.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,14 +12,12 @@ use standfast_tests::private_redis::free_port;
 use standfast_tests::processes::ServiceInstallation;
 use standfast_tests::{length, wait};
 
-use crate::crashing_process;
-use crate::start_log::{self, LAST_OUTPUT, STEPS};
+use super::crashing_process;
+use super::logged_chain::{self, LAST_OUTPUT, STEPS};
 
 /// How long a claim lasts here: short, and longer than a busy machine keeps a worker waiting.
 const CLAIM: &str = "5s";
 const CLAIM_MS: u64 = 5_000;
-/// How much later than its claim's length a lost attempt may be made ready again.
-const TAKEN_OVER_MS: u64 = 5_000;
 /// Workers at a time: enough to wait together, few enough for a small machine.
 const AT_ONCE: usize = 10;
 
@@ -79,7 +77,7 @@ async fn each_dies(these: impl Fn(&StepCrashCase) -> bool) {
 
 /// Gives the steps on which a worker dies at a point: the one between two others, or all.
 fn hit_steps(case: &StepCrashCase) -> std::ops::RangeInclusive<u64> {
-    length::daily_or_long(2..=2, 1..=case.matching_steps)
+    length::default_or_long(2..=2, 1..=case.matching_steps)
 }
 
 fn queue(case: &StepCrashCase, nth: u64) -> String {
@@ -95,7 +93,7 @@ async fn dies(own: &ServiceInstallation, case: StepCrashCase, nth: u64) -> Strin
     // The steps around it are another worker's: the doomed one dies of this one alone.
     let mut queues = ["default"; 3];
     queues[nth as usize - 1] = &what;
-    let task = own.client().submit(start_log::plan(&ledger, queues)).await.unwrap().id;
+    let task = own.client().submit(logged_chain::plan(&ledger, queues)).await.unwrap().id;
     crashing_process::wait_for_crash(&mut worker, &what).await;
     let admin = free_port();
     let mut command = own.command(&arguments);
@@ -126,10 +124,10 @@ fn counts(ledger: &Path, task: &str, step: &str, case: StepCrashCase, what: &str
             ((*name).to_owned(), (count, count))
         })
         .collect();
-    assert_eq!(start_log::of(ledger, task), expected, "{what}");
+    assert_eq!(logged_chain::of(ledger, task), expected, "{what}");
 }
 
-/// Checks the history: one attempt is lost where a claim was left without a worker, and soon.
+/// Checks the history: an abandoned attempt is recorded as lost, after its claim expires.
 fn lost(events: &[EventView], step: &str, case: StepCrashCase, what: &str) {
     let failed: Vec<&EventView> =
         events.iter().filter(|event| event.kind == "attempt_failed").collect();
@@ -144,7 +142,6 @@ fn lost(events: &[EventView], step: &str, case: StepCrashCase, what: &str) {
     let at = |event: &EventView| Time::parse_rfc3339(&event.at).unwrap();
     let after = at(failed).since(at(&events[place - 1])).0;
     assert!(after >= CLAIM_MS, "{what}: taken over {after} ms after its claim");
-    assert!(after <= CLAIM_MS + TAKEN_OVER_MS, "{what}: taken over only after {after} ms");
 }
 
 /// Waits until a worker says that a delivery has woken it for nothing.

@@ -1,5 +1,4 @@
-//! An api that dies anywhere on a submission's way: what was answered completes, each key is one
-//! task, and what was not answered is there at most once.
+//! API crashes during a submission. Accepted tasks complete, and no task is created twice.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,7 +8,7 @@ use standfast_protocol::tasks::{SubmitRequest, TaskQuery};
 use standfast_tests::processes::ServiceInstallation;
 use standfast_tests::wait;
 
-use crate::crashing_process;
+use super::crashing_process;
 
 const POINTS: [&str; 3] = ["submit.before", "submit.stored", "submit.woken"];
 /// Submissions of a run, all at once.

@@ -1,7 +1,8 @@
-//! A process of the SDK. As a worker, over `AMQP` if that is set, it has the handler `pay`, which
-//! orders something over HTTP as an effect and ends the process with -9 at the place that `DIE`
-//! names, and the handler `same`, which gives back its input. With `SUBMIT` it publishes that plan
-//! instead and prints the task's id.
+//! A Rust SDK program for tests, configured through environment variables.
+//!
+//! By default it is a worker, connected to `AMQP` if that is set. Its handler `pay` sends an order
+//! as a side effect and crashes at the point named by `DIE`; `same` returns its input. With
+//! `SUBMIT`, it publishes that plan and prints the task ID instead.
 #![allow(clippy::print_stdout)]
 
 use standfast_sdk::{AmqpPublisher, Context, EffectClass, Error, HandlerError, SendError, Worker};

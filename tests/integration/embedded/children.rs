@@ -1,4 +1,4 @@
-//! Tasks that steps of other tasks run.
+//! Starting and joining child tasks.
 
 use serde_json::{Value, json};
 use standfast_domain::ids::{StepId, TaskId};
@@ -7,14 +7,6 @@ use standfast_domain::state::lease::WAITING_MAX;
 use standfast_domain::state::record::{Header, Key, StepStatus, StopMode, TaskState};
 use standfast_tests::embedded::TestInstallation;
 use standfast_tests::wait;
-
-pub async fn world() -> (tempfile::TempDir, TestInstallation) {
-    let directory = tempfile::tempdir().unwrap();
-    let mut world = TestInstallation::open(directory.path()).await;
-    world.start_worker(&["default"], 16);
-    world.start_scheduler();
-    (directory, world)
-}
 
 pub fn sh(id: &str, script: &str) -> Value {
     json!({ "id": id, "uses": "exec", "with": { "command": ["sh", "-c", script] } })
@@ -38,7 +30,7 @@ pub async fn children(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_task_runs_for_each_item_and_their_results_come_in_order() {
-    let (_directory, world) = world().await;
+    let (_directory, world) = TestInstallation::start(16).await;
     let work = sh("work", "sleep 0.0$(( 3 - ${{ each.index }} )); echo ${{ each.value.name }}");
     let items = json!([{ "name": "a" }, { "name": "b" }, { "name": "c" }]);
     let mut after = sh("after", "echo ${{ steps.all.output.results[1].output.stdout }}");
@@ -62,7 +54,7 @@ async fn a_task_runs_for_each_item_and_their_results_come_in_order() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn none_one_and_many_tasks_join_once() {
-    let (_directory, world) = world().await;
+    let (_directory, world) = TestInstallation::start(16).await;
     for count in [0, 1, 2, 250] {
         let items = json!((0..count).collect::<Vec<u32>>());
         let mut after = sh("after", "true");
@@ -80,8 +72,8 @@ async fn none_one_and_many_tasks_join_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_task_that_fails_counts_as_its_parent_says() {
-    let (_directory, world) = world().await;
+async fn a_failed_child_follows_the_parents_failure_policy() {
+    let (_directory, world) = TestInstallation::start(16).await;
     let mut work = sh("work", "test ${{ each.value }} != 1");
     work["retry"] = json!({ "max_attempts": 1 });
     let run = async |more: Value| {
@@ -113,7 +105,7 @@ async fn a_task_that_fails_counts_as_its_parent_says() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_answer_runs_only_those_again_that_did_not_complete() {
-    let (directory, world) = world().await;
+    let (directory, world) = TestInstallation::start(16).await;
     let script = "echo ${{ each.value }} >> ${{ plan.dir }}/ledger; \
                   test ${{ each.value }} != b || test -e ${{ plan.dir }}/mended";
     let mut work = sh("work", script);
@@ -157,8 +149,8 @@ async fn all_tasks(world: &TestInstallation, root: &TaskId) -> Vec<(TaskId, Head
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stopped_root_stops_all_below_it() {
-    let (directory, world) = world().await;
+async fn cancelling_a_root_cancels_all_descendants() {
+    let (directory, world) = TestInstallation::start(16).await;
     let work = sh("work", "echo s >> ${{ plan.dir }}/ledger; sleep 60");
     let plan = json!({ "kind": "family", "steps": nested(3, vec![work]) });
     let task = world.submit(plan).await.unwrap();
@@ -185,7 +177,7 @@ async fn a_stopped_root_stops_all_below_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_outcome_adds_tasks_and_what_needs_it_waits_for_them() {
-    let (_directory, world) = world().await;
+    let (_directory, world) = TestInstallation::start(16).await;
     let work = sh("work", "echo ${{ each.value }}");
     let then = [tasks("parts", &json!(["a", "b"]), &[work], &json!({}))];
     let outcome = json!({ "output": 1, "then": then }).to_string();
@@ -205,7 +197,7 @@ async fn an_outcome_adds_tasks_and_what_needs_it_waits_for_them() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_task_that_a_person_stops_counts_as_stopped_and_a_pause_holds_all() {
-    let (directory, world) = world().await;
+    let (directory, world) = TestInstallation::start(16).await;
     let script = "touch ${{ plan.dir }}/work${{ each.value }}; \
                   until test -e ${{ plan.dir }}/go; do sleep 0.02; done";
     let work = sh("work", script);

@@ -1,4 +1,4 @@
-//! Effects of the shipped worker: sent once, kept, checked, or held for a person.
+//! Side effects of the built-in handlers: receipts, checks and holds.
 
 use std::path::Path;
 
@@ -86,7 +86,7 @@ async fn a_post_is_sent_once_and_its_answer_is_the_receipt() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_post_without_an_answer_waits_for_a_person_and_goes_on_without_sending_again() {
+async fn a_post_without_a_response_is_held_and_not_sent_again() {
     let directory = tempfile::tempdir().unwrap();
     let world = world(directory.path()).await;
     let outside = MockHttpServer::start(|_, _| None::<u16>).await;

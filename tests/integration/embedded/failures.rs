@@ -1,4 +1,4 @@
-//! What follows failures, and how people answer.
+//! Retries, failure policies, deadlines and holds.
 
 use serde_json::{Value, json};
 use standfast_domain::ids::StepId;
@@ -6,14 +6,6 @@ use standfast_domain::rules::Command;
 use standfast_domain::state::hold::{Answer, HoldReason};
 use standfast_domain::state::record::{StepStatus, StopMode, TaskState};
 use standfast_tests::embedded::TestInstallation;
-
-async fn world() -> (tempfile::TempDir, TestInstallation) {
-    let directory = tempfile::tempdir().unwrap();
-    let mut world = TestInstallation::open(directory.path()).await;
-    world.start_worker(&["default"], 4);
-    world.start_scheduler();
-    (directory, world)
-}
 
 fn failing(id: &str, script: &str, extra: Value) -> Value {
     let mut step = json!({
@@ -31,7 +23,7 @@ fn answer(step: Option<&str>, answer: Answer) -> Command {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_step_is_retried_then_blocks_for_its_owner_and_a_retry_goes_on() {
-    let (directory, world) = world().await;
+    let (directory, world) = TestInstallation::start(4).await;
     let script = "echo . >> ${{ plan.dir }}/starts; test -e ${{ plan.dir }}/mended";
     let steps = json!([failing("a", script, json!({}))]);
     let task = world.submit(json!({ "kind": "f", "steps": steps })).await.unwrap();
@@ -52,7 +44,7 @@ async fn a_step_is_retried_then_blocks_for_its_owner_and_a_retry_goes_on() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn skip_goes_on_without_the_step_and_stop_ends_the_task() {
-    let (_directory, world) = world().await;
+    let (_directory, world) = TestInstallation::start(4).await;
     let after = failing("after", "true", json!({ "needs": ["a"] }));
     let steps = json!([failing("a", "false", json!({})), after]);
     let plan = json!({ "kind": "f", "steps": steps });
@@ -70,7 +62,7 @@ async fn skip_goes_on_without_the_step_and_stop_ends_the_task() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn on_failure_decides() {
-    let (_directory, world) = world().await;
+    let (_directory, world) = TestInstallation::start(4).await;
     let cases = [
         (json!({ "on_failure": "continue" }), TaskState::Completed),
         (json!({ "on_failure": "fail" }), TaskState::Failed),
@@ -92,7 +84,7 @@ async fn on_failure_decides() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn redo_opens_a_round_that_knows_the_failure() {
-    let (_directory, world) = world().await;
+    let (_directory, world) = TestInstallation::start(4).await;
     let patch = json!({ "id": "patch", "uses": "exec", "with": { "command":
         ["sh", "-c", "echo ${{ failure == null ? \"none\" : failure.step + string(failure.round) }}"] } });
     let test = json!({
@@ -111,7 +103,7 @@ async fn redo_opens_a_round_that_knows_the_failure() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_step_outside_a_round_reads_the_output_of_the_round_before() {
-    let (directory, world) = world().await;
+    let (directory, world) = TestInstallation::start(4).await;
     let until = "until test -e ${{ plan.dir }}/$0; do sleep 0.02; done";
     let draft = format!(
         "echo draft ${{{{ failure == null ? 1 : failure.round }}}}; \
@@ -150,7 +142,7 @@ async fn a_step_outside_a_round_reads_the_output_of_the_round_before() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stop_ends_a_running_attempt_and_nothing_starts_after() {
-    let (directory, world) = world().await;
+    let (directory, world) = TestInstallation::start(4).await;
     let steps = json!([
         failing("long", "touch ${{ plan.dir }}/started; sleep 600", json!({})),
         failing("next", "touch ${{ plan.dir }}/next", json!({ "needs": ["long"] })),
@@ -168,7 +160,7 @@ async fn a_stop_ends_a_running_attempt_and_nothing_starts_after() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_check_that_fails_is_a_hold_and_skip_completes() {
-    let (_directory, world) = world().await;
+    let (_directory, world) = TestInstallation::start(4).await;
     let steps = json!([failing("a", "true", json!({}))]);
     let plan = json!({ "kind": "f", "steps": steps, "complete_when": "1 == 2" });
     let task = world.submit(plan).await.unwrap();
@@ -180,7 +172,7 @@ async fn a_check_that_fails_is_a_hold_and_skip_completes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deadline_pauses_fails_or_stops() {
-    let (_directory, world) = world().await;
+    let (_directory, world) = TestInstallation::start(4).await;
     let cases = [
         ("pause", TaskState::Blocked),
         ("fail", TaskState::Failed),

@@ -1,4 +1,4 @@
-//! How steps follow one another.
+//! Dependencies, conditions and data flow between steps.
 
 use std::sync::Arc;
 
@@ -8,21 +8,13 @@ use standfast_domain::state::record::{SkipReason, StepStatus, TaskState};
 use standfast_stores::redb::RedbStore;
 use standfast_tests::embedded::TestInstallation;
 
-async fn world() -> (tempfile::TempDir, TestInstallation) {
-    let directory = tempfile::tempdir().unwrap();
-    let mut world = TestInstallation::open(directory.path()).await;
-    world.start_worker(&["default"], 8);
-    world.start_scheduler();
-    (directory, world)
-}
-
 fn sh(id: &str, needs: &[&str], script: &str) -> Value {
     json!({ "id": id, "uses": "exec", "needs": needs, "with": { "command": ["sh", "-c", script] } })
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn outputs_flow_into_templates_and_the_end_is_checked() {
-    let (_directory, world) = world().await;
+    let (_directory, world) = TestInstallation::start(8).await;
     let task = world
         .submit(json!({
             "kind": "flow", "goal": "g", "input": { "n": 3 },
@@ -42,7 +34,7 @@ async fn outputs_flow_into_templates_and_the_end_is_checked() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_false_condition_skips_and_the_skip_goes_downstream_unless_named() {
-    let (_directory, world) = world().await;
+    let (_directory, world) = TestInstallation::start(8).await;
     let mut no = sh("no", &[], "true");
     no["if"] = json!("1 == 2");
     let mut named = sh("named", &["no"], "true");
@@ -62,7 +54,7 @@ async fn a_false_condition_skips_and_the_skip_goes_downstream_unless_named() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_join_of_many_runs_once_after_all() {
-    let (_directory, world) = world().await;
+    let (_directory, world) = TestInstallation::start(8).await;
     let mut steps: Vec<Value> = (0..300).map(|n| sh(&format!("s{n}"), &[], "true")).collect();
     let needs: Vec<String> = (0..300).map(|n| format!("s{n}")).collect();
     let needs: Vec<&str> = needs.iter().map(String::as_str).collect();
@@ -75,7 +67,7 @@ async fn a_join_of_many_runs_once_after_all() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_step_with_many_dependents_releases_them_all() {
-    let (_directory, world) = world().await;
+    let (_directory, world) = TestInstallation::start(8).await;
     let mut steps = vec![sh("root", &[], "true")];
     steps.extend((0..450).map(|n| {
         let mut step = sh(&format!("s{n}"), &["root"], "true");
@@ -90,7 +82,7 @@ async fn a_step_with_many_dependents_releases_them_all() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_timer_step_waits_without_a_worker() {
-    let (_directory, world) = world().await;
+    let (_directory, world) = TestInstallation::start(8).await;
     let task = world
         .submit(json!({ "kind": "timer", "steps": [
             { "id": "wait", "uses": "timer", "with": { "for": "300ms" } },
@@ -107,7 +99,7 @@ async fn a_timer_step_waits_without_a_worker() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn artifacts_go_from_step_to_step_and_finally_runs_at_the_end() {
-    let (directory, world) = world().await;
+    let (directory, world) = TestInstallation::start(8).await;
     let mut make = sh("make", &[], "mkdir -p d/e && echo hi > d/e/f && ln -s e/f d/l");
     make["artifact"] = json!("d");
     let mut read = sh("read", &["make"], "cat inputs/make/d/l > out.txt");
@@ -128,7 +120,7 @@ async fn artifacts_go_from_step_to_step_and_finally_runs_at_the_end() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_outcome_adds_steps_and_what_needs_it_waits_for_them() {
-    let (_directory, world) = world().await;
+    let (_directory, world) = TestInstallation::start(8).await;
     let then = json!([
         { "id": "x", "uses": "exec", "with": { "command": ["sh", "-c", "echo x"] } },
         { "id": "y", "uses": "exec", "needs": ["x"],
@@ -200,7 +192,7 @@ async fn many_results_with_many_dependents_each_do_not_overfill_a_commit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_engine_that_nobody_has_any_more_is_gone_with_its_store() {
+async fn dropping_an_engine_releases_its_store() {
     let directory = tempfile::tempdir().unwrap();
     let store = Arc::new(RedbStore::open(directory.path()).unwrap());
     let held = Arc::downgrade(&store);

@@ -1,4 +1,4 @@
-//! After the retention nothing of a task is left: no record, no index entry, no blob.
+//! Retention removes all records, index entries and blobs of a task.
 
 use std::sync::Arc;
 

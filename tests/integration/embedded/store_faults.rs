@@ -1,4 +1,4 @@
-//! Single calls of the store that go wrong, and what the engine makes of them.
+//! How the engine handles the failure of a single store call.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -112,7 +112,7 @@ async fn run(world: &TestInstallation, hook: &LosesAnswers, task: &TaskId, step:
 
 /// A commit whose answer was lost is tried again, and may have stood for a while by then.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_commit_tried_again_gives_back_is_read_anew() {
+async fn records_returned_by_a_retried_commit_are_reloaded() {
     let directory = tempfile::tempdir().unwrap();
     let file = Arc::new(RedbStore::open(directory.path()).unwrap());
     let store = HookedStore::new(file.clone(), LosesAnswers::default());

@@ -1,5 +1,4 @@
-//! One key is one task: for two bodies at once, for many processes at once, and wherever a
-//! process dies. Large plans are written in several commits before their tasks are visible.
+//! An idempotency key creates exactly one task, despite concurrent submissions and crashes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The cost of a step does not grow with its task, and one task does not drown in conflicts.
+//! The cost of a step is independent of task size, and commit conflicts stay rare.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,4 @@
-//! Tasks whose records are damaged, over both stores: each fault is named, what follows from the
-//! log is restored, and the task goes on, or stays ended, as if nothing had been.
+//! Detecting damaged records and rebuilding them from the event log, on both stores.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -201,7 +200,7 @@ fn sh(id: &str, needs: &[&str], script: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_record_that_follows_from_the_log_is_named_and_restored() {
+async fn every_record_derived_from_the_log_is_reported_and_restored() {
     over_both_stores(async |mut own| {
         let steps = [sh("a", &[], "true"), sh("b", &["a"], "true"), sh("c", &["b"], "true")];
         let lease = json!({ "limits": { "attempts": 9 } });
@@ -236,7 +235,7 @@ async fn each_record_that_follows_from_the_log_is_named_and_restored() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_parent_hears_of_children_that_ended_while_it_was_damaged() {
+async fn a_repaired_parent_learns_of_children_that_ended() {
     over_both_stores(async |mut own| {
         own.start();
         let script = "until test -e ${{ each.value }}; do sleep 0.02; done; echo ${{ each.value }}";
@@ -271,7 +270,7 @@ async fn a_parent_hears_of_children_that_ended_while_it_was_damaged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn effects_are_undone_although_what_was_known_of_them_was_lost() {
+async fn effects_are_undone_after_their_records_were_repaired() {
     over_both_stores(async |mut own| {
         own.start();
         let mut pay = sh("pay", &[], "echo paid >> done");
@@ -375,7 +374,7 @@ async fn an_ended_or_stopped_task_stays_as_it_was() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_does_not_follow_from_the_log_is_named_and_left() {
+async fn records_not_derived_from_the_log_are_reported_and_left_unchanged() {
     over_both_stores(async |own| {
         let steps = [sh("a", &[], "true"), sh("b", &["a"], "true")];
         let plan = json!({ "kind": "chain", "steps": steps });
@@ -426,7 +425,7 @@ async fn a_record_without_its_version_is_kept_and_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_list_of_artifacts_is_missed_and_cannot_be_written_anew() {
+async fn a_missing_artifact_list_is_reported_but_cannot_be_rebuilt() {
     let mut place = DamagedInstallation::embedded().await;
     place.start();
     let command = ["sh", "-c", "echo kept > notes.md"];

@@ -1,5 +1,5 @@
-# Laid over compose.yaml by tests/run where neither service answers and only
-# Docker can start them: published on loopback, with RabbitMQ's usual test user.
+# Overrides compose.yaml when tests/run starts the servers with Docker: loopback ports and
+# RabbitMQ's default user.
 services:
   redis:
     ports: ["127.0.0.1:6379:6379"]

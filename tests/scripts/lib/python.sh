@@ -1,7 +1,6 @@
 # shellcheck shell=bash
-# A Python with what the examples and the SDK's tests need: pika for AMQP, the SDK's dependencies,
-# pydantic for its model support, hatchling to build the SDK, and mypy and ruff, which check
-# all Python here. Sourced by tests/run.
+# Provides a Python environment with the SDK's dependencies, build tools and linters.
+# Sourced by tests/run.
 
 PYTHON_PACKAGES=("pika==1.4.4" "aiohttp==3.14.5" "certifi" "typing-extensions>=4.7" "pydantic>=2" "hatchling>=1.27" "mypy==2.5.0" "ruff==0.17.8")
 
@@ -12,9 +11,12 @@ has_packages() {
 # A launcher around `pip install --target`, for a Python that came without the
 # venv module.
 install_beside() {
-    local folder="$TARGET/test-python-packages" launcher="$TARGET/test-python.sh"
+    local folder="$TARGET/test-python-packages" launcher="$TARGET/test-python-launcher/python3"
     python3 -m pip install -q --target "$folder" "${PYTHON_PACKAGES[@]}" 2>/dev/null || return 1
-    printf '#!/bin/sh\nPYTHONPATH="%s:$PYTHONPATH" exec python3 "$@"\n' "$folder" >"$launcher"
+    mkdir -p "$(dirname "$launcher")"
+    # shellcheck disable=SC2016  # expanded by the launcher
+    printf '#!/bin/sh\nPYTHONPATH="%s:$PYTHONPATH" exec "%s" "$@"\n' \
+        "$folder" "$(python3 -c 'import sys; print(sys.executable)')" >"$launcher"
     chmod +x "$launcher"
     STANDFAST_TEST_PYTHON="$launcher"
 }
@@ -33,14 +35,14 @@ install_venv() {
 use_python() {
     if [ -n "${STANDFAST_TEST_PYTHON:-}" ]; then
         has_packages "$STANDFAST_TEST_PYTHON" ||
-            missing "STANDFAST_TEST_PYTHON=$STANDFAST_TEST_PYTHON lacks one of ${PYTHON_PACKAGES[*]}"
+            fail "STANDFAST_TEST_PYTHON=$STANDFAST_TEST_PYTHON lacks one of ${PYTHON_PACKAGES[*]}"
     else
         require_programs python3 python3
         if ! install_venv && root_on_debian; then apt_install python3-venv python3-pip; fi
         install_venv || install_beside ||
-            missing "could not install ${PYTHON_PACKAGES[*]}; set STANDFAST_TEST_PYTHON to a Python that has them"
+            fail "could not install ${PYTHON_PACKAGES[*]}; set STANDFAST_TEST_PYTHON to a Python that has them"
     fi
     export STANDFAST_TEST_PYTHON
-    has_packages "$STANDFAST_TEST_PYTHON" || missing "$STANDFAST_TEST_PYTHON lacks packages"
+    has_packages "$STANDFAST_TEST_PYTHON" || fail "$STANDFAST_TEST_PYTHON lacks packages"
     echo "python: $STANDFAST_TEST_PYTHON"
 }

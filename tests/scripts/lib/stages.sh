@@ -1,19 +1,22 @@
 # shellcheck shell=bash
-# One function a stage, called by name from run_stage. Sourced by tests/run.
+# One function per stage, called by run_stage. Sourced by tests/run.
 
 stage_tools() {
-    command -v cargo >/dev/null || missing "cargo is not on the PATH; install Rust 1.95 or newer"
-    cargo fmt --version >/dev/null 2>&1 || missing "rustfmt is missing: rustup component add rustfmt"
-    cargo clippy --version >/dev/null 2>&1 || missing "clippy is missing: rustup component add clippy"
+    command -v cargo >/dev/null || fail "cargo is not on the PATH; install Rust 1.95 or newer"
+    cargo fmt --version >/dev/null 2>&1 || fail "rustfmt is missing: rustup component add rustfmt"
+    cargo clippy --version >/dev/null 2>&1 || fail "clippy is missing: rustup component add clippy"
     require_programs git git
     rustc --version
     git --version
 }
 
 stage_services() {
+    # Fault tests start private servers, so they need the programs even if shared servers run.
     require_programs redis-server redis-server redis-cli
     require_programs rabbitmq-server rabbitmq-server rabbitmqctl
     require_programs openssl openssl
+    require_programs curl curl
+    require_programs jq jq
     use_redis
     use_rabbitmq
 }
@@ -30,17 +33,21 @@ stage_format() {
     cargo fmt --all --check
 }
 
-# One compilation for linter, tests and binaries: clippy is the compiler of the workspace's own
-# packages. Every later stage has to keep these two variables, or it compiles them again.
+# Clippy compiles the workspace crates, so one build serves the linter, tests and binaries.
+# Later stages must keep these variables, or Cargo rebuilds everything.
 export RUSTC_WORKSPACE_WRAPPER=clippy-driver
 export CLIPPY_ARGS="-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__"
 
 stage_build() {
-    cargo build --workspace --all-targets --locked
-    [ -x "$STANDFAST_TEST_BINARY" ] || missing "the build left no $STANDFAST_TEST_BINARY"
+    local status=0
+    if [ -n "$FULL_RUN" ]; then prefetch >"$TARGET/prefetch.log" 2>&1 & fi
+    cargo build --workspace --lib --bins --tests --examples --locked || status=$?
+    wait # also after a failed build, so that no installation is interrupted
+    [ "$status" -eq 0 ] || exit "$status"
+    [ -x "$STANDFAST_TEST_BINARY" ] || fail "the build did not produce $STANDFAST_TEST_BINARY"
 }
 
-# Names the packages with files that differ from the main branch or are not committed.
+# Lists the packages with files that differ from the main branch or are not committed.
 changed_packages() {
     local base file folder
     base=$(git merge-base HEAD origin/main 2>/dev/null || git merge-base HEAD main 2>/dev/null || echo HEAD)
@@ -56,7 +63,7 @@ stage_quick() {
     local package packages=()
     for package in $(changed_packages); do packages+=(-p "$package"); done
     if [ ${#packages[@]} -eq 0 ]; then
-        skipped "no package differs from main"
+        echo "no package differs from main"
         return
     fi
     echo "packages: ${packages[*]}"
@@ -66,9 +73,8 @@ stage_quick() {
 stage_tests() {
     local log="$TARGET/tests.log"
     if cargo nextest --version >/dev/null 2>&1; then
-        # Many tests only wait for processes of their own: with two more than there are cores,
-        # all cores are busy.
-        local threads=$(($(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN) + 2))
+        # Many tests mostly wait for other processes, so run more tests than there are cores.
+        local threads=$(($(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN) + 3))
         cargo nextest run --workspace --locked --profile "$NEXTEST_PROFILE" \
             --test-threads "$threads" ${FILTERS[@]+"${FILTERS[@]}"} 2>&1 | tee "$log"
     else
@@ -79,30 +85,27 @@ stage_tests() {
     count_tests "$log"
 }
 
-# The last lines of a run are what people and machines read: the tests' count
-# goes there, and a run of no test is a failure.
+# Counts the tests for the summary. Running no tests is a failure.
 count_tests() {
     local passed
     passed=$(sed -E 's/\x1b\[[0-9;]*m//g' "$1" | sed -nE \
         -e 's/^ *Summary \[.*\] .*[ :]([0-9]+) passed.*/\1/p' \
         -e 's/^test result: ok\. ([0-9]+) passed.*/\1/p' | awk '{ sum += $1 } END { print sum + 0 }')
-    [ "$passed" -gt 0 ] || missing "no test ran; is a name misspelt?"
+    [ "$passed" -gt 0 ] || fail "no tests ran; check the name filter"
     TESTS_COUNTED="tests: $passed passed, 0 failed"
 }
 
 # The console, whose built files are committed, and the TypeScript SDK.
 stage_node() {
     [ -d shared/sdks/typescript/dist ] || build_typescript_sdk
-    require_programs chromium chromium
-    STANDFAST_TEST_CHROMIUM="${STANDFAST_TEST_CHROMIUM:-$(command -v chromium)}"
-    export STANDFAST_TEST_CHROMIUM
-    local package packages="shared/sdks/typescript services/console"
-    npm --prefix services/console ci --no-audit --no-fund
-    for package in $packages; do npm --prefix "$package" run check; done
+    require_chromium
+    local package folders="shared/sdks/typescript services/console"
+    npm_install services/console
+    for package in $folders; do npm --prefix "$package" run check; done
     npm --prefix services/console run build -- --outDir "$TARGET/console" --emptyOutDir
     diff -r services/console/dist "$TARGET/console" ||
-        missing "services/console/dist is not the build of its source; there: npm run build"
-    for package in $packages; do npm --prefix "$package" test; done
+        fail "services/console/dist is out of date; run 'npm run build' in services/console"
+    for package in $folders; do npm --prefix "$package" test; done
 }
 
 stage_doctests() {
@@ -114,35 +117,30 @@ stage_docs() {
 }
 
 stage_deny() {
-    if cargo deny --version >/dev/null 2>&1; then
-        cargo deny --locked check bans licenses sources
-    else
-        skipped "cargo-deny is not installed (cargo install cargo-deny --locked)"
-    fi
+    require_cargo_deny
+    cargo deny --locked check bans licenses sources
 }
 
-# What the examples do is tested by running them.
 stage_scripts() {
-    local file sdk=shared/sdks/python
-    while IFS= read -r file; do bash -n "$file"; done < <(
-        echo .ci/run
-        echo tests/run
-        echo tests/scripts/mutants
-        echo tests/scripts/chaos
-        echo tests/scripts/growth
-        find tests/scripts/lib examples -name '*.sh'
-    )
+    local sdk=shared/sdks/python
+    require_shellcheck
+    shellcheck --external-sources --check-sourced .ci/run tests/run
+    find tests/scripts -maxdepth 1 -type f -exec shellcheck --external-sources {} +
+    find examples -name node_modules -prune -o -name '*.sh' -exec shellcheck --severity=warning {} +
     use_python
     "$STANDFAST_TEST_PYTHON" -m ruff check --no-cache --config $sdk/pyproject.toml $sdk examples tests
     "$STANDFAST_TEST_PYTHON" -m mypy --config-file $sdk/pyproject.toml --cache-dir "$TARGET/mypy" \
-        $sdk/src $sdk/tests
+        $sdk/src $sdk/tests tests/e2e/docs
 }
 
 stage_compose() {
-    if docker compose version >/dev/null 2>&1; then
-        docker compose -f compose.yaml config --quiet
-        docker compose -f compose.yaml -f tests/scripts/lib/compose.yaml config --quiet
-    else
-        skipped "docker compose is not installed"
+    local file=compose.yaml
+    compose version
+    if [[ "$(compose version --short)" = 1.* ]]; then
+        # Debian 12 ships Compose 1, which does not know the project name field.
+        file="$TARGET/compose.yaml"
+        sed '/^name:/d' compose.yaml >"$file"
     fi
+    compose --project-directory . -f "$file" config --quiet
+    compose --project-directory . -f "$file" -f tests/scripts/lib/compose.yaml config --quiet
 }

@@ -1,4 +1,4 @@
-//! Whoever listens has heard of the task's end, and of each step that needed a person.
+//! Subscribers are notified when a task ends and when a step needs an operator.
 
 use standfast_domain::state::event::Change;
 use standfast_domain::state::hold::{HoldClass, HoldReason};

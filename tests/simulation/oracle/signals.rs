@@ -1,4 +1,4 @@
-//! What was promised of signals: none that was acknowledged is lost, and none counts twice.
+//! An acknowledged signal is never lost and never consumed twice.
 
 use serde_json::Value;
 use standfast_domain::ids::StepId;

@@ -1,5 +1,5 @@
-//! After a stop nothing of the stopped work starts, and nothing is committed but what its mode
-//! allows; a stopped attempt is over; the report names what the last plan named.
+//! Cancelled work never starts, commits respect the stop mode, and the settlement matches the stop
+//! plan.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Who was taken over: those who stood still, never those whom an outage kept from renewing.
+//! Stalled workers lose their claims. Workers affected by a store outage do not.
 
 use std::time::Duration;
 

@@ -1,5 +1,4 @@
-//! What has landed is undone by a stop that undoes, the last to land first, one after the other; or
-//! by a rewind that asks for it. Each once. What is not undone stands because a person has said so.
+//! Side effects are undone once each, in reverse order, unless an operator keeps them.
 
 use std::collections::BTreeSet;
 

@@ -1,0 +1,5 @@
+//! Cancellation across processes.
+
+mod across_apis;
+mod late_results;
+mod running_attempts;

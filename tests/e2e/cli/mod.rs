@@ -1,0 +1,4 @@
+//! CLI workflows against an embedded installation.
+
+mod embedded;
+mod results;

@@ -1,0 +1,4 @@
+//! The SDKs against real servers.
+
+mod python;
+mod rust;

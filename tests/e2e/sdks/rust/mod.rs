@@ -1,0 +1,6 @@
+//! The Rust SDK against real servers.
+
+mod amqp;
+mod client;
+mod proxy;
+mod worker;

@@ -1,0 +1,11 @@
+//! Task features, from submission to result.
+
+mod approvals_and_signals;
+mod attempts;
+mod child_tasks;
+mod notifications;
+mod queues;
+mod results;
+mod rewinds;
+pub mod submissions;
+mod uncertain_effects;

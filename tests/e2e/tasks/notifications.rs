@@ -1,0 +1,113 @@
+//! Notifications through RabbitMQ and webhooks.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use futures::StreamExt;
+use lapin::options::{BasicConsumeOptions, QueueBindOptions, QueueDeclareOptions};
+use lapin::types::FieldTable;
+use serde_json::{Value, json};
+use standfast_tests::binary::{self, ChildProcess};
+use standfast_tests::private_redis::free_port;
+use standfast_tests::processes::{ServiceInstallation, examples_directory};
+use standfast_tests::wait;
+
+/// A step that asks, and reminds every second.
+fn asking() -> Value {
+    json!({ "kind": "release", "goal": "a question", "steps": [
+        { "id": "ask", "uses": "approval", "with": { "says": "Ship it?", "remind": "1s" } },
+    ]})
+}
+
+/// Reads what the receiver has printed: how often each type of event has come.
+fn received(file: &Path) -> BTreeMap<String, usize> {
+    let mut counts = BTreeMap::new();
+    for line in std::fs::read_to_string(file).unwrap_or_default().lines() {
+        let Ok(event) = serde_json::from_str::<Value>(line) else { continue };
+        let word = event["type"].as_str().unwrap().trim_start_matches("dev.standfast.").to_owned();
+        *counts.entry(word).or_insert(0) += 1;
+    }
+    counts
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_webhook_receives_each_event_once_after_an_outage() {
+    let place = tempfile::tempdir().unwrap();
+    let directory = place.path();
+    let mut command = binary::command(directory);
+    let listen = format!("127.0.0.1:{}", free_port());
+    command.args(["dev", "--allow-private-addresses", "--listen", &listen]);
+    let _dev = ChildProcess::start(command, &directory.join("log"));
+    wait::until("standfast dev to answer", async || {
+        directory.join(".standfast/endpoint").exists().then_some(())
+    })
+    .await;
+    let port = free_port().to_string();
+    let url = format!("http://127.0.0.1:{port}/");
+    let added = binary::run_json(directory, &["webhook", "add", "me", &url], &[0]);
+    let secret = added["secret"].as_str().unwrap();
+
+    std::fs::write(directory.join("plan.json"), asking().to_string()).unwrap();
+    let task = binary::run_json(directory, &["submit", "plan.json"], &[0]);
+    let task = task["id"].as_str().unwrap();
+    wait::until("a delivery to fail", async || {
+        let list = binary::run_json(directory, &["webhook", "list"], &[0]);
+        list["webhooks"][0]["failing_since"].is_string().then_some(())
+    })
+    .await;
+
+    let events = directory.join("events");
+    let mut receiver = Command::new("python3");
+    receiver.arg(examples_directory().join("python/webhook.py")).args(["--port", &port]);
+    receiver.env("STANDFAST_WEBHOOK_SECRET", secret).stdin(Stdio::null());
+    let _receiver = ChildProcess::start(receiver, &events);
+    wait::until("a question and a reminder", async || {
+        let counts = received(&events);
+        (counts.contains_key("hold.opened") && counts.contains_key("hold.reminded")).then_some(())
+    })
+    .await;
+    let question = binary::run_json(directory, &["inbox"], &[0]);
+    let digest = question["items"][0]["question"]["digest"].as_str().unwrap();
+    let answer = ["answer", &format!("{task}/ask"), "approve", "--digest", digest];
+    binary::run_json(directory, &answer, &[0]);
+    wait::until("the end", async || received(&events).contains_key("task.completed").then_some(()))
+        .await;
+    let counts = received(&events);
+    assert_eq!((counts["hold.opened"], counts["task.completed"]), (1, 1), "{counts:?}");
+    let list = binary::run_json(directory, &["webhook", "list"], &[0]);
+    assert_eq!(list["webhooks"][0]["failing_since"], Value::Null, "it works again");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bound_queue_is_notified_when_a_task_ends() {
+    let own = ServiceInstallation::start("5s").await;
+    let _api = own.start_api().await;
+    let _worker = own.start_process(&["worker"]);
+    let _scheduler = own.start_process(&["scheduler"]);
+    own.wait_for_intake().await; // then the exchange is there
+    let properties = lapin::ConnectionProperties::default();
+    let connection = lapin::Connection::connect(&own.amqp, properties).await.unwrap();
+    let channel = connection.create_channel().await.unwrap();
+    let exclusive = QueueDeclareOptions { exclusive: true, ..Default::default() };
+    let queue = channel.queue_declare("".into(), exclusive, FieldTable::default()).await.unwrap();
+    let (name, exchange) = (queue.name().clone(), format!("{}.events", own.namespace.prefix));
+    let (bind, none) = (QueueBindOptions::default(), FieldTable::default());
+    let key = "task.completed.#".into();
+    channel.queue_bind(name.clone(), exchange.into(), key, bind, none).await.unwrap();
+    let options = BasicConsumeOptions { no_ack: true, ..Default::default() };
+    let mut messages =
+        channel.basic_consume(name, "test".into(), options, FieldTable::default()).await.unwrap();
+
+    let step = json!({ "id": "only", "uses": "exec", "with": { "command": ["true"] } });
+    let plan = json!({ "kind": "small.one", "steps": [step] });
+    let task = own.client().submit(plan).await.unwrap().id;
+    let message = tokio::time::timeout(Duration::from_secs(30), messages.next()).await;
+    let message = message.expect("it comes").unwrap().unwrap();
+    let event: Value = serde_json::from_slice(&message.data).unwrap();
+    assert_eq!(message.routing_key.as_str(), "task.completed.small.one");
+    assert_eq!(event["type"], "dev.standfast.task.completed");
+    assert_eq!(event["data"]["task"], task.as_str());
+    assert_eq!(event["specversion"], "1.0");
+}

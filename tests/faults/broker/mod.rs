@@ -1,0 +1,12 @@
+//! RabbitMQ faults.
+//!
+//! Each test starts a private node. That takes seconds, so a test runs several scenarios in a row.
+
+mod broken_queues;
+mod cancelled_consumers;
+mod cancelled_tasks;
+mod consumer_timeout;
+mod invalid_messages;
+mod restarts;
+mod sdk_workers;
+mod unresponsive;

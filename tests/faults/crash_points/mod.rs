@@ -1,0 +1,11 @@
+//! Crashes at the named points in `standfast_engine::runtime::crash`. After each crash the task
+//! continues, and committed work is not repeated.
+
+mod crashing_process;
+mod effects;
+mod leases;
+mod logged_chain;
+mod release;
+mod replies;
+mod steps;
+mod submissions;

@@ -1,0 +1,8 @@
+//! Services that are killed, frozen or shut down.
+
+mod kill_resume;
+mod leaks;
+mod orphaned_steps;
+mod random_kills;
+mod shutdown;
+mod stalled_workers;

@@ -1,0 +1,14 @@
+//! Task behaviour on redb and the in-process broker.
+
+mod attempts;
+mod cancellation;
+mod child_reruns;
+mod children;
+mod commit_limits;
+mod effects;
+mod failures;
+mod flow;
+mod parent_close;
+mod retention;
+mod store_faults;
+mod submissions;
