@@ -1,9 +1,8 @@
-//! The HTTP api: reads requests strictly, checks who asks, gives commands to the engine and
-//! shows records as the protocol's types.
+//! The HTTP API. A route parses a request, authorises it, calls an engine use case and renders the
+//! result.
 //!
-//! No rule about tasks lives here: what may change is decided by the engine's domain, and what
-//! is shown follows from stored records alone (`views`, which is pure). Nothing is kept
-//! between requests but caches of seconds, so any number of processes serve side by side.
+//! Rules belong to the domain, and record access to the engine. Requests share only short-lived
+//! caches, so any number of processes can serve side by side.
 
 mod middleware;
 mod routes;
@@ -19,14 +18,16 @@ use std::time::Duration;
 use axum::Router;
 use axum::serve::ListenerExt;
 use standfast_domain::ids::WorkerId;
+use standfast_domain::rules::permissions::Identity;
 use standfast_domain::time::Span;
+use standfast_engine::Engine;
 use standfast_engine::blobs::BlobStore;
 use standfast_engine::commands::submission::HandlerCatalog;
+use standfast_engine::commands::submitter::Submitter;
 use standfast_engine::dispatch::Dispatcher;
 use standfast_engine::dispatch::claims::ClaimService;
-use standfast_engine::dispatch::registry::{WorkerInfo, WorkerRegistry};
+use standfast_engine::dispatch::registry::WorkerRegistry;
 use standfast_engine::installation::tokens::TokenService;
-use standfast_engine::{Engine, EngineError};
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, broadcast};
 use tokio_util::sync::CancellationToken;
@@ -39,54 +40,53 @@ pub use crate::middleware::auth;
 pub use crate::routes::admin::health as admin;
 pub use crate::routes::document;
 
-/// Requests that may wait at once (streams and long polls): each costs a look at the store a
-/// second, so that this many cost about what a busy worker does.
+/// Concurrent streams and long polls. Each reads the store once a second, so together they cost
+/// about as much as one busy worker.
 const WAITS_MAX: usize = 1_000;
 /// Results that one process waits for at a time. Each is reread every few seconds.
 const RESULT_WAITS_MAX: usize = 50_000;
-/// Workers that may leave before a claim that waits has looked.
+/// Buffered notices of workers that are shutting down.
 const LEFT_WORKERS_MAX: usize = 64;
-/// How long requests may go on after the process was told to end.
+/// The grace period for running requests at shutdown.
 const DRAIN: Duration = Duration::from_secs(10);
 
-/// How an api serves.
+/// API configuration.
 #[derive(Clone, Debug)]
 pub struct ApiSettings {
-    /// Who may ask for what.
+    /// How callers are authenticated.
     pub access: AuthMode,
-    /// Whether a submission may name its plan's folder: only where client and workers share
-    /// the machine, so on loopback addresses alone.
+    /// Whether a submission may set `plan_dir`. Requires that clients and workers share a machine.
     pub plan_dir_allowed: bool,
     /// Host names that requests may name besides loopback ones, without port; empty: any, as
     /// long as they carry a token.
     pub public_hosts: Vec<String>,
-    /// How long an ended task is kept unless its plan says otherwise.
+    /// The default retention of finished tasks.
     pub retention: Span,
     /// How long a claim lasts unless renewed.
     pub claim_length: Span,
-    /// Who does the work.
+    /// Which processes run tasks.
     pub deployment: DeploymentMode,
 }
 
-/// Who does an installation's work.
+/// Which processes run an installation's tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeploymentMode {
     /// Workers and schedulers of their own, as they announce themselves.
     Processes,
-    /// The process that holds the folder, if it works: one that only looks does not.
+    /// The process that has locked the data directory.
     Folder {
-        /// Whether it works.
+        /// False if the process only inspects the directory.
         works: bool,
     },
 }
 
-/// What an api works with.
+/// The services that the API uses.
 pub struct ApiDependencies {
     /// The engine, its blobs, and the workers' side of both.
     pub claims: Arc<ClaimService>,
     /// Workers and handlers that were announced.
     pub registry: Arc<WorkerRegistry>,
-    /// Who may ask.
+    /// Validates tokens.
     pub tokens: Arc<TokenService>,
     /// Built-in handlers, for checking plans.
     pub handlers: Arc<dyn HandlerCatalog>,
@@ -96,7 +96,7 @@ pub struct ApiDependencies {
     pub settings: ApiSettings,
 }
 
-/// One api. Cheap to clone.
+/// The shared state of an API server. Cheap to clone.
 #[derive(Clone)]
 pub struct Api {
     dependencies: Arc<ApiDependencies>,
@@ -112,7 +112,7 @@ pub struct Api {
 }
 
 impl Api {
-    /// Makes an api; its streams and long polls end when `shutdown` is cancelled.
+    /// Creates an API. Its streams and long polls end when `shutdown` is cancelled.
     pub fn new(parts: ApiDependencies, shutdown: CancellationToken) -> Self {
         let name = format!("api-{}", uuid::Uuid::new_v4().simple());
         let dispatcher = Dispatcher::new(parts.claims.clone(), parts.registry.clone(), name);
@@ -128,7 +128,7 @@ impl Api {
         }
     }
 
-    /// Gives all routes, guarded.
+    /// Returns all routes with their middleware.
     pub fn router(&self) -> Router {
         routes::router(self)
     }
@@ -153,14 +153,20 @@ impl Api {
         self.dependencies.settings.deployment
     }
 
-    /// Gives the workers that live. Of a folder on which nobody works it is none, whatever the
-    /// last process has left behind.
-    pub(crate) async fn workers(&self) -> Result<Vec<WorkerInfo>, EngineError> {
-        match self.deployment() {
-            DeploymentMode::Folder { works: false } => Ok(Vec::new()),
-            DeploymentMode::Folder { works: true } | DeploymentMode::Processes => {
-                self.registry().workers().await
-            }
+    /// Returns the registry, unless it holds only stale entries of an idle data directory.
+    pub(crate) fn live_registry(&self) -> Option<&WorkerRegistry> {
+        (self.deployment() != DeploymentMode::Folder { works: false }).then(|| self.registry())
+    }
+
+    /// Returns the service that creates tasks on behalf of a caller.
+    pub(crate) fn submitter<'a>(&'a self, caller: &'a Identity) -> Submitter<'a> {
+        Submitter {
+            engine: self.engine(),
+            registry: self.registry(),
+            handlers: self.handlers(),
+            retention: self.settings().retention,
+            allows_plan_dir: self.settings().plan_dir_allowed,
+            caller,
         }
     }
 
@@ -189,8 +195,7 @@ impl Api {
     }
 }
 
-/// Serves until the api's `shutdown` is cancelled, then ends streams and long polls, lets other
-/// requests finish for ten seconds, and returns.
+/// Serves until `shutdown` is cancelled, then allows running requests ten seconds to finish.
 pub async fn serve(listener: TcpListener, api: Api) -> io::Result<()> {
     let shutdown = api.shutdown.clone();
     // Nagle's algorithm would delay small frames and streamed results by up to 40 ms.

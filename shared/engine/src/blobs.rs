@@ -1,7 +1,7 @@
-//! Blobs: large outputs, artifacts and whole logs, shared by all processes of an installation.
+//! The shared store for large outputs, artifacts and full logs.
 //!
-//! A blob is named by its task and the SHA-256 of its content, so writing it twice changes
-//! nothing. A marker ties the place to one installation.
+//! Blobs are named by task and SHA-256, so writes are idempotent. A marker file ties the location
+//! to one installation.
 
 mod folder;
 mod records;

@@ -1,4 +1,4 @@
-//! What belongs to the installation as a whole: its identity and format.
+//! Installation-wide state: its ID, storage format, tokens and webhooks.
 
 pub(crate) mod hmac;
 pub mod refusals;

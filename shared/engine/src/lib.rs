@@ -1,38 +1,49 @@
-//! Loads what a command needs, lets the domain decide, commits atomically, sends what follows.
-//! Holds no rule of its own and names no product: stores and brokers are ports.
+//! Loads records, lets the domain decide, commits atomically and publishes the resulting messages.
+//!
+//! [`commands`] and [`queries`] hold the use cases. Stores and brokers are [`ports`].
 
+mod attempt_log;
 pub mod blobs;
 pub mod commands;
 pub mod dispatch;
 pub mod installation;
 pub mod ports;
 pub mod queries;
+mod request_error;
 pub mod runtime;
 
 use standfast_domain::error::CommandRejection;
 
 pub use crate::dispatch::claims::effects;
 use crate::ports::StoreError;
+pub use crate::request_error::RequestError;
 pub use crate::runtime::conflict::retry_on_conflict;
 pub use crate::runtime::core::EngineCounters;
 pub use crate::runtime::engine::{DeliveryOutcome, DueDelivery, Engine, ReadySteps};
 pub use crate::runtime::lane::ExecutionResult;
 pub use crate::runtime::store_monitor::StoreMonitor;
 
-/// Why a command was not carried out.
+/// Why a command failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EngineError {
-    /// It was understood and refused; nothing has changed.
+    /// The domain rejected it; nothing has changed.
     #[error(transparent)]
     Refused(#[from] CommandRejection),
-    /// The store did not answer or could not; asking again is always right.
+    /// The store failed. Retrying is always safe.
     #[error(transparent)]
     Store(#[from] StoreError),
 }
 
 impl EngineError {
-    /// True if the store is away or refuses writes: the engine has logged that once for the
-    /// whole process, so that nobody else needs to.
+    /// Returns whether the task or step does not exist.
+    pub fn is_not_found(&self) -> bool {
+        matches!(
+            self,
+            Self::Refused(CommandRejection::TaskNotFound(_) | CommandRejection::StepNotFound(_))
+        )
+    }
+
+    /// Returns whether the store is unavailable or read-only. The engine logs that once per outage.
     pub fn is_outage(&self) -> bool {
         matches!(self, Self::Store(StoreError::Unavailable(_) | StoreError::ReadOnly(_)))
     }

@@ -1,7 +1,6 @@
-//! The ports: what the engine needs of a store, a broker, blobs and the local clock.
+//! The interfaces to the store, broker, clock and source of randomness.
 //!
-//! A store moves bytes and compares versions, a broker moves messages; neither knows a rule.
-//! Each method says what a crash or a lost answer means.
+//! Stores move bytes and compare versions, and brokers move messages. Neither contains rules.
 
 use std::time::Duration;
 

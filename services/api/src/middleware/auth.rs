@@ -1,9 +1,8 @@
-//! Who may ask for what.
+//! Extractors that authorise requests.
 //!
-//! A route learns who asks by one of two extractors, each of which demands a right: `Authorized`
-//! for what the installation as a whole allows, and `AuthorizedTask` for one task, which it loads
-//! with its people. There is no other way to a task's records, so that no route can forget to ask.
-//! `VisibleTask` gives the task's name alone, to look for what is wrong with its records.
+//! `Authorized` requires an installation-wide permission. `AuthorizedTask` loads a task and
+//! requires a permission on it, so a route cannot forget the check. `VisibleTask` yields only the
+//! ID, for tasks whose records may be damaged.
 
 use std::marker::PhantomData;
 use std::ops::Deref;
@@ -11,21 +10,22 @@ use std::ops::Deref;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts as Head;
 use standfast_domain::ids::{HandlerName, Principal, Queue, TaskId};
-use standfast_domain::rules::permissions::{Permission, TaskPrincipals};
+use standfast_domain::rules::permissions::Permission;
 use standfast_domain::state::record::Meta;
+use standfast_engine::RequestError;
 use standfast_engine::installation::tokens::{Credential, Identity};
+use standfast_engine::queries::access::{may_see, require_on_task, require_visible};
+use standfast_engine::queries::records::{TaskRecords, find_meta, find_task};
 use standfast_protocol::problem::{Fault, ProblemKind};
 
 use crate::Api;
 use crate::middleware::extract::PathParams;
 use crate::middleware::problems::ApiError;
-use crate::routes::tasks::queries::task_records::{self, TaskRecords};
 
 /// How callers are known.
 #[derive(Clone, Debug)]
 pub enum AuthMode {
-    /// One token that the process made itself: the embedded mode, where whoever can read the
-    /// endpoint's file is the person, and may act for another.
+    /// Embedded mode: a single generated token, whose holder may act as any principal.
     Fixed {
         /// SHA-256 of the token, in hex.
         token_sha256: String,
@@ -34,8 +34,7 @@ pub enum AuthMode {
     },
     /// The installation's tokens.
     Tokens {
-        /// As long as no token was ever made, requests without one act as the local person.
-        /// For listeners on loopback addresses alone.
+        /// Treats requests as the local user until the first token is created. Loopback only.
         open_if_none: bool,
     },
 }
@@ -44,7 +43,7 @@ pub enum AuthMode {
 pub(crate) mod required {
     use standfast_domain::rules::permissions::Permission;
 
-    /// A right that a route needs.
+    /// A permission that a route requires.
     pub(crate) trait RequiredPermission: Send {
         const RIGHT: Permission;
     }
@@ -65,11 +64,11 @@ pub(crate) mod required {
     need!(View, HandOver, Operate, Stop, Submit, List, Work, Administer, Repair);
 }
 
-/// Who asks.
+/// The authenticated caller.
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
     pub identity: Identity,
-    /// The token by which; none for an api of one's own.
+    /// The caller's stored token, if it used one.
     pub credential: Option<Credential>,
 }
 
@@ -82,8 +81,7 @@ impl Caller {
         self.identity.is_admin()
     }
 
-    /// Gives the caller as it is now: its token may have been revoked, or have expired, while
-    /// its request waited.
+    /// Revalidates the token, which may have expired or been revoked during a wait.
     pub async fn refresh(&self, api: &Api) -> Result<Self, ApiError> {
         let over = || ApiError::new(ProblemKind::Unauthorized, "the token is no longer valid");
         match (&self.credential, &api.settings().access) {
@@ -98,38 +96,28 @@ impl Caller {
 
     /// True if the caller may see a task.
     pub fn may_see(&self, meta: &Meta) -> bool {
-        self.identity.has_task_permission(Permission::View, &TaskPrincipals::of(&meta.owner, meta))
+        may_see(&self.identity, meta)
     }
 
-    /// Demands a right of the installation.
+    /// Requires an installation-wide permission.
     pub fn require(&self, right: Permission) -> Result<(), ApiError> {
         if self.identity.has_permission(right) {
             return Ok(());
         }
         let roles: Vec<String> = right.roles().iter().map(|role| format!("`{role}`")).collect();
-        let detail =
-            format!("missing permission `{right}`: use a token with the role {}", or(&roles));
+        let detail = format!(
+            "missing permission `{right}`: use a token with the role {}",
+            roles.join(" or ")
+        );
         Err(ApiError::forbidden(right, detail))
     }
 
-    /// Demands a right on a task that the caller may see.
+    /// Requires a permission on a task that the caller may see.
     pub fn require_on_task(&self, right: Permission, base: &TaskRecords) -> Result<(), ApiError> {
-        let people = TaskPrincipals::of(&base.meta.owner, &base.meta);
-        if self.identity.has_task_permission(right, &people) {
-            return Ok(());
-        }
-        let parts: Vec<String> =
-            right.task_roles().iter().map(|part| part.as_str().to_owned()).collect();
-        let names: Vec<String> =
-            people.allowed_principals(right).into_iter().map(Principal::to_string).collect();
-        let (parts, names) = (or(&parts), names.join(", "));
-        let detail = format!(
-            "missing permission `{right}` on the task, which is granted to: {parts} ({names})"
-        );
-        Err(ApiError::forbidden(right, format!("{detail}, or an admin")).with_task(&base.task))
+        Ok(require_on_task(&self.identity, right, base)?)
     }
 
-    /// Demands that a worker's queues and handlers are within its ceiling; all faults at once.
+    /// Requires a worker's queues and handlers to be within its token's ceiling.
     pub fn require_within_ceiling(
         &self,
         queues: &[(String, &Queue)],
@@ -160,11 +148,7 @@ impl Caller {
     }
 }
 
-fn or(words: &[String]) -> String {
-    words.join(" or ")
-}
-
-/// Who asks, whatever its token allows. For the few routes whose right depends on the request.
+/// Any authenticated caller, for routes whose permission depends on the request.
 pub(crate) struct Authenticated(pub Caller);
 
 impl FromRequestParts<Api> for Authenticated {
@@ -178,7 +162,7 @@ impl FromRequestParts<Api> for Authenticated {
     }
 }
 
-/// Who asks, and has the right `R` in the installation.
+/// A caller with the installation-wide permission `R`.
 pub(crate) struct Authorized<R> {
     caller: Caller,
     right: PhantomData<fn() -> R>,
@@ -193,7 +177,7 @@ impl<R> Deref for Authorized<R> {
 }
 
 impl<R: required::RequiredPermission> Authorized<R> {
-    /// Demands the right again, of a request that has waited.
+    /// Checks the permission again after a wait.
     pub async fn recheck(&mut self, api: &Api) -> Result<(), ApiError> {
         self.caller = self.caller.refresh(api).await?;
         self.caller.require(R::RIGHT)
@@ -215,8 +199,7 @@ impl<R: required::RequiredPermission> FromRequestParts<Api> for Authorized<R> {
     }
 }
 
-/// The task of the path, and who asks and has the right `R` on it. To those who may not see it
-/// the task does not exist.
+/// The task in the path, and a caller with permission `R` on it. A hidden task returns 404.
 pub(crate) struct AuthorizedTask<R> {
     pub records: TaskRecords,
     pub caller: Caller,
@@ -236,27 +219,13 @@ impl<R: required::RequiredPermission> FromRequestParts<Api> for AuthorizedTask<R
 impl<R: required::RequiredPermission> AuthorizedTask<R> {
     /// Loads a task for a caller.
     pub async fn find(api: &Api, caller: Caller, task: TaskId) -> Result<Self, ApiError> {
-        Self::authorize(caller, &task, task_records::find_task(api, &task).await?)
-    }
-
-    /// Authorises a caller for a task whose records were read already.
-    pub fn authorize(
-        caller: Caller,
-        task: &TaskId,
-        records: Option<TaskRecords>,
-    ) -> Result<Self, ApiError> {
-        let base =
-            records.ok_or_else(|| ApiError::not_found(format!("failed to find task {task}")))?;
-        if !caller.may_see(&base.meta) {
-            return Err(missing(task));
-        }
+        let base = require_visible(&caller.identity, &task, find_task(api.engine(), &task).await?)?;
         caller.require_on_task(R::RIGHT, &base)?;
         Ok(Self { records: base, caller, right: PhantomData })
     }
 }
 
-/// The task of the path, be it that its records are damaged, for who may see it. That follows from
-/// what was submitted and from who owns it now; an admin sees every task.
+/// The ID of a task that the caller may see, even if its records are damaged.
 pub(crate) struct VisibleTask(pub TaskId);
 
 impl FromRequestParts<Api> for VisibleTask {
@@ -266,13 +235,12 @@ impl FromRequestParts<Api> for VisibleTask {
         let Authenticated(caller) = Authenticated::from_request_parts(head, api).await?;
         let task = PathParams::from_request_parts(head, api).await?.task()?;
         let is_visible = caller.is_admin()
-            || task_records::find_meta(api, &task).await?.is_some_and(|meta| caller.may_see(&meta));
+            || find_meta(api.engine(), &task).await?.is_some_and(|meta| caller.may_see(&meta));
         is_visible.then(|| Self(task.clone())).ok_or_else(|| missing(&task))
     }
 }
 
-/// Says whether a request that goes on for long may do so: its token still holds, and its task
-/// is still to be seen. A caller learns of neither but by the end of the connection.
+/// Returns whether the caller's token is still valid and the task still visible.
 pub(crate) async fn can_still_see(
     api: &Api,
     caller: &Caller,
@@ -287,21 +255,19 @@ pub(crate) async fn can_still_see(
     }
 }
 
-/// Demands, before a request that has waited is answered, what it began with: a token that
-/// holds, and a task that its caller may see. One that was removed has ended.
+/// Repeats the access check after a wait. A task that was removed counts as finished.
 pub(crate) async fn require_still_visible(
     api: &Api,
     caller: &Caller,
     task: &TaskId,
 ) -> Result<(), ApiError> {
     let caller = caller.refresh(api).await?;
-    match task_records::find_task(api, task).await? {
+    match find_task(api.engine(), task).await? {
         Some(base) if !caller.may_see(&base.meta) => Err(missing(task)),
         Some(_) | None => Ok(()),
     }
 }
 
 fn missing(task: &TaskId) -> ApiError {
-    let fail = ApiError::not_found(format!("failed to find task {task}"));
-    fail.with_missing_permission(Permission::View).with_task(task)
+    RequestError::Hidden(task.clone()).into()
 }

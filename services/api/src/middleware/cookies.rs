@@ -1,13 +1,12 @@
-//! The cookie of a browser that has signed in.
+//! The console's session cookie.
 //!
-//! It holds the token itself, so that any api process serves the next request and a revoked token
-//! ends the session. No script can read it. Browsers share cookies between the ports of a host; the
-//! port in the name keeps two installations on one machine apart.
+//! It holds the token itself, so any API process can serve a session and revoking the token ends
+//! it. Browsers share cookies between ports, so the cookie's name includes the port.
 
 use axum::http::HeaderMap;
 use axum::http::header::COOKIE;
 
-/// Gives the token in the request's cookie.
+/// Returns the token in the request's cookie.
 pub(crate) fn token<'h>(headers: &'h HeaderMap, host: &str) -> Option<&'h str> {
     let name = name(host);
     let lines = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok());

@@ -1,5 +1,4 @@
-//! Opaque cursors. A cursor holds a place in one list and a digest of what the list is; with
-//! any other list, or damaged, it is refused.
+//! Opaque cursors: a position plus a digest that ties it to one list and its filters.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -10,16 +9,16 @@ use crate::middleware::problems::ApiError;
 /// Hex digits of the digest that are kept: enough that no mistake goes unnoticed.
 const DIGEST_CHARS: usize = 16;
 
-/// Names one list: what it lists and by which filters.
+/// Identifies a list and its filters.
 pub(crate) struct CursorScope(String);
 
 impl CursorScope {
-    /// Takes what tells this list from others.
+    /// Creates a scope from the values that distinguish the list.
     pub fn new(filters: &serde_json::Value) -> Self {
         Self(digest_hex(filters)[..DIGEST_CHARS].to_owned())
     }
 
-    /// Writes the cursor of a place.
+    /// Encodes a position as a cursor.
     pub fn cursor(&self, place: &str) -> String {
         URL_SAFE_NO_PAD.encode(format!("{}{place}", self.0))
     }

@@ -1,4 +1,4 @@
-//! Reads requests: ids in paths, queries, bodies. What is not exactly right is refused by name.
+//! Strict parsing of path parameters, queries and bodies.
 
 use std::time::Duration;
 
@@ -14,14 +14,20 @@ use serde_path_to_error::Segment;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::json::{self, DEPTH_MAX, JsonLimits};
 use standfast_protocol::headers::{IDEMPOTENCY_KEY, JSON};
-use standfast_protocol::limits::{KEY_BYTES_MAX, PAGE_LIMIT_DEFAULT, PAGE_LIMIT_MAX, WAIT_MS_MAX};
+use standfast_protocol::limits::{
+    KEY_BYTES_MAX, NOTE_BYTES_MAX, PAGE_LIMIT_DEFAULT, PAGE_LIMIT_MAX, WAIT_MS_MAX,
+};
 use standfast_protocol::problem::{Fault, ProblemKind};
 
 use crate::Api;
-use crate::middleware::problems::{ApiError, fault_views};
+use crate::middleware::problems::ApiError;
+use crate::views::error_details::fault_views;
 
 /// How long a body may take to arrive: a plan over a slow line, not a connection held open.
 const BODY_TIME_MAX: Duration = Duration::from_secs(60);
+/// The body limit of requests that carry a value with a smaller limit of its own. It leaves room
+/// for the envelope and for JSON escapes, which take up to six bytes per character.
+pub(crate) const VALUE_BODY_BYTES_MAX: usize = 2 << 20;
 /// Levels that a request may wrap around a value of its own depth.
 const ENVELOPE_DEPTH: usize = 4;
 
@@ -51,25 +57,24 @@ impl PathParams {
         found.map_or("", |(_, value)| value)
     }
 
-    /// Gives the task. What cannot be an id names no task.
+    /// Parses the task ID.
     pub fn task(&self) -> Result<TaskId, ApiError> {
         task_id(self.text(&["id", "task"]))
     }
 
-    /// Gives the step.
+    /// Parses the step ID.
     pub fn step(&self) -> Result<StepId, ApiError> {
-        StepId::new(self.text(&["step"]))
-            .map_err(|fault| ApiError::not_found(format!("failed to find the step: {fault}")))
+        step_id(self.text(&["step"]))
     }
 
-    /// Gives the number of an attempt.
+    /// Parses the attempt number.
     pub fn attempt(&self) -> Result<u32, ApiError> {
         let text = self.text(&["attempt"]);
         let number = text.parse().ok().filter(|number| *number > 0);
         number.ok_or_else(|| ApiError::not_found(format!("failed to find attempt `{text}`")))
     }
 
-    /// Gives the name of an artifact, as it came.
+    /// Returns the `name` parameter without validating it.
     pub fn name(&self) -> &str {
         self.text(&["name"])
     }
@@ -92,7 +97,7 @@ pub(crate) fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Api
     Ok(Some(key.to_owned()))
 }
 
-/// Reads a query into a structure that refuses what it does not know.
+/// Parses the query string.
 pub(crate) fn query<T: DeserializeOwned>(uri: &Uri) -> Result<T, ApiError> {
     match Query::<T>::try_from_uri(uri) {
         Ok(Query(value)) => Ok(value),
@@ -118,13 +123,13 @@ pub(crate) fn wait(wait_ms: Option<u64>) -> Result<Duration, ApiError> {
     Ok(Duration::from_millis(wait_ms))
 }
 
-/// Refuses one parameter or field.
+/// Rejects one parameter or field.
 pub(crate) fn bad_parameter(pointer: &str, message: impl Into<String>) -> ApiError {
     let fault = Fault { pointer: pointer.to_owned(), message: message.into() };
     ApiError::invalid(format!("{}: {}", fault.pointer, fault.message)).with_errors(vec![fault])
 }
 
-/// Demands a media type; parameters such as a character set may follow it.
+/// Requires a media type, ignoring parameters such as `charset`.
 pub(crate) fn require_media_type(headers: &HeaderMap, wanted: &str) -> Result<(), ApiError> {
     let found = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or("");
     let (found, _) = found.split_once(';').unwrap_or((found, ""));
@@ -141,7 +146,7 @@ pub(crate) fn too_large(bytes_max: usize) -> ApiError {
     ApiError::new(ProblemKind::TooLarge, detail)
 }
 
-/// Refuses a body that says beforehand that it is too large.
+/// Rejects a body whose `Content-Length` is too large.
 fn check_length(headers: &HeaderMap, bytes_max: usize) -> Result<(), ApiError> {
     let length = headers.get(CONTENT_LENGTH).and_then(|value| value.to_str().ok());
     let length = length.and_then(|text| text.parse::<u64>().ok());
@@ -151,7 +156,7 @@ fn check_length(headers: &HeaderMap, bytes_max: usize) -> Result<(), ApiError> {
     }
 }
 
-/// Gives the body piece by piece to `take`, within its limits of size and time.
+/// Passes each chunk of the body to `take`, enforcing the size and time limits.
 pub(crate) async fn read_chunks(
     headers: &HeaderMap,
     body: Body,
@@ -205,7 +210,7 @@ pub(crate) async fn bytes(
     Ok(all)
 }
 
-/// Reads a JSON body strictly: every fault of the text at once, then its shape.
+/// Parses a JSON body strictly, reporting all syntax errors at once.
 pub(crate) async fn json<T: DeserializeOwned>(
     headers: &HeaderMap,
     body: Body,
@@ -249,7 +254,7 @@ pub(crate) fn parse_strict(bytes: &[u8], bytes_max: usize) -> Result<Value, ApiE
     })
 }
 
-/// Refuses a value within a body that is nested too deep.
+/// Rejects a value that is nested too deeply.
 pub(crate) fn check_depth(value: &Value, pointer: &str) -> Result<(), ApiError> {
     let mut faults = json::check_value(value, DEPTH_MAX);
     if faults.is_empty() {
@@ -262,7 +267,7 @@ pub(crate) fn check_depth(value: &Value, pointer: &str) -> Result<(), ApiError> 
         .with_errors(fault_views(&faults)))
 }
 
-/// Reads a value as a request; what does not fit is named by its place.
+/// Deserialises a request. Errors carry a JSON Pointer.
 pub(crate) fn read_request<T: DeserializeOwned>(value: Value) -> Result<T, ApiError> {
     if !value.is_object() {
         let message = "expected an object".to_owned(); // a list would be read as its fields
@@ -275,7 +280,7 @@ pub(crate) fn read_request<T: DeserializeOwned>(value: Value) -> Result<T, ApiEr
     })
 }
 
-/// Says in terms of JSON what was expected, where the message names a type of this program.
+/// Replaces Rust type names in a serde error with JSON terms.
 fn json_terms(message: &str) -> String {
     let Some((found, expected)) = message.rsplit_once(", expected ") else {
         return message.to_owned();
@@ -293,7 +298,7 @@ fn json_terms(message: &str) -> String {
     format!("{found}, expected {expected}")
 }
 
-/// Writes a place as a JSON Pointer.
+/// Converts a path to a JSON Pointer.
 fn pointer(path: &serde_path_to_error::Path) -> String {
     let each = path.iter().map(|segment| match segment {
         Segment::Seq { index } => format!("/{index}"),
@@ -301,6 +306,26 @@ fn pointer(path: &serde_path_to_error::Path) -> String {
         Segment::Enum { .. } | Segment::Unknown => String::new(),
     });
     each.collect()
+}
+
+/// Rejects a note or reason that is too long.
+pub(crate) fn check_note(note: Option<&str>, pointer: &str) -> Result<(), ApiError> {
+    match note {
+        Some(note) if note.len() > NOTE_BYTES_MAX => {
+            let found = note.len();
+            Err(bad_parameter(
+                pointer,
+                format!("expected at most {NOTE_BYTES_MAX} bytes, found {found}"),
+            ))
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Parses a step ID. A malformed ID is reported like an unknown one.
+pub(crate) fn step_id(name: &str) -> Result<StepId, ApiError> {
+    StepId::new(name)
+        .map_err(|fault| ApiError::not_found(format!("failed to find the step: {fault}")))
 }
 
 #[cfg(test)]

@@ -1,10 +1,8 @@
-//! What every request passes: its host, its origin, its token; and what every response gets.
+//! Checks each request's host, origin and token, and adds security headers to the response.
 //!
-//! There is no CORS header, and the console's cookie goes only with requests of its own site, so
-//! no other web page can use somebody's rights or read an answer. Where requests need no token (a
-//! fresh installation on a loopback address), two checks take its place: the `Host` must be a
-//! loopback name, against pages whose own name resolves to this machine; and the `Origin` of a
-//! change must be the api itself.
+//! There are no CORS headers. While no token is required (a new installation on a loopback
+//! address), `Host` must be a loopback name to prevent DNS rebinding. Changes must come from the
+//! API's own origin.
 
 use std::panic::AssertUnwindSafe;
 
@@ -30,14 +28,15 @@ use crate::middleware::auth::{AuthMode, Caller};
 use crate::middleware::cookies;
 use crate::middleware::extract::bad_parameter;
 use crate::middleware::problems::{ApiError, RefusalDetails};
-use crate::routes::admin::health::READY;
 
-/// Paths that give away nothing and need no token.
+/// The path of the readiness check.
+pub const READY: &str = "/readyz";
+/// Paths that reveal nothing and need no token.
 pub(crate) const OPEN_PATHS: [&str; 3] = [paths::HEALTH, READY, paths::OPENAPI];
-/// Where a browser says where a request comes from.
+/// The header in which browsers report a request's origin.
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
-/// Lets a request through or refuses it; logs a refused change once.
+/// Authenticates a request, runs it and logs a rejection.
 pub(crate) async fn guard(State(api): State<Api>, request: Request, next: Next) -> Response {
     let (mut head, body) = request.into_parts();
     let (method, path) = (head.method.clone(), head.uri.path().to_owned());
@@ -63,7 +62,7 @@ pub(crate) async fn guard(State(api): State<Api>, request: Request, next: Next) 
     response
 }
 
-/// Logs what was refused: want of a right at warn, whatever was asked; else changes alone.
+/// Logs every permission error, and other errors of requests that make changes.
 fn note(
     api: &Api,
     actor: &str,
@@ -100,7 +99,7 @@ async fn run(next: Next, request: Request) -> Response {
     }
 }
 
-/// Keeps browsers from guessing, keeping and running what is answered.
+/// Stops browsers from sniffing, caching or executing the response.
 fn harden(headers: &mut HeaderMap) {
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
@@ -166,8 +165,7 @@ async fn authenticate(api: &Api, head: &Head) -> Result<Caller, ApiError> {
     Ok(caller)
 }
 
-/// Gives the token of a browser that has signed in. Where none is needed, an old cookie does not
-/// stand in the way.
+/// Returns the session cookie's token. A stale cookie is ignored while no token is required.
 async fn session_token<'h>(
     api: &Api,
     headers: &'h HeaderMap,
@@ -215,7 +213,7 @@ fn bad_host() -> ApiError {
     ApiError::new(ProblemKind::BadHost, detail)
 }
 
-/// Gives host and port as the request names them.
+/// Returns the request's host and port.
 pub(crate) fn host(head: &Head) -> Result<&str, ApiError> {
     let header = head.headers.get(HOST).and_then(|value| value.to_str().ok());
     let named = header.or_else(|| head.uri.authority().map(|authority| authority.as_str()));
@@ -241,7 +239,7 @@ fn is_named(host: &str, own: &str) -> bool {
     name(host).eq_ignore_ascii_case(own)
 }
 
-/// Refuses changes that a page of another origin asks for.
+/// Rejects cross-origin requests.
 fn check_origin(headers: &HeaderMap, host: &str) -> Result<(), ApiError> {
     let foreign = || {
         let detail = "cross-origin requests cannot make changes";

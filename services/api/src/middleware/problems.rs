@@ -1,21 +1,22 @@
-//! Every error leaves as a problem of RFC 9457 with a stable type.
+//! Converts errors to RFC 9457 problem responses with stable types.
 
 use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use standfast_domain::error::CommandRejection;
-use standfast_domain::ids::TaskId;
+use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::plan::Fault as PlanFault;
 use standfast_domain::rules::permissions::Permission;
-use standfast_engine::EngineError;
 use standfast_engine::blobs::BlobError;
 use standfast_engine::commands::submission::PlanRejection;
 use standfast_engine::ports::StoreError;
+use standfast_engine::{EngineError, RequestError};
 use standfast_protocol::headers::PROBLEM_JSON;
 use standfast_protocol::problem::{Fault, Problem, ProblemKind};
 use standfast_protocol::rewinds::RewindPlan;
 use standfast_protocol::stops::StopPlan;
 
+use crate::views::error_details::fault_views;
 use crate::views::text::plain;
 
 /// When to come back after the store or the blobs did not answer.
@@ -28,18 +29,18 @@ pub(crate) struct ApiError(Box<ApiErrorInner>);
 #[derive(Clone, Debug)]
 struct ApiErrorInner {
     problem: Problem,
-    /// The right that was missing, said or not.
+    /// The missing permission, for the log.
     right: Option<Permission>,
     /// The task that it was about.
     task: Option<TaskId>,
 }
 
-/// Marks a response that refuses, for the guard's log.
+/// Attached to an error response, so that the guard can log it.
 #[derive(Clone, Debug)]
 pub(crate) struct RefusalDetails {
     pub kind: String,
     pub detail: String,
-    /// The right that was missing, if that is why; the answer may hide it.
+    /// The missing permission, which the response may hide.
     pub right: Option<Permission>,
     pub task: Option<TaskId>,
 }
@@ -53,19 +54,19 @@ impl ApiError {
         Self(Box::new(ApiErrorInner { problem, right: None, task: None }))
     }
 
-    /// Points at the faults.
+    /// Adds field errors.
     pub fn with_errors(self, errors: Vec<Fault>) -> Self {
         let ApiErrorInner { problem, right, task } = *self.0;
         Self(Box::new(ApiErrorInner { problem: problem.with_errors(errors), right, task }))
     }
 
-    /// Adds what a stop would do now.
+    /// Adds the current stop preview.
     pub fn with_stop_plan(self, plan: StopPlan) -> Self {
         let ApiErrorInner { problem, right, task } = *self.0;
         Self(Box::new(ApiErrorInner { problem: problem.with_stop_plan(plan), right, task }))
     }
 
-    /// Adds what a rewind would do now.
+    /// Adds the current rewind preview.
     pub fn with_rewind_plan(self, plan: RewindPlan) -> Self {
         let ApiErrorInner { problem, right, task } = *self.0;
         Self(Box::new(ApiErrorInner { problem: problem.with_rewind_plan(plan), right, task }))
@@ -79,18 +80,18 @@ impl ApiError {
         Self::new(ProblemKind::InvalidRequest, detail)
     }
 
-    /// Says that a cursor is not of this list.
+    /// Rejects a cursor from another list.
     pub fn bad_cursor() -> Self {
         let detail = "use the cursor from the previous page, with the same path and filters";
         Self::new(ProblemKind::BadCursor, detail)
     }
 
-    /// Refuses for want of a right, which the detail names.
+    /// Rejects a caller that lacks a permission.
     pub fn forbidden(right: Permission, detail: impl Into<String>) -> Self {
         Self::new(ProblemKind::Forbidden, detail).with_missing_permission(right)
     }
 
-    /// Notes for the log which right was missing; the answer does not say it.
+    /// Records the missing permission for the log only.
     pub fn with_missing_permission(mut self, right: Permission) -> Self {
         self.0.right = Some(right);
         self
@@ -125,12 +126,12 @@ impl ApiError {
         self.0.problem
     }
 
-    /// Gives what is wrong, in words.
+    #[cfg(test)]
     pub fn detail(&self) -> String {
         self.0.problem.detail.clone()
     }
 
-    /// Says whether the problem is of a kind.
+    /// Returns whether the problem is of a kind.
     pub fn is(&self, kind: ProblemKind) -> bool {
         self.0.problem.known() == Some(kind)
     }
@@ -233,14 +234,14 @@ impl From<CommandRejection> for ApiError {
     }
 }
 
-/// Lists all faults of a plan.
+/// Lists all errors in a plan.
 pub(crate) fn invalid_plan(faults: &[PlanFault]) -> ApiError {
     let count = faults.len();
     let detail = format!("the plan has {count} error{}", if count == 1 { "" } else { "s" });
     ApiError::new(ProblemKind::InvalidPlan, detail).with_errors(fault_views(faults))
 }
 
-/// Lists all that stands against a plan: its faults, and what its submitter may not.
+/// Lists a plan's errors and permission violations.
 pub(crate) fn rejected_plan(unfit: &PlanRejection) -> ApiError {
     if !unfit.forbidden {
         return invalid_plan(&unfit.faults);
@@ -251,11 +252,37 @@ pub(crate) fn rejected_plan(unfit: &PlanRejection) -> ApiError {
     ApiError::forbidden(Permission::Submit, detail).with_errors(fault_views(&unfit.faults))
 }
 
-/// Gives faults as the protocol shows them.
-pub(crate) fn fault_views(faults: &[PlanFault]) -> Vec<Fault> {
-    let each = faults.iter();
-    each.map(|fault| Fault { pointer: fault.pointer.clone(), message: plain(&fault.message) })
-        .collect()
+impl From<RequestError> for ApiError {
+    fn from(error: RequestError) -> Self {
+        match error {
+            RequestError::Engine(error) => error.into(),
+            RequestError::Blobs(error) => error.into(),
+            RequestError::Invalid(faults) => invalid_fields(fault_views(&faults)),
+            RequestError::Plan(rejection) => rejected_plan(&rejection),
+            RequestError::BadCursor => Self::bad_cursor(),
+            RequestError::NotFound(detail) => Self::not_found(plain(&detail)),
+            RequestError::Hidden(ref task) => Self::not_found(error.to_string())
+                .with_missing_permission(Permission::View)
+                .with_task(task),
+            RequestError::Forbidden(permission, task, detail) => {
+                Self::forbidden(permission, detail).with_task(&task)
+            }
+            RequestError::NotApplicable(detail) => Self::new(ProblemKind::NotApplicable, detail),
+            RequestError::TooLarge(detail) => Self::new(ProblemKind::TooLarge, detail),
+        }
+    }
+}
+
+/// Tells a worker that it does not hold an attempt.
+pub(crate) fn fenced(step: StepId, attempt: u32) -> ApiError {
+    CommandRejection::Fenced { step, attempt }.into()
+}
+
+/// Rejects a request, listing all invalid fields.
+pub(crate) fn invalid_fields(faults: Vec<Fault>) -> ApiError {
+    let each = faults.iter().map(|fault| format!("{}: {}", fault.pointer, fault.message));
+    let detail = each.collect::<Vec<_>>().join("; ");
+    ApiError::invalid(detail).with_errors(faults)
 }
 
 #[cfg(test)]

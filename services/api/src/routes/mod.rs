@@ -22,8 +22,8 @@ use crate::middleware::guard::guard;
 use crate::middleware::problems::ApiError;
 use crate::routes::admin::{console, health, queues, repairs, reports, session, webhooks};
 use crate::routes::tasks::commands::{
-    amend, answers, attempts, batches, bulk_rewinds, bulk_stops, forks, hand_over, leases, rewind,
-    signals, stops, taking,
+    amend, answers, assignment, attempts, batches, bulk_rewinds, bulk_stops, forks, hand_over,
+    leases, rewind, signals, stops,
 };
 use crate::routes::tasks::queries::{
     artifacts, checkpoints, children, events, explain, list, logs, questions, results, steps,
@@ -70,8 +70,8 @@ routes! {
     paths::TASK_ANSWERS => post answers::to_task,
     paths::STEP_ANSWERS => post answers::to_step,
     paths::QUESTION => get questions::question_of_step,
-    paths::TAKE => post taking::take,
-    paths::ESCALATE => post taking::escalate,
+    paths::TAKE => post assignment::take,
+    paths::ESCALATE => post assignment::escalate,
     paths::INBOX => get questions::inbox,
     paths::TASK_SIGNALS => post signals::to_task,
     paths::SIGNALS => post signals::to_all,
@@ -109,6 +109,7 @@ routes! {
     paths::WORKER_CONNECT => get connection::connect,
     paths::QUEUES => get queues::list,
     paths::REPORT => get reports::report,
+    paths::REPORT_TOTALS => get reports::report_totals,
     paths::CLAIMS => post polls::claim,
     paths::HEARTBEAT => post claims::heartbeat,
     paths::RESERVE => post claims::reserve,

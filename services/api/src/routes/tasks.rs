@@ -1,4 +1,4 @@
-//! Submitting, reading, stopping, pausing and checking a task.
+//! Submits, reads, pauses and resumes a task.
 
 pub(crate) mod commands;
 pub(crate) mod queries;
@@ -10,30 +10,32 @@ use axum::http::header::LOCATION;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use serde_json::Value;
-use standfast_domain::ids::TaskId;
 use standfast_domain::json::PLAN_BYTES_MAX;
-use standfast_domain::rules::Command;
-use standfast_domain::state::record::{Header, Key, Record};
-use standfast_engine::commands::submission::{self, prepare_authorized};
+use standfast_engine::commands::submission;
+use standfast_engine::commands::submitter::SubmittedTask;
+use standfast_engine::commands::task_control::set_task_paused;
+use standfast_engine::queries::task::{task_details, task_input};
 use standfast_protocol::batches::BatchItem;
 use standfast_protocol::headers::{JSON, TRACEPARENT};
-use standfast_protocol::limits::{NOTE_BYTES_MAX, REQUEST_BYTES_MAX};
+use standfast_protocol::limits::REQUEST_BYTES_MAX;
 use standfast_protocol::paths::{self, fill};
 use standfast_protocol::problem::{Fault, ProblemKind};
 use standfast_protocol::tasks::{
-    PauseRequest, PauseResponse, SubmitRequest, SubmitResponse, TaskState, TaskView,
+    PauseRequest, PauseResponse, SubmitRequest, SubmitResponse, TaskView,
 };
 
 use crate::middleware::auth::{Authorized, AuthorizedTask, Caller, required};
-use crate::middleware::extract::{self, bad_parameter};
-use crate::middleware::problems::{ApiError, rejected_plan};
-use crate::routes::tasks::queries::{children, task_records, task_summary};
+use crate::middleware::extract::{self, check_note};
+use crate::middleware::problems::ApiError;
 use crate::{Api, views};
 
 /// The largest submission: a plan and its envelope.
 pub(crate) const SUBMISSION_BYTES_MAX: usize = PLAN_BYTES_MAX + 16 * 1024;
 
-/// Submits a plan, alone or in an envelope. The same principal, key and body give the same task.
+/// Submits a task.
+///
+/// The body is a plan, optionally in an envelope. The same principal, idempotency key and body
+/// return the same task.
 #[utoipa::path(post, path = paths::TASKS, tag = "tasks", request_body = SubmitRequest,
     params(("Idempotency-Key" = Option<String>, Header, description = "Makes retries safe")),
     responses(
@@ -66,10 +68,7 @@ pub(crate) async fn submit_one(
 ) -> Result<SubmitResponse, ApiError> {
     check_plan_size(&item.plan, bytes)?;
     extract::check_depth(&item.plan, "")?;
-    if item.plan_dir.is_some() && !api.settings().plan_dir_allowed {
-        let message = "is accepted only by an API on a loopback address";
-        return Err(bad_parameter("/plan_dir", message));
-    }
+
     let traceparent = headers.get(TRACEPARENT).and_then(|value| value.to_str().ok());
     let submitted = submission::SubmissionInput {
         body: item.plan,
@@ -78,28 +77,12 @@ pub(crate) async fn submit_one(
         key: item.idempotency_key,
         traceparent: item.traceparent.or(traceparent.map(str::to_owned)),
     };
-    let retention = api.settings().retention;
-    let (who, handlers) = (&caller.identity, api.handlers());
-    let check =
-        |announced: &_| prepare_authorized(who, submitted.clone(), retention, handlers, announced);
-    let submission = api.registry().check(check).await?.map_err(|unfit| rejected_plan(&unfit))?;
-    let done = api.engine().submit_and_read(submission, vec![Key::Header]).await?;
-    Ok(submitted_task(done.records.task(), done.changed, done.records.header().ok()))
+    Ok(submitted_task(api.submitter(&caller.identity).submit(submitted).await?))
 }
 
-/// Responds with a task that was created or already existed.
-pub(crate) async fn submit_response(
-    api: &Api,
-    id: &TaskId,
-    created: bool,
-) -> Result<Response, ApiError> {
-    let view = api.engine().view(id, &[Key::Header]).await?;
-    Ok(located(submitted_task(id, created, view.header().ok())))
-}
-
-fn submitted_task(id: &TaskId, created: bool, header: Option<&Header>) -> SubmitResponse {
-    let state = header.map_or(TaskState::Queued, |header| views::task::state(header.state));
-    SubmitResponse { id: id.to_string(), created, state, url: fill(paths::TASK, &[id.as_str()]) }
+fn submitted_task(SubmittedTask { id, created, state }: SubmittedTask) -> SubmitResponse {
+    let url = fill(paths::TASK, &[id.as_str()]);
+    SubmitResponse { id: id.to_string(), created, state: views::task::state(state), url }
 }
 
 fn located(submitted: SubmitResponse) -> Response {
@@ -119,7 +102,7 @@ fn check_plan_size(plan: &Value, body_bytes: usize) -> Result<(), ApiError> {
     Err(ApiError::new(ProblemKind::TooLarge, detail))
 }
 
-/// Reads the key of the header; it must be the plan's own if that has one.
+/// Reads the `Idempotency-Key` header, which must match the plan's key if both are set.
 fn header_key(headers: &HeaderMap, plan: &Value) -> Result<Option<String>, ApiError> {
     let Some(key) = extract::idempotency_key(headers)? else { return Ok(None) };
     if let Some(own) = plan.get("idempotency_key").and_then(Value::as_str)
@@ -141,9 +124,7 @@ pub(crate) async fn get(
     State(api): State<Api>,
     on: AuthorizedTask<required::View>,
 ) -> Result<Json<TaskView>, ApiError> {
-    let mut summary = task_summary::summarize_task(api.engine(), on.records).await?;
-    task_summary::find_wait_reasons(&api, std::slice::from_mut(&mut summary)).await?;
-    children::find_blocked_children(api.engine(), &mut summary).await?;
+    let summary = task_details(api.engine(), api.live_registry(), on.records).await?;
     Ok(Json(views::task::view(&summary)))
 }
 
@@ -157,7 +138,7 @@ pub(crate) async fn pause(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<PauseResponse>, ApiError> {
-    set_paused(&api, on, (&headers, body), |reason| Command::Pause { reason }).await
+    set_paused(&api, on, (&headers, body), true).await
 }
 
 /// Resumes a task. Idempotent.
@@ -170,42 +151,24 @@ pub(crate) async fn resume(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<PauseResponse>, ApiError> {
-    set_paused(&api, on, (&headers, body), |reason| Command::Resume { reason }).await
+    set_paused(&api, on, (&headers, body), false).await
 }
 
 async fn set_paused(
     api: &Api,
     AuthorizedTask { records: base, caller, .. }: AuthorizedTask<required::Operate>,
     (headers, body): (&HeaderMap, Body),
-    command: fn(Option<String>) -> Command,
+    paused: bool,
 ) -> Result<Json<PauseResponse>, ApiError> {
     let request: PauseRequest = extract::json(headers, body, REQUEST_BYTES_MAX).await?;
     check_note(request.reason.as_deref(), "/reason")?;
-    let actor = caller.principal().clone();
-    let command = command(request.reason);
-    api.engine().execute(&base.task, command, actor, Vec::new()).await?;
-    let gone = || ApiError::not_found(format!("failed to find task {}", base.task));
-    let base = task_records::find_task(api, &base.task).await?.ok_or_else(gone)?;
-    let summary = task_summary::summarize_task(api.engine(), base).await?;
+    let summary =
+        set_task_paused(api.engine(), &caller.identity, &base.task, paused, request.reason).await?;
     Ok(Json(PauseResponse {
         id: summary.records.task.to_string(),
         state: views::task::state(summary.records.header.state),
         pause: views::task::pause(&summary),
     }))
-}
-
-/// Refuses words that are too long to be kept.
-pub(crate) fn check_note(note: Option<&str>, pointer: &str) -> Result<(), ApiError> {
-    match note {
-        Some(note) if note.len() > NOTE_BYTES_MAX => {
-            let found = note.len();
-            Err(bad_parameter(
-                pointer,
-                format!("expected at most {NOTE_BYTES_MAX} bytes, found {found}"),
-            ))
-        }
-        Some(_) | None => Ok(()),
-    }
 }
 
 /// Returns a task's input, including corrections.
@@ -216,13 +179,5 @@ pub(crate) async fn input(
     State(api): State<Api>,
     AuthorizedTask { records, .. }: AuthorizedTask<required::View>,
 ) -> Result<Json<Value>, ApiError> {
-    let key = match records.header.input_round {
-        0 => Key::Meta,
-        round => Key::Input(round),
-    };
-    match api.engine().read(&records.task, &[key]).await?.into_values().flatten().next() {
-        Some(Record::Value(input)) => Ok(Json(input)),
-        Some(Record::Meta(meta)) => Ok(Json(meta.input)),
-        _ => Err(ApiError::not_found(format!("failed to find task {}", records.task))),
-    }
+    Ok(Json(task_input(api.engine(), &records.task).await?))
 }

@@ -162,7 +162,7 @@ async fn a_running_step_says_how_long_it_may_take_and_be_silent() {
 }
 
 #[tokio::test]
-async fn a_worker_that_waits_for_word_hears_of_a_stop_at_once() {
+async fn a_cancel_notice_wakes_a_control_request() {
     let world = TestApi::open().await;
     let free = world.api.control_waits.available_permits();
     for (mode, stop) in [("drain", false), ("halt", true)] {
@@ -177,10 +177,21 @@ async fn a_worker_that_waits_for_word_hears_of_a_stop_at_once() {
         let (path, body) = (format!("/v1/tasks/{task}/stop"), json!({"mode": mode}));
         let wait_ms = if stop { 30_000 } else { 50 };
         let long = word(wait_ms);
-        let began = std::time::Instant::now();
+        // With the clock frozen, only the notice can wake the request, not its poll timer.
+        let (thaw, frozen) = std::sync::mpsc::channel::<()>();
+        if stop {
+            tokio::time::pause();
+            // A blocking task keeps the paused clock from advancing. The timeout prevents a hang.
+            tokio::task::spawn_blocking(move || {
+                frozen.recv_timeout(std::time::Duration::from_secs(60))
+            });
+        }
         let (heard, stopped) = tokio::join!(world.get(&long), world.post(&path, &body));
         assert_eq!((stopped.status.as_u16(), heard.json()), (200, json!({"stop": stop})), "{mode}");
-        assert!(began.elapsed().as_secs() < 5, "told, not found by a look");
+        if stop {
+            thaw.send(()).expect("the request returned while the clock was frozen");
+            tokio::time::resume();
+        }
         let lost = format!("/v1/claims/{task}/a/control?worker=v&attempt={attempt}&epoch={epoch}");
         assert_eq!(world.get(&lost).await.problem(), "fenced", "another worker");
         world.complete(&claim, json!({"status": "succeeded"})).await;

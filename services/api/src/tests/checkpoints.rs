@@ -2,12 +2,10 @@
 
 use serde_json::{Value, json};
 use standfast_domain::ids::TaskId;
+use standfast_engine::queries::checkpoints::find_checkpoint;
+use standfast_engine::queries::records::find_task;
 
 use super::{TestApi, chain};
-use crate::routes::tasks::queries::checkpoints;
-use crate::routes::tasks::queries::task_records::{
-    TASK_RECORD_KEYS, read_task_records, take_task_records,
-};
 
 /// Runs the next step to its end; its handler may name a checkpoint.
 async fn succeed(world: &TestApi, checkpoint: Option<&str>) {
@@ -60,12 +58,11 @@ fn summary(checkpoints: &[Value]) -> Vec<String> {
 async fn after(world: &TestApi, task: &str, checkpoint: &str) -> Result<Vec<String>, String> {
     let id = TaskId::parse(task).unwrap();
     let engine = world.api.engine();
-    let mut records = read_task_records(engine, &id, TASK_RECORD_KEYS.to_vec()).await.unwrap();
-    let base = take_task_records(id, &mut records).unwrap();
-    let found = checkpoints::find(&world.api, &base, checkpoint, false).await;
+    let base = find_task(engine, &id).await.unwrap().unwrap();
+    let found = find_checkpoint(engine, &base, checkpoint, false).await;
     match found {
         Ok(found) => Ok(found.settled_since.iter().map(ToString::to_string).collect()),
-        Err(error) => Err(error.detail()),
+        Err(error) => Err(error.to_string()),
     }
 }
 

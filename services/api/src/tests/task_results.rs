@@ -9,11 +9,10 @@ use standfast_domain::ids::TaskId;
 use standfast_domain::json::OUTPUT_INLINE_BYTES_MAX;
 use standfast_domain::queries::results::may_have_result;
 use standfast_domain::state::outcome::STACK_BYTES_MAX;
+use standfast_engine::queries::records::find_task;
 use standfast_engine::queries::verify::verify;
 
 use super::{TestApi, chain, claim_path};
-use crate::routes::tasks::queries::task_records::find_task;
-use crate::views::result::task_result;
 
 /// Bounds a wait, so that a broken test fails instead of hanging.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -48,8 +47,9 @@ async fn raise(world: &TestApi, error: Value) -> Value {
 }
 
 async fn current(world: &TestApi, task: &str) -> Value {
-    let records = find_task(&world.api, &TaskId::parse(task).unwrap()).await.unwrap().unwrap();
-    let result = json!(task_result(&world.api, records.clone().into_view()).await.unwrap());
+    let result = world.get(&format!("/v1/tasks/{task}/result")).await.json();
+    let records =
+        find_task(world.api.engine(), &TaskId::parse(task).unwrap()).await.unwrap().unwrap();
     assert!(may_have_result(&records.header) || result["status"] == "pending");
     result
 }

@@ -1,63 +1,50 @@
-//! Effects as readers see them.
+//! Renders side effects.
 
 use serde_json::Value;
 use standfast_domain::ids::StepId;
 use standfast_domain::state::hold::{Answer, HoldReason};
-use standfast_domain::state::record::{Effect, EffectStatus, Effects, MAIN_EFFECT, Payload};
+use standfast_domain::state::record::{Effect, EffectStatus, MAIN_EFFECT, Payload};
 use standfast_domain::time::Time;
+use standfast_engine::queries::effects::{EffectPayloads, RecordedEffect, StepEffects};
+use standfast_engine::queries::records::TaskRecords;
 use standfast_protocol::holds::AnswerView;
 use standfast_protocol::task_effects::{BlobView, EffectState, EffectView, PayloadView};
 
 use super::hold;
-use crate::routes::tasks::queries::task_records::TaskRecords;
 use crate::views::text::{clock, plain};
 
-/// A step with the effects that it has recorded.
-#[derive(Clone, Debug)]
-pub(crate) struct StepEffects {
-    pub step: StepId,
-    pub effects: Effects,
-    /// True while an attempt of the step runs.
-    pub running: bool,
-    /// True if the step will not run again, whatever is answered.
-    pub is_final: bool,
-}
-
-impl StepEffects {
-    /// Gives the answers that are open to a person, by effect: none while an attempt runs that
-    /// may still find out.
-    pub fn answers(
-        &self,
-        base: &TaskRecords,
-        now: Time,
-        name: &str,
-        effect: &Effect,
-    ) -> Vec<AnswerView> {
-        let uncertain = matches!(effect.status, EffectStatus::Uncertain { .. });
-        if !uncertain || self.running {
-            return Vec::new();
-        }
-        let open = self.effects.values().filter(|effect| effect.is_open()).count();
-        // One that is uncertain alone need not be named.
-        let named = (open > 1 || name != MAIN_EFFECT).then_some(name);
-        let reason = HoldReason::UncertainEffect;
-        let answers = [Answer::Happened, Answer::NotHappened];
-        let about = hold::AnswerTarget { step: Some(&self.step), effect: named };
-        let views = answers.map(|answer| hold::answer_view(base, about, reason, answer));
-        let [happened, mut not_happened] = match self.is_final {
-            true => views.map(hold::without_effect),
-            false => views,
-        };
-        if now < effect.settled_by {
-            // The request may still be under way.
-            let from = clock(effect.settled_by, now);
-            not_happened.effect.push_str(&format!("; accepted after {from}"));
-        }
-        vec![happened, not_happened]
+/// Returns the answers that resolve an uncertain side effect, unless a running attempt still can.
+pub(crate) fn answers(
+    source: &StepEffects,
+    base: &TaskRecords,
+    now: Time,
+    name: &str,
+    effect: &Effect,
+) -> Vec<AnswerView> {
+    let uncertain = matches!(effect.status, EffectStatus::Uncertain { .. });
+    if !uncertain || source.running {
+        return Vec::new();
     }
+    let open = source.effects.values().filter(|effect| effect.is_open()).count();
+    // One that is uncertain alone need not be named.
+    let named = (open > 1 || name != MAIN_EFFECT).then_some(name);
+    let reason = HoldReason::UncertainEffect;
+    let answers = [Answer::Happened, Answer::NotHappened];
+    let about = hold::AnswerTarget { step: Some(&source.step), effect: named };
+    let views = answers.map(|answer| hold::answer_view(base, about, reason, answer));
+    let [happened, mut not_happened] = match source.is_final {
+        true => views.map(hold::without_effect),
+        false => views,
+    };
+    if now < effect.settled_by {
+        // The request may still be under way.
+        let from = clock(effect.settled_by, now);
+        not_happened.effect.push_str(&format!("; accepted after {from}"));
+    }
+    vec![happened, not_happened]
 }
 
-/// Says in the protocol's words where an effect stands, and since when.
+/// Returns a side effect's state and when it was entered.
 pub(crate) fn effect_status(effect: &Effect) -> (EffectState, Time) {
     match &effect.status {
         EffectStatus::InFlight => (EffectState::InFlight, effect.intended_at),
@@ -67,14 +54,7 @@ pub(crate) fn effect_status(effect: &Effect) -> (EffectState, Time) {
     }
 }
 
-/// What was sent and what came back; what is not known is left out.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct EffectPayloads {
-    pub request: Option<Payload>,
-    pub receipt: Option<Payload>,
-}
-
-/// An effect as the six answers take it.
+/// A side effect in an explanation.
 #[derive(Clone, Debug)]
 pub(crate) struct EffectDetails {
     pub step: StepId,
@@ -83,19 +63,21 @@ pub(crate) struct EffectDetails {
     /// When a stop has undone it.
     pub undone_at: Option<Time>,
     pub answers: Vec<AnswerView>,
-    /// Of the first ones alone.
+    /// Loaded only for the first side effects.
     pub payloads: EffectPayloads,
 }
 
-/// Shows one effect of a step.
-pub(crate) fn view(
-    base: &TaskRecords,
-    now: Time,
-    touched: &StepEffects,
-    name: &str,
-    effect: &Effect,
-    exchanged: EffectPayloads,
-) -> EffectView {
+impl EffectDetails {
+    pub fn new(base: &TaskRecords, now: Time, recorded: RecordedEffect) -> Self {
+        let RecordedEffect { source, name, effect, undone_at, payloads } = recorded;
+        let answers = answers(&source, base, now, &name, &effect);
+        Self { step: source.step.clone(), name, effect, undone_at, answers, payloads }
+    }
+}
+
+/// Renders one side effect of a step.
+pub(crate) fn view(base: &TaskRecords, now: Time, recorded: RecordedEffect) -> EffectView {
+    let RecordedEffect { ref source, ref name, ref effect, undone_at, payloads } = recorded;
     let (standing, since) = effect_status(effect);
     let how = match &effect.status {
         EffectStatus::NotApplied { how, .. } => Some(how.as_str().to_owned()),
@@ -104,15 +86,15 @@ pub(crate) fn view(
         | EffectStatus::Confirmed { .. } => None,
     };
     EffectView {
-        step: touched.step.to_string(),
+        step: source.step.to_string(),
         name: name.to_owned(),
         class: effect.class.as_str().to_owned(),
         generation: effect.generation,
-        key: effect.key(&base.task, &touched.step, name),
+        key: effect.key(&base.task, &source.step, name),
         standing,
         how,
         since: since.rfc3339(),
-        undone_at: None,
+        undone_at: undone_at.map(Time::rfc3339),
         sent_by: effect.origin.as_ref().map(ToString::to_string),
         intended_at: effect.intended_at.rfc3339(),
         send_before: effect.send_before.rfc3339(),
@@ -122,9 +104,9 @@ pub(crate) fn view(
         target: effect.target.as_deref().map(plain),
         says: effect.says.as_deref().map(plain),
         request_sha256: effect.request_sha256.clone(),
-        request: exchanged.request.map(exchange),
-        receipt: exchanged.receipt.map(exchange),
-        answers: touched.answers(base, now, name, effect),
+        request: payloads.request.map(exchange),
+        receipt: payloads.receipt.map(exchange),
+        answers: answers(source, base, now, name, effect),
     }
 }
 
@@ -137,15 +119,14 @@ fn exchange(payload: Payload) -> PayloadView {
     }
 }
 
-/// Names a request over HTTP: method and address, without query and credentials, which may hold
-/// what is nobody's business.
+/// Describes an HTTP request without its query and credentials, which may be sensitive.
 pub(crate) fn http_line(request: &Value) -> Option<String> {
     let url = request.get("url")?.as_str()?;
     let (scheme, rest) = url.split_once("://")?;
     let rest = rest.split(['?', '#']).next().unwrap_or_default();
     let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
     let host = host.rsplit('@').next().unwrap_or_default();
-    let method = request.get("method").and_then(Value::as_str).unwrap_or("GET");
+    let method = request.get("method").and_then(Value::as_str).unwrap_or("GET").to_uppercase();
     Some(plain(&format!("{method} {scheme}://{host}{path}")))
 }
 
@@ -163,7 +144,7 @@ mod tests {
             ("http://pay.example?x=/y", "POST http://pay.example"),
             ("http://h/a@b\u{1b}", "POST http://h/a@b\\u{1b}"),
         ] {
-            let line = http_line(&json!({"method": "POST", "url": url}));
+            let line = http_line(&json!({"method": "post", "url": url}));
             assert_eq!(line.as_deref(), Some(shown), "{url}");
         }
         assert_eq!(http_line(&json!({"url": "http://h/"})).as_deref(), Some("GET http://h/"));

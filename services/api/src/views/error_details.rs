@@ -1,7 +1,10 @@
-//! The exception of a failed attempt in the wire format.
+//! Renders exceptions and validation errors.
 
 use standfast_domain::state::outcome::ErrorDetails as Stored;
+use standfast_protocol::problem::Fault;
 use standfast_protocol::results::ErrorDetails;
+
+use crate::views::text::plain;
 
 /// Converts stored details, which are already safe to print.
 pub(super) fn view(stored: &Stored) -> ErrorDetails {
@@ -9,4 +12,11 @@ pub(super) fn view(stored: &Stored) -> ErrorDetails {
     let mut details = ErrorDetails::default();
     (details.type_name, details.stack, details.cause) = (type_name, stack, cause);
     details
+}
+
+/// Converts validation errors to the wire format.
+pub(crate) fn fault_views(faults: &[standfast_domain::plan::Fault]) -> Vec<Fault> {
+    let each = faults.iter();
+    each.map(|fault| Fault { pointer: fault.pointer.clone(), message: plain(&fault.message) })
+        .collect()
 }

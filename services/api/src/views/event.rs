@@ -1,14 +1,14 @@
-//! Events as readers see them.
+//! Renders events.
 
 use serde_json::Value;
 use standfast_domain::state::event::Event;
 use standfast_protocol::events::EventView;
 
-use super::readable;
+use super::event_data;
 
-/// Shows an event. Numbers are from 1, so that a cursor says how many were seen.
+/// Renders an event. Sequence numbers start at 1, so a cursor counts the events already read.
 pub(crate) fn view(event: &Event) -> EventView {
-    let mut data = readable::object(&event.change);
+    let mut data = event_data::object(&event.change);
     let text = |value: Option<Value>| value.as_ref().and_then(Value::as_str).map(str::to_owned);
     let kind = text(data.remove("type")).unwrap_or_default();
     // What opens a round or adds steps is about the step by which it came.

@@ -1,9 +1,10 @@
-//! The six questions, answered as facts and as lines to show.
+//! Renders a task's explanation as structured fields and lines of text.
 
-mod below;
+mod children;
 mod effects;
 mod next;
 mod questions;
+mod result;
 mod stop;
 mod why;
 
@@ -15,6 +16,10 @@ use standfast_domain::queries::stop_plan::{ItemOutcome, PlanItem, StopSubject};
 use standfast_domain::state::record::{Definition, Fork, Phase};
 use standfast_domain::time::Time;
 use standfast_engine::dispatch::registry::WorkerInfo;
+use standfast_engine::queries::effects::RecordedEffect;
+use standfast_engine::queries::explanation::{Explanation, StopStatus};
+use standfast_engine::queries::step_status::last_attempt;
+use standfast_engine::queries::summary::{ActiveStep, TaskSummary};
 use standfast_protocol::artifacts::ArtifactView;
 use standfast_protocol::explain::{
     CurrentStep, ExplainedTask, MissingProcess, TaskExplanation, TaskOverview,
@@ -25,52 +30,87 @@ use standfast_protocol::questions::Question;
 use standfast_protocol::steps::StepState;
 use standfast_protocol::tasks::{StepCounts, TaskState, TaskView};
 
-pub(crate) use below::add_tasks_below;
-pub(crate) use stop::StopStatus;
-
+use self::children::add_tasks_below;
 use super::effect::EffectDetails;
 use super::{step, task};
-use crate::routes::tasks::queries::task_records::{ActiveStep, TaskSummary};
 use crate::views::text::{clock, count, line, money, names, span};
 
 /// Forks that the head names.
 const FORKS_NAMED_MAX: usize = 5;
-/// Names that a list of the answers holds.
+/// Items listed per section.
 pub(crate) const SHOWN_MAX: usize = 20;
 
-/// What a task's effects have done outside, or may have.
+/// The side effects that an explanation covers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ExplainedEffects {
     /// In flight or uncertain, in the order of the plan.
     pub open: Vec<EffectDetails>,
-    /// Landed, oldest first.
+    /// Confirmed, oldest first.
     pub confirmed: Vec<EffectDetails>,
 }
 
-/// What the answers are made of.
+/// The inputs of all sections.
 pub(crate) struct ExplainContext<'a> {
     pub summary: &'a TaskSummary,
-    /// Of the current steps and what follows on them.
+    /// The definitions of the active steps and their dependents.
     pub definitions: &'a BTreeMap<StepId, Definition>,
     pub artifacts: &'a [ArtifactView],
     pub workers: &'a [WorkerInfo],
-    /// Who is missing so that it can move at all.
+    /// The process that must be started before the task can make progress.
     pub unattended: Option<MissingProcess>,
     pub effects: &'a ExplainedEffects,
-    /// What steps ask people.
+    /// Pending requests for approval or input.
     pub questions: &'a [Question],
     /// Of the first of the plan's steps that are not settled: those that declare an effect.
     pub staged: &'a [StepId],
-    /// Among how many of them was looked.
+    /// How many steps were checked for `staged`.
     pub staged_among: usize,
     /// The tasks that were forked from it.
     pub forks: &'a [Fork],
-    /// What a stop would do, or has done.
+    /// The preview or outcome of a stop.
     pub stop: &'a StopStatus,
 }
 
-/// Answers all six.
-pub(crate) fn explain(facts: &ExplainContext<'_>) -> TaskExplanation {
+/// Renders an explanation. A section with nothing to report has no text.
+pub(crate) fn view(
+    facts: Explanation,
+    unattended: Option<MissingProcess>,
+) -> serde_json::Result<TaskExplanation> {
+    let (base, now) = (&facts.summary.records, facts.summary.now);
+    let details = |all: Vec<RecordedEffect>| {
+        all.into_iter().map(|effect| EffectDetails::new(base, now, effect)).collect()
+    };
+    let mut questions = Vec::new();
+    for (step, pending) in facts.questions {
+        questions.push(Question { step: step.to_string(), ..super::question::view(now, pending)? });
+    }
+    let mut explanation = explain(&ExplainContext {
+        summary: &facts.summary,
+        definitions: &facts.definitions,
+        artifacts: &step::artifacts(base, &facts.artifacts),
+        workers: &facts.workers,
+        unattended,
+        effects: &ExplainedEffects {
+            open: details(facts.pending_effects),
+            confirmed: details(facts.confirmed_effects),
+        },
+        questions: &questions,
+        staged: &facts.staged,
+        staged_among: facts.staged_among,
+        forks: &facts.forks,
+        stop: &facts.stop,
+    });
+    if let Some(descendants) = facts.descendants {
+        add_tasks_below(&mut explanation, descendants);
+    }
+    explanation
+        .stands
+        .text
+        .extend(facts.result.iter().flat_map(|it| result::lines(&base.task, it)));
+    Ok(explanation)
+}
+
+fn explain(facts: &ExplainContext<'_>) -> TaskExplanation {
     let view = task::view(facts.summary);
     TaskExplanation {
         task: head(facts, &view),
@@ -111,7 +151,7 @@ impl ExplainContext<'_> {
         current
     }
 
-    /// True if the plan says how to undo a confirmed effect, and nothing has yet.
+    /// Returns whether a confirmed side effect has an `undo` that can still run.
     fn can_be_undone(&self, seen: &EffectDetails) -> bool {
         if seen.undone_at.is_some() {
             return false;
@@ -144,7 +184,7 @@ impl ExplainContext<'_> {
         item.is_some_and(|item| item.undo.is_some())
     }
 
-    /// Names what follows on a step, nearest first, of what its task still comes to.
+    /// Returns a step's transitive dependents that can still run, nearest first.
     fn following_steps(&self, from: &StepId) -> Vec<StepId> {
         let base = &self.summary.records;
         let comes = |step: &&StepId| !base.header.phase.is_past(base.meta.step_group(step));
@@ -218,14 +258,14 @@ fn fork(fork: &Fork) -> ForkView {
     ForkView { id, at, checkpoint: fork.checkpoint }
 }
 
-/// Finds the hold that says why the task stands still, if one does.
+/// Finds the hold that accounts for the task's state.
 fn blocking_hold(view: &TaskView) -> Option<&HoldView> {
     let blocked = view.state == TaskState::Blocked;
     let stands = !view.state.is_ended() && view.state != TaskState::Running;
     view.holds.iter().find(|hold| stands && (hold.class == HoldClass::Blocked) == blocked)
 }
 
-/// Since when it stands where it stands: a hold lasts whatever else happens meanwhile.
+/// Returns when the task entered its current state.
 fn since(facts: &ExplainContext<'_>, view: &TaskView) -> Time {
     let held = blocking_hold(view).and_then(|hold| Time::parse_rfc3339(&hold.since));
     let header = &facts.summary.records.header;
@@ -244,7 +284,7 @@ fn task_status(facts: &ExplainContext<'_>, view: &TaskView) -> TaskOverview {
         since: since.rfc3339(),
         attempt: match (&live.claim, facts.definitions.get(&live.step)) {
             (Some(claim), _) => claim.attempt,
-            (None, Some(definition)) => step::last_attempt(definition, &live.state, false),
+            (None, Some(definition)) => last_attempt(definition, &live.state, false),
             (None, None) => live.state.attempt.saturating_sub(1),
         },
         worker: live.claim.as_ref().map(|claim| claim.worker.to_string()),
@@ -288,7 +328,7 @@ fn task_status(facts: &ExplainContext<'_>, view: &TaskView) -> TaskOverview {
     }
 }
 
-/// Says until when the task may go on, and how much it has spent of what else is limited.
+/// Describes the lease's expiry and its limits other than dollars.
 fn lease_text(facts: &ExplainContext<'_>, view: &TaskView) -> Option<String> {
     let lease = facts.summary.lease.as_ref()?;
     let ends = lease.terms.ends_at.map(|at| format!("until {}", clock(at, facts.now())));

@@ -1,4 +1,4 @@
-//! Holds as readers see them: who can end one, with which answers, and by which command.
+//! Renders holds with their possible answers and CLI commands.
 
 use standfast_domain::ids::StepId;
 use standfast_domain::plan::faults::added_step_faults;
@@ -6,16 +6,17 @@ use standfast_domain::rules::permissions::{Permission, TaskPrincipals};
 use standfast_domain::state::hold::{Answer, Hold, HoldClass as Class, HoldReason};
 use standfast_domain::state::record::{ChildrenState, MAIN_EFFECT};
 use standfast_domain::time::Time;
+use standfast_engine::queries::records::TaskRecords;
+use standfast_engine::queries::summary::BlockedChildren;
 use standfast_protocol::holds::{AnswerView, HeldEffectView, HoldClass, HoldView};
 
-use crate::middleware::problems::fault_views;
-use crate::routes::tasks::queries::task_records::{BlockedChildren, TaskRecords};
+use crate::views::error_details::fault_views;
 use crate::views::text::{plain, span};
 
-/// What is said of a wait for a span while its task is paused.
+/// The message of a relative timer in a paused task.
 const PAUSED_CLOCK: &str = "the timer is suspended while the task is paused";
 
-/// What an answer is about.
+/// The subject of an answer.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct AnswerTarget<'a> {
     /// The step; none: the task itself.
@@ -24,7 +25,7 @@ pub(crate) struct AnswerTarget<'a> {
     pub effect: Option<&'a str>,
 }
 
-/// Shows a hold of a step, or of the task itself.
+/// Renders a hold of a step or task.
 pub(crate) fn view(base: &TaskRecords, now: Time, step: Option<&StepId>, hold: &Hold) -> HoldView {
     let class = match hold.reason.class() {
         Class::Waiting => HoldClass::Waiting,
@@ -74,7 +75,7 @@ pub(crate) fn view(base: &TaskRecords, now: Time, step: Option<&StepId>, hold: &
 /// Tasks that a hold names.
 const TASKS_SHOWN_MAX: usize = 3;
 
-/// Says how many of the tasks that a held step waits for have ended.
+/// Appends the counts of finished child tasks.
 pub(crate) fn add_children_counts(view: &mut HoldView, children: &ChildrenState) {
     let counts = [
         (children.completed, "completed"),
@@ -131,7 +132,7 @@ pub(crate) fn child_question(
     Some(view)
 }
 
-/// Shows the answers to a hold.
+/// Renders the possible answers to a hold.
 pub(crate) fn answers(base: &TaskRecords, step: Option<&StepId>, hold: &Hold) -> Vec<AnswerView> {
     let effect = hold.effect.as_ref().map(|effect| effect.name.as_str());
     let about = AnswerTarget { step, effect: effect.filter(|name| *name != MAIN_EFFECT) };
@@ -143,7 +144,7 @@ pub(crate) fn answers(base: &TaskRecords, step: Option<&StepId>, hold: &Hold) ->
     hold.answers().iter().map(view).collect()
 }
 
-/// Names who is asked to end a hold.
+/// Returns the principals that a hold addresses.
 pub(crate) fn asked(base: &TaskRecords, hold: &Hold) -> Vec<String> {
     match hold.asked.is_empty() {
         true => ends_by(base, hold.reason),
@@ -151,7 +152,7 @@ pub(crate) fn asked(base: &TaskRecords, hold: &Hold) -> Vec<String> {
     }
 }
 
-/// Names who or what can end a hold; never nobody, since every task has an owner.
+/// Returns the principals and events that can end a hold. Always includes the owner.
 pub(crate) fn ends_by(base: &TaskRecords, reason: HoldReason) -> Vec<String> {
     let facts = reason.facts();
     let mut by: Vec<String> = facts.ended_by.map(str::to_owned).into_iter().collect();
@@ -160,7 +161,7 @@ pub(crate) fn ends_by(base: &TaskRecords, reason: HoldReason) -> Vec<String> {
     by
 }
 
-/// Shows an answer.
+/// Renders an answer.
 pub(crate) fn answer_view(
     base: &TaskRecords,
     about: AnswerTarget<'_>,
@@ -175,12 +176,12 @@ pub(crate) fn answer_view(
     }
 }
 
-/// Says of an answer that nothing follows from it: its step will not run again.
+/// Marks an answer as having no consequence, because its step will not run again.
 pub(crate) fn without_effect(view: AnswerView) -> AnswerView {
     AnswerView { effect: "only records the answer; nothing is sent".to_owned(), ..view }
 }
 
-/// Writes the command that gives an answer.
+/// Formats the CLI command for an answer.
 fn command(base: &TaskRecords, about: AnswerTarget<'_>, answer: Answer) -> String {
     let named = about.effect.map_or_else(String::new, |name| format!(" --effect {name}"));
     let rest = match answer {

@@ -1,4 +1,4 @@
-//! A lease as readers see it.
+//! Renders leases.
 
 use standfast_domain::amounts::{ATTEMPTS, Amounts, ONE};
 use standfast_domain::ids::TaskId;
@@ -7,7 +7,7 @@ use standfast_domain::state::record::Header;
 use standfast_domain::time::Time;
 use standfast_protocol::leases::{LeaseView, LimitView};
 
-/// Shows what a task may do, and what it has spent.
+/// Renders a task's permissions, budget and spending.
 pub(crate) fn view(task: &TaskId, header: &Header, lease: Option<&LeaseState>) -> LeaseView {
     let mut spent = match lease {
         Some(lease) => lease.spent.with_usd(header.cost_usd_micros),
@@ -33,7 +33,7 @@ pub(crate) fn view(task: &TaskId, header: &Header, lease: Option<&LeaseState>) -
     }
 }
 
-/// Shows the limits of a lease.
+/// Renders the limits of a lease.
 pub(crate) fn limits(lease: &LeaseState) -> Vec<LimitView> {
     let each = lease.terms.limits.iter().filter(|(_, it)| it.limit.or(it.ask).is_some());
     each.map(|(meter, limit)| LimitView {

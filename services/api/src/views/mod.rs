@@ -1,14 +1,13 @@
-//! Turns records into the protocol's types. Everything here is pure, except that `result` loads
-//! the records that it still needs.
+//! Pure functions that render the engine's results as wire types.
 
 pub(crate) mod effect;
-mod error_details;
+pub(crate) mod error_details;
 pub(crate) mod event;
+mod event_data;
 pub(crate) mod explain;
 pub(crate) mod hold;
 pub(crate) mod lease;
-pub(crate) mod log;
-mod readable;
+pub(crate) mod question;
 pub(crate) mod result;
 pub(crate) mod step;
 pub(crate) mod stop;

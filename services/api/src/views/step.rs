@@ -1,14 +1,16 @@
-//! A step as readers see it.
+//! Renders steps and artifacts.
 
 use standfast_domain::ids::StepId;
 use standfast_domain::plan::Uses;
-use standfast_domain::state::hold::Hold;
 use standfast_domain::state::outcome::Artifact;
 use standfast_domain::state::record::{
-    Claim, Definition, LastFailure, Phase, StepGroup, StepState as StoredStep, StepStatus,
+    Claim, LastFailure, Phase, StepGroup, StepState as StoredStep, StepStatus,
 };
 use standfast_domain::time::{Span, Time};
-use standfast_engine::dispatch::registry::{WorkerInfo, wait_reason};
+use standfast_engine::dispatch::registry::WaitReason;
+use standfast_engine::queries::records::TaskRecords;
+use standfast_engine::queries::step_status::{StepSnapshot, last_attempt, open_hold};
+use standfast_engine::queries::steps::StepDetails;
 use standfast_protocol::artifacts::ArtifactView;
 use standfast_protocol::children::ChildCounts;
 use standfast_protocol::paths::{self, fill};
@@ -16,34 +18,10 @@ use standfast_protocol::steps::{StepState, StepView, WaitingFor};
 use standfast_protocol::tasks::FailureView;
 
 use super::hold;
-use crate::routes::tasks::queries::task_records::TaskRecords;
 use crate::views::text::plain;
 
-/// Everything about one step that its view shows.
-pub(crate) struct StepDetails<'a> {
-    pub records: &'a TaskRecords,
-    pub now: Time,
-    pub definition: &'a Definition,
-    pub state: StoredStep,
-    pub claim: Option<Claim>,
-    pub needs: Vec<String>,
-    pub artifacts: &'a [Artifact],
-    pub waiting_for: Option<WaitingFor>,
-}
-
-/// Says whether a step is at work or held, by its own record.
-pub(crate) fn is_active(state: &StoredStep) -> bool {
-    match state.status {
-        StepStatus::Ready { .. } | StepStatus::Retrying { .. } | StepStatus::Held { .. } => true,
-        StepStatus::Pending
-        | StepStatus::Succeeded { .. }
-        | StepStatus::Failed { .. }
-        | StepStatus::Skipped { .. } => false,
-    }
-}
-
-/// Gives the word for where a step stands: ready with a claim is running; what never settled
-/// in a task that is ending or has ended is cancelled, unless an attempt still runs.
+/// Returns a step's reported state. A claimed step is running. Other unfinished steps are cancelled
+/// once the task has moved past them.
 pub(crate) fn state(
     phase: &Phase,
     part: StepGroup,
@@ -71,45 +49,12 @@ pub(crate) fn state(
     }
 }
 
-/// Says what a ready step waits for, if no live worker could take it now.
-pub(crate) fn waiting_for(
-    definition: &Definition,
-    state: &StoredStep,
-    workers: &[WorkerInfo],
-) -> Option<WaitingFor> {
-    let (StepStatus::Ready { queue, .. }, Uses::Handler(handler)) =
-        (&state.status, &definition.plan.uses)
-    else {
-        return None;
-    };
-    let workers = workers.iter().filter(|worker| !worker.has_approved(state));
-    wait_reason(workers, queue, handler).and_then(|reason| WaitingFor::parse(reason.as_str()))
-}
-
-/// Gives a step's hold while it still holds anything.
-pub(crate) fn open_hold<'a>(
-    phase: &Phase,
-    part: StepGroup,
-    state: &'a StoredStep,
-) -> Option<&'a Hold> {
-    match &state.status {
-        StepStatus::Held { hold } if !phase.is_past(part) => Some(hold),
-        StepStatus::Held { .. }
-        | StepStatus::Pending
-        | StepStatus::Ready { .. }
-        | StepStatus::Retrying { .. }
-        | StepStatus::Succeeded { .. }
-        | StepStatus::Failed { .. }
-        | StepStatus::Skipped { .. } => None,
-    }
-}
-
-/// Says whether a heartbeat is overdue, the worker's own or a sign of life of its handler.
+/// Returns whether the worker's or the handler's heartbeat is overdue.
 pub(crate) fn is_stalled(claim: &Claim, now: Time) -> bool {
     now >= worker_overdue_at(claim) || handler_overdue_at(claim).is_some_and(|at| at <= now)
 }
 
-/// Gives when the worker's heartbeat is overdue: an interval and a half after the last one.
+/// Returns when the worker's heartbeat is overdue: 1.5 intervals after the last one.
 fn worker_overdue_at(claim: &Claim) -> Time {
     if claim.is_renewal_capped() {
         return claim.expires_at; // its length says nothing about the last beat
@@ -118,23 +63,12 @@ fn worker_overdue_at(claim: &Claim) -> Time {
     beat_at.after(Span(claim.heartbeat_interval().0 * 3 / 2))
 }
 
-/// Gives when a sign of life of the handler is overdue: its time, and what a heartbeat that
-/// tells of it may take.
+/// Returns the handler's heartbeat deadline, plus the time to report it.
 pub(crate) fn handler_overdue_at(claim: &Claim) -> Option<Time> {
     claim.heartbeat_deadline().map(|silent_at| silent_at.after(claim.heartbeat_interval()))
 }
 
-/// Gives the number of the last attempt that started; 0 before the first.
-pub(crate) fn last_attempt(definition: &Definition, state: &StoredStep, claimed: bool) -> u32 {
-    let ran = match (&definition.plan.uses, &state.status) {
-        (Uses::Handler(_), StepStatus::Succeeded { .. }) => true,
-        (Uses::Handler(_), _) => claimed,
-        (_, _) => return 0,
-    };
-    if ran { state.attempt } else { state.attempt.saturating_sub(1) }
-}
-
-/// Gives since when a step stands where it stands.
+/// Returns when a step entered its current state.
 pub(crate) fn since(
     base: &TaskRecords,
     word: StepState,
@@ -159,7 +93,7 @@ pub(crate) fn since(
     }
 }
 
-/// Shows a step.
+/// Renders a step.
 pub(crate) fn view(parts: StepDetails<'_>) -> StepView {
     let StepDetails {
         records: base,
@@ -183,9 +117,9 @@ pub(crate) fn view(parts: StepDetails<'_>) -> StepView {
         state: word,
         skip_reason: record.status.skip_reason().map(|reason| reason.as_str().to_owned()),
         round: record.round,
-        attempt: last_attempt(definition, &record, claim.is_some()),
+        attempt: last_attempt(&definition, &record, claim.is_some()),
         charged: record.charged,
-        needs,
+        needs: needs.iter().map(StepId::to_string).collect(),
         since: since.rfc3339(),
         started_at: claim
             .as_ref()
@@ -207,7 +141,7 @@ pub(crate) fn view(parts: StepDetails<'_>) -> StepView {
             .map(|claim| &claim.worker)
             .or(record.last.as_ref().map(|last| &last.worker))
             .map(ToString::to_string),
-        waiting_for: waiting_for.filter(|_| word == StepState::Ready),
+        waiting_for: waiting_for.and_then(self::waiting_for).filter(|_| word == StepState::Ready),
         stalled: claim.as_ref().is_some_and(|claim| is_stalled(claim, now)),
         summary: match &claim {
             Some(claim) => claim.details.as_deref().map(plain),
@@ -241,8 +175,20 @@ fn failure(failure: &LastFailure) -> FailureView {
     }
 }
 
-/// Shows an artifact.
-pub(crate) fn artifact(base: &TaskRecords, step: &StepId, artifact: &Artifact) -> ArtifactView {
+/// Returns the reported state of a step after a command.
+pub(crate) fn snapshot_state(step: &StepSnapshot) -> StepState {
+    state(&step.header.phase, step.group, &step.state, step.is_claimed)
+}
+
+pub(crate) fn waiting_for(reason: WaitReason) -> Option<WaitingFor> {
+    WaitingFor::parse(reason.as_str())
+}
+
+pub(crate) fn artifacts(base: &TaskRecords, all: &[(StepId, Artifact)]) -> Vec<ArtifactView> {
+    all.iter().map(|(step, found)| artifact(base, step, found)).collect()
+}
+
+fn artifact(base: &TaskRecords, step: &StepId, artifact: &Artifact) -> ArtifactView {
     let url = fill(paths::ARTIFACT, &[base.task.as_str(), step.as_str(), &artifact.name]);
     ArtifactView {
         step: step.to_string(),
@@ -256,9 +202,8 @@ pub(crate) fn artifact(base: &TaskRecords, step: &StepId, artifact: &Artifact) -
 #[cfg(test)]
 pub(crate) mod tests {
     use standfast_domain::ids::{Principal, Queue, WorkerId};
-    use standfast_domain::state::hold::HoldReason;
+    use standfast_domain::state::hold::{Hold, HoldReason};
     use standfast_domain::state::record::TaskOutcome;
-    use standfast_engine::dispatch::registry::WaitReason;
 
     use super::*;
 

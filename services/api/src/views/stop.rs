@@ -1,4 +1,4 @@
-//! Stop plans and settlements as readers see them.
+//! Renders stop previews and reports.
 
 mod items;
 mod lines;
@@ -9,22 +9,22 @@ use standfast_domain::queries::stop_plan::{self as domain, SettledItem};
 use standfast_domain::state::record::StopMode as Mode;
 use standfast_domain::time::Time;
 use standfast_engine::commands::stopping::StopPlanSnapshot;
+use standfast_engine::queries::records::TaskRecords;
 use standfast_protocol::explain::StopModePreview;
 use standfast_protocol::stops::{Settlement, StopItem, StopPlan};
 use standfast_protocol::tasks::StopMode;
 
 use super::task;
-use crate::routes::tasks::queries::task_records::TaskRecords;
 
 pub(crate) use items::label;
 pub(crate) use lines::{below, result_lines};
 
-/// Hex digits of a digest that a command shows: far more than are needed to tell plans apart.
+/// Hex digits of the digest in a suggested command.
 const DIGEST_CHARS: usize = 12;
 /// Items of one kind that are listed.
 const LISTED_MAX: usize = 200;
 
-/// Gives the protocol's word for a mode.
+/// Converts a mode to the wire type.
 pub(crate) fn mode(mode: Mode) -> StopMode {
     match mode {
         Mode::Drain => StopMode::Drain,
@@ -33,7 +33,7 @@ pub(crate) fn mode(mode: Mode) -> StopMode {
     }
 }
 
-/// Shows a plan.
+/// Renders a stop preview.
 pub(crate) fn plan(base: &TaskRecords, now: Time, planned: &StopPlanSnapshot) -> StopPlan {
     let plan = &planned.plan;
     let items: Vec<StopItem> = plan.items.iter().map(|item| items::item(base, item)).collect();
@@ -50,7 +50,7 @@ pub(crate) fn plan(base: &TaskRecords, now: Time, planned: &StopPlanSnapshot) ->
     }
 }
 
-/// Shows a settlement.
+/// Renders a stop report.
 pub(crate) fn settlement(
     base: &TaskRecords,
     now: Time,
@@ -72,8 +72,7 @@ pub(crate) fn settlement(
     }
 }
 
-/// Says what a stop of each mode would do where it differs from `halt`, which comes first, and
-/// the command that stops by that plan.
+/// Summarises `halt` and each mode that differs from it, and returns the command for `halt`.
 pub(crate) fn outlooks(
     base: &TaskRecords,
     plans: &[StopPlanSnapshot],
@@ -113,7 +112,7 @@ fn listed(items: Vec<StopItem>) -> Vec<StopItem> {
     items.into_iter().filter(|item| room(item)).collect()
 }
 
-/// True for what a person must still settle.
+/// Returns whether an operator must still resolve an item.
 fn is_unresolved(settled: &SettledItem) -> bool {
     matches!(settled.outcome, domain::ItemOutcome::NeedsAnswer | domain::ItemOutcome::UndoHeld)
         || settled.hold.is_some()

@@ -1,10 +1,11 @@
-//! A task as readers see it.
+//! Renders tasks.
 
-use standfast_domain::ids::{Principal, StepId};
-use standfast_domain::queries::results::parse_step_failure;
+use standfast_domain::ids::Principal;
 use standfast_domain::state::hold::HoldReason;
 use standfast_domain::state::record::{ForkOrigin, Phase, StepGroup, Stop, TaskState as State};
 use standfast_domain::time::Time;
+use standfast_engine::queries::step_status::open_hold;
+use standfast_engine::queries::summary::{ActiveStep, TaskSummary};
 use standfast_protocol::children::ParentView;
 use standfast_protocol::forks::ForkOriginView;
 use standfast_protocol::steps::StepState;
@@ -13,10 +14,9 @@ use standfast_protocol::tasks::{
 };
 
 use super::{error_details, hold, lease, step};
-use crate::routes::tasks::queries::task_records::{ActiveStep, TaskSummary};
 use crate::views::text::plain;
 
-/// Gives a state in the protocol's words.
+/// Converts a state to the wire type.
 pub(crate) fn state(state: State) -> TaskState {
     match state {
         State::Queued => TaskState::Queued,
@@ -30,7 +30,7 @@ pub(crate) fn state(state: State) -> TaskState {
     }
 }
 
-/// Shows a task.
+/// Renders a task.
 pub(crate) fn view(summary: &TaskSummary) -> TaskView {
     let base = &summary.records;
     let (header, meta) = (&base.header, &base.meta);
@@ -41,7 +41,7 @@ pub(crate) fn view(summary: &TaskSummary) -> TaskView {
         goal: meta.goal.clone(),
         state: state(header.state),
         stalled: is_stalled(summary),
-        waiting_for: summary.waiting_for,
+        waiting_for: summary.waiting_for.and_then(step::waiting_for),
         owner: meta.owner.to_string(),
         operators: names(&meta.operators),
         approvers: names(&meta.approvers),
@@ -81,7 +81,7 @@ fn names(people: &[Principal]) -> Vec<String> {
     people.iter().map(Principal::to_string).collect()
 }
 
-/// Says whether a running attempt's heartbeat is overdue.
+/// Returns whether a running attempt's heartbeat is overdue.
 pub(crate) fn is_stalled(summary: &TaskSummary) -> bool {
     summary
         .active_steps
@@ -96,7 +96,7 @@ fn ended_at(summary: &TaskSummary) -> Option<Time> {
     }
 }
 
-/// Shows the pause of a task that is paused.
+/// Renders the task's pause, if any.
 pub(crate) fn pause(summary: &TaskSummary) -> Option<PauseView> {
     let paused = summary.records.gate.holds.iter().filter(|hold| hold.reason == HoldReason::Paused);
     let since = paused.map(|hold| hold.since).min()?;
@@ -105,7 +105,7 @@ pub(crate) fn pause(summary: &TaskSummary) -> Option<PauseView> {
     Some(PauseView { since: since.rfc3339(), drained })
 }
 
-/// Shows a stop.
+/// Renders a stop request.
 pub(crate) fn stop(stop: &Stop) -> StopView {
     StopView {
         mode: stop.mode.to_string(),
@@ -115,7 +115,7 @@ pub(crate) fn stop(stop: &Stop) -> StopView {
     }
 }
 
-/// Lists every open hold, the task's own first. What has ended holds nothing any more.
+/// Lists the open holds of an unfinished task, its own first.
 pub(crate) fn holds(summary: &TaskSummary) -> Vec<standfast_protocol::holds::HoldView> {
     let base = &summary.records;
     if base.header.state.is_final() {
@@ -123,7 +123,7 @@ pub(crate) fn holds(summary: &TaskSummary) -> Vec<standfast_protocol::holds::Hol
     }
     let own = base.gate.holds.iter().map(|open| hold::view(base, summary.now, None, open));
     let of_steps = summary.active_steps.iter().filter_map(|live| {
-        let open = step::open_hold(&base.header.phase, live.step_group, &live.state)?;
+        let open = open_hold(&base.header.phase, live.step_group, &live.state)?;
         let mut view = hold::view(base, summary.now, Some(&live.step), open);
         if let Some(children) = &live.state.children
             && open.reason == HoldReason::Task
@@ -140,7 +140,7 @@ pub(crate) fn holds(summary: &TaskSummary) -> Vec<standfast_protocol::holds::Hol
     own.chain(of_steps).chain(below).collect()
 }
 
-/// Counts steps by where they stand; the counts add up.
+/// Counts steps by state. The counts add up to the total.
 pub(crate) fn counts(summary: &TaskSummary) -> StepCounts {
     let header = &summary.records.header;
     let phase = &header.phase;
@@ -183,12 +183,7 @@ pub(crate) fn counts(summary: &TaskSummary) -> StepCounts {
     counts
 }
 
-/// Reads the step out of the reason that a failed task was given.
-pub(crate) fn failing_step(reason: &str) -> Option<StepId> {
-    parse_step_failure(reason).map(|(step, _)| step)
-}
-
-/// Says why a task has failed.
+/// Renders the cause of a task's failure.
 fn failure(summary: &TaskSummary) -> Option<FailureView> {
     let header = &summary.records.header;
     if header.state != State::Failed {
@@ -215,13 +210,14 @@ pub(crate) mod tests {
     use std::collections::BTreeMap;
 
     use serde_json::Value;
-    use standfast_domain::ids::{TaskId, TaskKind};
+    use standfast_domain::ids::{StepId, TaskId, TaskKind};
+    use standfast_domain::queries::results::parse_step_failure;
     use standfast_domain::state::ceiling::Ceiling;
     use standfast_domain::state::record::{Gate, Header, Meta, TaskOutcome};
     use standfast_domain::time::Span;
+    use standfast_engine::queries::records::TaskRecords;
 
     use super::*;
-    use crate::routes::tasks::queries::task_records::TaskRecords;
 
     pub(crate) fn base() -> TaskRecords {
         let who = |text: &str| Principal::new(text).unwrap();
@@ -292,8 +288,8 @@ pub(crate) mod tests {
 
     #[test]
     fn a_failed_task_names_its_step() {
-        let step = failing_step("step `a.b` failed: it said `no`").unwrap();
+        let (step, _) = parse_step_failure("step `a.b` failed: it said `no`").unwrap();
         assert_eq!(step.as_str(), "a.b");
-        assert_eq!(failing_step("its deadline has passed"), None);
+        assert_eq!(parse_step_failure("its deadline has passed"), None);
     }
 }

@@ -1,8 +1,8 @@
-//! Words for people: times, spans, sizes, lists; and text from outside made safe to show.
+//! Formats times, durations, sizes and lists, and escapes untrusted text.
 
 use standfast_domain::time::{Span, Time};
 
-/// Names that a line lists before it says how many more there are.
+/// Names listed before the rest are only counted.
 const NAMED_MAX: usize = 8;
 
 /// Makes text from outside safe for a terminal and a log: control characters, those that
@@ -31,7 +31,7 @@ pub(crate) fn line(text: &str, chars_max: usize) -> String {
     }
 }
 
-/// Writes a span as people say it: two units at most.
+/// Formats a duration with at most two units.
 pub(crate) fn span(span: Span) -> String {
     let millis = span.0;
     let (seconds, minutes, hours) = (millis / 1_000, millis / 60_000, millis / 3_600_000);

@@ -1,5 +1,4 @@
-//! The folder behind the blobs: whose it is, and what must be synced for a blob to survive a
-//! crash of the machine.
+//! The blob directory's ownership marker, and the syncs that make blobs durable.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};

@@ -1,4 +1,4 @@
-//! The JSON Schema that an answer must follow. It refers to nothing outside of itself.
+//! Validates answers against a self-contained JSON Schema.
 
 use jsonschema::{PatternOptions, Validator};
 use serde_json::Value;

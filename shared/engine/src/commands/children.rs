@@ -1,13 +1,7 @@
-//! Tasks that steps of other tasks run: creates them, takes in their ends, joins them, and stops
-//! them where their parent does without them.
+//! Creates child tasks, collects their results and cancels those that are no longer needed.
 //!
-//! ```text
-//! parent:  step released ─▶ create 100, note it, create 100 … ─▶ take ends ─▶ write the output
-//! child:                       └─▶ runs ─▶ ends, with a notice in its parent's inbox ─▶┘
-//! ```
-//!
-//! Each part is found again by an index after a crash, and doing it twice changes nothing: a
-//! child's id follows from its place, and its place ends once.
+//! Children are created in batches, and leave a notice in their parent's inbox when they finish.
+//! Every stage is idempotent and has an index entry, so it resumes after a crash.
 
 mod below;
 mod budget;

@@ -1,36 +1,22 @@
-//! Forks a task: reads where it stood at a checkpoint, and creates another one that goes on from
-//! there.
+//! Creates a task that continues from another task's checkpoint.
 //!
-//! The log is folded up to the checkpoint, so the fork begins with exactly what there was then,
-//! whatever has run again since. The first task notes the fork before it is created: a crash leaves
-//! a note of a task that never came, and not a task that nobody knows the origin of.
+//! The log is replayed up to the checkpoint, so later reruns do not affect the fork. The original
+//! records the fork first: a crash can leave a dangling reference, but never an untraceable task.
+
+pub mod request;
 
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::plan::Plan;
 use standfast_domain::rules::fork::{Inheritance, PlanOfTask, plan_of, require_root};
-use standfast_domain::rules::{Command, Submission};
 use standfast_domain::state::ceiling::Ceiling;
 use standfast_domain::state::event::ArtifactSummary;
 use standfast_domain::state::outcome::Artifact;
 use standfast_domain::state::record::{ForkOrigin, Key, Record};
 use standfast_domain::state::view::View;
 
-use crate::blobs::{BlobError, BlobStore};
 use crate::queries::verify::LogFold;
-use crate::runtime::creation;
 use crate::{Engine, EngineError};
-
-/// Why a task was not forked.
-#[derive(Debug, thiserror::Error)]
-pub enum ForkError {
-    /// It was refused, or the store did not answer.
-    #[error(transparent)]
-    Engine(#[from] EngineError),
-    /// What its steps had left could not be shared.
-    #[error(transparent)]
-    Blobs(#[from] BlobError),
-}
 
 /// A task as it stood at a checkpoint.
 pub struct ForkPoint<'e> {
@@ -119,29 +105,5 @@ impl Engine {
             all.add_effects(view).map(|()| all)
         };
         self.query(task, add).await
-    }
-
-    /// Creates a fork under an id, unless it exists; says whether it is new.
-    pub async fn create_fork(
-        &self,
-        new: &TaskId,
-        submission: Submission,
-        blobs: &BlobStore,
-    ) -> Result<bool, ForkError> {
-        self.prepare(&submission).await?;
-        let by = submission.submitted_by.clone();
-        if let Some(inherited) = &submission.inherited
-            && let Some(ForkOrigin { task, checkpoint, .. }) = &inherited.forked_from
-        {
-            let note = Command::NoteFork { task: new.clone(), checkpoint: *checkpoint };
-            self.execute(task, note, by.clone(), Vec::new()).await?;
-        }
-        creation::prewrite_records(self, new, &submission).await?;
-        for (to, from) in submission.inherited.iter().flat_map(|inherited| inherited.blobs()) {
-            blobs.link(from, to).await?;
-        }
-        let submission = Submission { prewritten: true, ..submission };
-        let command = Command::Submit(Box::new(submission));
-        Ok(self.execute(new, command, by, Vec::new()).await?.changed)
     }
 }

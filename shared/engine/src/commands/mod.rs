@@ -1,11 +1,19 @@
 //! Use cases that change tasks.
 
 pub mod answer_schema;
+pub mod answers;
+pub mod bulk;
 pub mod children;
 pub mod fork;
+pub mod overrides;
 pub mod plan_analysis;
 pub mod repair;
+pub mod rewind;
 pub mod signals;
+pub mod step_control;
 pub mod stopping;
 pub mod submission;
+pub mod submitter;
+pub mod task_control;
 pub(crate) mod trace_context;
+pub mod uploads;

@@ -1,8 +1,6 @@
-//! Finds what is wrong in a plan that follows all rules: steps that can only fail, and what looks
-//! like a mistake.
+//! Finds steps that are certain to fail, and likely mistakes, in a valid plan.
 //!
-//! A submission is never refused for it, because a person may still help the task to its end. Who
-//! writes a plan should know it before.
+//! Findings never reject a submission, because an operator may still complete the task.
 
 use std::collections::BTreeSet;
 

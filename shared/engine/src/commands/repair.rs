@@ -1,12 +1,10 @@
-//! Puts right what follows from a task's log: its header, its gate, the states of its steps, and
-//! the index entries of all of them.
+//! Rebuilds a task's header, gate, step states and index entries from its event log.
 //!
-//! Each commit guards the header and writes it again. So it is refused if the task has moved on,
-//! and no process goes on with what it had read before. A crash leaves the rest for the next try.
+//! Each commit guards and rewrites the header, which invalidates other processes' cached views. An
+//! interrupted repair can be repeated.
 //!
-//! Claims do not stand in the log. Where one is damaged, nobody knows which worker runs the
-//! attempt. It gets a claim that no worker can renew: the worker hears so and ends the attempt, and
-//! a scheduler takes it over as usual.
+//! Claims are not in the log. A damaged claim is replaced by one that no worker can renew, so the
+//! attempt ends and a scheduler recovers the step.
 
 mod changes;
 mod copies;

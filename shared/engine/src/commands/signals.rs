@@ -1,4 +1,4 @@
-//! Signals from other programs: to one task, or to all that wait for one.
+//! Delivers a signal to one task, or to all tasks that wait for it.
 
 use futures::StreamExt;
 use serde_json::Value;

@@ -1,8 +1,7 @@
-//! Stop plans and settlements: reads a whole task as of one moment, and stops it by a plan.
+//! Builds stop previews and reports, and stops a task by a preview's digest.
 //!
-//! A plan reads everything about a task, in as many loads as that takes. Each load reads the
-//! header too: as long as its version stays, all that was logged is of one moment. A task that
-//! moves faster than it can be read gets a plan that is right in its parts and has no digest.
+//! Every load includes the header, so an unchanged version proves a consistent snapshot. A task
+//! that changes faster than it can be read gets a preview without a digest.
 
 use standfast_domain::commit::Scope;
 use standfast_domain::error::{CommandRejection, DecideError};

@@ -1,5 +1,5 @@
-//! Turns a submitted body into a [`Submission`], or into the list of all its faults: those of
-//! the grammar, of expressions, of what they refer to, and of handlers.
+//! Validates a plan's grammar, expressions, references and handlers, and returns a [`Submission`]
+//! or all errors.
 
 mod upstream;
 

@@ -1,4 +1,4 @@
-//! What a feed does with one step and one slot: claim, run, follow the chain, acknowledge.
+//! Runs one step in one slot: claim, run, follow the chain, acknowledge.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -1,5 +1,4 @@
-//! What a worker does with an attempt: claim, renew, complete, hand back. The shipped worker
-//! and the api, for workers outside, both go through here.
+//! Claims, renews, completes and hands back attempts, for built-in and SDK workers.
 
 mod claimed_attempt;
 pub mod effects;

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use standfast_domain::ids::Queue;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -108,7 +109,7 @@ impl DeliverySources {
 
 /// When the next reserve may come.
 struct ReserveCooldown {
-    length: Duration,
+    delays: ExponentialBackoff,
     until: Option<Instant>,
     /// When the last one was asked for.
     started_at: Option<Instant>,
@@ -116,7 +117,12 @@ struct ReserveCooldown {
 
 impl ReserveCooldown {
     fn new() -> Self {
-        Self { length: COOLDOWN_MIN, until: None, started_at: None }
+        let delays = ExponentialBuilder::new()
+            .with_min_delay(COOLDOWN_MIN)
+            .with_max_delay(COOLDOWN_MAX)
+            .without_max_times()
+            .build();
+        Self { delays, until: None, started_at: None }
     }
 
     fn is_over(&self, now: Instant) -> bool {
@@ -130,10 +136,9 @@ impl ReserveCooldown {
     fn extend(&mut self, now: Instant) {
         let lasted = self.started_at.take().map_or(Duration::ZERO, |began| now - began);
         if lasted >= COOLDOWN_MAX {
-            self.length = COOLDOWN_MIN;
+            *self = Self::new();
         }
-        self.until = Some(now + self.length);
-        self.length = (self.length * 2).min(COOLDOWN_MAX);
+        self.until = Some(now + self.delays.next().unwrap_or(COOLDOWN_MAX));
     }
 }
 

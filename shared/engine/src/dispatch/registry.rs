@@ -1,4 +1,4 @@
-//! Workers that live and handlers that were ever announced.
+//! Tracks online workers and all handlers that have been registered.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;

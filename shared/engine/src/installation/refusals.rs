@@ -1,5 +1,4 @@
-//! Commands that were refused for want of a right: all are counted, and logged up to a limit,
-//! since whoever is refused may ask again a thousand times a second.
+//! Counts permission errors and logs them at a limited rate.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};

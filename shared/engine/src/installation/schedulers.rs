@@ -1,4 +1,4 @@
-//! The list of schedulers: each says again and again until when it counts as living.
+//! Tracks online schedulers through entries that they renew periodically.
 
 use standfast_domain::commit::{IndexChange, IndexScope};
 use standfast_domain::time::Time;

@@ -1,10 +1,8 @@
-//! Signatures: who sent a message that could not be accepted, in words that nobody else can write.
+//! Signs rejected messages, so that they keep their sender when an operator replays them.
 //!
-//! A rejected message keeps neither its token nor, once an operator sends it again, the user
-//! that the broker has validated. A signature takes their place: it names the sender, and is an
-//! HMAC (RFC 2104, with SHA-256) over that name and the message, under a key that only the store
-//! has. It is good for this message alone, which leads to the same task as often as it comes; so
-//! whoever reads one has gained nothing.
+//! A rejected message loses its token and its validated broker user. An HMAC over sender and
+//! message replaces them. It is valid only for that message, which is idempotent, so a leaked
+//! signature grants nothing.
 
 use std::sync::{Mutex, PoisonError};
 

@@ -1,14 +1,9 @@
-//! Tokens: who may use an installation from outside.
+//! Creates, validates and revokes access tokens.
 //!
-//! A token names a principal and says what that principal may do: roles, groups, a ceiling, and
-//! until when. A user of the message broker may be given the same without a secret, since the
-//! broker has validated who publishes.
+//! A token grants a principal roles, groups and a ceiling until it expires. A broker user can get
+//! the same grant without a secret. A secret has 256 random bits, and only its SHA-256 is stored.
 //!
-//! A token is 256 random bits, shown once. Kept is its SHA-256, under which the record is
-//! found; so nothing that is stored gives access, and no comparison leaks a secret byte by byte.
-//!
-//! A small record counts the tokens made and alive. Every change guards it, so of two racing
-//! first tokens one is made, and whoever asks whether there are any reads one record.
+//! Every change guards a record that counts the tokens, so only one request can create the first.
 
 mod credential;
 mod grant;

@@ -1,15 +1,8 @@
-//! Webhooks: addresses that are told over HTTP what happens to tasks.
+//! Webhook subscriptions.
 //!
-//! ```text
-//! outbox: notification ─▶ the broker has it ─▶ cleared, and in the same commit a delivery/ID for
-//!                                              each webhook that wants it
-//! schedulers: what is due ─▶ POST ─▶ answered 2xx: removed
-//!                                └─▶ else: due again, later each time, for a day
-//! ```
-//!
-//! So no notification is lost between the two, and a receiver that is away costs nobody else
-//! anything. One that has taken nothing for a day is disabled; its operator sees that, and can undo
-//! it.
+//! The commit that clears a notification from the outbox creates a delivery for each subscriber, so
+//! none is lost. Schedulers send deliveries and retry them with backoff for a day. A webhook that
+//! fails for a whole day is disabled until an operator enables it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

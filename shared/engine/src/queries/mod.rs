@@ -1,4 +1,22 @@
 //! Use cases that read tasks.
 
+pub mod access;
+pub mod artifacts;
+pub mod attempts;
+pub mod checkpoints;
+pub mod children;
+pub mod effects;
+pub mod events;
+pub mod explanation;
+pub mod listing;
+pub mod logs;
+pub mod questions;
+pub mod queues;
+pub mod records;
+pub mod reports;
 pub mod results;
+pub mod step_status;
+pub mod steps;
+pub mod summary;
+pub mod task;
 pub mod verify;

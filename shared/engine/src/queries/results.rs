@@ -1,5 +1,6 @@
 //! Reads task results. The rules are in [`standfast_domain::queries::results`].
 
+pub mod batch;
 mod delivery;
 
 use standfast_domain::error::{CommandRejection, DecideError};

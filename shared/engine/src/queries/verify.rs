@@ -1,4 +1,4 @@
-//! Checks a task's log against its hashes and its records: folding the one gives the other.
+//! Verifies a task by checking its hash chain and replaying its events against its records.
 
 mod claims;
 mod digests;

@@ -1,15 +1,7 @@
-//! Hears at once what heartbeats would tell later: that attempts are to end.
+//! Notifies running attempts of a cancellation before their next heartbeat.
 //!
-//! ```text
-//! whoever commits a stop ── Broker::tell ──▶ this ──▶ those that wait for the task's attempts
-//!                                                       │ look now, not in ten seconds
-//!                                                       ▼
-//!                                             store: go on, end, or lost
-//! ```
-//!
-//! A message is never believed. It makes an attempt send a heartbeat at once, or the api look
-//! for a worker outside, and what the store answers is what counts. A message about a task of
-//! which nobody waits here costs a look at a table in memory, so a flood of them harms nobody.
+//! A notice is a hint: it triggers a heartbeat or a read, and the store decides. A notice without a
+//! local listener costs one lookup in memory.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

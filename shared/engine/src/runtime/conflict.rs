@@ -1,4 +1,4 @@
-//! Changes that rest on what was read: if another writer was faster, they begin anew.
+//! Retries a read-modify-write after a version conflict.
 
 use crate::EngineError;
 use crate::ports::StoreError;

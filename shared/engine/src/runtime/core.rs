@@ -1,4 +1,4 @@
-//! What the lanes of one process share: ports, time, and what follows a commit.
+//! The state that a process's lanes share: ports, time and post-commit work.
 
 mod outbox_sender;
 mod webhook_deliveries;

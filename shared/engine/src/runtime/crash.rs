@@ -1,10 +1,7 @@
-//! Crash points: named places on the way of a command at which a test ends the process, the way
-//! a power cut would: at once, with nothing flushed and nobody told.
+//! Named points at which tests kill the process.
 //!
-//! `STANDFAST_CRASH=POINT` ends the process with SIGKILL when it passes the point for the first
-//! time, `POINT:NTH` when it passes it for the NTH. Only builds with debug assertions have any of
-//! this: a release build has neither the variable's name nor a point's, since [`point`] is empty
-//! there.
+//! `STANDFAST_CRASH=POINT` sends SIGKILL on the first pass, and `POINT:NTH` on the nth. [`point`]
+//! is empty in builds without debug assertions.
 
 /// True in builds that have crash points.
 pub const COMPILED: bool = cfg!(debug_assertions);

@@ -1,9 +1,8 @@
-//! Writes a large plan's immutable records before the header makes its task visible.
+//! Writes a large plan's immutable records before the header makes the task visible.
 //!
-//! The first commit claims the task's place for one body; each further one, and the creation
-//! itself, demand that the place is still that body's. So two bodies under one key never mix:
-//! the later one is refused like one that comes after the creation. A place whose submitter
-//! crashed is free again after a minute, and what was written is removed by a timer.
+//! The first commit reserves the task ID for one request body and later commits guard that
+//! reservation, so two bodies with one key never mix. An abandoned reservation expires after a
+//! minute, and a timer removes its records.
 
 use standfast_domain::commit::{CommitId, IndexChange, Scope};
 use standfast_domain::error::{CommandRejection, DecideError};

@@ -1,4 +1,4 @@
-//! What a file needs besides its own sync to survive a crash of the machine.
+//! Syncs directories, so that new files survive a power failure.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};

@@ -1,4 +1,4 @@
-//! The engine: the only way in which state changes, for api, scheduler and workers alike.
+//! The handle through which the API, schedulers and workers execute commands.
 
 mod deliveries;
 mod follow_ups;

@@ -1,4 +1,4 @@
-//! Counts by a word, for metrics with a label.
+//! A counter for metrics with one label.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};

@@ -1,19 +1,10 @@
-//! A lane: one actor through which all of this process's commands to its tasks go.
+//! An actor that executes all of a process's commands for a subset of tasks.
 //!
-//! It takes all that wait, decides them task by task on cached views, puts the commits of many
-//! tasks into one call of the store, and answers. So one task has one commit under way in a
-//! process, and a thousand commands cost a few round trips.
+//! It drains its queue, decides each task's commands on cached views and sends many commits in one
+//! call to the store. A task has at most one commit in flight per process.
 //!
-//! ```text
-//! commands ─▶ lane ─▶ load what is missing ─▶ decide ─▶ commit ─▶ answers, wakes
-//!               ▲                                │
-//!               └── refused: wait, gather, again ┘
-//! ```
-//!
-//! A task that other processes change at the same time is *contended*: its commands are parked
-//! for some milliseconds, gather, and go into one commit. The wait grows with each refusal and
-//! shrinks after some commits without one, so that most commits succeed however many processes
-//! change one task.
+//! If other processes also change a task, its commands wait a few milliseconds to share a commit.
+//! The wait grows with each conflict and shrinks after several successful commits.
 
 mod crash_points;
 mod follow_ups;

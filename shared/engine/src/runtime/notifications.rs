@@ -1,4 +1,4 @@
-//! Notifications as other programs receive them: CloudEvents 1.0 in their JSON form.
+//! Encodes notifications as CloudEvents 1.0 JSON.
 
 use serde_json::{Map, Value, json};
 use standfast_domain::ids::TaskId;

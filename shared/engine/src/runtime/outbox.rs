@@ -1,15 +1,9 @@
-//! The outbox: what a commit promises to send, stored with it.
+//! The transactional outbox.
 //!
-//! ```text
-//! decide ─▶ commit: outgoing/ID, outbox entry ─▶ sent at once ─▶ confirmed ─▶ cleared with the
-//!                        │                                                  process's next write
-//!                        └── older than 10 s: the sweep of a scheduler sends it again
-//! ```
-//!
-//! Nothing is sent that was not committed, and nothing committed stays unsent: a process that
-//! dies anywhere on the way leaves the entry. So a message arrives at least once, always under
-//! the same `message_id`. Clearing an entry guards the entry alone, never the header: it meets
-//! no other commit of the task, and costs no round trip where the process writes anyway.
+//! A message is stored in the commit that causes it, sent immediately, and cleared with the
+//! process's next write. A scheduler resends entries older than 10 s. Delivery is therefore at
+//! least once, with a stable `message_id`. Clearing guards only the entry, so it never conflicts
+//! with the task's other commits.
 
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;

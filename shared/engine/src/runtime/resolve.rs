@@ -1,5 +1,6 @@
-//! Evaluates what a step's definition leaves open, once, when the step becomes ready; and the
-//! checks of completion. Reads only the view, so it asks for records like a decision does.
+//! Evaluates a step's templates and condition when it becomes ready, and the completion checks.
+//!
+//! It reads only the view, and requests missing records like a domain decision.
 
 use serde_json::{Value, json};
 use standfast_domain::commit::batch::Evaluator;

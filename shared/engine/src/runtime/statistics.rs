@@ -1,9 +1,7 @@
-//! How the attempts of each queue have ended, minute by minute over the last hour.
+//! Attempt outcomes per queue and minute, for the last hour.
 //!
-//! Each process counts what it has stored itself, and writes its counts every few seconds as one
-//! record of its own. So counting costs a commit nothing, and processes never wait for each other.
-//! A process that dies loses the counts of its last seconds, which is why they are for looking
-//! at and not for accounting.
+//! Each process periodically writes its own record, so counting causes no contention. A crash loses
+//! the last seconds, which makes the counts unsuitable for accounting.
 
 use std::collections::BTreeMap;
 use std::ops::AddAssign;

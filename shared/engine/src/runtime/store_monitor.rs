@@ -1,10 +1,7 @@
-//! How the store stands with this process. Every call goes through here, so that an outage is
-//! said once, when it begins, and once more when it is over, however many duties, attempts and
-//! requests meet it. What they do about it is theirs.
+//! Tracks the store's health, so that an outage is logged once at its start and once at its end.
 //!
-//! Two troubles are told apart. A store that is *away* answers nothing; the next answer to any
-//! call ends that. One that *refuses writes* (no memory, a replica, a disk that is full) still
-//! answers reads, so only a write that was taken ends that.
+//! An unavailable store has recovered after any response. A read-only store (out of memory, a
+//! replica, a full disk) has recovered only after a successful write.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

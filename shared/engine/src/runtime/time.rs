@@ -1,5 +1,4 @@
-//! The store's wall clock, carried between its answers on the local monotonic clock, and the
-//! adapters for real time and randomness.
+//! Extrapolates the store's time with the monotonic clock. Also the system clock and random source.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};

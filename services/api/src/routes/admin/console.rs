@@ -1,6 +1,4 @@
-//! The console: the pages in `services/console`, built and carried in the binary.
-//!
-//! They hold no data and need no token. What they show they ask the api for, as any client does.
+//! Serves the embedded build of `services/console`. The files hold no data and need no token.
 
 use std::sync::LazyLock;
 
@@ -30,7 +28,7 @@ macro_rules! built {
     }};
 }
 
-/// Gives the console's routes.
+/// Returns the console's routes.
 pub(crate) fn router() -> Router {
     let page = || built!("index.html", "text/html; charset=utf-8");
     let pages = PAGES.iter().fold(Router::new(), |router, path| router.route(path, page()));

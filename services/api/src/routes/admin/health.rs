@@ -1,8 +1,7 @@
-//! What operators ask any process: whether it lives, whether it can work, what it counts.
+//! The health and metrics endpoints of every process.
 //!
-//! `/healthz` answers as long as the process does, so that an outage of the store does not make
-//! a supervisor restart everything; `/readyz` looks at what the process needs and names what is
-//! missing; `/metrics` is in the OpenMetrics text format.
+//! `/healthz` ignores dependencies, so that a store outage does not cause restarts. `/readyz`
+//! checks them. `/metrics` uses the OpenMetrics text format.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,9 +25,9 @@ use utoipa::ToSchema;
 
 use crate::middleware::problems::ApiError;
 
-/// Path of the check whether a process can work.
-pub const READY: &str = "/readyz";
-/// Path of the metrics.
+pub use crate::middleware::guard::READY;
+
+/// The path of the metrics.
 pub const METRICS: &str = "/metrics";
 /// Media type of the OpenMetrics text format.
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -40,31 +39,31 @@ const CHECK_TIME_MAX: Duration = Duration::from_secs(2);
 pub trait ReadinessCheck: Send + Sync {
     /// Names it, such as `store`.
     fn name(&self) -> &str;
-    /// Looks at it; the error says what is wrong.
+    /// Checks the dependency, and describes any problem.
     async fn check(&self) -> Result<(), String>;
 }
 
-/// One value that is looked up when metrics are asked for.
+/// A gauge value that is read on each scrape.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GaugeSample {
     /// The metric's name, such as `standfast_queue_ready`.
     pub name: &'static str,
-    /// What it says.
+    /// The metric's help text.
     pub help: &'static str,
-    /// Labels that tell its values apart, such as `queue`.
+    /// The labels, such as `queue`.
     pub labels: Vec<(&'static str, String)>,
     /// The value.
     pub value: i64,
 }
 
-/// Looks up values that nobody counts as they change, such as the depth of queues.
+/// Reads gauges, such as queue depths, on each scrape.
 #[async_trait]
 pub trait GaugeSource: Send + Sync {
-    /// Gives the values now; what cannot be read is left out.
+    /// Returns the current values, omitting those that cannot be read.
     async fn read(&self) -> Vec<GaugeSample>;
 }
 
-/// What the admin endpoints show. Cheap to clone.
+/// The state behind the health and metrics endpoints. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct AdminEndpoints {
     checks: Arc<Vec<Arc<dyn ReadinessCheck>>>,
@@ -74,7 +73,7 @@ pub struct AdminEndpoints {
 }
 
 impl AdminEndpoints {
-    /// Takes what is to be checked, counted and looked up.
+    /// Creates the endpoints.
     pub fn new(
         checks: Vec<Arc<dyn ReadinessCheck>>,
         metrics: Arc<Registry>,
@@ -83,7 +82,7 @@ impl AdminEndpoints {
         Self { checks: Arc::new(checks), metrics, gauges, engine: None }
     }
 
-    /// Says with its checks what the store of an engine survives.
+    /// Adds the store's durability to the readiness response.
     pub fn with_durability(self, engine: &Engine) -> Self {
         Self { engine: Some(engine.clone()), ..self }
     }
@@ -94,7 +93,7 @@ impl AdminEndpoints {
     }
 }
 
-/// Gives the admin endpoints alone, for processes that serve nothing else.
+/// Returns only the admin endpoints, for workers and schedulers.
 pub fn router(admin: AdminEndpoints) -> Router {
     Router::new()
         .route(paths::HEALTH, get(health))
@@ -106,7 +105,7 @@ pub fn router(admin: AdminEndpoints) -> Router {
         .with_state(admin)
 }
 
-/// Serves the admin endpoints alone until `shutdown`.
+/// Serves only the admin endpoints until `shutdown`.
 pub async fn serve(
     listener: tokio::net::TcpListener,
     admin: AdminEndpoints,
@@ -115,7 +114,7 @@ pub async fn serve(
     axum::serve(listener, router(admin)).with_graceful_shutdown(shutdown.cancelled_owned()).await
 }
 
-/// Says that the process answers.
+/// The response of the liveness check.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub(crate) struct Alive {
     /// Always true.
@@ -124,18 +123,18 @@ pub(crate) struct Alive {
     version: &'static str,
 }
 
-/// Says that the process can work.
+/// The response of the readiness check.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub(crate) struct Ready {
-    /// Always true; otherwise the answer is a problem.
+    /// Always true. A process that is not ready returns 503.
     ok: bool,
-    /// What was looked at.
+    /// The dependencies that were checked.
     checks: Vec<String>,
-    /// What a write that the store has answered survives; `relaxed` is no fault, but effects
-    /// that need an intent are refused unless the operator has accepted it.
+    /// The durability of acknowledged writes. With `relaxed`, `checkable` and `irreversible` side
+    /// effects are rejected unless the operator has accepted the risk.
     #[serde(skip_serializing_if = "Option::is_none")]
     durability: Option<Durability>,
-    /// Why it is `relaxed`, each a sentence that says what to change.
+    /// The reasons for `relaxed` durability, each with its fix.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     durability_risks: Vec<String>,
 }
@@ -147,7 +146,7 @@ pub(crate) async fn health() -> Json<Alive> {
     Json(Alive { ok: true, version: env!("CARGO_PKG_VERSION") })
 }
 
-/// Looks at everything the process needs.
+/// Checks all dependencies.
 pub(crate) async fn ready(admin: &AdminEndpoints) -> Response {
     let checks = admin.checks.iter().map(|check| async {
         let result = tokio::time::timeout(CHECK_TIME_MAX, check.check()).await;
@@ -172,7 +171,7 @@ pub(crate) async fn ready(admin: &AdminEndpoints) -> Response {
     Json(Ready { ok: true, checks, durability, durability_risks }).into_response()
 }
 
-/// Gives what was counted and what is looked up now.
+/// Encodes the counters and current gauges.
 pub(crate) async fn metrics(admin: &AdminEndpoints) -> Response {
     let mut looked_up = Registry::default();
     if let Some(gauges) = &admin.gauges {

@@ -1,7 +1,8 @@
-//! Queues: what waits, who takes from them, and how it went in the last hour.
+//! Lists queues with their backlog, workers and recent attempts.
 
 use axum::Json;
 use axum::extract::State;
+use standfast_engine::queries::queues::{QueueStatus, list_queues};
 use standfast_engine::runtime::statistics::AttemptCounts;
 use standfast_protocol::paths;
 use standfast_protocol::queues::{QueueList, QueueMinute, QueueView};
@@ -17,28 +18,19 @@ pub(crate) async fn list(
     State(api): State<Api>,
     _: Authorized<required::List>,
 ) -> Result<Json<QueueList>, ApiError> {
-    let (workers, now) = (api.workers().await?, api.engine().now().await?);
-    let mut history = api.engine().attempt_history().await?;
-    let mut queues = Vec::new();
-    for queue in api.engine().queues().await? {
-        let ready = api.engine().ready_steps(&queue).await?;
-        let takes = workers.iter().filter(|worker| {
-            worker.queues.contains(&queue) && !worker.unsubscribed.contains(&queue)
-        });
-        let minutes = history.remove(&queue).unwrap_or_default().into_iter();
-        queues.push(QueueView {
-            ready: ready.count,
-            oldest_ready_ms: ready.oldest_since.map(|since| now.since(since).0),
-            workers: u32::try_from(takes.count()).unwrap_or(u32::MAX),
-            minutes: minutes
-                .map(|(at, AttemptCounts { succeeded, failed })| QueueMinute {
-                    at: at.rfc3339(),
-                    succeeded,
-                    failed,
-                })
-                .collect(),
-            queue: queue.to_string(),
-        });
+    let queues = list_queues(api.engine(), api.live_registry()).await?;
+    Ok(Json(QueueList { queues: queues.into_iter().map(view).collect() }))
+}
+
+fn view(status: QueueStatus) -> QueueView {
+    let minutes = status.minutes.into_iter().map(|(at, AttemptCounts { succeeded, failed })| {
+        QueueMinute { at: at.rfc3339(), succeeded, failed }
+    });
+    QueueView {
+        queue: status.queue.to_string(),
+        ready: status.ready,
+        oldest_ready_ms: status.oldest_ready.map(|age| age.0),
+        workers: u32::try_from(status.workers).unwrap_or(u32::MAX),
+        minutes: minutes.collect(),
     }
-    Ok(Json(QueueList { queues }))
 }

@@ -1,4 +1,4 @@
-//! Checking a task's history against its records, and putting these right.
+//! Verifies a task's records against its event log, and repairs them.
 
 use axum::Json;
 use axum::extract::State;

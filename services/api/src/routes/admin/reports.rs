@@ -1,29 +1,21 @@
-//! What tasks have come to, summed up by kind.
-//!
-//! The walk is that of the list, part by part, so that a report over many tasks keeps nobody else
-//! waiting. Tasks that another one runs count within it.
-
-use std::collections::BTreeMap;
+//! Reports task outcomes and costs by kind.
 
 use axum::Json;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::http::Uri;
 use serde_json::json;
-use standfast_domain::state::record::{Header, TaskState};
+use standfast_engine::queries::reports::{Report, Totals};
 use standfast_protocol::paths;
-use standfast_protocol::reports::{KindReport, ReportPage};
+use standfast_protocol::reports::{KindReport, ReportPage, ReportRow, ReportTotals};
 use standfast_protocol::tasks::TaskQuery;
 
 use crate::Api;
 use crate::middleware::auth::{Authorized, required};
-use crate::middleware::problems::ApiError;
-use crate::routes::tasks::queries::list;
-use crate::routes::tasks::queries::task_filter::{TaskFilter, bad_query};
+use crate::middleware::extract::{self, bad_parameter};
+use crate::middleware::problems::{ApiError, invalid_fields};
+use crate::routes::tasks::queries::task_filter::parse_filter;
 
-/// Tasks that one part sums up.
-const TASKS_PER_PART: usize = 1_000;
-
-/// Summarises outcomes and costs by task kind. Add up the pages for the totals.
+/// Summarises outcomes and costs by task kind, for one page of tasks.
 #[utoipa::path(get, path = paths::REPORT, tag = "tasks",
     params(
         ("state" = Option<String>, Query, description = "Filter by state"),
@@ -42,40 +34,64 @@ pub(crate) async fn report(
     caller: Authorized<required::List>,
     uri: Uri,
 ) -> Result<Json<ReportPage>, ApiError> {
-    let pairs = Query::<Vec<(String, String)>>::try_from_uri(&uri)
-        .map_err(|rejection| ApiError::invalid(rejection.body_text()))?;
-    let query = TaskQuery::from_pairs(pairs.0).map_err(bad_query)?;
+    let query = task_query(&uri)?;
     let cursor = query.cursor.clone();
-    let filter = TaskFilter::new(query, &json!("report"), "?")?;
-    let place = cursor.map(|cursor| filter.list.position(&cursor)).transpose()?;
-    let (found, last) = list::page(&api, &caller, &filter, place, TASKS_PER_PART).await?;
-    let mut kinds: BTreeMap<String, KindReport> = BTreeMap::new();
-    for base in found.into_records() {
-        let kind = base.meta.kind.to_string();
-        let sum = kinds.entry(kind.clone()).or_insert(KindReport { kind, ..KindReport::default() });
-        sum.add(&of_task(&base.header));
-    }
-    let next_cursor = last.map(|member| filter.list.cursor(&member));
-    Ok(Json(ReportPage { kinds: kinds.into_values().collect(), next_cursor }))
+    let (filter, scope) = parse_filter(query, &json!("report"), "?")?;
+    let from = cursor.map(|cursor| scope.position(&cursor)).transpose()?;
+    let mut report = Report::default();
+    let next = report.add_page(api.engine(), &caller.identity, &filter, from).await?;
+    let kinds = report.kinds.into_iter().map(|entry| row(entry).counts).collect();
+    Ok(Json(ReportPage { kinds, next_cursor: next.map(|next| scope.cursor(&next)) }))
 }
 
-fn of_task(header: &Header) -> KindReport {
-    let mut report = KindReport {
-        cost_usd_micros: header.cost_usd_micros,
-        attempts: header.attempts,
-        attempts_lost: header.attempts_lost,
-        waited_for_people_ms: header.people_ms,
-        ..KindReport::default()
-    };
-    match header.state {
-        TaskState::Completed => report.completed = 1,
-        TaskState::Failed => report.failed = 1,
-        TaskState::Cancelled => report.cancelled = 1,
-        TaskState::Queued
-        | TaskState::Running
-        | TaskState::Waiting
-        | TaskState::Blocked
-        | TaskState::Cancelling => report.open = 1,
+/// Summarises the outcomes and costs of all matching tasks, by kind and in total.
+#[utoipa::path(get, path = paths::REPORT_TOTALS, tag = "tasks",
+    params(
+        ("state" = Option<String>, Query, description = "Filter by state"),
+        ("kind" = Option<String>, Query, description = "Filter by kind"),
+        ("owner" = Option<String>, Query, description = "Filter by owner"),
+        ("label" = Option<Vec<String>>, Query, description = "Filter by `key=value`; repeatable"),
+        ("created_after" = Option<String>, Query,
+            description = "Only tasks created at or after this time or date"),
+        ("created_before" = Option<String>, Query,
+            description = "Only tasks created before this time or date"),
+    ),
+    responses((status = 200, body = ReportTotals, description = "The totals")))]
+pub(crate) async fn report_totals(
+    State(api): State<Api>,
+    caller: Authorized<required::List>,
+    uri: Uri,
+) -> Result<Json<ReportTotals>, ApiError> {
+    let query = task_query(&uri)?;
+    if query.cursor.is_some() {
+        return Err(bad_parameter("?cursor", "totals cover all pages; remove the cursor"));
     }
-    report
+    let (filter, _) = parse_filter(query, &json!("report"), "?")?;
+    let report = Report::read(api.engine(), &caller.identity, &filter).await?;
+    let mut totals = ReportTotals::default();
+    totals.kinds = report.kinds.into_iter().map(row).collect();
+    totals.total = row((String::new(), report.total));
+    Ok(Json(totals))
+}
+
+fn task_query(uri: &Uri) -> Result<TaskQuery, ApiError> {
+    TaskQuery::from_pairs(extract::query::<Vec<(String, String)>>(uri)?).map_err(invalid_fields)
+}
+
+fn row((kind, totals): (String, Totals)) -> ReportRow {
+    let mut row = ReportRow::default();
+    row.counts = KindReport {
+        kind,
+        completed: totals.completed,
+        failed: totals.failed,
+        cancelled: totals.cancelled,
+        open: totals.open,
+        cost_usd_micros: totals.cost_usd_micros,
+        attempts: totals.attempts,
+        attempts_lost: totals.attempts_lost,
+        waited_for_people_ms: totals.waited_for_people_ms,
+    };
+    row.cost_per_completed_usd_micros = totals.cost_per_completed_usd_micros();
+    row.attempts_lost_percent = totals.attempts_lost_percent();
+    row
 }

@@ -1,4 +1,4 @@
-//! Who the caller is; signing a browser in and out.
+//! Returns the caller's identity, and signs browsers in and out.
 
 use axum::Json;
 use axum::http::HeaderValue;

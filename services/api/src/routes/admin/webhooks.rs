@@ -1,4 +1,4 @@
-//! Webhooks: added, listed, enabled again and removed by admins.
+//! Adds, lists, enables and removes webhooks.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +24,7 @@ use crate::middleware::extract::{self, PathParams, bad_parameter};
 use crate::middleware::problems::ApiError;
 use crate::views::text::{names, plain};
 
-/// What a key of signatures begins with, so that people and scanners know it.
+/// The prefix that lets people and secret scanners recognise a signing key.
 const SECRET_PREFIX: &str = "whsec_";
 
 /// Lists the webhooks.

@@ -23,9 +23,8 @@ use standfast_protocol::problem::ProblemKind;
 
 use crate::Api;
 use crate::middleware::auth::{Authorized, Caller, required};
-use crate::middleware::extract::{self, PathParams};
+use crate::middleware::extract::{self, PathParams, check_note};
 use crate::middleware::problems::ApiError;
-use crate::routes::tasks::check_note;
 use crate::routes::workers::effects;
 use crate::routes::workers::fence::{fence, fence_by, found_or_fenced, step_status};
 use crate::routes::workers::outcomes::{amounts, report};
@@ -68,7 +67,7 @@ pub(crate) fn claim_view(claimed: ClaimedAttempt, now: Time) -> Claim {
     }
 }
 
-/// Keeps a claim, and says whether the attempt should end.
+/// Renews a claim, and returns whether the attempt should stop.
 #[utoipa::path(post, path = paths::HEARTBEAT, tag = "claims", request_body = HeartbeatBody,
     params(
         ("task" = String, Path, description = "The task ID"),
@@ -78,21 +77,21 @@ pub(crate) fn claim_view(claimed: ClaimedAttempt, now: Time) -> Claim {
 pub(crate) async fn heartbeat(
     State(api): State<Api>,
     caller: Authorized<required::Work>,
-    place: PathParams,
+    path: PathParams,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<HeartbeatResponse>, ApiError> {
     let beat: HeartbeatBody = extract::report(&headers, body, REQUEST_BYTES_MAX).await?;
     let holder = (beat.worker.as_str(), beat.attempt, beat.epoch);
-    let held = fence(&api, &caller, &place, holder).await?;
-    renew(&api, &caller, &place, held, beat).await.map(Json)
+    let held = fence(&api, &caller, &path, holder).await?;
+    renew(&api, &caller, &path, held, beat).await.map(Json)
 }
 
 /// Renews the claim of an attempt whose holder has been checked.
 pub(crate) async fn renew(
     api: &Api,
     caller: &Caller,
-    place: &PathParams,
+    path: &PathParams,
     (task, at): (TaskId, Attempt),
     beat: HeartbeatBody,
 ) -> Result<HeartbeatResponse, ApiError> {
@@ -100,12 +99,11 @@ pub(crate) async fn renew(
     // A heartbeat without details is the worker's own; with them, the handler has spoken.
     let cost = beat.cost.map(|cost| amounts(&cost, "/cost")).transpose()?;
     let news = ProgressUpdate { is_alive: beat.details.is_some(), details: beat.details, cost };
-    let renewed = found_or_fenced(place, api.claims().renew(&task, at, news, actor).await)?;
+    let renewed = found_or_fenced(path, api.claims().renew(&task, at, news, actor).await)?;
     renewal(api, &renewed).await
 }
 
-/// Reserves what an attempt is about to cost, and keeps its claim. 409 `limit_reached`: the lease
-/// of the task has no room for it.
+/// Reserves budget and renews the claim. Returns 409 `limit_reached` if the budget is too low.
 #[utoipa::path(post, path = paths::RESERVE, tag = "claims", request_body = ReserveRequest,
     params(
         ("task" = String, Path, description = "The task ID"),
@@ -115,16 +113,16 @@ pub(crate) async fn renew(
 pub(crate) async fn reserve(
     State(api): State<Api>,
     caller: Authorized<required::Work>,
-    place: PathParams,
+    path: PathParams,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<HeartbeatResponse>, ApiError> {
     let request: ReserveRequest = extract::json(&headers, body, REQUEST_BYTES_MAX).await?;
     let holder = (request.worker.as_str(), request.attempt, request.epoch);
-    let (task, at) = fence(&api, &caller, &place, holder).await?;
+    let (task, at) = fence(&api, &caller, &path, holder).await?;
     let cost = amounts(&request.cost, "/cost")?;
     let actor = caller.principal().clone();
-    match found_or_fenced(&place, api.claims().reserve(&task, at, cost, actor).await)? {
+    match found_or_fenced(&path, api.claims().reserve(&task, at, cost, actor).await)? {
         Ok(renewed) => renewal(&api, &renewed).await.map(Json),
         Err(why) => Err(ApiError::new(ProblemKind::LimitReached, why)),
     }
@@ -135,7 +133,7 @@ async fn renewal(api: &Api, renewed: &ClaimRenewal) -> Result<HeartbeatResponse,
     Ok(HeartbeatResponse { stop: renewed.should_stop, expires_ms: renewed.expires_at.since(now).0 })
 }
 
-/// Ends an attempt with its outcome. The same outcome told twice is answered twice.
+/// Completes an attempt with its outcome. Idempotent.
 #[utoipa::path(post, path = paths::COMPLETE, tag = "claims", request_body = Completion,
     params(
         ("task" = String, Path, description = "The task ID"),
@@ -145,7 +143,7 @@ async fn renewal(api: &Api, renewed: &ClaimRenewal) -> Result<HeartbeatResponse,
 pub(crate) async fn complete(
     State(api): State<Api>,
     caller: Authorized<required::Work>,
-    place: PathParams,
+    path: PathParams,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<EndAttemptResponse>, ApiError> {
@@ -153,9 +151,9 @@ pub(crate) async fn complete(
     let holder = (request.worker.as_str(), request.attempt, request.epoch);
     // Whoever holds a later attempt does not keep an earlier one from telling its cost.
     let of_it = |claim: &StoredClaim| claim.attempt == request.attempt;
-    let (task, at) = fence_by(&api, &caller, &place, holder, of_it).await?;
+    let (task, at) = fence_by(&api, &caller, &path, holder, of_it).await?;
     let (step, attempt) = (at.step.clone(), at.attempt);
-    store_outcome(&api, &caller, &place, (task.clone(), at), request, None).await?;
+    store_outcome(&api, &caller, &path, (task.clone(), at), request, None).await?;
     step_status(&api, &task, &step, attempt).await
 }
 
@@ -171,7 +169,7 @@ pub(crate) struct PushedClaim {
 pub(crate) async fn store_outcome(
     api: &Api,
     caller: &Caller,
-    place: &PathParams,
+    path: &PathParams,
     (task, at): (TaskId, Attempt),
     completion: Completion,
     pushed: Option<PushedClaim>,
@@ -180,10 +178,10 @@ pub(crate) async fn store_outcome(
     let report = report(api, &task, &at, completion, may_expect_artifact).await?;
     let (actor, chain) = (caller.principal().clone(), pushed.and_then(|pushed| pushed.chain));
     let stored = api.claims().complete_and_claim_next(&task, at, report, actor, chain).await;
-    found_or_fenced(place, stored)
+    found_or_fenced(path, stored)
 }
 
-/// Ends an attempt without an outcome; it is not charged.
+/// Hands an attempt back without counting it against the step's retries.
 #[utoipa::path(post, path = paths::HAND_BACK, tag = "claims", request_body = HandBackRequest,
     params(
         ("task" = String, Path, description = "The task ID"),
@@ -195,15 +193,15 @@ pub(crate) async fn store_outcome(
 pub(crate) async fn hand_back(
     State(api): State<Api>,
     caller: Authorized<required::Work>,
-    place: PathParams,
+    path: PathParams,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<EndAttemptResponse>, ApiError> {
     let request: HandBackRequest = extract::report(&headers, body, REQUEST_BYTES_MAX).await?;
     let holder = (request.worker.as_str(), request.attempt, request.epoch);
-    let (task, at) = fence(&api, &caller, &place, holder).await?;
+    let (task, at) = fence(&api, &caller, &path, holder).await?;
     let step = at.step.clone();
-    release(&api, &caller, &place, (task.clone(), at), request.reason).await?;
+    release(&api, &caller, &path, (task.clone(), at), request.reason).await?;
     step_status(&api, &task, &step, request.attempt).await
 }
 
@@ -211,12 +209,12 @@ pub(crate) async fn hand_back(
 pub(crate) async fn release(
     api: &Api,
     caller: &Caller,
-    place: &PathParams,
+    path: &PathParams,
     (task, at): (TaskId, Attempt),
     reason: Option<String>,
 ) -> Result<(), ApiError> {
     check_note(reason.as_deref(), "/reason")?;
     let reason = reason.unwrap_or_else(|| "handed back by the worker".to_owned());
     let actor = caller.principal().clone();
-    found_or_fenced(place, api.claims().hand_back(&task, at, reason, actor).await)
+    found_or_fenced(path, api.claims().hand_back(&task, at, reason, actor).await)
 }

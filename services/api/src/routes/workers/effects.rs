@@ -1,25 +1,19 @@
-//! What workers outside change in the world: intents, and what became of them.
+//! Records the intents and outcomes of side effects.
 //!
-//! An intent is a call on a claim and has its fence. A receipt is not: it must be heard after
-//! the claim is over, in every phase. What stands in for the fence is who recorded the intent,
-//! which its record keeps: worker, attempt and the principal it claimed as. So a worker that
-//! knows another one's numbers can neither say that its payment was made nor that it was not.
+//! An intent requires the claim. An outcome is accepted even after the claim has expired, provided
+//! that it comes from the worker, attempt and principal that recorded the intent.
 
 use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::HeaderMap;
-use standfast_domain::error::CommandRejection;
-use standfast_domain::ids::{TaskId, WorkerId};
-use standfast_domain::rules::EffectReporter;
 use standfast_domain::rules::permissions::Permission;
-use standfast_domain::state::record::{
-    EffectClass as Class, Key, NotAppliedReason as RecordedReason, Record,
-};
+use standfast_domain::state::record::{EffectClass as Class, NotAppliedReason as RecordedReason};
 use standfast_domain::time::Span;
 use standfast_engine::effects::{
     ClaimedEffect, EffectInstruction, EffectIntentRequest, ReportedEffect,
 };
+use standfast_engine::queries::attempts::effect_reporter;
 use standfast_protocol::claims::EndAttemptResponse;
 use standfast_protocol::effects::{
     DeclaredEffect, EffectClass, EffectResult, IntentRequest, IntentResponse, NotAppliedReason,
@@ -32,11 +26,10 @@ use standfast_protocol::limits::{
 use standfast_protocol::paths;
 
 use crate::Api;
-use crate::middleware::auth::{Authorized, Caller, required};
+use crate::middleware::auth::{Authorized, required};
 use crate::middleware::extract::{self, PathParams, bad_parameter};
 use crate::middleware::problems::ApiError;
-use crate::routes::tasks::queries::task_records;
-use crate::routes::workers::fence::{fence, found_or_fenced, step_status};
+use crate::routes::workers::fence::{fence, found_or_fenced, named_attempt, step_status};
 
 /// Records the intent to perform a side effect. Idempotent.
 #[utoipa::path(post, path = paths::EFFECT, tag = "claims", request_body = IntentRequest,
@@ -51,21 +44,20 @@ use crate::routes::workers::fence::{fence, found_or_fenced, step_status};
 pub(crate) async fn intend(
     State(api): State<Api>,
     caller: Authorized<required::Work>,
-    place: PathParams,
+    path: PathParams,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<IntentResponse>, ApiError> {
     let request: IntentRequest = extract::json(&headers, body, EFFECT_BYTES_MAX).await?;
     let holder = (request.worker.as_str(), request.attempt, request.epoch);
-    let (task, at) = fence(&api, &caller, &place, holder).await?;
-    let ask = read_intent(place.name(), request)?;
+    let (task, at) = fence(&api, &caller, &path, holder).await?;
+    let ask = read_intent(path.name(), request)?;
     if caller.identity.ceiling.effects.as_ref().is_some_and(|set| !set.contains(&ask.class)) {
         let detail = format!("your token does not allow `{}` side effects", ask.class);
         return Err(ApiError::forbidden(Permission::Work, detail).with_task(&task));
     }
     let actor = caller.principal().clone();
-    let intended =
-        found_or_fenced(&place, api.claims().record_intent(&task, at, ask, actor).await)?;
+    let intended = found_or_fenced(&path, api.claims().record_intent(&task, at, ask, actor).await)?;
     Ok(Json(match intended {
         EffectInstruction::Send { key } => IntentResponse::Send { key },
         EffectInstruction::AlreadyConfirmed { receipt } => IntentResponse::Kept { receipt },
@@ -87,17 +79,18 @@ pub(crate) async fn intend(
 pub(crate) async fn receipt(
     State(api): State<Api>,
     caller: Authorized<required::Work>,
-    place: PathParams,
+    path: PathParams,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<EndAttemptResponse>, ApiError> {
     let request: ReceiptRequest = extract::json(&headers, body, COMPLETE_BYTES_MAX).await?;
     extract::check_depth(&request.receipt, "/receipt")?;
     let holder = (request.worker.as_str(), request.attempt, request.epoch);
-    let (task, by) = speaker(&api, &caller, &place, holder).await?;
+    let (task, at) = named_attempt(&path, holder)?;
+    let by = effect_reporter(api.engine(), &caller.identity, &task, at, path.name().into()).await?;
     let step = by.step.clone();
     let actor = caller.principal().clone();
-    found_or_fenced(&place, api.claims().confirm_effect(&task, by, request.receipt, actor).await)?;
+    found_or_fenced(&path, api.claims().confirm_effect(&task, by, request.receipt, actor).await)?;
     step_status(&api, &task, &step, request.attempt).await
 }
 
@@ -113,20 +106,21 @@ pub(crate) async fn receipt(
 pub(crate) async fn not_landed(
     State(api): State<Api>,
     caller: Authorized<required::Work>,
-    place: PathParams,
+    path: PathParams,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<EndAttemptResponse>, ApiError> {
     let request: NotAppliedRequest = extract::json(&headers, body, REQUEST_BYTES_MAX).await?;
     let holder = (request.worker.as_str(), request.attempt, request.epoch);
-    let (task, by) = speaker(&api, &caller, &place, holder).await?;
+    let (task, at) = named_attempt(&path, holder)?;
+    let by = effect_reporter(api.engine(), &caller.identity, &task, at, path.name().into()).await?;
     let (step, how) = (by.step.clone(), not_applied_reason(request.how));
     let actor = caller.principal().clone();
-    found_or_fenced(&place, api.claims().retract_effect(&task, by, how, actor).await)?;
+    found_or_fenced(&path, api.claims().retract_effect(&task, by, how, actor).await)?;
     step_status(&api, &task, &step, request.attempt).await
 }
 
-/// Checks what an intent asks with.
+/// Validates an intent.
 fn read_intent(name: &str, request: IntentRequest) -> Result<EffectIntentRequest, ApiError> {
     if let Some(exact) = &request.request {
         extract::check_depth(exact, "/request")?;
@@ -163,44 +157,6 @@ fn read_intent(name: &str, request: IntentRequest) -> Result<EffectIntentRequest
     })
 }
 
-/// Lets a caller speak of an effect if its own attempt recorded the intent, or holds the step
-/// now and has checked. An attempt belongs to one principal for ever, so that what is read here
-/// cannot be outrun by a change before the command.
-async fn speaker(
-    api: &Api,
-    caller: &Caller,
-    place: &PathParams,
-    (worker, attempt, epoch): (&str, u32, u32),
-) -> Result<(TaskId, EffectReporter), ApiError> {
-    let (task, step) = (place.task()?, place.step()?);
-    let fenced = || CommandRejection::Fenced { step: step.clone(), attempt };
-    let worker = WorkerId::new(worker).map_err(|_| fenced())?;
-    let keys = vec![Key::Claim(step.clone()), Key::Effects(step.clone())];
-    let mut found = task_records::read_task_records(api.engine(), &task, keys).await?;
-    let holds = match found.remove(&Key::Claim(step.clone())) {
-        Some(Record::Claim(claim)) => {
-            claim.attempt == attempt
-                && claim.epoch == epoch
-                && claim.worker == worker
-                && claim.principal == *caller.principal()
-        }
-        _ => false,
-    };
-    let name = place.name().to_owned();
-    let own = match found.remove(&Key::Effects(step.clone())) {
-        Some(Record::Effects(effects)) => effects.get(&name).is_some_and(|effect| {
-            effect.attempt == attempt
-                && effect.worker == worker
-                && effect.principal.as_ref() == Some(caller.principal())
-        }),
-        _ => false,
-    };
-    if !holds && !own && !caller.is_admin() {
-        return Err(fenced().into());
-    }
-    Ok((task, EffectReporter { step, name, attempt, epoch, worker }))
-}
-
 fn not_applied_reason(how: NotAppliedReason) -> RecordedReason {
     match how {
         NotAppliedReason::NotSent => RecordedReason::NotSent,
@@ -209,7 +165,7 @@ fn not_applied_reason(how: NotAppliedReason) -> RecordedReason {
     }
 }
 
-/// Reads what a failure tells of the effect that its step declares.
+/// Parses the outcome of the declared side effect in a failure report.
 pub(crate) fn declared_effect_end(end: Option<EffectResult>) -> Result<ReportedEffect, ApiError> {
     Ok(match end {
         None => ReportedEffect::Unknown,
@@ -223,7 +179,7 @@ pub(crate) fn declared_effect_end(end: Option<EffectResult>) -> Result<ReportedE
     })
 }
 
-/// Shows the effect that a step declares. Its check is left out: only shipped handlers run it.
+/// Renders a step's declared side effect, without the check that only built-in handlers run.
 pub(crate) fn declared_effect_view(effect: ClaimedEffect) -> Option<DeclaredEffect> {
     let class = match effect.class {
         Class::None => return None,

@@ -8,6 +8,7 @@ use standfast_domain::ids::{Meter, TaskId};
 use standfast_domain::state::outcome::{ErrorDetails, FailureClass as Class};
 use standfast_domain::state::view::Attempt;
 use standfast_domain::time::Span;
+use standfast_engine::commands::uploads::completed_artifacts;
 use standfast_engine::dispatch::claims::OutcomeReport;
 use standfast_protocol::claims::{FailureClass, Outcome};
 use standfast_protocol::completions::Completion;
@@ -15,7 +16,7 @@ use standfast_protocol::completions::Completion;
 use crate::Api;
 use crate::middleware::extract::{self, bad_parameter};
 use crate::middleware::problems::ApiError;
-use crate::routes::workers::{effects, uploads};
+use crate::routes::workers::effects;
 
 /// Reads amounts by name.
 pub(crate) fn amounts(given: &BTreeMap<String, Value>, at: &str) -> Result<Amounts, ApiError> {
@@ -51,7 +52,7 @@ pub(crate) async fn report(
         Outcome::Succeeded { output, artifacts, cost_usd_micros, checkpoint, then } => {
             extract::check_depth(&output, "/outcome/output")?;
             let artifacts =
-                uploads::completed_artifacts(api, task, at, artifacts, may_expect_artifact).await?;
+                completed_artifacts(api.engine(), task, at, artifacts, may_expect_artifact).await?;
             let then = Value::Array(then);
             let cost = cost(cost_usd_micros);
             OutcomeReport::Succeeded { output, artifacts, cost, checkpoint, then, result }

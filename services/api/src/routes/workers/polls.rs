@@ -15,10 +15,10 @@ use standfast_domain::state::record::ClaimRequestId;
 use standfast_engine::EngineError;
 use standfast_engine::dispatch::Claimant;
 use standfast_engine::dispatch::claims::ClaimedAttempt;
+use standfast_engine::queries::attempts::is_queue_allowed;
 use standfast_protocol::claims::Claim;
 use standfast_protocol::limits::REQUEST_BYTES_MAX;
 use standfast_protocol::paths;
-use standfast_protocol::problem::ProblemKind;
 use standfast_protocol::workers::ClaimPoll;
 use tokio::sync::broadcast;
 use tokio::time::{Instant, sleep_until};
@@ -28,7 +28,6 @@ use crate::middleware::auth::{Authorized, Caller, required};
 use crate::middleware::extract::{self, bad_parameter};
 use crate::middleware::problems::ApiError;
 use crate::routes::tasks::queries::change_listener::wait_permit;
-use crate::routes::tasks::queries::task_records;
 use crate::routes::workers::claims::claim_view;
 use crate::routes::workers::registration::{NameValidator, placed};
 
@@ -60,7 +59,8 @@ pub(crate) async fn claim(
     let wait = extract::wait(Some(request.wait_ms))?;
     let criteria = Criteria::read(&api, &caller, request, key)?;
     let claimed = match criteria.named.clone() {
-        Some((ids, attempt)) => match is_queue_allowed(&api, &caller, &ids).await? {
+        Some((ids, attempt)) => match is_queue_allowed(api.engine(), &caller.identity, &ids).await?
+        {
             true => criteria.claim(&api, ids, Some(attempt)).await?,
             false => None,
         },
@@ -162,19 +162,6 @@ impl Criteria {
             let queues = placed("/queues", &self.queues);
             caller.require_within_ceiling(&queues, &placed("/handlers", &handlers))?;
         }
-    }
-}
-
-/// Returns whether the caller's token allows the queue of a step.
-async fn is_queue_allowed(
-    api: &Api,
-    caller: &Caller,
-    (task, step): &(TaskId, StepId),
-) -> Result<bool, ApiError> {
-    let Some(allowed) = &caller.identity.ceiling.queues else { return Ok(true) };
-    match task_records::definition(api.engine(), task, step).await {
-        Err(error) if error.is(ProblemKind::NotFound) => Ok(false),
-        definition => Ok(allowed.contains(&definition?.plan.queue)),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Workers outside announce what they can do.
+//! Registers and lists workers.
 
 use axum::Json;
 use axum::body::Body;
@@ -8,6 +8,7 @@ use standfast_domain::ids::{HandlerName, NameError, Principal, Queue, WorkerId};
 use standfast_engine::dispatch::registry::{
     ANNOUNCEMENT_TTL, WorkerAnnouncement, WorkerInfo, WorkerLoad, WorkerProcess,
 };
+use standfast_engine::queries::step_status::online_workers;
 use standfast_protocol::claims::AnnounceResponse;
 use standfast_protocol::limits::{ANNOUNCED_MAX, REQUEST_BYTES_MAX};
 use standfast_protocol::paths;
@@ -30,7 +31,8 @@ pub(crate) async fn list(
     State(api): State<Api>,
     _: Authorized<required::List>,
 ) -> Result<Json<WorkerList>, ApiError> {
-    let mut workers: Vec<WorkerView> = api.workers().await?.into_iter().map(view).collect();
+    let mut workers: Vec<WorkerView> =
+        online_workers(api.live_registry()).await?.into_iter().map(view).collect();
     workers.sort_by(|one, other| one.worker.cmp(&other.worker));
     Ok(Json(WorkerList { workers }))
 }
@@ -126,13 +128,13 @@ impl Registration {
     }
 }
 
-/// Gives each name with its place.
+/// Pairs each name with its JSON Pointer.
 pub(crate) fn placed<'n, T>(pointer: &str, names: &'n [T]) -> Vec<(String, &'n T)> {
     let each = names.iter().enumerate();
     each.map(|(at, name)| (format!("{pointer}/{at}"), name)).collect()
 }
 
-/// Collects what is wrong with the names of a request.
+/// Collects errors in the names of a request.
 #[derive(Default)]
 pub(crate) struct NameValidator(Vec<Fault>);
 
@@ -163,12 +165,12 @@ impl NameValidator {
         each.filter_map(|(at, name)| self.one(&format!("{pointer}/{at}"), name)).collect()
     }
 
-    /// Refuses the request if anything was wrong.
+    /// Fails if any name was invalid.
     pub fn check(&self) -> Result<(), ApiError> {
         if self.0.is_empty() { Ok(()) } else { Err(Self(self.0.clone()).into_fail()) }
     }
 
-    /// Refuses the request.
+    /// Returns the collected errors.
     pub fn into_fail(self) -> ApiError {
         let each = self.0.iter().map(|fault| format!("{}: {}", fault.pointer, fault.message));
         ApiError::invalid(each.collect::<Vec<_>>().join("; ")).with_errors(self.0)

@@ -1,4 +1,4 @@
-//! What the answers say of effects: why one needs a person, what is confirmed, what is open.
+//! The sections on confirmed and pending side effects.
 
 use standfast_domain::plan::Uses;
 use standfast_domain::state::outcome::FailureClass;
@@ -36,7 +36,7 @@ impl EffectDetails {
         }
     }
 
-    /// Says what was to be sent, as exactly as fits a line.
+    /// Describes the request in one line.
     fn request_text(&self) -> String {
         let request = match &self.payloads.request {
             Some(Payload::Inline(request)) => http_line(request),
@@ -48,7 +48,7 @@ impl EffectDetails {
             .unwrap_or_else(|| format!("effect `{}`", self.name))
     }
 
-    /// Gives the author's words.
+    /// Returns the plan's `says` and `target`.
     fn description(&self) -> Option<String> {
         let effect = &self.effect;
         let words: Vec<&str> =
@@ -61,8 +61,7 @@ impl EffectDetails {
     }
 }
 
-/// Says why a hold of an effect needs a person, what to look for, and the commands; nothing of
-/// other holds.
+/// Describes a hold on a side effect and how to resolve it. Returns `None` for other holds.
 pub(super) fn hold_lines(facts: &ExplainContext<'_>, hold: &HoldView) -> Option<Vec<String>> {
     let seen = facts.effects.held_effect(hold)?;
     let key = &hold.effect.as_ref()?.key;
@@ -104,7 +103,7 @@ pub(super) fn hold_lines(facts: &ExplainContext<'_>, hold: &HoldView) -> Option<
     Some(lines)
 }
 
-/// Says what was to be sent when, by whom, and what became of that attempt.
+/// Describes an uncertain request and how its attempt ended.
 fn uncertain_lines(facts: &ExplainContext<'_>, seen: &EffectDetails) -> Vec<String> {
     let (now, effect) = (facts.now(), &seen.effect);
     let state = facts
@@ -151,7 +150,7 @@ fn command_lines(answers: &[AnswerView]) -> Vec<String> {
     each.map(|answer| format!("  {:width$}  ({})", answer.command, answer.effect)).collect()
 }
 
-/// 4: what is confirmed.
+/// Renders confirmed side effects and artifacts.
 pub(super) fn confirmed_effects(facts: &ExplainContext<'_>) -> ConfirmedChanges {
     let now = facts.now();
     let seen = &facts.effects.confirmed;
@@ -212,7 +211,7 @@ fn confirmed_view(facts: &ExplainContext<'_>, seen: &EffectDetails) -> Confirmed
     }
 }
 
-/// 5: what is staged, in flight or uncertain.
+/// Renders planned, in-flight and uncertain side effects.
 pub(super) fn open(facts: &ExplainContext<'_>, holds: &[HoldView]) -> UnresolvedEffects {
     let staged = staged(facts);
     let in_flight = in_flight(facts);
@@ -268,7 +267,7 @@ fn sent_by_running_attempts(facts: &ExplainContext<'_>) -> Vec<String> {
     running.filter(|live| declares(&live.step)).map(|live| live.step.to_string()).collect()
 }
 
-/// Names what may be under way now.
+/// Lists the side effects that may be in flight.
 fn in_flight(facts: &ExplainContext<'_>) -> Vec<String> {
     let mut in_flight: Vec<String> = facts
         .effects
@@ -285,7 +284,7 @@ fn in_flight(facts: &ExplainContext<'_>) -> Vec<String> {
     in_flight
 }
 
-/// Effects that a person must settle and that no hold shows: their step goes no further.
+/// Describes uncertain side effects whose step has no hold because it will not run again.
 fn unresolved_lines(facts: &ExplainContext<'_>, holds: &[HoldView]) -> Vec<String> {
     let held = |seen: &&EffectDetails| {
         !holds.iter().any(|hold| hold.step.as_deref() == Some(seen.step.as_str()))

@@ -1,20 +1,19 @@
-//! 3: what comes next, by itself or on each answer.
+//! The section on upcoming steps and timers.
 
 use standfast_domain::ids::StepId;
-use standfast_domain::rules::Forecast;
-use standfast_domain::rules::forecast;
+use standfast_domain::rules::{Forecast, forecast};
 use standfast_domain::state::hold::{Hold, HoldReason};
 use standfast_domain::state::record::StepStatus;
 use standfast_domain::time::Time;
+use standfast_engine::queries::summary::ActiveStep;
 use standfast_protocol::explain::{NextStep, UpcomingSteps};
 use standfast_protocol::steps::StepState;
 use standfast_protocol::tasks::TaskView;
 
 use super::{ExplainContext, SHOWN_MAX};
-use crate::routes::tasks::queries::task_records::ActiveStep;
 use crate::views::text::{clock, names};
 
-/// Lists what follows on the current steps.
+/// Renders the upcoming steps and the next timer.
 pub(super) fn next(facts: &ExplainContext<'_>, view: &TaskView) -> UpcomingSteps {
     let mut steps = Vec::new();
     let mut text = Vec::new();
@@ -57,7 +56,7 @@ pub(super) fn next(facts: &ExplainContext<'_>, view: &TaskView) -> UpcomingSteps
     UpcomingSteps { steps, at: timer.map(|(at, _)| at.rfc3339()), text }
 }
 
-/// Describes what follows on each answer to a held step.
+/// Describes the consequence of each answer to a hold.
 fn after_answers(
     facts: &ExplainContext<'_>,
     (live, hold): (&ActiveStep, &Hold),

@@ -1,4 +1,4 @@
-//! What the answers say of a step that asks people: what it would do, and who has approved.
+//! Summarises a pending request for approval or input.
 
 use standfast_protocol::questions::Question;
 
@@ -6,10 +6,10 @@ use crate::views::text::{line, plain};
 
 /// Characters of a text of the plan, or of an input, within a line.
 const TEXT_CHARS_MAX: usize = 160;
-/// Hex digits of a digest that are shown: as many as an answer may give.
+/// Hex digits of a digest that are shown, enough to pass with an answer.
 const DIGEST_CHARS: usize = 16;
 
-/// Says what a question is about. The command that shows all of it stands last.
+/// Summarises a request, ending with the command that shows it in full.
 pub(super) fn lines(question: &Question) -> Vec<String> {
     let (asked, card) = (&question.asked, &question.asked.card);
     let mut lines = Vec::new();

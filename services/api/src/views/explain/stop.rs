@@ -1,23 +1,15 @@
-//! 6: what a stop would do now; once one was asked for, what it came to.
+//! The section with the preview or outcome of a stop.
 
 use standfast_domain::queries::stop_plan::{
     ItemOutcome, ItemState, PlanItem, PlannedAction, Settlement,
 };
 use standfast_engine::commands::stopping::StopPlanSnapshot;
+use standfast_engine::queries::explanation::StopStatus;
 use standfast_protocol::explain::StopPreview;
 
 use super::super::stop;
 use super::{ExplainContext, SHOWN_MAX, effects};
-
-/// What there is to say of a stop.
-pub(crate) enum StopStatus {
-    /// It can be stopped: the plans of all modes.
-    Planned(Vec<StopPlanSnapshot>),
-    /// A stop was asked for: what it has come to.
-    Stopped(Box<Settlement>),
-    /// Its end is decided without a stop.
-    Decided,
-}
+use crate::views::text::names;
 
 /// Answers from the stop plan, or from the settlement.
 pub(super) fn stop_now(facts: &ExplainContext<'_>) -> StopPreview {
@@ -96,9 +88,8 @@ fn nothing() -> StopPreview {
     }
 }
 
-/// Says what stays outside, and what is still to be settled.
+/// Lists the side effects that remain and those that need resolving.
 fn remaining_effects_line(stays: &[String], to_settle: &[String]) -> Option<String> {
-    let names = crate::views::text::names::<String>;
     let landed = format!("side effects that remain: {}", names(stays));
     let left = format!("uncertain side effects for an operator to resolve: {}", names(to_settle));
     match (stays.is_empty(), to_settle.is_empty()) {

@@ -1,4 +1,4 @@
-//! What a person sees, line by line.
+//! Checks the text of explanations.
 
 use serde_json::json;
 use standfast_domain::commit::CommitId;
@@ -14,8 +14,8 @@ use standfast_domain::state::record::{
 };
 use standfast_domain::state::view::View;
 use standfast_engine::commands::stopping::StopPlanSnapshot;
+use standfast_engine::queries::effects::{EffectPayloads, StepEffects};
 
-use super::super::effect::{EffectPayloads, StepEffects};
 use super::super::step::tests::claim;
 use super::super::task::tests::base;
 use super::*;
@@ -105,7 +105,13 @@ fn uncertain(seen: EffectDetails, over: bool) -> EffectDetails {
     let effects = BTreeMap::from([(seen.name.clone(), seen.effect.clone())]);
     let touched = StepEffects { step: seen.step.clone(), effects, running: false, is_final: over };
     EffectDetails {
-        answers: touched.answers(&base(), Time(720_000), &seen.name, &seen.effect),
+        answers: super::super::effect::answers(
+            &touched,
+            &base(),
+            Time(720_000),
+            &seen.name,
+            &seen.effect,
+        ),
         ..seen
     }
 }

@@ -1,4 +1,4 @@
-//! 2: why a task is not moving, and who or what can change that.
+//! The section on running attempts, holds and waiting steps.
 
 use standfast_domain::amounts::{ATTEMPTS, SECONDS};
 use standfast_domain::ids::{Meter, Principal};
@@ -6,21 +6,21 @@ use standfast_domain::plan::Uses;
 use standfast_domain::state::lease::{Allowance, estimate_advice, is_shared};
 use standfast_domain::state::record::{Claim, StepGroup, StepStatus};
 use standfast_domain::time::Time;
+use standfast_engine::queries::step_status::step_wait_reason;
+use standfast_engine::queries::summary::ActiveStep;
 use standfast_protocol::explain::{MissingProcess, TaskBlockers, WaitingStep};
 use standfast_protocol::holds::HoldView;
 use standfast_protocol::steps::{StepState, WaitingFor};
 use standfast_protocol::tasks::TaskView;
 
-use super::super::step;
-use super::super::step::waiting_for;
+use super::super::step::{self, waiting_for};
 use super::{ExplainContext, SHOWN_MAX, ago, effects, questions};
-use crate::routes::tasks::queries::task_records::ActiveStep;
 use crate::views::text::{clock, count, line};
 
 /// Characters of a message within a line.
 const MESSAGE_CHARS_MAX: usize = 160;
 
-/// Lists holds, attempts and waits, each as a line that says what ends it.
+/// Renders holds, running attempts and waiting steps.
 pub(super) fn why(facts: &ExplainContext<'_>, view: &TaskView) -> TaskBlockers {
     let now = facts.now();
     let (mut waiting, mut advice) = (Vec::new(), None);
@@ -97,7 +97,7 @@ fn running_line(live: &ActiveStep, now: Time) -> String {
     )
 }
 
-/// Says whose heartbeat is overdue, if one is, and what follows.
+/// Describes an overdue heartbeat, if any.
 fn stalled(claim: &Claim, now: Time) -> String {
     let loses = match claim.expires_at > now {
         true => format!("the attempt expires at {}", clock(claim.expires_at, now)),
@@ -123,7 +123,8 @@ fn not_starting(facts: &ExplainContext<'_>, live: &ActiveStep, since: Time) -> W
         step: live.step.to_string(),
         queue: definition.map_or_else(String::new, |found| found.plan.queue.to_string()),
         since: since.rfc3339(),
-        waiting_for: definition.and_then(|found| waiting_for(found, &live.state, facts.workers)),
+        waiting_for: definition
+            .and_then(|found| waiting_for(step_wait_reason(found, &live.state, facts.workers)?)),
         retry_at: match &live.state.status {
             StepStatus::Retrying { at } => Some(at.rfc3339()),
             StepStatus::Pending
@@ -263,7 +264,7 @@ fn not_starting_lines(
     lines
 }
 
-/// Shows a hold: what happened, who ends it, and the commands.
+/// Describes a hold, who can resolve it, and the commands to do so.
 fn hold_lines(facts: &ExplainContext<'_>, hold: &HoldView) -> Vec<String> {
     let name = hold.step.as_ref().map_or("the task".to_owned(), |step| format!("`{step}`"));
     let until = match (&hold.deadline, &hold.then) {

@@ -1,4 +1,4 @@
-//! The items of plans and settlements.
+//! The structured items of stop previews and reports.
 
 use std::borrow::Cow;
 
@@ -10,14 +10,14 @@ use standfast_domain::queries::stop_plan::{
 use standfast_domain::state::hold::{Answer, HoldReason};
 use standfast_domain::state::record::MAIN_EFFECT;
 use standfast_domain::time::Time;
+use standfast_engine::queries::records::TaskRecords;
 use standfast_protocol::holds::AnswerView;
 use standfast_protocol::stops::StopItem;
 
 use super::super::hold;
-use crate::routes::tasks::queries::task_records::TaskRecords;
 use crate::views::text::plain;
 
-/// Shows an item of a plan.
+/// Renders an item of a preview.
 pub(super) fn item(base: &TaskRecords, item: &PlanItem) -> StopItem {
     let mut shown = common(item);
     if item.action == PlannedAction::NeedsAnswer
@@ -29,7 +29,7 @@ pub(super) fn item(base: &TaskRecords, item: &PlanItem) -> StopItem {
     shown
 }
 
-/// Shows an item of a settlement.
+/// Renders an item of a report.
 pub(super) fn settled(base: &TaskRecords, settled: &SettledItem) -> StopItem {
     let how = match settled.outcome {
         ItemOutcome::NotApplied(how) => Some(how.as_str().to_owned()),
@@ -49,7 +49,7 @@ pub(super) fn settled(base: &TaskRecords, settled: &SettledItem) -> StopItem {
     }
 }
 
-/// Says who must still settle an item, and with which answers.
+/// Returns who must resolve an item, and the possible answers.
 pub(super) fn to_settle(
     base: &TaskRecords,
     settled: &SettledItem,
@@ -71,8 +71,7 @@ pub(super) fn to_settle(
     }
 }
 
-/// The answers that settle an uncertain effect. Its name is always right, and needed if its step
-/// has several.
+/// Returns the answers that resolve an uncertain side effect.
 fn settling(base: &TaskRecords, step: &StepId, name: &str) -> [AnswerView; 2] {
     let effect = (name != MAIN_EFFECT).then_some(name);
     let about = hold::AnswerTarget { step: Some(step), effect };
@@ -130,7 +129,7 @@ fn common(item: &PlanItem) -> StopItem {
     }
 }
 
-/// Gives the kind of an item and its identity within the task.
+/// Returns an item's kind and its ID within the task.
 fn named(subject: &StopSubject) -> (&'static str, String) {
     match subject {
         StopSubject::Effect { step, name, generation } => {

@@ -1,4 +1,4 @@
-//! Plans and settlements as lines to show.
+//! The text of stop previews and reports.
 
 use standfast_domain::plan::OnStop;
 use standfast_domain::queries::stop_plan::{
@@ -8,10 +8,10 @@ use standfast_domain::state::record::StopMode;
 use standfast_domain::time::Time;
 use standfast_engine::commands::children::TasksBelow;
 use standfast_engine::commands::stopping::StopPlanSnapshot;
+use standfast_engine::queries::records::TaskRecords;
 
 use super::items::{label, to_settle};
 use super::{command, is_unresolved};
-use crate::routes::tasks::queries::task_records::TaskRecords;
 use crate::views::text::{self, clock, line, names, plain, span};
 
 /// Characters of an author's words within a line.
@@ -21,7 +21,7 @@ const NAME_WIDTH: usize = 11;
 /// Items of one kind that have a line of their own.
 const SHOWN_MAX: usize = 20;
 
-/// Says in a line what a mode does; nothing where it is the same as `halt`.
+/// Summarises a mode in one line, unless it only repeats `halt`.
 pub(super) fn outlook(plan: &domain::StopPlan) -> Option<String> {
     let text = match plan.mode {
         StopMode::Halt => halt(plan),
@@ -53,7 +53,7 @@ fn undo(plan: &domain::StopPlan) -> Option<String> {
     }
 }
 
-/// Labels what is undone, in the order of the undos.
+/// Lists side effects in the order in which they are undone.
 fn undo_order_labels(items: &[PlanItem]) -> Vec<String> {
     let mut undone: Vec<(u32, String)> = items
         .iter()
@@ -93,7 +93,7 @@ fn labels(plan: &domain::StopPlan, wanted: impl Fn(&PlanItem) -> bool) -> Vec<St
     found.map(label).collect()
 }
 
-/// Shows a plan: a head, what each item comes to, and the command.
+/// Formats a preview: a heading, one line per item, and the command that confirms it.
 pub(super) fn plan(base: &TaskRecords, now: Time, planned: &StopPlanSnapshot) -> Vec<String> {
     let plan = &planned.plan;
     let digest =
@@ -139,7 +139,7 @@ pub(crate) fn below(below: TasksBelow) -> String {
 /// A section's name, and which items it shows.
 type StopSection = (&'static str, fn(&PlanItem) -> bool);
 
-/// What the sections of a plan and of a settlement show.
+/// The sections of previews and reports.
 const SECTIONS: [StopSection; 7] = [
     ("Confirmed", |item| item.state == ItemState::Confirmed),
     ("Running", |item| item.state == ItemState::Running),
@@ -187,7 +187,7 @@ fn planned_line(item: &PlanItem, now: Time) -> String {
     format!("{what}: {outcome}")
 }
 
-/// Names an item with what matters of it.
+/// Describes an item.
 fn item_text(item: &PlanItem, now: Time) -> String {
     let label = label(item);
     let words: Vec<&str> = item.says.iter().chain(&item.target).map(String::as_str).collect();
@@ -224,7 +224,7 @@ fn item_text(item: &PlanItem, now: Time) -> String {
     }
 }
 
-/// Says what becomes of the tasks that a step runs.
+/// Describes how a stop treats a step's child tasks.
 fn open_children(open: u32, on_stop: OnStop) -> String {
     let what = match on_stop {
         OnStop::Stop => "to cancel",
@@ -234,12 +234,12 @@ fn open_children(open: u32, on_stop: OnStop) -> String {
     format!(", with {} {what}", text::count(open.into(), "child task"))
 }
 
-/// Says which effect a step would have.
+/// Describes a step's declared side effect.
 fn effect_of(item: &PlanItem) -> String {
     item.class.map_or_else(String::new, |class| format!(", with its {class} side effect"))
 }
 
-/// Says in short what a stop came to: for the sixth answer.
+/// Summarises the outcome of a stop for `explain`.
 pub(crate) fn result_lines(
     base: &TaskRecords,
     now: Time,
@@ -296,7 +296,7 @@ fn count_attempts(settlement: &domain::Settlement) -> usize {
     settlement.items.iter().filter(finished).count()
 }
 
-/// Says what a stop still waits for, each with who or what can end that.
+/// Lists everything that a stop is still waiting for.
 pub(super) fn waits_for(base: &TaskRecords, settlement: &domain::Settlement) -> Vec<String> {
     if settlement.ended_at.is_some() {
         return Vec::new();
@@ -333,7 +333,7 @@ pub(super) fn waits_for(base: &TaskRecords, settlement: &domain::Settlement) -> 
     below.into_iter().chain(each).collect()
 }
 
-/// Says who must settle what, and by which commands.
+/// Lists unresolved items with the commands that resolve them.
 fn unresolved_lines(base: &TaskRecords, settlement: &domain::Settlement) -> Vec<String> {
     let mut lines = Vec::new();
     for settled in settlement.items.iter().filter(|settled| is_unresolved(settled)).take(SHOWN_MAX)
@@ -350,7 +350,7 @@ fn unresolved_lines(base: &TaskRecords, settlement: &domain::Settlement) -> Vec<
     lines
 }
 
-/// Shows a settlement: a head, what became of each item, what is waited for, what is unresolved.
+/// Formats a report: a heading, each item's outcome, and anything outstanding.
 pub(super) fn settlement(
     base: &TaskRecords,
     now: Time,

@@ -1,4 +1,4 @@
-//! The tasks below one, all levels of them, summed up.
+//! Aggregates all descendants of a task.
 
 use std::collections::BTreeMap;
 

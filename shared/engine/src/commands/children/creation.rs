@@ -1,4 +1,4 @@
-//! Creates the children of a step, some between two commits of their parent.
+//! Creates a step's child tasks in batches.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Who in this process is at work on a parent, so that no two are at the same.
+//! Ensures that a process runs only one driver per parent task.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

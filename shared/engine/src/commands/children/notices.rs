@@ -1,4 +1,4 @@
-//! Takes in what children have told their parent, many at a time.
+//! Applies the notices of child tasks to their parent in batches.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Parts a step from its open children: they are stopped, may end, or become tasks of their own.
+//! Cancels, awaits or detaches a step's unfinished child tasks.
 
 use standfast_domain::amounts::Amounts;
 use standfast_domain::error::CommandRejection;

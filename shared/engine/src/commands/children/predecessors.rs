@@ -1,4 +1,5 @@
-//! Loads the [earlier child task](standfast_domain::rules::fork::predecessors) that a new one replaces.
+//! Loads the [earlier child task](standfast_domain::rules::fork::predecessors) that a new one
+//! replaces.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! What the children of a step have given, in the order of their places.
+//! Collects the results of a step's child tasks in item order.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Gathers what a repair's commit demands and writes.
+//! Collects the guards and writes of a repair commit.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Keeps what stood where a repair writes, with the task's other blobs.
+//! Backs up the records that a repair overwrites to the blob store.
 
 use bytes::Bytes;
 use serde::Serialize;

@@ -1,5 +1,4 @@
-//! Puts together what a worker needs for an attempt, from the records that came with its claim
-//! and some more.
+//! Assembles the data that a worker needs to run an attempt.
 
 use standfast_domain::error::{CommandRejection, DecideError};
 use standfast_domain::ids::StepId;

@@ -1,6 +1,4 @@
-//! What a worker does about an effect: record its intent, tell what became of it, hear what an
-//! earlier attempt has left. The shipped worker and the api, for workers outside, both go
-//! through here.
+//! Records side effect intents and outcomes, and returns those of earlier attempts.
 
 use std::sync::Arc;
 

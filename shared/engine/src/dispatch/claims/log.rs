@@ -1,4 +1,4 @@
-//! Keeps what an attempt writes.
+//! Stores an attempt's log.
 
 use standfast_domain::commit::Scope;
 use standfast_domain::error::CommandRejection;

@@ -1,4 +1,4 @@
-//! Takes what an attempt has come to, once it is checked.
+//! Validates and stores an attempt's outcome.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Who a secret or a user of the broker speaks for, and for how long that is believed.
+//! Resolves a secret or broker user to an identity, and caches the result.
 
 use std::time::Duration;
 

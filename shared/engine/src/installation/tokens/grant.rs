@@ -1,4 +1,4 @@
-//! What a token is to say, before it is made.
+//! Validates the permissions of a new token.
 
 use std::collections::BTreeSet;
 

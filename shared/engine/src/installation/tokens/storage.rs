@@ -1,4 +1,4 @@
-//! Tokens as they are stored: a record for each, their count, and an index by id.
+//! Token storage: a record each, a counter and an index by ID.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,8 +1,6 @@
-//! Looks at a task's claims, which the log does not have. A step that may start stands in its queue
-//! or has a claim, and the lease says what all claims have reserved.
+//! Checks claims, which the event log omits, against the ready index and the lease.
 //!
-//! Claims and indexes are read one after the other while workers go on. So what looks wrong is
-//! looked at once more, and counts if it is the same again.
+//! Workers keep running during the check, so a mismatch counts only if a second read confirms it.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Compares records that never change with the digests that the log has of them.
+//! Compares immutable records with their digests in the event log.
 
 use standfast_domain::canonical::{digest_hex, digest_of};
 use standfast_domain::digest::RecordsDigest;

@@ -1,4 +1,4 @@
-//! What the log says that a record should be.
+//! The expected content of a record according to the event log.
 
 use standfast_domain::state::lease::LeaseState;
 use standfast_domain::state::record::{EffectStatus, Effects, Header, Key, Record};

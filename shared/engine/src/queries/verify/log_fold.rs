@@ -1,4 +1,4 @@
-//! Folds a task's log from its beginning, event by event, and keeps what that gives.
+//! Replays a task's event log to rebuild its records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

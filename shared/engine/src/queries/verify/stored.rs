@@ -1,4 +1,4 @@
-//! Reads records of which some may be damaged: one that cannot be read hides no other.
+//! Reads records so that a damaged one does not hide the others.
 
 use standfast_domain::commit::{CommitId, Scope, StoredRecord};
 use standfast_domain::ids::TaskId;

@@ -1,8 +1,7 @@
-//! Holds a task's records beside its log.
+//! Compares a task's records with its event log.
 //!
-//! Records that are read together are of one moment, and the header among them says how many
-//! events there were then. The log is folded exactly so far. So a task that goes on meanwhile shows
-//! no faults that it does not have.
+//! Each read includes the header, and the log is replayed up to that header's event count. A
+//! running task therefore causes no false findings.
 
 use std::collections::BTreeSet;
 

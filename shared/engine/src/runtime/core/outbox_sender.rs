@@ -1,4 +1,4 @@
-//! Sends what commits have promised, and clears what has arrived. See [`crate::runtime::outbox`].
+//! Sends outbox messages and clears confirmed ones. See [`crate::runtime::outbox`].
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};

@@ -1,4 +1,4 @@
-//! Writes what webhooks are to be told when a notification leaves the outbox.
+//! Creates webhook deliveries when a notification leaves the outbox.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Deliveries to webhooks that are due: read, signed, and settled by what became of them.
+//! Reads and signs due webhook deliveries, and records their outcomes.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

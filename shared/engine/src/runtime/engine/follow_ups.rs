@@ -1,4 +1,4 @@
-//! What a task's commits have left to do: by its own process at once, or by a sweep.
+//! Continues work that did not fit into a commit, immediately or during a sweep.
 
 use std::time::Duration;
 

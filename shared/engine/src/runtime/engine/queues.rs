@@ -1,4 +1,4 @@
-//! The installation's list of queues: where the sweep of what is ready looks.
+//! The installation's list of queues and their ready steps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Writes what a process has counted, and reads what all have.
+//! Stores this process's attempt statistics, and reads those of all processes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The list of webhooks: read and changed as a whole.
+//! Reads and updates the list of webhooks.
 
 use std::sync::atomic::Ordering;
 

@@ -1,4 +1,4 @@
-//! The places in a commit at which tests kill the process.
+//! The crash points within a commit.
 
 use standfast_domain::rules::Command;
 

@@ -1,5 +1,4 @@
-//! What becomes of a batch's commands: those that were decided are answered, those whose commit
-//! came out too large get another round, and a fault is told to all.
+//! Replies to a batch's commands, and requeues those that did not fit into the commit.
 
 use standfast_domain::commit::batch::{BATCH_CHANGES_MAX, DecidedBatch, claim_keys, input_keys};
 use standfast_domain::error::DecideError;

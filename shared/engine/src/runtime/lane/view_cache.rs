@@ -1,6 +1,4 @@
-//! The views that a lane keeps between commands, so that the next one finds what it needs. They are
-//! bounded by their number, by their records, and by the bytes of large records; those that were
-//! not asked for the longest go first.
+//! A lane's LRU cache of task views, bounded by views, records and bytes.
 
 use std::collections::HashMap;
 

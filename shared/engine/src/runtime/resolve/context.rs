@@ -1,7 +1,7 @@
 //! The values that a step's expressions read.
 //!
-//! What undoes an effect reads inputs and outputs as they were when the effect landed: one that was
-//! corrected since, or given anew in a later round, says nothing about what is to be undone.
+//! An `undo` sees inputs and outputs as they were when its side effect was confirmed, not later
+//! corrections or reruns.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -5,7 +5,7 @@
 
 use serde_json::{Value, json};
 use standfast_domain::ids::{NAME_BYTES_MAX, PRINCIPAL_BYTES_MAX};
-use standfast_domain::plan::read::ARTIFACT_BYTES_MAX as ARTIFACT_NAME_BYTES_MAX;
+use standfast_domain::plan::read::{ARTIFACT_BYTES_MAX as ARTIFACT_NAME_BYTES_MAX, GOAL_BYTES_MAX};
 use standfast_domain::state::hold::{Answer, HoldReason};
 use standfast_domain::state::notification::Occurrence;
 use standfast_domain::state::outcome::FailureClass;
@@ -53,7 +53,8 @@ pub(super) fn add_to_parameter(path: &str, parameter: &mut Value) {
 
 fn for_field(schema: &str, field: &str) -> Value {
     match (schema, field) {
-        (_, "reason" | "note") | ("AmendRequest", "goal") => json!({ "maxLength": NOTE_BYTES_MAX }),
+        (_, "reason" | "note") => json!({ "maxLength": NOTE_BYTES_MAX }),
+        ("AmendRequest", "goal") => json!({ "maxLength": GOAL_BYTES_MAX }),
         (_, "wait_ms") => json!({ "maximum": WAIT_MS_MAX }),
         (_, "worker" | "queue") | ("AnnouncedHandler" | "AddWebhookRequest", "name") => name(),
         (_, "queues") | ("ClaimRequest", "handlers") => {

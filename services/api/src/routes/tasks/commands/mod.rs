@@ -2,6 +2,7 @@
 
 pub(crate) mod amend;
 pub(crate) mod answers;
+pub(crate) mod assignment;
 pub(crate) mod attempts;
 pub(crate) mod batches;
 pub(crate) mod bulk;
@@ -14,4 +15,3 @@ pub(crate) mod rewind;
 pub(crate) mod rewind_request;
 pub(crate) mod signals;
 pub(crate) mod stops;
-pub(crate) mod taking;

@@ -1,16 +1,13 @@
-//! Taking a task back: to a step, or to where a value was wrong.
+//! Previews and applies rewinds and corrections.
 
 use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
-use standfast_domain::error::CommandRejection;
-use standfast_domain::ids::{StepId, TaskId};
+use standfast_domain::ids::StepId;
 use standfast_domain::queries::rewind_plan as domain;
-use standfast_domain::rules::{Command, RewindRequest as Rewind};
-use standfast_domain::state::record::Key;
-use standfast_engine::{EngineError, ExecutionResult};
-use standfast_protocol::limits::REQUEST_BYTES_MAX;
+use standfast_engine::commands::rewind::{RewindOutcome, rewind_task};
+use standfast_engine::queries::records::TaskRecords;
 use standfast_protocol::paths;
 use standfast_protocol::problem::ProblemKind;
 use standfast_protocol::rewinds::{
@@ -22,7 +19,6 @@ use crate::middleware::auth::{AuthorizedTask, Caller, required};
 use crate::middleware::extract::{self, bad_parameter};
 use crate::middleware::problems::ApiError;
 use crate::routes::tasks::commands::rewind_request;
-use crate::routes::tasks::queries::task_records::TaskRecords;
 use crate::{Api, views};
 
 /// Previews a rewind to a step.
@@ -49,7 +45,8 @@ pub(crate) async fn plan(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<RewindPlan>, ApiError> {
-    let request: RewindRequest = extract::json(&headers, body, REQUEST_BYTES_MAX).await?;
+    let request: RewindRequest =
+        extract::json(&headers, body, extract::VALUE_BODY_BYTES_MAX).await?;
     planned(&api, &caller, &records, request).await
 }
 
@@ -59,14 +56,11 @@ async fn planned(
     of: &TaskRecords,
     request: RewindRequest,
 ) -> Result<Json<RewindPlan>, ApiError> {
-    let wanted = Rewind { digest: None, ..rewind_request::read(api, of, request).await? };
-    match run(api, &of.task, wanted, caller).await {
-        // Without a digest nothing is done: the plan is the refusal.
-        Err(EngineError::Refused(CommandRejection::RewindNotConfirmed(plan))) => {
-            Ok(Json(view(*plan)))
-        }
-        Err(other) => Err(refusal(of, other)),
-        Ok(_) => Err(ApiError::internal(&"a rewind without a digest was carried out")),
+    let (target, mut request) = rewind_request::parse(request)?;
+    request.digest = None;
+    match rewind_task(api.engine(), &caller.identity, of, target, request).await? {
+        RewindOutcome::Preview(preview) => Ok(Json(view(*preview))),
+        RewindOutcome::Rewound(_) => Err(ApiError::internal(&"a rewind ran without a digest")),
     }
 }
 
@@ -80,46 +74,24 @@ pub(crate) async fn execute(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<RewindResponse>, ApiError> {
-    let request: RewindRequest = extract::json(&headers, body, REQUEST_BYTES_MAX).await?;
+    let request: RewindRequest =
+        extract::json(&headers, body, extract::VALUE_BODY_BYTES_MAX).await?;
     if request.digest.is_empty() {
         let message = "expected the digest of a rewind preview";
         return Err(bad_parameter("/digest", message));
     }
-    let wanted = rewind_request::read(&api, &records, request).await?;
-    let done = run(&api, &records.task, wanted, &caller).await;
-    let done = done.map_err(|error| refusal(&records, error))?;
-    let Ok(header) = done.records.header() else {
-        return Err(ApiError::internal(&"a rewind gave no header"));
-    };
-    Ok(Json(RewindResponse {
-        id: records.task.to_string(),
-        changed: done.changed,
-        state: views::task::state(header.state),
-    }))
-}
-
-/// Gives the command to the engine; without a digest, the plan is the refusal.
-pub(crate) async fn run(
-    api: &Api,
-    task: &TaskId,
-    wanted: Rewind,
-    caller: &Caller,
-) -> Result<ExecutionResult, EngineError> {
-    let command = Command::Rewind(Box::new(wanted)).within(&caller.identity.ceiling);
-    api.engine().execute(task, command, caller.principal().clone(), vec![Key::Header]).await
-}
-
-fn refusal(of: &TaskRecords, error: EngineError) -> ApiError {
-    match error {
-        EngineError::Refused(CommandRejection::StepNotFound(step)) => {
-            ApiError::not_found(format!("failed to find step `{step}` in task {}", of.task))
-        }
-        EngineError::Refused(CommandRejection::RewindNotConfirmed(plan)) => {
+    let (target, request) = rewind_request::parse(request)?;
+    match rewind_task(api.engine(), &caller.identity, &records, target, request).await? {
+        RewindOutcome::Rewound(done) => Ok(Json(RewindResponse {
+            id: records.task.to_string(),
+            changed: done.changed,
+            state: views::task::state(done.header.state),
+        })),
+        RewindOutcome::Preview(preview) => {
             let detail = "nothing was rewound because the task changed after the preview; \
-                preview again and pass the new digest";
-            ApiError::new(ProblemKind::PlanMoved, detail).with_rewind_plan(view(*plan))
+                          preview again and pass the new digest";
+            Err(ApiError::new(ProblemKind::PlanMoved, detail).with_rewind_plan(view(*preview)))
         }
-        other => other.into(),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Signals from other programs.
+//! Sends signals to tasks.
 
 use axum::Json;
 use axum::body::Body;
@@ -8,7 +8,6 @@ use serde_json::Value;
 use standfast_domain::json::{DEPTH_MAX, check_value};
 use standfast_domain::state::hold::SignalName;
 use standfast_engine::commands::signals::{NewSignal, SignalResult};
-use standfast_protocol::limits::REQUEST_BYTES_MAX;
 use standfast_protocol::paths;
 use standfast_protocol::problem::ProblemKind;
 use standfast_protocol::signals::{SignalRequest, SignalResponse, SignalTaskResponse};
@@ -60,7 +59,8 @@ pub(crate) async fn to_all(
 }
 
 async fn read(headers: &HeaderMap, body: Body) -> Result<NewSignal, ApiError> {
-    let request: SignalRequest = extract::json(headers, body, REQUEST_BYTES_MAX).await?;
+    let request: SignalRequest =
+        extract::json(headers, body, extract::VALUE_BODY_BYTES_MAX).await?;
     let payload = request.payload.unwrap_or(Value::Null);
     if let Some(fault) = check_value(&payload, DEPTH_MAX).first() {
         return Err(bad_parameter("/payload", &fault.message));

@@ -1,13 +1,14 @@
-//! Stopping: what it would do, doing it, and what it came to.
+//! Previews a stop, requests it and reports its outcome.
 
 use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
-use standfast_domain::rules::Command;
-use standfast_domain::state::record::{Key, StopMode as Mode};
-use standfast_engine::ExecutionResult;
-use standfast_engine::commands::stopping::{PlannedStop, PlannedStopResult, StopPlanSnapshot};
+use standfast_domain::state::record::StopMode as Mode;
+use standfast_engine::commands::stopping::StopPlanSnapshot;
+use standfast_engine::commands::task_control::{StopOutcome, stop_task};
+use standfast_engine::queries::children::descendant_totals;
+use standfast_engine::queries::records::TaskRecords;
 use standfast_protocol::limits::REQUEST_BYTES_MAX;
 use standfast_protocol::paths;
 use standfast_protocol::problem::ProblemKind;
@@ -15,10 +16,8 @@ use standfast_protocol::stops::{DIGEST_CHARS_MIN, Settlement, StopPlan, StopPlan
 use standfast_protocol::tasks::{StopMode, StopRequest, StopResponse};
 
 use crate::middleware::auth::{AuthorizedTask, required};
-use crate::middleware::extract::{self, bad_parameter};
+use crate::middleware::extract::{self, bad_parameter, check_note};
 use crate::middleware::problems::ApiError;
-use crate::routes::tasks::check_note;
-use crate::routes::tasks::queries::task_records::TaskRecords;
 use crate::{Api, views};
 
 /// Hex digits of a whole digest.
@@ -36,7 +35,7 @@ pub(crate) async fn plan(
     let query: StopPlanQuery = extract::query(&uri)?;
     let plans = api.engine().stop_plans(&records.task, &[mode(query.mode)]).await?;
     let Some(planned) = plans.first() else {
-        return Err(ApiError::internal(&"one mode gave no plan"));
+        return Err(ApiError::internal(&"the engine returned no stop preview"));
     };
     Ok(Json(stop_plan_view(&api, &records, planned).await?))
 }
@@ -68,13 +67,9 @@ pub(crate) async fn settlement(
     Ok(Json(settlement))
 }
 
-/// Sums up the tasks below one, if its steps have run any.
+/// Describes a task's descendants, if it has any.
 async fn tasks_below(api: &Api, base: &TaskRecords) -> Result<Option<String>, ApiError> {
-    if base.header.children == 0 {
-        return Ok(None);
-    }
-    let below = api.engine().sum_up_below(&base.task, &base.header).await?;
-    Ok(Some(views::stop::below(below)))
+    Ok(descendant_totals(api.engine(), base).await?.map(views::stop::below))
 }
 
 /// Stops a task. Idempotent.
@@ -93,42 +88,20 @@ pub(crate) async fn stop(
     let request: StopRequest = extract::json(&headers, body, REQUEST_BYTES_MAX).await?;
     check_note(request.reason.as_deref(), "/reason")?;
     let (mode, reason) = (mode(request.mode), request.reason);
-    let wants = vec![Key::Header, Key::Gate];
-    let actor = caller.principal();
-    let done = match request.digest {
-        None => {
-            let command = Command::Stop { reason, mode };
-            api.engine().execute(&records.task, command, actor.clone(), wants).await?
+    let digest = request.digest.map(read_digest).transpose()?;
+    match stop_task(api.engine(), &caller.identity, &records.task, mode, reason, digest).await? {
+        StopOutcome::Stopped(stop, state) => Ok(Json(StopResponse {
+            id: records.task.to_string(),
+            state: views::task::state(state),
+            stop: views::task::stop(&stop),
+        })),
+        StopOutcome::PreviewChanged(preview) => {
+            Err(plan_changed_error(&api, &records, &preview).await?)
         }
-        Some(digest) => {
-            let by = PlannedStop { mode, reason, digest: read_digest(digest)? };
-            match api.engine().stop_by_plan(&records.task, &by, actor, &wants).await? {
-                PlannedStopResult::Stopped(done) => *done,
-                PlannedStopResult::PlanChanged(planned) => {
-                    return Err(plan_changed_error(&api, &records, &planned).await?);
-                }
-            }
-        }
-    };
-    answer(&records, done)
+    }
 }
 
-fn answer(base: &TaskRecords, done: ExecutionResult) -> Result<Json<StopResponse>, ApiError> {
-    let (header, gate) = (done.records.header(), done.records.gate());
-    let (Ok(header), Ok(gate)) = (header, gate) else {
-        return Err(ApiError::internal(&"a stop gave no records"));
-    };
-    let Some(stop) = gate.stop else {
-        return Err(ApiError::internal(&"a stop was taken and is not there"));
-    };
-    Ok(Json(StopResponse {
-        id: base.task.to_string(),
-        state: views::task::state(header.state),
-        stop: views::task::stop(&stop),
-    }))
-}
-
-/// Checks how a digest is named: whole, or by enough of its first digits.
+/// Validates a digest or a prefix of one.
 fn read_digest(digest: String) -> Result<String, ApiError> {
     let right = (DIGEST_CHARS_MIN..=DIGEST_CHARS).contains(&digest.len())
         && digest.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));

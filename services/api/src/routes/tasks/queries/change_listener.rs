@@ -1,5 +1,4 @@
-//! Waiting for a task to change: told by this process's engine at once, and looking again at
-//! the store for what other processes do.
+//! Waits for a task to change. Local changes wake the waiter; others are found by polling.
 
 use std::time::Duration;
 
@@ -10,9 +9,9 @@ use tokio::time::{Instant, sleep_until};
 use crate::Api;
 use crate::middleware::problems::ApiError;
 
-/// The first look after nothing was heard.
+/// The initial poll interval.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(250);
-/// The longest time between two looks.
+/// The longest poll interval.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// Counts a request as waiting. Fails if too many are waiting already.
@@ -22,8 +21,7 @@ pub(crate) fn wait_permit(api: &Api) -> Result<OwnedSemaphorePermit, ApiError> {
         .map_err(|_| ApiError::too_many("too many requests are waiting; close some or retry later"))
 }
 
-/// One request that waits. It listens from its making on, so that what happens between a look
-/// and the wait after it is not missed.
+/// Subscribes on creation, so that no change between a read and the next wait is missed.
 pub(crate) struct ChangeListener {
     changed: broadcast::Receiver<TaskId>,
     poll_interval: Duration,

@@ -1,8 +1,6 @@
-//! A task's history: as pages, and as a stream without gaps.
+//! Serves a task's events as pages or server-sent events.
 //!
-//! A stream reads the stored log from its cursor on and goes on reading: there is no moment
-//! between "what was" and "what comes" at which an event could be lost, and any api process can
-//! take over where another one stopped.
+//! Streams read only the stored log, so they have no gaps and can resume on any API process.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -15,11 +13,9 @@ use axum::http::{HeaderMap, Uri};
 use axum::response::sse::{Event as Message, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use futures::stream::{self, Stream};
-use standfast_domain::commit::Scope;
 use standfast_domain::ids::TaskId;
-use standfast_domain::state::event::{Change, Event, decode_event};
-use standfast_domain::state::record::{Header, Key, Record};
-use standfast_engine::ports::StoreError;
+use standfast_domain::state::event::{Change, Event};
+use standfast_engine::queries::events::{EventRead, poll_events};
 use standfast_protocol::events::{
     EventPage, EventQuery, SSE_ENDED, SSE_SILENCE_MS_MAX, cursor, read_cursor,
 };
@@ -32,13 +28,11 @@ use crate::middleware::auth::{
 use crate::middleware::extract;
 use crate::middleware::problems::ApiError;
 use crate::routes::tasks::queries::change_listener::ChangeListener;
-use crate::routes::tasks::queries::task_records;
 use crate::{Api, views};
 
 /// Events that a stream reads at a time.
 const READ_AT_ONCE: usize = 200;
-/// How long a stream with nothing to tell goes on before it is looked whether its caller may
-/// still see the task.
+/// How often an idle stream rechecks its caller's access.
 const ACCESS_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a client should wait before it comes back.
 const RETRY: Duration = Duration::from_secs(2);
@@ -87,7 +81,7 @@ fn wants_stream(headers: &HeaderMap) -> bool {
     })
 }
 
-/// Reads a task's log from a place on.
+/// Reads a task's events in order.
 struct EventReader {
     api: Api,
     task: TaskId,
@@ -95,44 +89,17 @@ struct EventReader {
     next: u64,
 }
 
-/// What a look at the log gave.
-enum EventRead {
-    Events(Vec<Event>),
-    /// Nothing yet.
-    NoneYet,
-    /// Nothing, and nothing will come.
-    Ended,
-}
-
 impl EventReader {
     async fn read_next(&mut self, limit: usize) -> Result<EventRead, ApiError> {
-        let scope = Scope::Task(self.task.clone());
-        let Some(header) = self.header().await? else { return Ok(EventRead::Ended) };
-        if header.next_event <= self.next {
-            return Ok(if header.state.is_final() { EventRead::Ended } else { EventRead::NoneYet });
+        let read = poll_events(self.api.engine(), &self.task, self.next, limit).await?;
+        if let EventRead::Events(events) = &read {
+            self.next += events.len() as u64;
         }
-        let stored = self.api.engine().store().read_events(&scope, self.next, limit).await?;
-        let mut events = Vec::with_capacity(stored.len());
-        for bytes in stored {
-            let event = decode_event(self.next, &bytes)
-                .map_err(|error| StoreError::Corrupt(error.to_string()))?;
-            events.push(event.event);
-            self.next += 1;
-        }
-        Ok(if events.is_empty() { EventRead::NoneYet } else { EventRead::Events(events) })
-    }
-
-    async fn header(&self) -> Result<Option<Header>, ApiError> {
-        let keys = vec![Key::Header];
-        let found = task_records::read_task_records(self.api.engine(), &self.task, keys).await?;
-        Ok(match found.into_values().next() {
-            Some(Record::Header(header)) => Some(header),
-            _ => None,
-        })
+        Ok(read)
     }
 }
 
-/// Says whether an event ends its task. What may follow only tidies up.
+/// Returns whether an event ends its task. Only cleanup events can follow.
 fn is_end(event: &Event) -> bool {
     matches!(event.change, Change::TaskEnded { .. } | Change::IndexEntriesCleared)
 }
@@ -177,12 +144,12 @@ async fn page(
     }))
 }
 
-/// What a stream still has to say.
+/// The state of one event stream.
 struct EventStreamState {
     reader: EventReader,
     wait: ChangeListener,
     caller: Caller,
-    /// When it was last looked whether the caller may still see the task.
+    /// When the caller's access was last checked.
     access_checked_at: Duration,
     ready: VecDeque<Message>,
     ended: bool,
@@ -246,8 +213,7 @@ impl EventStreamState {
         }
     }
 
-    /// Says whether the caller may still see the task: a token is revoked or expires, a task
-    /// changes hands. It is looked before anything is told, and every few seconds.
+    /// Rechecks access before events are sent, and periodically while the stream is idle.
     async fn is_still_allowed(&mut self, api: &Api, found: &EventRead) -> bool {
         let now = api.engine().clock().monotonic();
         let nothing = matches!(found, EventRead::NoneYet);

@@ -12,7 +12,7 @@ use axum::http::{HeaderMap, Uri};
 use axum::response::{IntoResponse, Response};
 use futures::{StreamExt, stream};
 use standfast_domain::ids::TaskId;
-use standfast_engine::queries::results::result_keys;
+use standfast_engine::queries::results::batch::read_results;
 use standfast_engine::runtime::result_notices::ResultWatch;
 use standfast_protocol::limits::{BATCH_TASKS_MAX, REQUEST_BYTES_MAX};
 use standfast_protocol::paths;
@@ -22,12 +22,9 @@ use standfast_protocol::results::{
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep_until};
 
-use crate::middleware::auth::{Authenticated, AuthorizedTask, Caller, required};
+use crate::middleware::auth::{Authenticated, Caller};
 use crate::middleware::extract::{self, PathParams, bad_parameter};
 use crate::middleware::problems::ApiError;
-use crate::routes::tasks::queries::task_records::{
-    RecordMap, TASK_RECORD_KEYS, read_records, read_task_records, take_task_records,
-};
 use crate::{Api, views};
 
 const NDJSON: &str = "application/x-ndjson";
@@ -156,29 +153,7 @@ impl Wait {
     /// Checks permissions on every read, because they can change during a wait.
     async fn read(&self, tasks: &[TaskId]) -> Result<Vec<Read>, ApiError> {
         let (api, caller) = (&self.api, self.caller.refresh(&self.api).await?);
-        let keys = BTreeSet::from_iter(TASK_RECORD_KEYS.into_iter().chain(result_keys()));
-        let wanted =
-            Vec::from_iter(tasks.iter().map(|task| (task.clone(), Vec::from_iter(keys.clone()))));
-        // If the shared read fails, each task is read alone, so that a corrupt one fails no other.
-        let mut found = read_records(api.engine(), &wanted).await.unwrap_or_default().into_iter();
-        let reads = wanted.into_iter().map(|(task, keys)| {
-            let (found, caller) = (found.next(), caller.clone());
-            async move {
-                let records = match found {
-                    Some(records) => records,
-                    None => read_task_records(api.engine(), &task, keys).await?,
-                };
-                result_of(api, caller, task, records).await
-            }
-        });
-        Ok(futures::future::join_all(reads).await)
+        let results = read_results(api.engine(), api.blobs(), &caller.identity, tasks).await;
+        Ok(tasks.iter().zip(results).map(|(task, it)| Ok(views::result::view(task, it?))).collect())
     }
-}
-
-async fn result_of(api: &Api, caller: Caller, task: TaskId, mut records: RecordMap) -> Read {
-    let base = take_task_records(task.clone(), &mut records);
-    let base = AuthorizedTask::<required::View>::authorize(caller, &task, base)?.records;
-    let mut view = base.into_view();
-    records.into_iter().for_each(|(key, record)| view.load(key, Some(record), None));
-    views::result::task_result(api, view).await
 }

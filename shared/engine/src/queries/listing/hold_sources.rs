@@ -1,4 +1,4 @@
-//! Chooses the indexes in which to look for holds.
+//! Chooses the indexes to scan for holds.
 
 use std::collections::BTreeSet;
 
@@ -10,10 +10,11 @@ use standfast_domain::state::index::{
     ASKED, ASKED_GROUPS, ASKED_OPERATORS, CHILDREN, asked_index, held_index, owner_index,
     parse_held_member, parse_task_member, viewer_index,
 };
-use standfast_engine::ports::{BATCH_MAX, IndexRange, Store, StoreError};
+
+use crate::ports::{BATCH_MAX, IndexRange, Store, StoreError};
 
 /// One partition's index of holds.
-pub(super) struct HoldSource {
+pub(crate) struct HoldSource {
     pub partition: Partition,
     pub index: String,
     /// If set, the holds of other tasks are skipped without reading their records.
@@ -32,13 +33,13 @@ impl HoldSource {
 }
 
 /// Returns the sources of all holds with one of these reasons.
-pub(super) fn by_reason(reasons: &[HoldReason]) -> Vec<HoldSource> {
+pub(crate) fn by_reason(reasons: &[HoldReason]) -> Vec<HoldSource> {
     let of = |partition| reasons.iter().map(move |it| HoldSource::new(partition, &held_index(*it)));
     Partition::all().flat_map(of).collect()
 }
 
 /// Returns sources that contain every hold that the caller can answer, and few others.
-pub(super) async fn by_addressee(
+pub(crate) async fn by_addressee(
     store: &dyn Store,
     caller: &Identity,
     reasons: &[HoldReason],

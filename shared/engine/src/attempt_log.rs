@@ -1,11 +1,13 @@
-//! Attempt logs: a page of one, and what an append makes of it.
+//! Slices and appends to an attempt's log, of which only the head and tail are stored inline.
 
 use standfast_domain::state::record::AttemptLog;
-use standfast_protocol::limits::LOG_BYTES_MAX;
 
-/// Bytes kept of a log's beginning, beside its attempt.
+/// Bytes of log text per page.
+pub(crate) const PAGE_BYTES_MAX: usize = 64 * 1024;
+/// Bytes kept from the start of a log.
 const HEAD_BYTES_MAX: usize = 32 * 1024;
-/// Bytes kept of a log's end.
+
+/// Bytes kept from the end of a log.
 const TAIL_BYTES_MAX: usize = 32 * 1024;
 
 /// A part of a log.
@@ -16,12 +18,12 @@ pub(crate) struct LogSlice {
     pub next: u64,
 }
 
-/// Says how many bytes an attempt has written.
+/// Returns how many bytes the attempt has written.
 pub(crate) fn total(log: &AttemptLog) -> u64 {
     tail_from(log) + log.tail.len() as u64
 }
 
-/// Says where the part between head and tail that is not kept inline begins and ends.
+/// Returns the byte range between head and tail.
 pub(crate) fn gap(log: &AttemptLog) -> (u64, u64) {
     (log.head.len() as u64, tail_from(log))
 }
@@ -30,21 +32,20 @@ fn tail_from(log: &AttemptLog) -> u64 {
     log.head.len() as u64 + log.omitted
 }
 
-/// Gives the text from `offset` on, as far as one page and one piece reach. What lies in the
-/// gap is passed over.
+/// Returns up to one page of text from `offset`, skipping the gap.
 pub(crate) fn slice(log: &AttemptLog, offset: u64) -> LogSlice {
     let (head_end, tail_from) = gap(log);
     let (text, begins) = if offset < head_end { (&log.head, 0) } else { (&log.tail, tail_from) };
     let from = offset.max(begins);
     let skip = usize::try_from(from - begins).unwrap_or(usize::MAX).min(text.len());
     let start = text.ceil_char_boundary(skip);
-    let end = text.floor_char_boundary((start + LOG_BYTES_MAX).min(text.len()));
+    let end = text.floor_char_boundary((start + PAGE_BYTES_MAX).min(text.len()));
     let at = (begins + start as u64).min(total(log));
     LogSlice { text: text[start..end].to_owned(), offset: at, next: at + (end - start) as u64 }
 }
 
-/// Appends text that begins at `offset`; what the log has already is not taken again. Text
-/// beyond a hole is refused with the offset at which the log ends.
+/// Appends text at `offset`, ignoring any overlap. Fails with the log's length if `offset` is past
+/// the end.
 pub(crate) fn append(mut log: AttemptLog, offset: u64, text: &str) -> Result<AttemptLog, u64> {
     let total = total(&log);
     let known = total.checked_sub(offset).ok_or(total)?;

@@ -1,21 +1,17 @@
-//! Plain data as people read it: what the domain keeps as a time or a span is told by its type,
-//! so that no field has to be named here to be readable.
+//! Serialises event data, recognising times and durations by their type.
 //!
-//! ```text
-//! since: Time       "since": "2026-11-29T16:20:00.000Z"
-//! window: Span      "window_ms": 10000
-//! ```
+//! A `Time` becomes an RFC 3339 string. A `Span` becomes milliseconds, with `_ms` after its name.
 
 use serde::Serialize;
 use serde::ser::{self, Error as _, Serializer};
 use serde_json::{Error, Map, Value, value};
 use standfast_domain::time::Time;
 
-/// Times that programs read as numbers of milliseconds. They stay so, each with its text beside
-/// it, as in `until_time`. A new time has no place here.
+/// Fields that were released as milliseconds. Each gets a formatted sibling such as `until_time`.
+/// Do not add to this list.
 const IN_MILLIS: [&str; 3] = ["start_by", "look_at", "until"];
 
-/// Shows plain data; what is not an object is shown as an empty one.
+/// Serialises data as an object. Other values become an empty object.
 pub(crate) fn object(data: &impl Serialize) -> Map<String, Value> {
     match data.serialize(Readable).map(Shown::into_value) {
         Ok(Value::Object(shown)) => shown,
@@ -23,7 +19,7 @@ pub(crate) fn object(data: &impl Serialize) -> Map<String, Value> {
     }
 }
 
-/// A value, and what is known of it by its type.
+/// A serialised value, tagged by its domain type.
 enum Shown {
     Time(Time),
     Span(Value),
@@ -50,7 +46,7 @@ impl Shown {
     }
 }
 
-/// Serializes as `serde_json` makes values, but for the domain's times and spans.
+/// Serialises like `serde_json`, except for times and durations.
 struct Readable;
 
 impl Readable {
@@ -59,7 +55,7 @@ impl Readable {
     }
 }
 
-/// What is shown as `serde_json` does.
+/// Delegates to `serde_json`.
 macro_rules! as_plain {
     ($($method:ident: $type:ty),* $(,)?) => {
         $(fn $method(self, plain: $type) -> Result<Shown, Error> {
@@ -200,7 +196,7 @@ struct Object {
     members: Map<String, Value>,
 }
 
-/// All that is an array differs only in what its methods are called.
+/// Implements the array serialisers, which differ only in their method names.
 macro_rules! as_list {
     ($($kind:ident: $method:ident),*) => {
         $(impl ser::$kind for List {
@@ -224,7 +220,7 @@ as_list! {
     SerializeTupleStruct: serialize_field, SerializeTupleVariant: serialize_field
 }
 
-/// What has named members.
+/// Implements the struct serialisers.
 macro_rules! as_object {
     ($($kind:ident),*) => {
         $(impl ser::$kind for Object {

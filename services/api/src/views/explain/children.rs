@@ -1,12 +1,11 @@
-//! What the answers say of the tasks below: how many run, what they have changed outside, and what
-//! a stop would end.
+//! Adds the totals of child tasks to an explanation.
 
 use standfast_engine::commands::children::TasksBelow;
 use standfast_protocol::explain::{TaskExplanation, TasksBelow as TasksBelowView};
 
 use crate::views::text::count;
 
-/// Adds to the answers about a task what holds of all tasks below it.
+/// Adds the totals of a task's descendants to each section.
 pub(crate) fn add_tasks_below(explanation: &mut TaskExplanation, below: TasksBelow) {
     let TasksBelow { tasks, open, attempts, effects_confirmed: landed, effects_unresolved } = below;
     if tasks == 0 {

@@ -1,22 +1,104 @@
-//! Finds what a view of a whole task needs beyond its base: the steps at work or held, why it
-//! failed, and what its next step waits for.
+//! Summarises tasks: their active steps, lease, failure and reason for waiting.
 
 use std::collections::BTreeMap;
 
 use standfast_domain::ids::{StepId, TaskId};
-use standfast_domain::state::record::{Key, Phase, Record, StepState};
-use standfast_engine::ports::BATCH_MAX;
-use standfast_engine::{Engine, EngineError};
-use standfast_protocol::steps::StepState as ReportedState;
-
-use crate::middleware::problems::ApiError;
-use crate::routes::tasks::queries::task_records::{
-    ActiveStep, RecordMap, TaskRecords, TaskSummary, read_records,
+use standfast_domain::queries::results::parse_step_failure;
+use standfast_domain::state::hold::Hold;
+use standfast_domain::state::lease::LeaseState;
+use standfast_domain::state::record::{
+    Claim, Key, Phase, Record, StepGroup, StepState, StepStatus,
 };
-use crate::{Api, views};
+use standfast_domain::time::Time;
+
+use crate::dispatch::registry::{WaitReason, WorkerRegistry};
+use crate::ports::BATCH_MAX;
+use crate::queries::records::{RecordMap, TaskRecords, read_records};
+use crate::queries::step_status::{is_active, online_workers, step_wait_reason};
+use crate::{Engine, EngineError, RequestError};
+
+/// A task with its active steps.
+#[derive(Clone, Debug)]
+pub struct TaskSummary {
+    /// The task.
+    pub records: TaskRecords,
+    /// The store's time at the read.
+    pub now: Time,
+    /// The active steps, in plan order.
+    pub active_steps: Vec<ActiveStep>,
+    /// The step that made the task fail.
+    pub cause: Option<(StepId, StepState)>,
+    /// Descendants that need attention, by parent step. Read only for a single task.
+    pub blocked_children: BTreeMap<StepId, BlockedChildren>,
+    /// Attempts still running in the descendants of a paused task.
+    pub attempts_below: u64,
+    /// Why the next ready step cannot start, if that was read.
+    pub waiting_for: Option<WaitReason>,
+    /// The number of step IDs scanned so far.
+    pub names_read: u64,
+    /// The task's lease.
+    pub lease: Option<LeaseState>,
+    /// The leases of its ancestors, if they were read.
+    pub ancestor_leases: Vec<LeaseState>,
+}
+
+/// A step that is ready, running, retrying or on hold.
+#[derive(Clone, Debug)]
+pub struct ActiveStep {
+    /// Its position in the plan, from 1.
+    pub number: u64,
+    /// Its ID.
+    pub step: StepId,
+    /// Its stored state.
+    pub state: StepState,
+    /// The claim of the running attempt.
+    pub claim: Option<Claim>,
+    /// Whether it is a main, undo or `finally` step.
+    pub step_group: StepGroup,
+}
+
+/// The descendants of a step that wait for an approver or operator.
+#[derive(Clone, Debug, Default)]
+pub struct BlockedChildren {
+    /// Their IDs.
+    pub tasks: Vec<TaskId>,
+    /// Whether no other descendant is making progress.
+    pub is_stuck: bool,
+    /// Their first pending requests for approval or input.
+    pub questions: Vec<ChildQuestion>,
+}
+
+/// A step of a descendant that waits for approval or input.
+#[derive(Clone, Debug)]
+pub struct ChildQuestion {
+    /// The descendant task.
+    pub records: TaskRecords,
+    /// The step's ID.
+    pub step: StepId,
+    /// The step's state.
+    pub state: StepState,
+    /// The step's hold.
+    pub hold: Hold,
+}
 
 impl TaskSummary {
-    /// Counts the steps that the header says are at work or held.
+    /// Creates a summary without reading any further records.
+    pub fn of(records: TaskRecords, active_steps: Vec<ActiveStep>) -> Self {
+        Self {
+            records,
+            now: Time(0),
+            active_steps,
+            cause: None,
+            blocked_children: BTreeMap::new(),
+            attempts_below: 0,
+            waiting_for: None,
+            names_read: 0,
+            lease: None,
+            ancestor_leases: Vec::new(),
+        }
+    }
+
+    /// Returns the number of active steps according to the header.
     fn expected(&self) -> usize {
         let header = &self.records.header;
         match header.phase {
@@ -27,7 +109,6 @@ impl TaskSummary {
         }
     }
 
-    /// Takes in the next names with their records.
     fn add_steps(&mut self, names: &[StepId], records: &mut RecordMap) {
         for step in names {
             self.names_read += 1;
@@ -37,7 +118,7 @@ impl TaskSummary {
                 Some(Record::Claim(claim)) => Some(claim),
                 _ => None,
             };
-            if views::step::is_active(&state) {
+            if is_active(&state) {
                 let part = self.records.meta.step_group(step);
                 let (number, step) = (self.names_read, step.clone());
                 self.active_steps.push(ActiveStep { number, step, state, claim, step_group: part });
@@ -46,7 +127,7 @@ impl TaskSummary {
     }
 }
 
-/// Says how many step records a summary of the task may have to read.
+/// Returns how many step records a summary may have to read.
 pub(crate) fn summary_cost(base: &TaskRecords) -> usize {
     let header = &base.header;
     let none = header.active + header.waiting + header.blocked == 0;
@@ -59,25 +140,21 @@ pub(crate) fn summary_cost(base: &TaskRecords) -> usize {
     }
 }
 
-/// Finds the steps at work or held of several tasks, chunk by chunk of their step names, until
-/// as many are found as the headers say.
+pub(crate) async fn summarize_task(
+    engine: &Engine,
+    base: TaskRecords,
+) -> Result<TaskSummary, RequestError> {
+    let mut summaries = summarize_tasks(engine, vec![base]).await?;
+    Ok(summaries.pop().expect("one summary per task"))
+}
+
+/// Scans the steps of several tasks in chunks, until all active ones are found.
 pub(crate) async fn summarize_tasks(
     engine: &Engine,
     bases: Vec<TaskRecords>,
 ) -> Result<Vec<TaskSummary>, EngineError> {
     let now = engine.now().await?;
-    let start = |base| TaskSummary {
-        records: base,
-        now,
-        active_steps: Vec::new(),
-        cause: None,
-        blocked_children: BTreeMap::new(),
-        attempts_below: 0,
-        waiting_for: None,
-        names_read: 0,
-        lease: None,
-        ancestor_leases: Vec::new(),
-    };
+    let start = |base| TaskSummary { now, ..TaskSummary::of(base, Vec::new()) };
     let mut summaries: Vec<TaskSummary> = bases.into_iter().map(start).collect();
     let mut chunk = 0;
     loop {
@@ -175,7 +252,7 @@ async fn find_causes(engine: &Engine, summaries: &mut [TaskSummary]) -> Result<(
         .enumerate()
         .filter_map(|(at, summary)| {
             let reason = summary.records.header.failure.as_deref()?;
-            Some((at, views::task::failing_step(reason)?))
+            Some((at, parse_step_failure(reason)?.0))
         })
         .collect();
     let wants: Vec<(TaskId, Vec<Key>)> = failed
@@ -190,19 +267,10 @@ async fn find_causes(engine: &Engine, summaries: &mut [TaskSummary]) -> Result<(
     Ok(())
 }
 
-/// Surveys one task.
-pub(crate) async fn summarize_task(
-    engine: &Engine,
-    base: TaskRecords,
-) -> Result<TaskSummary, ApiError> {
-    let mut summaries = summarize_tasks(engine, vec![base]).await?;
-    summaries.pop().ok_or_else(|| ApiError::internal(&"a summary of one task gave none"))
-}
-
-/// Finds what tasks wait for that have ready steps and none that runs: one definition a task,
-/// and what workers have announced.
+/// Finds out why tasks with ready steps have no running attempt.
 pub(crate) async fn find_wait_reasons(
-    api: &Api,
+    engine: &Engine,
+    registry: Option<&WorkerRegistry>,
     summaries: &mut [TaskSummary],
 ) -> Result<(), EngineError> {
     let mut waiting: Vec<(usize, StepState, TaskId, StepId)> = Vec::new();
@@ -212,11 +280,10 @@ pub(crate) async fn find_wait_reasons(
             continue;
         }
         let phase = &summary.records.header.phase;
-        let word =
-            |live: &&ActiveStep| views::step::state(phase, live.step_group, &live.state, false);
-        if let Some(live) =
-            summary.active_steps.iter().find(|live| word(live) == ReportedState::Ready)
-        {
+        let is_ready = |live: &&ActiveStep| {
+            matches!(live.state.status, StepStatus::Ready { .. }) && !phase.is_past(live.step_group)
+        };
+        if let Some(live) = summary.active_steps.iter().find(is_ready) {
             let task = summary.records.task.clone();
             waiting.push((at, live.state.clone(), task, live.step.clone()));
         }
@@ -224,15 +291,15 @@ pub(crate) async fn find_wait_reasons(
     if waiting.is_empty() {
         return Ok(());
     }
-    let workers = api.workers().await?;
+    let workers = online_workers(registry).await?;
     let wants: Vec<(TaskId, Vec<Key>)> = waiting
         .iter()
         .map(|(_, _, task, step)| (task.clone(), vec![Key::Definition(step.clone())]))
         .collect();
-    let found = read_records(api.engine(), &wants).await?;
+    let found = read_records(engine, &wants).await?;
     for ((at, state, _, _), records) in waiting.into_iter().zip(found) {
         if let Some(Record::Definition(definition)) = records.into_values().next() {
-            summaries[at].waiting_for = views::step::waiting_for(&definition, &state, &workers);
+            summaries[at].waiting_for = step_wait_reason(&definition, &state, &workers);
         }
     }
     Ok(())

@@ -1,110 +1,108 @@
-//! Walks tasks by their open holds, the longest wait first, page by page.
+//! Lists tasks by their open holds, longest wait first.
 //!
-//! Each hold has an entry `SINCE|TASK|STEP` in the index of its reason. A page walks these
-//! indexes from the oldest entry on, over all partitions. Entries are hints: a task is given at
-//! the entry of its oldest hold that the filters take, if that is still open, and so only once.
-
-mod sources;
+//! Each hold has an index entry `SINCE|TASK|STEP`. Entries are hints. A task appears once, at the
+//! entry of its oldest matching hold that is still open.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use standfast_domain::commit::IndexScope;
 use standfast_domain::ids::TaskId;
-use standfast_domain::rules::permissions::{Permission, TaskPrincipals};
+use standfast_domain::rules::permissions::{Identity, Permission, TaskPrincipals};
 use standfast_domain::state::hold::{Hold, HoldReason};
-use standfast_domain::state::index::{held_member, parse_held_member, task_member, time_key};
+use standfast_domain::state::index::{held_member, parse_held_member, time_key};
 use standfast_domain::state::record::Key;
 use standfast_domain::time::Time;
-use standfast_engine::ports::{BATCH_MAX, IndexRange};
 
-use self::sources::HoldSource;
-use crate::middleware::auth::Caller;
-use crate::middleware::problems::ApiError;
-use crate::routes::tasks::queries::task_filter::{
+use crate::ports::{BATCH_MAX, IndexRange};
+use crate::queries::access::may_see;
+use crate::queries::listing::filter::{
     CANDIDATES_MAX, CANDIDATES_PER_READ, HoldFilter, STEPS_MAX, TaskFilter, first_round_size,
-    matches,
 };
-use crate::routes::tasks::queries::task_records::{
-    self, TASK_RECORD_KEYS, TaskRecords, TaskSummary,
-};
-use crate::routes::tasks::queries::task_summary;
-use crate::{Api, views};
+use crate::queries::listing::hold_sources::{HoldSource, by_addressee, by_reason};
+use crate::queries::records::{TASK_RECORD_KEYS, TaskRecords, read_records, take_task_records};
+use crate::queries::step_status::open_hold;
+use crate::queries::summary::{TaskSummary, summarize_tasks};
+use crate::{Engine, RequestError};
 
-/// Ranges that one call reads: one index in every partition.
+/// Ranges read per call to the store: one index in every partition.
 const RANGES_MAX: usize = 64;
 
-/// Which holds are looked for.
+/// Selects the holds to list.
 struct HoldMatcher<'a> {
     reasons: &'a [HoldReason],
     /// Holds that began later are too young.
     since_max: Option<Time>,
     /// If set, only holds that this caller can answer.
-    addressee: Option<&'a Caller>,
+    addressee: Option<&'a Identity>,
     sources: Vec<HoldSource>,
 }
 
-/// Gives a page from an entry on; and the entry to go on from, if there may be more.
-pub(crate) async fn page(
-    api: &Api,
-    caller: &Caller,
+/// Returns a page of tasks with a matching hold, and the next position.
+pub(crate) async fn held_page(
+    engine: &Engine,
+    caller: &Identity,
     (filter, holds): (&TaskFilter, &HoldFilter),
-    place: String,
+    position: String,
     limit: usize,
-) -> Result<(Vec<TaskSummary>, Option<String>), ApiError> {
-    let wanted = hold_matcher(api, holds, None).await?;
-    matching_page(api, caller, (filter, &wanted), place, limit).await
+) -> Result<(Vec<TaskSummary>, Option<String>), RequestError> {
+    let wanted = hold_matcher(engine, holds, None).await?;
+    matching_page(engine, caller, (filter, &wanted), position, limit).await
 }
 
-/// Like [`page`], for the holds that the caller can answer.
+/// Like [`held_page`], for the holds that the caller can answer.
 pub(crate) async fn inbox_page(
-    api: &Api,
-    caller: &Caller,
+    engine: &Engine,
+    caller: &Identity,
     (filter, holds): (&TaskFilter, &HoldFilter),
-    place: String,
+    position: String,
     limit: usize,
-) -> Result<(Vec<TaskSummary>, Option<String>), ApiError> {
-    let wanted = hold_matcher(api, holds, Some(caller)).await?;
-    matching_page(api, caller, (filter, &wanted), place, limit).await
+) -> Result<(Vec<TaskSummary>, Option<String>), RequestError> {
+    let wanted = hold_matcher(engine, holds, Some(caller)).await?;
+    matching_page(engine, caller, (filter, &wanted), position, limit).await
 }
 
-/// True if a hold waits for a person, and the caller can be that one.
-pub(crate) fn is_for(caller: &Caller, base: &TaskRecords, hold: &Hold) -> bool {
+/// Returns whether a hold needs an answer that the caller can provide.
+pub(crate) fn is_for(caller: &Identity, base: &TaskRecords, hold: &Hold) -> bool {
     if hold.reason.facts().ended_by.is_some() {
         return false;
     }
     match hold.asked.is_empty() {
         true => {
             let people = TaskPrincipals::of(&base.meta.owner, &base.meta);
-            caller.identity.has_task_permission(Permission::Answer, &people)
+            caller.has_task_permission(Permission::Answer, &people)
         }
-        false => hold.asked.iter().any(|one| caller.identity.matches(one)),
+        false => hold.asked.iter().any(|one| caller.matches(one)),
     }
 }
 
 async fn matching_page(
-    api: &Api,
-    caller: &Caller,
+    engine: &Engine,
+    caller: &Identity,
     (filter, wanted): (&TaskFilter, &HoldMatcher<'_>),
-    place: String,
+    position: String,
     limit: usize,
-) -> Result<(Vec<TaskSummary>, Option<String>), ApiError> {
-    if !place.is_empty() {
-        parse_held_member(&place).ok_or_else(ApiError::bad_cursor)?;
+) -> Result<(Vec<TaskSummary>, Option<String>), RequestError> {
+    if !position.is_empty() {
+        parse_held_member(&position).ok_or(RequestError::BadCursor)?;
     }
-    let mut page =
-        HeldTaskPage { limit, room: CANDIDATES_MAX, last_read: place, ..HeldTaskPage::default() };
+    let mut page = HeldTaskPage {
+        limit,
+        room: CANDIDATES_MAX,
+        last_read: position,
+        ..HeldTaskPage::default()
+    };
     let mut each = first_round_size(limit);
     let more = loop {
-        let (members, threshold) = read_next_entries(api, wanted, &page.last_read, each).await?;
-        if page.fill(api, caller, filter, &members).await? {
+        let (members, threshold) = read_next_entries(engine, wanted, &page.last_read, each).await?;
+        if page.fill(engine, caller, filter, &members).await? {
             break true;
         }
         let Some(threshold) = threshold else { break false };
         page.last_read = threshold;
-        each = (each * 2).min(BATCH_MAX); // so that few rounds get through what is not taken
+        each = (each * 2).min(BATCH_MAX); // skips non-matching entries quickly
     };
     let bases: Vec<TaskRecords> = page.tasks.into_values().collect();
-    let summaries = task_summary::summarize_tasks(api.engine(), bases).await?;
+    let summaries = summarize_tasks(engine, bases).await?;
     let mut oldest: BTreeMap<String, TaskSummary> = summaries
         .into_iter()
         .filter_map(|summary| Some((wanted.oldest(&summary)?, summary)))
@@ -114,22 +112,20 @@ async fn matching_page(
 }
 
 async fn hold_matcher<'a>(
-    api: &Api,
+    engine: &Engine,
     holds: &'a HoldFilter,
-    addressee: Option<&'a Caller>,
-) -> Result<HoldMatcher<'a>, ApiError> {
+    addressee: Option<&'a Identity>,
+) -> Result<HoldMatcher<'a>, RequestError> {
     let HoldFilter { reasons, older_ms, as_of } = holds;
     let as_of = match as_of {
         Some(time) => Some(*time),
         None if *older_ms == 0 => None,
-        None => Some(api.engine().now().await?),
+        None => Some(engine.now().await?),
     };
     let since_max = as_of.map(|time| Time(time.0.saturating_sub_unsigned(*older_ms)));
     let sources = match addressee {
-        Some(caller) => {
-            sources::by_addressee(api.engine().store(), &caller.identity, reasons).await?
-        }
-        None => sources::by_reason(reasons),
+        Some(caller) => by_addressee(engine.store(), caller, reasons).await?,
+        None => by_reason(reasons),
     };
     Ok(HoldMatcher { reasons, since_max, addressee, sources })
 }
@@ -139,7 +135,7 @@ impl HoldMatcher<'_> {
         self.reasons.contains(&reason) && self.since_max.is_none_or(|max| since <= max)
     }
 
-    /// Gives the entry of a task's oldest open hold that is looked for.
+    /// Returns the index entry of a task's oldest matching hold.
     fn oldest(&self, summary: &TaskSummary) -> Option<String> {
         let base = &summary.records;
         if base.header.state.is_final() {
@@ -147,7 +143,7 @@ impl HoldMatcher<'_> {
         }
         let own = base.gate.holds.iter().map(|hold| (None, hold));
         let of_steps = summary.active_steps.iter().filter_map(|live| {
-            let hold = views::step::open_hold(&base.header.phase, live.step_group, &live.state)?;
+            let hold = open_hold(&base.header.phase, live.step_group, &live.state)?;
             Some((Some(&live.step), hold))
         });
         let open = own.chain(of_steps).filter(|(_, hold)| self.matches(hold.reason, hold.since));
@@ -158,31 +154,31 @@ impl HoldMatcher<'_> {
 
 #[derive(Default)]
 struct HeldTaskPage {
-    /// Entries in order.
+    /// The accepted entries, in order.
     members: Vec<String>,
     tasks: BTreeMap<TaskId, TaskRecords>,
-    /// Tasks that were looked at and are not taken.
+    /// Tasks that did not match.
     rejected: BTreeSet<TaskId>,
     cost: usize,
     limit: usize,
-    /// Entries that may still be looked at.
+    /// Entries that may still be examined.
     room: usize,
-    /// The entry that was looked at last.
+    /// The last examined entry.
     last_read: String,
 }
 
 impl HeldTaskPage {
-    /// Takes entries in as long as there is room; says whether there is none left.
+    /// Adds entries, and returns whether the page is full.
     async fn fill(
         &mut self,
-        api: &Api,
-        caller: &Caller,
+        engine: &Engine,
+        caller: &Identity,
         filter: &TaskFilter,
         members: &[String],
-    ) -> Result<bool, ApiError> {
+    ) -> Result<bool, RequestError> {
         for members in members.chunks(CANDIDATES_PER_READ) {
             let members = &members[..members.len().min(self.room)];
-            let mut found = self.read(api, members).await?;
+            let mut found = self.read(engine, members).await?;
             for member in members {
                 if !self.try_add(caller, filter, member, &mut found) {
                     return Ok(true);
@@ -197,24 +193,21 @@ impl HeldTaskPage {
         Ok(false)
     }
 
-    /// Takes one entry in, or passes it over; gives false if it is meant and there is no room.
+    /// Adds or skips an entry. Returns false if it matches but does not fit.
     fn try_add(
         &mut self,
-        caller: &Caller,
+        caller: &Identity,
         filter: &TaskFilter,
         member: &str,
         found: &mut BTreeMap<TaskId, TaskRecords>,
     ) -> bool {
         let Some((_, task, _)) = parse_held_member(member) else { return true };
         if let Some(base) = found.remove(&task) {
-            let takes = matches(filter, &base) && caller.may_see(&base.meta);
-            let created = task_member(base.meta.created_at, &task);
-            let within = filter.after < created
-                && filter.before.as_ref().is_none_or(|before| created < *before);
+            let matches = filter.matches(&base) && may_see(caller, &base.meta);
             let cost = filter.cost(&base);
             let full = self.tasks.len() == self.limit
                 || (!self.tasks.is_empty() && self.cost + cost > STEPS_MAX);
-            if !(takes && within) {
+            if !matches {
                 self.rejected.insert(task.clone());
             } else if full {
                 return false;
@@ -229,12 +222,12 @@ impl HeldTaskPage {
         true
     }
 
-    /// Reads the tasks behind entries that were not looked at before.
+    /// Reads the tasks that have not been examined yet.
     async fn read(
         &self,
-        api: &Api,
+        engine: &Engine,
         members: &[String],
-    ) -> Result<BTreeMap<TaskId, TaskRecords>, ApiError> {
+    ) -> Result<BTreeMap<TaskId, TaskRecords>, RequestError> {
         let tasks: BTreeSet<TaskId> = members
             .iter()
             .filter_map(|member| parse_held_member(member).map(|(_, task, _)| task))
@@ -242,22 +235,21 @@ impl HeldTaskPage {
             .collect();
         let wants: Vec<(TaskId, Vec<Key>)> =
             tasks.into_iter().map(|task| (task, TASK_RECORD_KEYS.to_vec())).collect();
-        let found = task_records::read_records(api.engine(), &wants).await?;
+        let found = read_records(engine, &wants).await?;
         let bases = wants.into_iter().zip(found).filter_map(|((task, _), mut records)| {
-            Some((task.clone(), task_records::take_task_records(task, &mut records)?))
+            Some((task.clone(), take_task_records(task, &mut records)?))
         });
         Ok(bases.collect())
     }
 }
 
-/// Reads the next entries of all sources and merges them up to where all are
-/// known; gives that place, or nothing if there is no more.
+/// Reads and merges the next entries of all sources.
 async fn read_next_entries(
-    api: &Api,
+    engine: &Engine,
     wanted: &HoldMatcher<'_>,
     after: &str,
     each: usize,
-) -> Result<(Vec<String>, Option<String>), ApiError> {
+) -> Result<(Vec<String>, Option<String>), RequestError> {
     let before = wanted.since_max.map(|max| time_key(Time(max.0.saturating_add(1))));
     let mut pages = Vec::new();
     for sources in wanted.sources.chunks(RANGES_MAX) {
@@ -272,7 +264,7 @@ async fn read_next_entries(
                 reverse: false,
             })
             .collect();
-        pages.extend(api.engine().store().read_ranges(&ranges).await?);
+        pages.extend(engine.store().read_ranges(&ranges).await?);
     }
     let mut included = BTreeSet::new();
     for (source, page) in wanted.sources.iter().zip(&pages) {
@@ -283,8 +275,7 @@ async fn read_next_entries(
     Ok((members, threshold))
 }
 
-/// Merges pages of `each` members, oldest first, up to the oldest of the last members of full
-/// pages: above it a partition may hold members that were not read.
+/// Merges pages, oldest first, up to the threshold above which a partition may have more.
 fn merge(pages: Vec<Vec<String>>, each: usize) -> (Vec<String>, Option<String>) {
     let full = pages.iter().filter(|page| page.len() >= each);
     let threshold = full.filter_map(|page| page.last()).min().cloned();

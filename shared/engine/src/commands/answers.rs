@@ -1,0 +1,270 @@
+//! Finds the hold that an answer refers to, validates the answer and applies it.
+
+use serde_json::Value;
+use standfast_domain::ids::{StepId, TaskId};
+use standfast_domain::json::{DEPTH_MAX, check_value};
+use standfast_domain::plan::Uses;
+use standfast_domain::rules::permissions::{Identity, Permission, TaskPrincipals};
+use standfast_domain::rules::{AskAnswer, Command, Verdict};
+use standfast_domain::state::hold::{Answer, Hold};
+use standfast_domain::state::record::{Definition, Key, Payload, Record, StepStatus, TaskState};
+
+use crate::commands::answer_schema::answer_faults;
+use crate::commands::overrides::{modification_faults, output_size_fault, reject_faults};
+use crate::commands::step_control::change_step;
+use crate::commands::submission::HandlerCatalog;
+use crate::commands::task_control::change_task;
+use crate::queries::access::may_see;
+use crate::queries::children::find_blocked_children;
+use crate::queries::records::{TaskRecords, read_definition, read_task_records};
+use crate::queries::step_status::{StepSnapshot, open_hold};
+use crate::queries::summary::{ChildQuestion, summarize_task};
+use crate::{Engine, RequestError};
+
+/// Candidates that the error for an ambiguous answer lists.
+const CANDIDATES_LISTED_MAX: usize = 8;
+
+/// An answer to a hold.
+pub struct HoldAnswer {
+    /// The decision.
+    pub answer: Answer,
+    /// A note for the task's history.
+    pub note: Option<String>,
+    /// The side effect that `happened` or `not_happened` refers to.
+    pub effect: Option<String>,
+    /// The receipt for `happened`.
+    pub receipt: Option<Value>,
+    /// The new input for `modify`, or the output for `respond`.
+    pub input: Option<Value>,
+    /// The digest of the request that the approver saw, or a prefix of it.
+    pub digest: Option<String>,
+}
+
+/// The result of an answer.
+pub struct AnsweredHold {
+    /// The task that had the hold, which may be a descendant.
+    pub task: TaskId,
+    /// That task's state afterwards.
+    pub state: TaskState,
+    /// The step that had the hold, if any.
+    pub step: Option<(StepId, StepSnapshot)>,
+}
+
+/// Answers a step's hold or, without a step, the task's own or only hold.
+pub async fn answer_hold(
+    engine: &Engine,
+    handlers: &dyn HandlerCatalog,
+    caller: &Identity,
+    base: TaskRecords,
+    step: Option<StepId>,
+    request: HoldAnswer,
+) -> Result<AnsweredHold, RequestError> {
+    check_fields(&request)?;
+    let (step, base) = match question_below(engine, caller, &base, step.as_ref(), &request).await? {
+        Some(child) => (Some(child.step), child.records),
+        None if step.is_none() && base.gate.holds.is_empty() => {
+            (find_only_hold(engine, &base).await?, base)
+        }
+        None => (step, base),
+    };
+    if let (Some(receipt), Some(step)) = (&request.receipt, &step)
+        && let Uses::Handler(handler) = read_definition(engine, &base.task, step).await?.plan.uses
+    {
+        let checked = handlers.check_receipt(handler.as_str(), receipt);
+        checked.map_err(|expected| RequestError::invalid("/receipt", expected))?;
+    }
+    let command = match &step {
+        Some(step) if is_approver_answer(request.answer) => {
+            let answer = answer_to_question(engine, handlers, caller, &base, step, request).await?;
+            Command::AnswerAsk(Box::new(answer))
+        }
+        _ => Command::Answer {
+            step: step.clone(),
+            answer: request.answer,
+            note: request.note,
+            effect: request.effect,
+            receipt: request.receipt.map(Payload::Inline),
+        },
+    };
+    let Some(step) = step else {
+        let done = change_task(engine, caller, &base.task, command).await?;
+        return Ok(AnsweredHold { task: base.task, state: done.header.state, step: None });
+    };
+    let done = change_step(engine, caller, &base, &step, command.within(&caller.ceiling)).await?;
+    Ok(AnsweredHold {
+        task: base.task,
+        state: done.step.header.state,
+        step: Some((step, done.step)),
+    })
+}
+
+fn check_fields(request: &HoldAnswer) -> Result<(), RequestError> {
+    let answer = request.answer;
+    if request.receipt.is_some() && answer != Answer::Happened {
+        return Err(RequestError::invalid("/receipt", "only valid with the answer `happened`"));
+    }
+    if request.effect.is_some() && !matches!(answer, Answer::Happened | Answer::NotHappened) {
+        let message = "only valid with the answers `happened` and `not_happened`";
+        return Err(RequestError::invalid("/effect", message));
+    }
+    for (name, value) in [("/receipt", &request.receipt), ("/input", &request.input)] {
+        let faults = value.as_ref().map(|value| check_value(value, DEPTH_MAX)).unwrap_or_default();
+        if let Some(fault) = faults.first() {
+            return Err(RequestError::invalid(name, &fault.message));
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether the domain authorises an answer by the step's approvers. Any other answer
+/// requires [`Permission::Answer`] on the task.
+pub fn is_approver_answer(answer: Answer) -> bool {
+    matches!(answer, Answer::Approve | Answer::Modify | Answer::Reject | Answer::Respond)
+}
+
+/// Finds the descendant's question that an answer to a task, or to a step with child tasks, means.
+/// An ambiguous answer is rejected, so that repeating a request cannot approve a second task.
+async fn question_below(
+    engine: &Engine,
+    caller: &Identity,
+    base: &TaskRecords,
+    step: Option<&StepId>,
+    request: &HoldAnswer,
+) -> Result<Option<ChildQuestion>, RequestError> {
+    let answer = request.answer;
+    if !is_approver_answer(answer) || base.header.children_open == 0 {
+        return Ok(None);
+    }
+    let takes = |hold: &Hold| hold.reason.answers().contains(&answer);
+    let mut summary = summarize_task(engine, base.clone()).await?;
+    summary.active_steps.retain(|live| step.is_none_or(|step| live.step == *step));
+    let mut own = summary.active_steps.iter().map(|live| &live.state.status);
+    if own.any(|status| matches!(status, StepStatus::Held { hold } if takes(hold))) {
+        return Ok(None);
+    }
+    find_blocked_children(engine, &mut summary).await?;
+    let below = summary.blocked_children.into_values().flat_map(|found| found.questions);
+    let mut found: Vec<_> =
+        below.filter(|it| takes(&it.hold) && may_see(caller, &it.records.meta)).collect();
+    let digest = request.digest.as_deref().unwrap_or_default();
+    let matches = |it: &ChildQuestion| {
+        it.state.ask.as_ref().is_some_and(|ask| ask.digest.starts_with(digest))
+    };
+    if found.iter().any(matches) {
+        found.retain(matches);
+    }
+    if found.len() > 1 {
+        let list: Vec<_> =
+            found.iter().map(|it| format!("{}/{}", it.records.task, it.step)).collect();
+        let detail =
+            format!("several child tasks are waiting; answer one of {}", candidates(&list));
+        return Err(RequestError::NotApplicable(detail));
+    }
+    Ok(found.pop())
+}
+
+/// Finds the only step that is on hold. Fails if there are several.
+async fn find_only_hold(
+    engine: &Engine,
+    base: &TaskRecords,
+) -> Result<Option<StepId>, RequestError> {
+    let summary = summarize_task(engine, base.clone()).await?;
+    let phase = summary.records.header.phase;
+    let held: Vec<&StepId> = summary
+        .active_steps
+        .iter()
+        .filter(|live| open_hold(&phase, live.step_group, &live.state).is_some())
+        .map(|live| &live.step)
+        .collect();
+    match held[..] {
+        [] => Ok(None),
+        [step] => Ok(Some(step.clone())),
+        _ => {
+            let list: Vec<_> = held.iter().map(|step| step.to_string()).collect();
+            let detail = format!(
+                "several steps are on hold; specify one as TASK/STEP: {}",
+                candidates(&list)
+            );
+            Err(RequestError::NotApplicable(detail))
+        }
+    }
+}
+
+/// Validates the answer to a request for approval or input.
+async fn answer_to_question(
+    engine: &Engine,
+    handlers: &dyn HandlerCatalog,
+    caller: &Identity,
+    base: &TaskRecords,
+    step: &StepId,
+    request: HoldAnswer,
+) -> Result<AskAnswer, RequestError> {
+    let answer = request.answer;
+    let needs_input = matches!(answer, Answer::Modify | Answer::Respond);
+    if request.input.is_some() != needs_input {
+        let message = "required for `modify` (the new input) and `respond` (the output), and not \
+            allowed with other answers";
+        return Err(RequestError::invalid("/input", message));
+    }
+    let definition = read_definition(engine, &base.task, step).await?;
+    let input = request.input.unwrap_or_default();
+    let faults = match answer {
+        Answer::Modify => modification_faults(handlers, &definition, &input),
+        Answer::Respond => {
+            let schema = match definition.plan.uses {
+                Uses::Input(_) => {
+                    let with = current_input(engine, base, &definition).await?;
+                    with.get("schema").cloned().unwrap_or(Value::Bool(true))
+                }
+                _ => Value::Bool(true), // handlers declare no output schema
+            };
+            let faults = answer_faults(&schema, &input).into_iter();
+            let faults = faults.map(|fault| (fault.pointer, fault.message));
+            faults.chain(output_size_fault(&input)).collect()
+        }
+        _ => Vec::new(),
+    };
+    reject_faults("/input", faults)?;
+    let people = TaskPrincipals::of(&base.meta.owner, &base.meta);
+    Ok(AskAnswer {
+        step: step.clone(),
+        verdict: match answer {
+            Answer::Modify => Verdict::Modify(input),
+            Answer::Reject => Verdict::Reject,
+            Answer::Respond => Verdict::Respond(input),
+            _ => Verdict::Approve,
+        },
+        digest: request.digest,
+        note: request.note,
+        groups: caller.groups.clone(),
+        may_answer: caller.has_task_permission(Permission::Answer, &people),
+    })
+}
+
+/// Reads a step's resolved input.
+async fn current_input(
+    engine: &Engine,
+    base: &TaskRecords,
+    definition: &Definition,
+) -> Result<Value, RequestError> {
+    let (task, step) = (&base.task, &definition.plan.id);
+    let key = Key::Step(step.clone());
+    let mut found = read_task_records(engine, task, vec![key.clone()]).await?;
+    let input = match found.remove(&key) {
+        Some(Record::Step(state)) => state.input_key(step),
+        _ => None,
+    };
+    let Some(key) = input else { return Ok(definition.plan.with.clone()) };
+    let mut found = read_task_records(engine, task, vec![key.clone()]).await?;
+    Ok(match found.remove(&key) {
+        Some(Record::Value(input)) => input,
+        _ => definition.plan.with.clone(),
+    })
+}
+
+fn candidates(all: &[String]) -> String {
+    match all.len().saturating_sub(CANDIDATES_LISTED_MAX) {
+        0 => all.join(", "),
+        more => format!("{} and {more} more", all[..CANDIDATES_LISTED_MAX].join(", ")),
+    }
+}

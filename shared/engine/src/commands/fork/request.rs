@@ -1,0 +1,148 @@
+//! Previews and creates a fork on behalf of a caller.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+use standfast_domain::ids::TaskId;
+use standfast_domain::rules::fork::PlanOfTask;
+use standfast_domain::rules::permissions::Identity;
+use standfast_domain::rules::{Command, Submission};
+use standfast_domain::state::record::{ForkOrigin, Key};
+
+use crate::blobs::BlobStore;
+use crate::commands::fork::ForkPoint;
+use crate::commands::overrides::replace_fields;
+use crate::commands::submission::{PlanRejection, SubmissionInput};
+use crate::commands::submitter::{SubmittedTask, Submitter};
+use crate::queries::checkpoints::find_checkpoint;
+use crate::queries::records::TaskRecords;
+use crate::runtime::creation::prewrite_records;
+use crate::{Engine, EngineError, RequestError};
+
+/// Where a fork starts and what it changes.
+pub struct ForkOptions {
+    /// A checkpoint or step. Defaults to the task's current state.
+    pub from: Option<String>,
+    /// Input fields to replace.
+    pub input: Option<BTreeMap<String, Value>>,
+    /// A plan to use instead of the original.
+    pub plan: Option<Value>,
+    /// The directory of `plan`.
+    pub plan_dir: Option<String>,
+    /// The idempotency key.
+    pub key: Option<String>,
+    /// The request's digest, which detects a reused key.
+    pub sha256: String,
+}
+
+/// Creates a fork, unless it already exists.
+pub async fn fork_task(
+    submitter: &Submitter<'_>,
+    blobs: &BlobStore,
+    of: &TaskRecords,
+    options: ForkOptions,
+) -> Result<SubmittedTask, RequestError> {
+    let (ref new, submission) = prepare_fork(submitter, of, options).await?;
+    let engine = submitter.engine;
+    engine.prepare(&submission).await?;
+    let by = submission.submitted_by.clone();
+    if let Some(inherited) = &submission.inherited
+        && let Some(ForkOrigin { task, checkpoint, .. }) = &inherited.forked_from
+    {
+        let note = Command::NoteFork { task: new.clone(), checkpoint: *checkpoint };
+        engine.execute(task, note, by.clone(), Vec::new()).await?;
+    }
+    prewrite_records(engine, new, &submission).await?;
+    for (to, from) in submission.inherited.iter().flat_map(|inherited| inherited.blobs()) {
+        blobs.link(from, to).await?;
+    }
+    let submission = Submission { prewritten: true, ..submission };
+    let command = Command::Submit(Box::new(submission));
+    Ok(engine.execute(new, command, by, vec![Key::Header]).await?.into())
+}
+
+/// Returns a fork's ID and submission without creating it.
+pub async fn prepare_fork(
+    submitter: &Submitter<'_>,
+    of: &TaskRecords,
+    options: ForkOptions,
+) -> Result<(TaskId, Submission), RequestError> {
+    let (engine, caller) = (submitter.engine, submitter.caller);
+    let ForkOptions { from, input, plan, plan_dir, key, sha256 } = options;
+    let origin = origin(engine, of, from.as_deref()).await?;
+    let mut point = ForkPoint::read(engine, origin).await?;
+
+    let is_changed = input.is_some() || plan.is_some();
+    let mut submission = match plan {
+        Some(body) => {
+            let by = caller.principal.clone();
+            let input = SubmissionInput { body, plan_dir, by, key: None, traceparent: None };
+            submitter.validate(input).await?
+        }
+        None => same_plan(engine, caller, of, point.plan().await?).await?,
+    };
+    if let Some(fields) = input {
+        replace_fields(&mut submission.plan.input, fields)?;
+    }
+    let new = engine.new_task(&caller.principal, key.as_deref());
+    let inherited = point.inheritance(&new, &submission.plan, &submission.ceiling).await?;
+    let faults = inherited.ceiling_violations(&submission.ceiling);
+    if !faults.is_empty() {
+        return Err(RequestError::Plan(PlanRejection { faults, forbidden: true }));
+    }
+    if is_changed {
+        inherited.require_no_kept_approval(&submission.plan).map_err(EngineError::Refused)?;
+    }
+    let inherited = Some(Box::new(inherited));
+    Ok((new, Submission { sha256, idempotency_key: key, inherited, ..submission }))
+}
+
+async fn origin(
+    engine: &Engine,
+    of: &TaskRecords,
+    from: Option<&str>,
+) -> Result<ForkOrigin, RequestError> {
+    let task = of.task.clone();
+    Ok(match from {
+        None => ForkOrigin { task, checkpoint: of.header.next_event, step: None },
+        Some("0") => ForkOrigin { task, checkpoint: 0, step: None },
+        Some(name) => {
+            let found = find_checkpoint(engine, of, name, true).await?;
+            ForkOrigin { task, checkpoint: found.sequence, step: Some(found.step) }
+        }
+    })
+}
+
+/// Resubmits the original plan, if the caller's permissions allow it.
+async fn same_plan(
+    engine: &Engine,
+    caller: &Identity,
+    of: &TaskRecords,
+    had: PlanOfTask,
+) -> Result<Submission, RequestError> {
+    let PlanOfTask { mut plan, templated, named_in_if } = had;
+    if plan.passed_deadline(engine.now().await?).is_some() {
+        plan.deadline = None;
+    }
+    let faults = caller.plan_violations(&plan);
+    if !faults.is_empty() {
+        return Err(RequestError::Plan(PlanRejection { faults, forbidden: true }));
+    }
+    Ok(Submission {
+        plan,
+        sha256: String::new(),
+        plan_dir: of.meta.plan_dir.clone(),
+        submitted_by: caller.principal.clone(),
+        parent: None,
+        idempotency_key: None,
+        ceiling: (*caller.ceiling).clone(),
+        retention: of.meta.retention,
+        templated,
+        named_in_if,
+        traceparent: None,
+        inherited: None,
+        outgoing: BTreeMap::new(),
+        result_to: None,
+        prewritten: false,
+    })
+}

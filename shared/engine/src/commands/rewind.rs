@@ -1,0 +1,98 @@
+//! Previews and applies rewinds and corrections.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+use standfast_domain::error::CommandRejection;
+use standfast_domain::ids::{StepId, TaskId};
+use standfast_domain::queries::rewind_plan::RewindPlan;
+use standfast_domain::rules::permissions::Identity;
+use standfast_domain::rules::{Command, RewindRequest, RewindTarget};
+use standfast_domain::state::record::{Key, Payload};
+
+use crate::commands::overrides::{output_size_fault, reject_faults, replace_fields};
+use crate::commands::task_control::{TaskChange, change_task};
+use crate::queries::checkpoints::find_checkpoint;
+use crate::queries::records::{TaskRecords, read_task_records};
+use crate::queries::task::task_input;
+use crate::{Engine, EngineError, RequestError};
+
+/// The target of a rewind, as a caller specifies it.
+pub enum RequestedTarget {
+    /// The steps that failed.
+    Failed,
+    /// A step ID, or a checkpoint's name or number.
+    Named(String),
+    /// The steps that read these corrected input fields.
+    Input(BTreeMap<String, Value>),
+    /// The steps that read this corrected output.
+    Output(StepId, Value),
+}
+
+/// The result of a request to rewind a task.
+pub enum RewindOutcome {
+    /// The digest matched, and the task was rewound.
+    Rewound(Box<TaskChange>),
+    /// The digest is missing or out of date, and nothing changed. Holds the current preview.
+    Preview(Box<RewindPlan>),
+}
+
+/// Rewinds a task to `target`, which replaces `request.to`, or previews that without a digest.
+pub async fn rewind_task(
+    engine: &Engine,
+    caller: &Identity,
+    base: &TaskRecords,
+    target: RequestedTarget,
+    request: RewindRequest,
+) -> Result<RewindOutcome, RequestError> {
+    let to = match target {
+        RequestedTarget::Failed => RewindTarget::Failed,
+        RequestedTarget::Named(name) => step_or_checkpoint(engine, base, &name).await?,
+        RequestedTarget::Input(fields) => corrected_input(engine, base, fields).await?,
+        RequestedTarget::Output(step, value) => {
+            reject_faults("/output/value", Vec::from_iter(output_size_fault(&value)))?;
+            RewindTarget::Output(step, Payload::Inline(value))
+        }
+    };
+    Ok(execute_rewind(engine, caller, &base.task, RewindRequest { to, ..request }).await?)
+}
+
+pub(crate) async fn execute_rewind(
+    engine: &Engine,
+    caller: &Identity,
+    task: &TaskId,
+    request: RewindRequest,
+) -> Result<RewindOutcome, EngineError> {
+    match change_task(engine, caller, task, Command::Rewind(Box::new(request))).await {
+        Err(EngineError::Refused(CommandRejection::RewindNotConfirmed(preview))) => {
+            Ok(RewindOutcome::Preview(preview))
+        }
+        result => Ok(RewindOutcome::Rewound(Box::new(result?))),
+    }
+}
+
+/// Resolves a step ID, or a checkpoint to the steps that finished after it.
+async fn step_or_checkpoint(
+    engine: &Engine,
+    of: &TaskRecords,
+    name: &str,
+) -> Result<RewindTarget, RequestError> {
+    if let Ok(step) = StepId::new(name) {
+        let key = Key::Definition(step.clone());
+        if !read_task_records(engine, &of.task, vec![key]).await?.is_empty() {
+            return Ok(RewindTarget::Step(step));
+        }
+    }
+    Ok(RewindTarget::Steps(find_checkpoint(engine, of, name, false).await?.settled_since))
+}
+
+/// Checks that the task's input has the corrected fields.
+async fn corrected_input(
+    engine: &Engine,
+    of: &TaskRecords,
+    fields: BTreeMap<String, Value>,
+) -> Result<RewindTarget, RequestError> {
+    let mut input = task_input(engine, &of.task).await?;
+    replace_fields(&mut input, fields.clone())?;
+    Ok(RewindTarget::Input(Value::Object(fields.into_iter().collect()), BTreeSet::new()))
+}

@@ -1,0 +1,352 @@
+//! Reads a task's side effects with their requests and receipts.
+//!
+//! The header and each step count their side effects, so only records that exist are read.
+
+mod undone;
+
+use std::sync::Arc;
+
+use standfast_domain::canonical::digest_hex;
+use standfast_domain::ids::StepId;
+use standfast_domain::state::record::{Effect, EffectStatus, Effects, Key, Payload, Record};
+use standfast_domain::time::Time;
+
+use crate::ports::BATCH_MAX;
+use crate::queries::effects::undone::undo_times;
+use crate::queries::records::{TaskRecords, read_task_records};
+use crate::{Engine, RequestError};
+
+/// Chunks of step IDs read at a time. Dynamically added steps produce small chunks.
+const CHUNKS_AT_ONCE: u32 = 16;
+
+/// Steps read at a time, with two records each.
+const STEPS_AT_ONCE: usize = BATCH_MAX / 2;
+
+/// Steps scanned per page. The largest plan takes three pages.
+const NAMES_PER_PAGE_MAX: usize = 4_000;
+
+/// Bytes of requests and receipts after which a page ends.
+const BYTES_PER_PAGE_MAX: usize = 4 * 1024 * 1024;
+
+/// Rounds searched for the request of a side effect, newest first.
+const ROUNDS_SEARCHED_MAX: u32 = 8;
+
+/// Pending side effects, and confirmed ones, that an explanation includes.
+const EXPLAINED_MAX: usize = 200;
+
+/// How many of each have their request and receipt loaded.
+const EXCHANGES_MAX: usize = 20;
+
+/// Where a page of side effects starts.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct EffectPosition {
+    chunk: u32,
+    at: usize,
+    /// The last effect of that step that was returned, if any.
+    name: String,
+}
+
+impl EffectPosition {
+    /// Encodes the position for a cursor.
+    pub fn write(&self) -> String {
+        format!("{}.{}.{}", self.chunk, self.at, self.name)
+    }
+
+    /// Decodes a position.
+    pub fn read(text: &str) -> Option<Self> {
+        let mut parts = text.splitn(3, '.');
+        let (chunk, at) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+        Some(Self { chunk, at, name: parts.next()?.to_owned() })
+    }
+}
+
+/// A step with its recorded side effects.
+#[derive(Clone, Debug)]
+pub struct StepEffects {
+    /// The step's ID.
+    pub step: StepId,
+    /// Its side effects, by name.
+    pub effects: Effects,
+    /// Whether an attempt is running.
+    pub running: bool,
+    /// Whether the step will never run again.
+    pub is_final: bool,
+}
+
+/// The data exchanged by a side effect.
+#[derive(Clone, Debug, Default)]
+pub struct EffectPayloads {
+    /// The request, if known.
+    pub request: Option<Payload>,
+    /// The receipt, if confirmed.
+    pub receipt: Option<Payload>,
+}
+
+/// One side effect of a step.
+pub struct RecordedEffect {
+    /// The step that performed it.
+    pub source: Arc<StepEffects>,
+    /// Its name within the step.
+    pub name: String,
+    /// Its record.
+    pub effect: Effect,
+    /// When a stop undid it.
+    pub undone_at: Option<Time>,
+    /// Its request and receipt, if loaded.
+    pub payloads: EffectPayloads,
+}
+
+impl RecordedEffect {
+    fn new(source: &Arc<StepEffects>, name: &str, effect: &Effect) -> Self {
+        Self {
+            source: source.clone(),
+            name: name.to_owned(),
+            effect: effect.clone(),
+            undone_at: None,
+            payloads: EffectPayloads::default(),
+        }
+    }
+}
+
+/// Returns up to `limit` side effects, and the position of the next page.
+pub async fn list_effects(
+    engine: &Engine,
+    base: &TaskRecords,
+    from: EffectPosition,
+    limit: usize,
+) -> Result<(Vec<RecordedEffect>, Option<EffectPosition>), RequestError> {
+    let (mut effects, next) = read_page(engine, base, from, limit).await?;
+    mark_undone(engine, base, &mut effects).await?;
+    Ok((effects, next))
+}
+
+/// Returns the first pending side effects in plan order, and the oldest confirmed ones.
+pub(crate) async fn pending_and_confirmed(
+    engine: &Engine,
+    base: &TaskRecords,
+) -> Result<(Vec<RecordedEffect>, Vec<RecordedEffect>), RequestError> {
+    let (mut pending, mut confirmed, mut chunk) = (Vec::new(), Vec::new(), 0);
+    while let Some(StepNames { names, next }) = read_names(engine, base, chunk).await? {
+        for (_, step) in read_steps(engine, base, &names).await? {
+            for (name, effect) in &step.effects {
+                let recorded = RecordedEffect::new(&step, name, effect);
+                match effect.status {
+                    EffectStatus::InFlight | EffectStatus::Uncertain { .. } => {
+                        pending.push(recorded)
+                    }
+                    EffectStatus::Confirmed { at, .. } => confirmed.push((at, recorded)),
+                    EffectStatus::NotApplied { .. } => {}
+                }
+            }
+        }
+        confirmed.sort_by_key(|(at, _)| *at);
+        confirmed.truncate(EXPLAINED_MAX);
+        pending.truncate(EXPLAINED_MAX);
+        chunk = next;
+    }
+    let mut confirmed = Vec::from_iter(confirmed.into_iter().map(|(_, effect)| effect));
+    mark_undone(engine, base, &mut confirmed).await?;
+    for list in [&mut pending, &mut confirmed] {
+        for it in list.iter_mut().take(EXCHANGES_MAX) {
+            it.payloads =
+                read_payloads(engine, base, &it.source.step, &it.name, &it.effect).await?;
+        }
+    }
+    Ok((pending, confirmed))
+}
+
+async fn mark_undone(
+    engine: &Engine,
+    base: &TaskRecords,
+    effects: &mut [RecordedEffect],
+) -> Result<(), RequestError> {
+    let named = Vec::from_iter(effects.iter().map(|it| (&it.source.step, &*it.name, &it.effect)));
+    let times = undo_times(engine, base, &named).await?;
+    effects.iter_mut().zip(times).for_each(|(effect, at)| effect.undone_at = at);
+    Ok(())
+}
+
+async fn read_page(
+    engine: &Engine,
+    base: &TaskRecords,
+    from: EffectPosition,
+    limit: usize,
+) -> Result<(Vec<RecordedEffect>, Option<EffectPosition>), RequestError> {
+    let (mut effects, mut scanned, mut bytes) = (Vec::new(), 0, 0);
+
+    let mut chunk = from.chunk;
+    while let Some(StepNames { mut names, next }) = read_names(engine, base, chunk).await? {
+        names.retain(|(position, _)| *position >= (from.chunk, from.at));
+        for some in names.chunks(STEPS_AT_ONCE) {
+            for (position, found) in read_steps(engine, base, some).await? {
+                let after = if position == (from.chunk, from.at) { from.name.as_str() } else { "" };
+                for (name, effect) in found.effects.iter().filter(|(name, _)| name.as_str() > after)
+                {
+                    if effects.len() == limit || bytes > BYTES_PER_PAGE_MAX {
+                        return Ok((effects, Some(position_before(position, &found, name))));
+                    }
+                    let payloads = read_payloads(engine, base, &found.step, name, effect).await?;
+                    bytes += size(&payloads.request) + size(&payloads.receipt);
+                    effects.push(RecordedEffect {
+                        payloads,
+                        ..RecordedEffect::new(&found, name, effect)
+                    });
+                }
+            }
+        }
+        scanned += names.len();
+        chunk = next;
+        if scanned >= NAMES_PER_PAGE_MAX && chunk < base.header.order_chunks {
+            return Ok((effects, Some(EffectPosition { chunk, ..EffectPosition::default() })));
+        }
+    }
+    Ok((effects, None))
+}
+
+fn position_before((chunk, at): (u32, usize), found: &StepEffects, name: &str) -> EffectPosition {
+    let before = found.effects.keys().map(String::as_str).rfind(|other| *other < name);
+    EffectPosition { chunk, at, name: before.unwrap_or_default().to_owned() }
+}
+
+fn size(payload: &Option<Payload>) -> usize {
+    match payload {
+        Some(Payload::Inline(value)) => serde_json::to_vec(value).map_or(0, |bytes| bytes.len()),
+        Some(Payload::Blob { .. }) | None => 0,
+    }
+}
+
+/// Step IDs with their chunk and offset.
+struct StepNames {
+    names: Vec<((u32, usize), StepId)>,
+    /// The next chunk to read.
+    next: u32,
+}
+
+/// Reads the next step IDs. Returns `None` at the end, or if the task has no side effects.
+async fn read_names(
+    engine: &Engine,
+    base: &TaskRecords,
+    chunk: u32,
+) -> Result<Option<StepNames>, RequestError> {
+    let next = base.header.order_chunks.min(chunk.saturating_add(CHUNKS_AT_ONCE));
+    let keys: Vec<Key> = (chunk..next).map(Key::Order).collect();
+    if base.header.effects == 0 || keys.is_empty() {
+        return Ok(None);
+    }
+    let mut found = read_task_records(engine, &base.task, keys.clone()).await?;
+    let mut names = Vec::new();
+    for (number, key) in (chunk..next).zip(keys) {
+        let Some(Record::Names(part)) = found.remove(&key) else { continue };
+        names.extend(part.into_iter().enumerate().map(|(at, name)| ((number, at), name)));
+    }
+    Ok(Some(StepNames { names, next }))
+}
+
+/// Reads the steps that have side effects.
+async fn read_steps(
+    engine: &Engine,
+    base: &TaskRecords,
+    names: &[((u32, usize), StepId)],
+) -> Result<Vec<((u32, usize), Arc<StepEffects>)>, RequestError> {
+    let keys = names.iter().map(|(_, step)| Key::Step(step.clone())).collect();
+    let states = read_task_records(engine, &base.task, keys).await?;
+    let touched =
+        names.iter().filter_map(|(position, step)| match states.get(&Key::Step(step.clone())) {
+            Some(Record::Step(state)) if state.effects > 0 => Some((*position, step, state)),
+            _ => None,
+        });
+    let touched: Vec<_> = touched.collect();
+    let keys = |step: &StepId| [Key::Effects(step.clone()), Key::Claim(step.clone())];
+    let wants = touched.iter().flat_map(|(_, step, _)| keys(step)).collect();
+    let mut found = read_task_records(engine, &base.task, wants).await?;
+    let mut steps = Vec::with_capacity(touched.len());
+    for (position, step, state) in touched {
+        let [effects, claim] = keys(step);
+        let running = found.remove(&claim).is_some();
+        let Some(Record::Effects(effects)) = found.remove(&effects) else { continue };
+        let past = base.header.phase.is_past(base.meta.step_group(step));
+        let is_final = past || state.is_settled();
+        steps.push((
+            position,
+            Arc::new(StepEffects { step: step.clone(), effects, running, is_final }),
+        ));
+    }
+    Ok(steps)
+}
+
+async fn read_payloads(
+    engine: &Engine,
+    base: &TaskRecords,
+    step: &StepId,
+    name: &str,
+    effect: &Effect,
+) -> Result<EffectPayloads, RequestError> {
+    let receipt = match &effect.status {
+        EffectStatus::Confirmed { output_round: Some(round), .. } => {
+            Some(Key::Output(step.clone(), *round))
+        }
+        EffectStatus::Confirmed { output_round: None, .. } => {
+            Some(Key::Receipt(step.clone(), name.to_owned(), effect.generation))
+        }
+        EffectStatus::InFlight
+        | EffectStatus::Uncertain { .. }
+        | EffectStatus::NotApplied { .. } => None,
+    };
+    let stored =
+        effect.request_attempt.map(|attempt| Key::Request(step.clone(), name.to_owned(), attempt));
+    let wants = receipt.iter().chain(&stored).cloned().collect();
+    let mut records = read_task_records(engine, &base.task, wants).await?;
+    let mut take = |key: Option<Key>| match records.remove(&key?) {
+        Some(Record::Payload(payload)) => Some(payload),
+        _ => None,
+    };
+    let receipt = take(receipt);
+    let request = match stored {
+        Some(stored) => take(Some(stored)),
+        None => input(engine, base, step, &effect.request_sha256).await?.map(Payload::Inline),
+    };
+    Ok(EffectPayloads { request, receipt })
+}
+
+/// Finds the resolved input with the request's digest. Other rounds may have other inputs.
+async fn input(
+    engine: &Engine,
+    base: &TaskRecords,
+    step: &StepId,
+    sha256: &str,
+) -> Result<Option<serde_json::Value>, RequestError> {
+    let keys = vec![Key::Definition(step.clone()), Key::Step(step.clone())];
+    let mut records = read_task_records(engine, &base.task, keys).await?;
+    let plain = match records.remove(&Key::Definition(step.clone())) {
+        Some(Record::Definition(definition)) => Some(definition.plan.with.clone()),
+        _ => None,
+    };
+    let round = match records.remove(&Key::Step(step.clone())) {
+        Some(Record::Step(state)) => state.round,
+        _ => 1,
+    };
+    let rounds = (1..=round).rev().take(ROUNDS_SEARCHED_MAX as usize);
+    let keys: Vec<Key> = rounds.map(|round| Key::Resolution(step.clone(), round)).collect();
+    let mut records = read_task_records(engine, &base.task, keys.clone()).await?;
+    let resolved = keys.iter().filter_map(|key| match records.remove(key) {
+        Some(Record::Value(with)) => Some(with),
+        _ => None,
+    });
+    Ok(resolved.chain(plain).find(|with| digest_hex(with) == sha256))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn positions_round_trip() {
+        for (chunk, at, name) in [(0, 0, ""), (12, 399, "main"), (1, 2, "a.b.c")] {
+            let from = EffectPosition { chunk, at, name: name.to_owned() };
+            assert_eq!(EffectPosition::read(&from.write()), Some(from));
+        }
+        for text in ["", "1", "1.2", "x.1.a", "1.-1.a"] {
+            assert_eq!(EffectPosition::read(text), None, "{text}");
+        }
+    }
+}

@@ -1,0 +1,241 @@
+//! Gathers the facts that explain a task's state.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use standfast_domain::error::CommandRejection;
+use standfast_domain::ids::StepId;
+use standfast_domain::queries::results::ResultStatus;
+use standfast_domain::queries::stop_plan::Settlement;
+use standfast_domain::rules::permissions::Identity;
+use standfast_domain::state::outcome::Artifact;
+use standfast_domain::state::record::{
+    Definition, EffectClass, Fork, Key, LIST_CHUNK, Record, StopMode,
+};
+
+use crate::commands::children::TasksBelow;
+use crate::commands::stopping::StopPlanSnapshot;
+use crate::dispatch::registry::{WorkerInfo, WorkerRegistry};
+use crate::queries::artifacts::list_artifacts;
+use crate::queries::children::{descendant_totals, find_blocked_children};
+use crate::queries::effects::{RecordedEffect, pending_and_confirmed};
+use crate::queries::questions::{PendingQuestion, descendant_question, own_question};
+use crate::queries::records::{TaskRecords, read_record, read_task_records};
+use crate::queries::step_status::online_workers;
+use crate::queries::summary::{TaskSummary, summarize_task};
+use crate::{Engine, EngineError, RequestError};
+
+/// Definitions read to predict the next steps.
+const DEFINITIONS_MAX: usize = 200;
+
+/// Unfinished steps that are checked for a declared side effect.
+const STAGED_AMONG_MAX: usize = 200;
+
+/// Pending requests that are read in full.
+const QUESTIONS_MAX: usize = 8;
+
+/// Levels of dependents that are read beyond the active steps.
+const LOOKAHEAD_MAX: usize = 8;
+/// The search for unfinished steps ends once it has found this many.
+const PENDING_MIN: usize = 20;
+
+/// The facts about one task.
+pub struct Explanation {
+    /// The task and its active steps.
+    pub summary: TaskSummary,
+    /// The definitions of the active steps and their dependents.
+    pub definitions: BTreeMap<StepId, Definition>,
+    /// The artifacts, in plan order.
+    pub artifacts: Vec<(StepId, Artifact)>,
+    /// The online workers, if any step is active.
+    pub workers: Vec<WorkerInfo>,
+    /// Side effects that are in flight or uncertain.
+    pub pending_effects: Vec<RecordedEffect>,
+    /// Confirmed side effects, oldest first.
+    pub confirmed_effects: Vec<RecordedEffect>,
+    /// Pending requests, each with the step of this task that waits for it.
+    pub questions: Vec<(StepId, PendingQuestion)>,
+    /// Unfinished steps that declare a side effect.
+    pub staged: Vec<StepId>,
+    /// How many unfinished steps were checked for `staged`.
+    pub staged_among: usize,
+    /// The tasks forked from this one.
+    pub forks: Vec<Fork>,
+    /// The preview or outcome of a stop.
+    pub stop: StopStatus,
+    /// Totals of the descendants, if any.
+    pub descendants: Option<TasksBelow>,
+    /// The result or error of a finished task, unless its records are damaged.
+    pub result: Option<ResultStatus>,
+}
+
+/// Whether a task can be stopped.
+pub enum StopStatus {
+    /// It can. Holds the preview of each mode.
+    Planned(Vec<StopPlanSnapshot>),
+    /// A stop was requested. Holds its progress.
+    Stopped(Box<Settlement>),
+    /// The task's outcome is already decided.
+    Decided,
+}
+
+/// Reads everything that is needed to explain a task.
+pub async fn explain_task(
+    engine: &Engine,
+    registry: Option<&WorkerRegistry>,
+    caller: &Identity,
+    records: TaskRecords,
+) -> Result<Explanation, RequestError> {
+    let mut summary = summarize_task(engine, records).await?;
+    find_blocked_children(engine, &mut summary).await?;
+    let base = &summary.records;
+    if base.header.is_child {
+        summary.ancestor_leases = engine.ancestor_leases(&base.task).await?;
+    }
+    let definitions = definitions(engine, &summary).await?;
+    let mut pending = first_pending(engine, &summary).await?;
+    pending.truncate(STAGED_AMONG_MAX);
+    let (pending_effects, confirmed_effects) = pending_and_confirmed(engine, base).await?;
+    let mut questions = open_questions(engine, &summary, &definitions).await?;
+    for (step, blocked) in summary.blocked_children.iter().take(QUESTIONS_MAX) {
+        let found = descendant_question(engine, caller, blocked).await?;
+        questions.extend(found.map(|found| (step.clone(), found)));
+    }
+    Ok(Explanation {
+        artifacts: list_artifacts(engine, base).await?,
+        workers: online_workers(registry.filter(|_| !summary.active_steps.is_empty())).await?,
+        staged: steps_with_effects(engine, &summary, &pending).await?,
+        staged_among: pending.len(),
+        forks: match read_record(engine, &base.task, Key::Forks).await? {
+            Some(Record::Forks(forks)) => forks,
+            _ => Vec::new(),
+        },
+        stop: stop_status(engine, &summary).await?,
+        descendants: descendant_totals(engine, base).await?,
+        result: final_result(engine, base).await?,
+        definitions,
+        pending_effects,
+        confirmed_effects,
+        questions,
+        summary,
+    })
+}
+
+async fn final_result(
+    engine: &Engine,
+    base: &TaskRecords,
+) -> Result<Option<ResultStatus>, EngineError> {
+    if !base.header.state.is_final() {
+        return Ok(None);
+    }
+    match engine.task_result(&base.task).await {
+        Err(error) if error.is_outage() => Err(error),
+        result => Ok(result.ok().map(|result| result.status)),
+    }
+}
+
+async fn open_questions(
+    engine: &Engine,
+    summary: &TaskSummary,
+    definitions: &BTreeMap<StepId, Definition>,
+) -> Result<Vec<(StepId, PendingQuestion)>, RequestError> {
+    let mut found = Vec::new();
+    for live in summary.active_steps.iter().filter(|live| live.state.ask.is_some()) {
+        if found.len() == QUESTIONS_MAX {
+            break;
+        }
+        let Some(definition) = definitions.get(&live.step) else { continue };
+        let asked = (definition, &live.state);
+        let pending = own_question(engine, &summary.records, asked).await?;
+        found.extend(pending.map(|pending| (live.step.clone(), pending)));
+    }
+    Ok(found)
+}
+
+async fn stop_status(engine: &Engine, summary: &TaskSummary) -> Result<StopStatus, RequestError> {
+    let task = &summary.records.task;
+    // `halt` comes first because it is the default mode.
+    match engine.stop_plans(task, &[StopMode::Halt, StopMode::Drain, StopMode::Undo]).await {
+        Ok(plans) => Ok(StopStatus::Planned(plans)),
+        Err(EngineError::Refused(CommandRejection::AlreadyStopped)) => {
+            Ok(StopStatus::Stopped(Box::new(engine.settlement(task).await?)))
+        }
+        Err(EngineError::Refused(
+            CommandRejection::OutcomeDecided(_) | CommandRejection::TaskEnded(_),
+        )) => Ok(StopStatus::Decided),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Reads the definitions of the active steps and their dependents, breadth first.
+async fn definitions(
+    engine: &Engine,
+    summary: &TaskSummary,
+) -> Result<BTreeMap<StepId, Definition>, RequestError> {
+    let mut known = BTreeMap::new();
+    let mut wave: BTreeSet<StepId> = summary
+        .active_steps
+        .iter()
+        .take(DEFINITIONS_MAX / 2)
+        .map(|live| live.step.clone())
+        .collect();
+    for _ in 0..LOOKAHEAD_MAX {
+        let keys: Vec<Key> =
+            wave.iter().take(DEFINITIONS_MAX - known.len()).cloned().map(Key::Definition).collect();
+        if keys.is_empty() {
+            break;
+        }
+        let found = read_task_records(engine, &summary.records.task, keys).await?;
+        wave.clear();
+        for record in found.into_values() {
+            if let Record::Definition(definition) = record {
+                wave.extend(definition.dependents.iter().map(|dependent| dependent.step.clone()));
+                wave.extend(definition.waiter().cloned());
+                known.insert(definition.plan.id.clone(), *definition);
+            }
+        }
+        wave.retain(|step| !known.contains_key(step));
+    }
+    Ok(known)
+}
+
+/// Returns the first unfinished steps, excluding `finally` steps.
+async fn first_pending(
+    engine: &Engine,
+    summary: &TaskSummary,
+) -> Result<Vec<StepId>, RequestError> {
+    let base = &summary.records;
+    let mut pending = Vec::new();
+    if base.header.open + base.header.undo_open == 0 {
+        return Ok(pending);
+    }
+    for names in engine.step_ids(&base.task, &base.header).await?.chunks(LIST_CHUNK) {
+        let keys = names.iter().cloned().map(Key::Step).collect();
+        let found = read_task_records(engine, &base.task, keys).await?;
+        let settled = |step: &StepId| match found.get(&Key::Step(step.clone())) {
+            Some(Record::Step(state)) => state.is_settled(),
+            _ => false,
+        };
+        let finally = &base.meta.finally;
+        pending
+            .extend(names.iter().filter(|step| !settled(step) && !finally.contains(step)).cloned());
+        if pending.len() >= PENDING_MIN {
+            break;
+        }
+    }
+    Ok(pending)
+}
+
+/// Returns the steps that declare a side effect.
+async fn steps_with_effects(
+    engine: &Engine,
+    summary: &TaskSummary,
+    steps: &[StepId],
+) -> Result<Vec<StepId>, RequestError> {
+    let keys = steps.iter().cloned().map(Key::Definition).collect();
+    let found = read_task_records(engine, &summary.records.task, keys).await?;
+    let declares = |step: &&StepId| match found.get(&Key::Definition((*step).clone())) {
+        Some(Record::Definition(definition)) => definition.plan.effect_class() != EffectClass::None,
+        _ => false,
+    };
+    Ok(steps.iter().filter(declares).cloned().collect())
+}

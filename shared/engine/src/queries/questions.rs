@@ -1,0 +1,163 @@
+//! Reads pending requests for approval or input, and a caller's inbox.
+
+use serde_json::Value;
+use standfast_domain::ids::StepId;
+use standfast_domain::rules::permissions::Identity;
+use standfast_domain::rules::question;
+use standfast_domain::state::hold::{Hold, HoldReason};
+use standfast_domain::state::record::{AskState, Definition, Key, Record, StepState, StepStatus};
+
+use crate::queries::access::may_see;
+use crate::queries::children::blocked_descendants;
+use crate::queries::listing::filter::{HoldFilter, TaskFilter};
+use crate::queries::listing::holds::{inbox_page, is_for};
+use crate::queries::records::{TaskRecords, read_definition, read_record, read_task_records};
+use crate::queries::step_status::open_hold;
+use crate::queries::summary::{BlockedChildren, TaskSummary};
+use crate::{Engine, RequestError};
+
+/// A step's pending request for approval or input.
+pub struct PendingQuestion {
+    /// The task that asks, which may be a descendant of the one that was queried.
+    pub records: TaskRecords,
+    /// The step's definition.
+    pub definition: Definition,
+    /// The step's hold.
+    pub hold: Hold,
+    /// The digest, quorum and votes.
+    pub ask: AskState,
+    /// The content that the digest covers.
+    pub asked: Value,
+}
+
+/// A hold that the caller can answer.
+pub struct InboxEntry {
+    /// The step, unless the whole task is on hold.
+    pub step: Option<StepId>,
+    /// The hold.
+    pub hold: Hold,
+    /// The request, if the hold asks for approval or input.
+    pub question: Option<PendingQuestion>,
+}
+
+/// Reads the pending request of a step, or else the first one among its descendants.
+pub async fn step_question(
+    engine: &Engine,
+    caller: &Identity,
+    base: &TaskRecords,
+    step: &StepId,
+) -> Result<PendingQuestion, RequestError> {
+    let definition = read_definition(engine, &base.task, step).await?;
+    let state = match read_record(engine, &base.task, Key::Step(step.clone())).await? {
+        Some(Record::Step(state)) => state,
+        _ => StepState::pending(0),
+    };
+    let found = match own_question(engine, base, (&definition, &state)).await? {
+        None if state.children.is_some() => {
+            let blocked = blocked_descendants(engine, &base.task, step).await?;
+            descendant_question(engine, caller, &blocked).await?
+        }
+        own => own,
+    };
+    found.ok_or_else(|| {
+        RequestError::NotApplicable(format!("step `{step}` is not waiting for approval or input"))
+    })
+}
+
+/// Returns a page of tasks with the holds that the caller can answer, and the next position.
+pub async fn read_inbox(
+    engine: &Engine,
+    caller: &Identity,
+    from: Option<String>,
+    limit: usize,
+) -> Result<(Vec<(TaskRecords, Vec<InboxEntry>)>, Option<String>), RequestError> {
+    let mut reasons = HoldReason::ALL.to_vec();
+    reasons.retain(|reason| reason.facts().ended_by.is_none());
+    let filters = (&TaskFilter::default(), &HoldFilter { reasons, older_ms: 0, as_of: None });
+    let (tasks, next) =
+        inbox_page(engine, caller, filters, from.unwrap_or_default(), limit).await?;
+    let mut page = Vec::new();
+    for summary in tasks {
+        let entries = inbox_entries(engine, caller, &summary).await?;
+        page.push((summary.records, entries));
+    }
+    Ok((page, next))
+}
+
+async fn inbox_entries(
+    engine: &Engine,
+    caller: &Identity,
+    summary: &TaskSummary,
+) -> Result<Vec<InboxEntry>, RequestError> {
+    let base = &summary.records;
+    let mut items = Vec::new();
+    let item = |step: Option<&StepId>, hold: &Hold, question| InboxEntry {
+        step: step.cloned(),
+        hold: hold.clone(),
+        question,
+    };
+    let own = base.gate.holds.iter().filter(|hold| is_for(caller, base, hold));
+    items.extend(own.map(|hold| item(None, hold, None)));
+    for live in &summary.active_steps {
+        let open = open_hold(&base.header.phase, live.step_group, &live.state);
+        let Some(hold) = open.filter(|hold| is_for(caller, base, hold)) else { continue };
+        let question = match live.state.ask {
+            Some(_) => {
+                let definition = read_definition(engine, &base.task, &live.step).await?;
+                own_question(engine, base, (&definition, &live.state)).await?
+            }
+            None => None,
+        };
+        items.push(item(Some(&live.step), hold, question));
+    }
+    Ok(items)
+}
+
+/// Reads the first question of a step's descendants that the caller may see.
+pub(crate) async fn descendant_question(
+    engine: &Engine,
+    caller: &Identity,
+
+    below: &BlockedChildren,
+) -> Result<Option<PendingQuestion>, RequestError> {
+    let Some(first) = below.questions.iter().find(|it| may_see(caller, &it.records.meta)) else {
+        return Ok(None);
+    };
+    let definition = read_definition(engine, &first.records.task, &first.step).await?;
+    own_question(engine, &first.records, (&definition, &first.state)).await
+}
+
+/// Reads a step's own pending request, if any.
+pub(crate) async fn own_question(
+    engine: &Engine,
+    base: &TaskRecords,
+
+    (definition, state): (&Definition, &StepState),
+) -> Result<Option<PendingQuestion>, RequestError> {
+    let (StepStatus::Held { hold }, Some(ask)) = (&state.status, &state.ask) else {
+        return Ok(None);
+    };
+    if !matches!(hold.reason, HoldReason::Approval | HoldReason::Input) {
+        return Ok(None);
+    }
+    let step = &definition.plan.id;
+    let (card, input) = (Key::Card(step.clone(), state.round), state.input_key(step));
+    let keys = [card.clone()].into_iter().chain(input.clone()).collect();
+    let mut found = read_task_records(engine, &base.task, keys).await?;
+    let mut value = |key: &Key| match found.remove(key) {
+        Some(Record::Value(value)) => Some(value),
+        _ => None,
+    };
+    let input = input.and_then(|key| value(&key));
+    let input = input.as_ref().unwrap_or(&definition.plan.with);
+    let own = definition.plan.ask().map(|ask| ask.card.clone()).unwrap_or_default();
+    let card = value(&card).unwrap_or(own);
+    let asked = question((definition, ask), input, &card, state.input_modified_by());
+    Ok(Some(PendingQuestion {
+        records: base.clone(),
+        definition: definition.clone(),
+        hold: Hold::clone(hold),
+        ask: AskState::clone(ask),
+        asked,
+    }))
+}

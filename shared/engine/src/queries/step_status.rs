@@ -1,0 +1,84 @@
+//! Derives a step's status from its records.
+
+use standfast_domain::plan::Uses;
+use standfast_domain::state::hold::Hold;
+use standfast_domain::state::record::{
+    Definition, Header, Phase, StepGroup, StepState, StepStatus,
+};
+
+use crate::EngineError;
+use crate::dispatch::registry::{WaitReason, WorkerInfo, WorkerRegistry, wait_reason};
+
+/// The records that determine a step's reported state.
+#[derive(Clone, Debug)]
+pub struct StepSnapshot {
+    /// The header of its task.
+    pub header: Header,
+    /// Whether it is a main, undo or `finally` step.
+    pub group: StepGroup,
+    /// Its stored state.
+    pub state: StepState,
+    /// Whether an attempt is running.
+    pub is_claimed: bool,
+}
+
+/// Returns whether a step is ready, running, retrying or on hold.
+pub(crate) fn is_active(state: &StepState) -> bool {
+    match state.status {
+        StepStatus::Ready { .. } | StepStatus::Retrying { .. } | StepStatus::Held { .. } => true,
+        StepStatus::Pending
+        | StepStatus::Succeeded { .. }
+        | StepStatus::Failed { .. }
+        | StepStatus::Skipped { .. } => false,
+    }
+}
+
+/// Returns why no online worker can start a ready step, if none can.
+pub fn step_wait_reason(
+    definition: &Definition,
+    state: &StepState,
+    workers: &[WorkerInfo],
+) -> Option<WaitReason> {
+    let (StepStatus::Ready { queue, .. }, Uses::Handler(handler)) =
+        (&state.status, &definition.plan.uses)
+    else {
+        return None;
+    };
+    let workers = workers.iter().filter(|worker| !worker.has_approved(state));
+    wait_reason(workers, queue, handler)
+}
+
+/// Returns a step's hold, unless the task has moved past the step.
+pub fn open_hold<'a>(phase: &Phase, part: StepGroup, state: &'a StepState) -> Option<&'a Hold> {
+    match &state.status {
+        StepStatus::Held { hold } if !phase.is_past(part) => Some(hold),
+        StepStatus::Held { .. }
+        | StepStatus::Pending
+        | StepStatus::Ready { .. }
+        | StepStatus::Retrying { .. }
+        | StepStatus::Succeeded { .. }
+        | StepStatus::Failed { .. }
+        | StepStatus::Skipped { .. } => None,
+    }
+}
+
+/// Returns the number of the latest attempt that started, or 0.
+pub fn last_attempt(definition: &Definition, state: &StepState, claimed: bool) -> u32 {
+    let ran = match (&definition.plan.uses, &state.status) {
+        (Uses::Handler(_), StepStatus::Succeeded { .. }) => true,
+        (Uses::Handler(_), _) => claimed,
+        (_, _) => return 0,
+    };
+    if ran { state.attempt } else { state.attempt.saturating_sub(1) }
+}
+
+/// Lists the online workers. `registry` is `None` where no worker can be running, such as in a data
+/// directory that is only being inspected.
+pub async fn online_workers(
+    registry: Option<&WorkerRegistry>,
+) -> Result<Vec<WorkerInfo>, EngineError> {
+    match registry {
+        Some(registry) => registry.workers().await,
+        None => Ok(Vec::new()),
+    }
+}
