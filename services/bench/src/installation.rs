@@ -1,4 +1,4 @@
-//! A whole installation in this process, over given ports.
+//! An in-process engine, worker and scheduler for benchmarks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -37,24 +37,24 @@ use crate::system::{BenchSystem, BenchTaskState};
 
 /// The one queue of the benchmark.
 const QUEUE: &str = "default";
-/// How long attempts may go on when it ends: none runs by then.
+/// The worker's shutdown grace period.
 const GRACE: Duration = Duration::from_secs(5);
-/// How often its counts are looked at: far below what a job takes.
+/// Counter poll interval, far shorter than any job.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Gives the one queue of the benchmark.
+/// Returns the one queue of the benchmark.
 pub fn queue() -> Queue {
     Queue::new(QUEUE).expect("a name")
 }
 
-/// How a site is made.
+/// Options for a benchmark installation.
 #[derive(Clone, Debug)]
 pub struct BenchInstallationOptions {
     /// Attempts that its worker runs at a time.
     pub in_flight: u16,
-    /// Steps of one task that an attempt may take after its own without a message, in a row.
+    /// Consecutive steps of a task that a worker may run without a broker message.
     pub chained_steps_max: u32,
-    /// Where messages to its intake go; none without a RabbitMQ.
+    /// The exchange for AMQP submissions, if RabbitMQ is used.
     pub exchange: Option<IntakeExchange>,
 }
 
@@ -108,7 +108,7 @@ impl BenchInstallation {
         let shutdown = CancellationToken::new();
         let ended = shutdown.clone();
         let working = tokio::spawn(async move {
-            // A fault here leaves the jobs without progress, which they report.
+            // The jobs report a worker failure as a lack of progress.
             let _ = worker.run(ended, CancellationToken::new()).await;
         });
         let settings = standfast_scheduler::SchedulerSettings::new(process_id("s"));
@@ -118,8 +118,7 @@ impl BenchInstallation {
         Ok(Self { engine, claims, registry, handlers, gauges, exchange, shutdown, running })
     }
 
-    /// Counts what the engine and the worker did since the start: commits and those refused, wakes
-    /// and those not confirmed, and deliveries that woke for nothing, by reason.
+    /// Returns the engine's and the worker's counters.
     pub fn counts(&self) -> BTreeMap<&'static str, u64> {
         let [commits, refused, wakes, unconfirmed] = self.engine.counters().read();
         let mut counts = self.gauges.deliveries.unneeded.read();
@@ -139,7 +138,7 @@ impl BenchInstallation {
 
 #[async_trait]
 impl TaskSubmitter for BenchInstallation {
-    /// Checks and accepts, as the api does.
+    /// Validates and submits a plan, as the API does.
     async fn submit(&self, plan: &Value) -> Result<TaskId, SystemError> {
         let (body, by) = (plan.clone(), Principal::local());
         let submitted = SubmissionInput { body, plan_dir: None, by, key: None, traceparent: None };

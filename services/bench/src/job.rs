@@ -1,4 +1,4 @@
-//! The jobs' names and sizes: the one list that every command line reads.
+//! The names and sizes of the benchmark jobs.
 
 use std::fmt;
 
@@ -11,11 +11,11 @@ pub enum BenchJob {
     A,
     /// Chains of ten steps.
     B,
-    /// Tasks that a step of another one runs, and a join.
+    /// Child tasks of one step, followed by a join.
     C,
     /// The time of one task of one step, from submission to completion, on an idle system.
     D,
-    /// Submissions alone, by the shortest way there is.
+    /// Submissions only, by the most direct path.
     E,
     /// Submissions over HTTP.
     EHttp,
@@ -31,10 +31,10 @@ impl BenchJob {
     /// All, in the order they run.
     pub const ALL: [Self; 9] =
         [Self::A, Self::B, Self::C, Self::D, Self::E, Self::EHttp, Self::EAmqp, Self::G, Self::H];
-    /// What runs unless others are asked for.
+    /// The default jobs.
     pub const DEFAULT: &str = "a,b,d,h";
 
-    /// Gives the name that is typed.
+    /// Returns the name used on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Self::A => "a",
@@ -49,27 +49,27 @@ impl BenchJob {
         }
     }
 
-    /// Gives the job of a name.
+    /// Returns the job of a name.
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|job| job.name() == name)
     }
 
-    /// Says what is measured, in a few words.
+    /// Returns a short description.
     pub fn description(self) -> &'static str {
         match self {
-            Self::A => "tasks of one step",
-            Self::B => "steps of chains of ten",
+            Self::A => "single-step tasks",
+            Self::B => "steps in ten-step chains",
             Self::C => "child tasks of one task",
-            Self::D => "one task, submission to completion",
+            Self::D => "latency from submission to completion",
             Self::E => "submissions",
-            Self::EHttp => "submissions over HTTP, answered",
-            Self::EAmqp => "submissions as messages, answered",
-            Self::G => "timers due at once",
+            Self::EHttp => "acknowledged HTTP submissions",
+            Self::EAmqp => "acknowledged AMQP submissions",
+            Self::G => "simultaneous timers",
             Self::H => "parallel steps of one task",
         }
     }
 
-    /// Lists all for a help text: each name and what it measures.
+    /// Lists all jobs for `--help`.
     pub fn help() -> String {
         let one = |job: Self| format!("  {:<8}{}", job.name(), job.description());
         let lines: Vec<String> = Self::ALL.into_iter().map(one).collect();
@@ -77,7 +77,7 @@ impl BenchJob {
     }
 }
 
-/// Writes the name as it stands in tables and JSON, such as `A` and `E-http`.
+/// Formats the name for tables and JSON, such as `A` and `E-http`.
 impl fmt::Display for BenchJob {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (first, rest) = self.name().split_at(1);
@@ -122,7 +122,7 @@ impl BenchSize {
         parallel: 1_000,
     };
 
-    /// Small ones, for a first look.
+    /// Smaller jobs, for a quick estimate.
     pub const QUICK: Self = Self {
         singles: 1_000,
         chains: 100,

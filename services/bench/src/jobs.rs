@@ -1,5 +1,4 @@
-//! What is measured. Each job submits, waits until all of its work is done, and then looks at the
-//! tasks themselves: a figure of work that was not done is none.
+//! The benchmark jobs. Each submits tasks, waits for them and verifies that the work was done.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -15,26 +14,26 @@ use crate::statistics::JobSample;
 use crate::submission::{SubmitProtocol, SystemError, TaskSubmitter};
 use crate::system::{BenchSystem, BenchTaskState};
 
-/// Submissions under way at a time.
+/// Concurrent submissions.
 const SUBMITTERS: usize = 32;
 /// The longest time without any progress.
 const STANDSTILL: Duration = Duration::from_secs(30);
 
-/// Why a job gave no figure.
+/// An error running a job.
 #[derive(Debug, thiserror::Error)]
 pub enum JobError {
-    /// The installation did not take part.
+    /// The system under test failed.
     #[error(transparent)]
     System(#[from] SystemError),
-    /// The work stood still.
-    #[error("finish the job: {done} of {wanted} done, and nothing more for {STANDSTILL:?}")]
+    /// The job stopped making progress.
+    #[error("finish the job: {done} of {wanted} done, no progress for {STANDSTILL:?}")]
     Standstill {
         /// Units done.
         done: u64,
         /// Units of the job.
         wanted: u64,
     },
-    /// A submission that was answered is not stored.
+    /// An acknowledged submission was not stored.
     #[error("finish the job: task {0} is not stored")]
     NotStored(TaskId),
     /// A task whose work was counted has not completed.
@@ -117,8 +116,7 @@ async fn latency(system: &dyn BenchSystem, tasks: usize) -> Result<JobSample, Jo
     Ok(JobSample { units: tasks as u64, elapsed: began.elapsed(), each })
 }
 
-/// Job E: plans checked and stored, while the worker waits for what a timer of a year holds back.
-/// Each of them is there afterwards.
+/// Job E: submits tasks that only wait on a timer, then checks that each was stored.
 async fn submitted(
     system: &dyn BenchSystem,
     entrance: &dyn TaskSubmitter,
@@ -138,7 +136,7 @@ async fn submitted(
     Ok(JobSample { units: tasks as u64, elapsed, each: Vec::new() })
 }
 
-/// Job E from outside: counted when it is answered.
+/// Job E through the SDK, counting acknowledged submissions.
 async fn submitted_by(
     system: &dyn BenchSystem,
     door: SubmitProtocol,
@@ -150,7 +148,7 @@ async fn submitted_by(
     sample
 }
 
-/// Job G: timers of ten tasks in a hundred each, all due at one moment; counted from then.
+/// Job G: tasks with 100 timers each, measured from the moment when all are due.
 async fn timers(system: &dyn BenchSystem, timers: usize) -> Result<JobSample, JobError> {
     let tasks = timers.div_ceil(100).max(1);
     let now = system.now().await?;
@@ -188,8 +186,7 @@ async fn parallel_steps(system: &dyn BenchSystem, parallel: usize) -> Result<Job
     run_plans(system, &plan(steps), 1, parallel as u64 + 1).await
 }
 
-/// Submits a plan some times, waits until so many steps have succeeded, and sees that each task
-/// has completed.
+/// Submits a plan `tasks` times, waits for `steps` successes and checks that all tasks completed.
 async fn run_plans(
     system: &dyn BenchSystem,
     plan: &Value,
@@ -226,7 +223,7 @@ async fn submit_all(
     Ok(submitted.into_iter().flatten().collect())
 }
 
-/// Says where each task stands.
+/// Returns each task's state.
 async fn task_states(
     system: &dyn BenchSystem,
     tasks: &[TaskId],
@@ -239,7 +236,7 @@ async fn task_states(
     Ok(all)
 }
 
-/// Waits until so many steps more have succeeded; gives when that was seen.
+/// Waits for `steps` more successes and returns the elapsed time.
 async fn wait_for_steps(
     system: &dyn BenchSystem,
     before: u64,

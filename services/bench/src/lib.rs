@@ -1,9 +1,6 @@
-//! The benchmark's jobs: the same worker loop, engine and scheduler as everywhere, with a handler
-//! that does nothing, over a store and a broker that the caller has opened; and the same api and
-//! intake, for those that submit from outside.
+//! Benchmarks the production engine, worker, scheduler and API with a no-op handler.
 //!
-//! Absent from it: any setting that a worker of an installation does not have, the products
-//! behind the ports, and what a figure is compared with.
+//! The caller provides the store and the broker. Only settings available in production are used.
 
 mod job;
 mod jobs;

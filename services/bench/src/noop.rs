@@ -1,4 +1,4 @@
-//! The handler that does nothing. Only the benchmark's own worker has it.
+//! A no-op handler, available only in benchmarks.
 
 use async_trait::async_trait;
 use serde_json::Value;

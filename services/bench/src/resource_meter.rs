@@ -1,4 +1,4 @@
-//! What processes use: time on the processor and memory, as the kernel counts them.
+//! Measures the CPU time and memory of processes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,7 +18,7 @@ pub struct ResourceMeter {
     processes: BTreeMap<String, (u32, f64)>,
 }
 
-/// What one process used while it was watched.
+/// The resource usage of one process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct ResourceUsage {
     /// Microseconds of processor time for each unit of work.
@@ -36,8 +36,7 @@ impl ResourceMeter {
         Self { started_at: Instant::now(), processes: processes.into_iter().map(watch).collect() }
     }
 
-    /// Says what each has used since, for `units` of work. Nothing is said of a process that the
-    /// kernel does not show.
+    /// Returns the usage since the start, per unit of work. Omits processes missing from `/proc`.
     pub fn read(&self, units: u64) -> BTreeMap<String, ResourceUsage> {
         let elapsed = self.started_at.elapsed().as_secs_f64();
         let shown = self.processes.iter().filter_map(|(name, (pid, before))| {

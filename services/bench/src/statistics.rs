@@ -1,4 +1,4 @@
-//! Samples, and what is said of several of them.
+//! Benchmark samples and their summary statistics.
 
 use std::time::Duration;
 
@@ -11,12 +11,12 @@ pub struct JobSample {
     pub units: u64,
     /// From the first submission to the end of the last unit.
     pub elapsed: Duration,
-    /// The time of each unit, where the job measures it.
+    /// Latency per operation, if the job measures it.
     pub each: Vec<Duration>,
 }
 
 impl JobSample {
-    /// Gives units a second.
+    /// Returns units a second.
     pub fn rate(&self) -> f64 {
         self.units as f64 / self.elapsed.as_secs_f64().max(1e-9)
     }
@@ -25,18 +25,18 @@ impl JobSample {
 /// The median of several runs and their range.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct RunStatistics {
-    /// The middle one.
+    /// The median.
     pub median: f64,
-    /// The least.
+    /// The minimum.
     pub min: f64,
-    /// The greatest.
+    /// The maximum.
     pub max: f64,
-    /// How many there were.
+    /// The number of runs.
     pub runs: usize,
 }
 
 impl RunStatistics {
-    /// Sums up; all zero for none.
+    /// Summarizes the samples; all zero if there are none.
     pub fn of(values: impl IntoIterator<Item = f64>) -> Self {
         let mut values: Vec<f64> = values.into_iter().collect();
         values.sort_by(f64::total_cmp);
@@ -55,16 +55,16 @@ impl RunStatistics {
 /// How long single units took, in milliseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct LatencyStatistics {
-    /// Half of them took at most this.
+    /// The 50th percentile.
     pub p50_ms: f64,
-    /// All but a hundredth took at most this.
+    /// The 99th percentile.
     pub p99_ms: f64,
     /// The longest.
     pub max_ms: f64,
 }
 
 impl LatencyStatistics {
-    /// Sums up; all zero for none.
+    /// Summarizes the samples; all zero if there are none.
     pub fn of(each: &[Duration]) -> Self {
         let mut sorted = each.to_vec();
         sorted.sort_unstable();

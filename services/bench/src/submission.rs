@@ -1,4 +1,4 @@
-//! What takes submissions, by which protocol, and why one failed.
+//! The task submission interface and its errors.
 
 use async_trait::async_trait;
 use serde_json::Value;
@@ -6,7 +6,7 @@ use standfast_domain::ids::TaskId;
 use standfast_engine::EngineError;
 use standfast_engine::blobs::BlobError;
 
-/// Why an installation did not take part.
+/// An error from the system under test.
 #[derive(Debug, thiserror::Error)]
 pub enum SystemError {
     /// The store or the engine.
@@ -16,20 +16,20 @@ pub enum SystemError {
     #[error(transparent)]
     Blobs(#[from] BlobError),
     /// A plan of the benchmark was refused.
-    #[error("submit a plan of the benchmark: {0}")]
+    #[error("submit a benchmark plan: {0}")]
     Plan(String),
-    /// A submission from outside was not answered well.
-    #[error("submit from outside: {0}")]
+    /// A submission through the SDK failed.
+    #[error("submit through the SDK: {0}")]
     Submission(#[from] standfast_sdk::Error),
-    /// The installation has no such way in.
-    #[error("submit as messages: there is no RabbitMQ here")]
+    /// RabbitMQ is not configured.
+    #[error("submit over AMQP: RabbitMQ is not configured")]
     NoBroker,
-    /// A way in could not be opened, or a process does not answer.
+    /// A process is unreachable.
     #[error("reach the installation: {0}")]
     Unreachable(String),
 }
 
-/// Ways in besides the one of [`TaskSubmitter::submit`].
+/// Protocols for submitting through the SDK.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SubmitProtocol {
     /// `POST /v1/tasks`.
@@ -38,7 +38,7 @@ pub enum SubmitProtocol {
     Amqp,
 }
 
-/// What takes submissions.
+/// Accepts submissions.
 #[async_trait]
 pub trait TaskSubmitter: Send + Sync {
     /// Submits a plan; it is stored when this returns.

@@ -1,5 +1,4 @@
-//! The ways in from outside: the api over a socket, and `submit` messages to the intake, each
-//! used as a client of the SDK uses it.
+//! Submits tasks through the SDK, over HTTP or AMQP.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -26,10 +25,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::submission::{SystemError, TaskSubmitter};
 
-/// Connections that publish: one has one message unconfirmed at a time, so a service that
-/// publishes much has several.
+/// Publisher connections. Each has at most one unconfirmed message.
 const PUBLISHERS: usize = 8;
-/// How long a call is repeated: an api that does not answer gives no figure.
+/// How long a call is repeated: an API that does not answer gives no figure.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Where `submit` messages go.
@@ -41,7 +39,7 @@ pub struct IntakeExchange {
     pub name: String,
 }
 
-/// The parts of an installation of this process that a way in is opened before.
+/// The in-process components behind the API or the AMQP intake.
 pub(crate) struct SubmitBackend<'a> {
     pub engine: &'a Engine,
     pub claims: &'a Arc<ClaimService>,
@@ -49,11 +47,11 @@ pub(crate) struct SubmitBackend<'a> {
     pub handlers: &'a BuiltinHandlers,
 }
 
-/// An open way in.
+/// A connected SDK client.
 pub struct SubmitClient {
     transport: SubmitTransport,
     shutdown: CancellationToken,
-    /// What serves it in this process; nothing where other processes do.
+    /// The in-process server, if any.
     serving: Option<JoinHandle<()>>,
 }
 
@@ -63,7 +61,7 @@ enum SubmitTransport {
 }
 
 impl SubmitClient {
-    /// Uses an api that serves already.
+    /// Uses an API that serves already.
     pub fn http(url: &str, token: &str) -> Result<Self, SystemError> {
         let client = Client::new(url, token)?.retry_timeout(RETRY_TIMEOUT);
         Ok(Self {
@@ -73,7 +71,7 @@ impl SubmitClient {
         })
     }
 
-    /// Uses an exchange whose messages are taken in already.
+    /// Connects to an exchange that a scheduler already consumes.
     pub fn amqp(exchange: &IntakeExchange) -> Result<Self, SystemError> {
         let publisher = |_| Ok(AmqpPublisher::new(&exchange.url)?.exchange(&exchange.name));
         let publishers = (0..PUBLISHERS).map(publisher).collect::<Result<_, SystemError>>()?;
@@ -81,7 +79,7 @@ impl SubmitClient {
         Ok(Self { transport: way, shutdown: CancellationToken::new(), serving: None })
     }
 
-    /// Serves the api on a loopback port.
+    /// Serves the API on a loopback port.
     pub(crate) async fn serve_api(site: &SubmitBackend<'_>) -> Result<Self, SystemError> {
         let token = uuid::Uuid::new_v4().simple().to_string();
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.map_err(unreachable_error)?;
@@ -107,13 +105,13 @@ impl SubmitClient {
         let front = Self::http(&url, &token)?;
         let api = Api::new(parts, front.shutdown.clone());
         let serving = tokio::spawn(async move {
-            // A fault here leaves submissions without an answer, which they report.
+            // Submissions report a server failure as a missing response.
             let _ = serve(listener, api).await;
         });
         Ok(Self { serving: Some(serving), ..front })
     }
 
-    /// Takes messages in, as a scheduler does.
+    /// Starts an AMQP intake.
     pub(crate) fn start_intake(
         site: &SubmitBackend<'_>,
         exchange: &IntakeExchange,

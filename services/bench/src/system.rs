@@ -1,4 +1,4 @@
-//! What the jobs run on: an installation in this process or processes of their own.
+//! The system under test, either in-process or in separate processes.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use standfast_domain::time::Time;
 use crate::submission::{SubmitProtocol, SystemError, TaskSubmitter};
 use crate::submit_client::SubmitClient;
 
-/// Where a task stands, as far as a benchmark wants to know.
+/// A task's state, simplified for benchmarks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BenchTaskState {
     /// There is no such task.
@@ -21,24 +21,24 @@ pub enum BenchTaskState {
     Completed,
 }
 
-/// What takes submissions and works on them.
+/// A system that accepts and runs tasks.
 #[async_trait]
 pub trait BenchSystem: TaskSubmitter {
     /// Submits a plan of one step and waits until its completion is stored.
     async fn run_task(&self, plan: &Value) -> Result<TaskId, SystemError>;
 
-    /// Counts the attempts that have succeeded and been told so far.
+    /// Returns the number of successful attempts so far.
     async fn succeeded(&self) -> Result<u64, SystemError>;
 
-    /// Says where a task stands.
+    /// Returns a task's state.
     async fn task_state(&self, task: &TaskId) -> Result<BenchTaskState, SystemError>;
 
-    /// Gives the time that timers go by.
+    /// Returns the time that timers go by.
     async fn now(&self) -> Result<Time, SystemError>;
 
-    /// Opens a way in from outside.
+    /// Connects an SDK client.
     async fn open_client(&self, door: SubmitProtocol) -> Result<SubmitClient, SystemError>;
 
-    /// Says how often it may be looked at without being slowed by that.
+    /// Returns a poll interval that does not affect the measurement.
     fn poll_interval(&self) -> Duration;
 }

@@ -1,5 +1,5 @@
-//! The allocator of the program.
+//! The global allocator.
 
-/// The allocator of the system takes a tenth more processor time for each step.
+/// The system allocator uses about 10% more CPU time per step.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -1,153 +1,170 @@
-//! What is typed: subcommands, their groups in the help, and nothing of what they need.
+//! The subcommands and the top-level help.
+
+#[cfg(test)]
+mod reference;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
-use crate::commands::admin::{bench, dead, doctor, health, token, verify, webhook};
+use crate::commands::admin::{bench, completions, dead, doctor, health, token, verify, webhook};
 use crate::commands::control::{
-    amend, answer, approve, attempt, correct, escalate, fork, hand_over, lease, pause, rewind,
-    signal, stop, take,
+    amend, answer, approve, attempt, correct, escalate, fork, hand_over, lease, pause, retry,
+    rewind, signal, stop, take,
 };
 use crate::commands::inspect::{
     artifacts, checkpoints, children, cost, effects, events, explain, inbox, list, logs, queues,
-    report, steps, workers,
+    report, status, steps, workers,
 };
 use crate::commands::serve::{api, dev, scheduler, worker};
 use crate::commands::start::{plan, result, run, submit};
 
-/// Durable tasks for long-running agents: stopped, they stay stopped; resumed, they do nothing
-/// twice; and they can always say what they did and why they stand where they stand.
+/// Durable tasks for long-running agents.
 #[derive(Debug, Parser)]
 #[command(name = "standfast", version, max_term_width = 100, disable_help_subcommand = true)]
 pub struct CliArgs {
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub command: CliCommand,
 }
 
-/// The subcommands; each is a file of `commands`.
+/// The subcommands, implemented in `commands`.
 #[derive(Debug, Subcommand)]
 pub enum CliCommand {
-    /// Run a plan here, from start to end, with nothing else installed
+    /// Run a plan locally, without a server
     Run(run::RunArgs),
     /// Submit a task, or a batch of tasks
     Submit(submit::SubmitArgs),
     /// Wait for a task's result and print it as JSON
     Result(result::ResultArgs),
-    /// Look at plans without running them
+    /// Validate a plan, or print the plan schema
     Plan(plan::PlanCommandArgs),
+    /// Show a task's state, progress and result
+    Status(status::StatusArgs),
     /// List tasks, newest first
     List(list::ListArgs),
-    /// List what waits for you
+    /// List the approvals and blocked steps that need your attention
     Inbox(inbox::InboxArgs),
-    /// List the queues: what waits, who takes from them, and how attempts ended
+    /// List queues with their backlog, workers and throughput
     Queues(queues::QueuesArgs),
     /// List the workers that are online
     Workers(workers::WorkersArgs),
-    /// Say what a task has cost, step by step
+    /// Show a task's cost per step
     Cost(cost::CostArgs),
-    /// Sum up what tasks have come to, by kind
+    /// Summarize outcomes and costs by task kind
     Report(report::ReportArgs),
-    /// Say where a task stands, why, what comes next, and what a stop would do
+    /// Explain why a task is in its current state and what happens next
     Explain(explain::ExplainArgs),
     /// List a task's steps
     Steps(steps::StepsArgs),
-    /// List the tasks that a task's steps run
+    /// List a task's child tasks
     Children(children::ChildrenArgs),
-    /// Show a task's history
+    /// Show a task's event history
     Events(events::EventsArgs),
-    /// List the points that a task has passed, to which it can be taken back
+    /// List the checkpoints that a task can be rewound to
     Checkpoints(checkpoints::CheckpointsArgs),
-    /// List what a task has changed outside, or may have
+    /// List a task's side effects
     Effects(effects::EffectsArgs),
-    /// Show what a step's attempts wrote
+    /// Show the logs of a task's steps
     Logs(logs::LogsArgs),
-    /// List a task's artifacts, or fetch one
+    /// List a task's artifacts, or download one
     Artifacts(artifacts::ArtifactsArgs),
     /// Review and approve a step
     Approve(approve::ApproveArgs),
     /// Reject a step that is waiting for approval
     Reject(approve::RejectArgs),
-    /// Answer what holds a task or step
+    /// Retry the failed steps of a blocked or failed task
+    Retry(retry::RetryArgs),
+    /// Respond to a waiting or blocked step, for example with input or by skipping it
     Answer(answer::AnswerArgs),
     /// Add an approver to a step
     Escalate(escalate::EscalateArgs),
-    /// Take a step from the workers, to do it by hand
+    /// Take over a step from the workers to complete it manually
     Take(take::TakeArgs),
-    /// Say what came of a step that you have done by hand
+    /// Complete a step manually by providing its output
     Settle(take::SettleArgs),
     /// Change a task's goal, its deadline, or the input of a step that has not started
     Amend(amend::AmendArgs),
-    /// Take a task back, or all that match a filter: what has failed runs again
+    /// Rerun a task from an earlier step, or rerun failed steps in bulk
     Rewind(rewind::RewindArgs),
-    /// Put a wrong input or output right: only what has used it runs again
+    /// Correct an input or output and rerun the steps that depend on it
     Correct(correct::CorrectArgs),
-    /// Start a new task from where another one stood
+    /// Start a new task from another task's checkpoint
     Fork(fork::ForkArgs),
     /// Send a signal
     Signal(signal::SignalArgs),
-    /// Look at what a task may do, and renew, narrow or revoke that
+    /// Show or change a task's budget and permissions
     Lease(lease::LeaseArgs),
-    /// Pause a task: nothing new starts, and its clocks stand still
+    /// Pause a task, letting running steps finish
     Pause(pause::PauseArgs),
-    /// Resume a task that is paused
+    /// Resume a paused task
     Resume(pause::PauseArgs),
-    /// Stop a task, or all that match a filter
+    /// Cancel a task, or all tasks that match a filter
+    Cancel(stop::StopArgs),
+    /// Same as `cancel`
     Stop(stop::StopArgs),
-    /// Stop one attempt, so that another one starts
+    /// Stop a step's running attempt so that a new one starts
     Attempt(attempt::AttemptArgs),
-    /// Give a task to another owner
+    /// Transfer a task to another owner
     HandOver(hand_over::HandOverArgs),
-    /// Check a task's history against its records, and repair them
+    /// Check a task's stored state against its event history, or repair it
     Verify(verify::VerifyArgs),
-    /// Create, list and revoke tokens
+    /// Create, list and revoke API tokens
     Token(token::TokenArgs),
-    /// Tell other programs over HTTP what happens to tasks
+    /// Manage webhooks for task events
     Webhook(webhook::WebhookArgs),
-    /// Look at messages that could not be accepted, send them again, drop them
+    /// List, requeue or delete dead-lettered AMQP messages
     Dead(dead::DeadArgs),
-    /// Check store, broker and clocks, and say what to do
+    /// Diagnose problems with the store, broker and workers
     Doctor(doctor::DoctorArgs),
-    /// Measure how fast tasks go here
+    /// Benchmark throughput and latency
     Bench(bench::BenchArgs),
-    /// Start a whole installation in this process, over a folder
+    /// Start a local development server with a web console and a worker
     Dev(dev::DevArgs),
-    /// Start the HTTP api of an installation over Redis and RabbitMQ
+    /// Start the HTTP API server (requires Redis and RabbitMQ)
     Api(api::ApiArgs),
-    /// Start a scheduler: timers, take-overs, sweeps and incoming messages
+    /// Start a scheduler for timers, retries, crash recovery and AMQP submissions
     Scheduler(scheduler::SchedulerArgs),
-    /// Start a worker that runs steps
+    /// Start a worker for the built-in `exec` and `http` handlers
     Worker(worker::WorkerArgs),
-    /// Ask a process of Standfast whether it is ready
+    /// Check whether a server process is ready
     Health(health::HealthArgs),
+    /// Print a shell completion script
+    Completions(completions::CompletionsArgs),
 }
 
-/// How the help groups the subcommands. A test holds it to [`CliCommand`].
+/// The sections of the help, one for each folder of `commands`.
 const GROUPS: &[(&str, &[&str])] = &[
     ("Start", &["run", "submit", "result", "plan"]),
     (
-        "Look",
+        "Inspect",
         &[
+            "status",
+            "explain",
             "list",
             "inbox",
-            "queues",
-            "workers",
+            "steps",
+            "logs",
+            "events",
+            "children",
+            "effects",
+            "checkpoints",
+            "artifacts",
             "cost",
             "report",
-            "explain",
-            "steps",
-            "children",
-            "events",
-            "checkpoints",
-            "effects",
-            "logs",
-            "artifacts",
+            "queues",
+            "workers",
         ],
     ),
     (
-        "Steer",
+        "Control",
         &[
             "approve",
             "reject",
+            "retry",
+            "cancel",
+            "stop",
+            "pause",
+            "resume",
+            "signal",
             "answer",
             "escalate",
             "take",
@@ -157,35 +174,38 @@ const GROUPS: &[(&str, &[&str])] = &[
             "correct",
             "fork",
             "lease",
-            "signal",
-            "pause",
-            "resume",
-            "stop",
             "attempt",
             "hand-over",
         ],
     ),
     ("Serve", &["dev", "api", "scheduler", "worker"]),
-    ("Operate", &["verify", "token", "webhook", "dead", "doctor", "health", "bench"]),
+    ("Admin", &["doctor", "health", "verify", "token", "webhook", "dead", "bench", "completions"]),
 ];
 
 const EXAMPLES: &str = "\
 Examples:
   standfast run examples/release-notes.yaml --input count=5
   standfast list --state blocked
-  standfast explain t07-4k9v2mq8r5x1c
-  standfast answer t07-4k9v2mq8r5x1c/draft retry
+  standfast status t07-4k9v2mq8r5x1c
+  standfast retry t07-4k9v2mq8r5x1c
 
-Exit codes: 0 completed, 1 error, 2 failed, 3 cancelled, 4 only a person or a signal can move it,
-64 usage, 124 timed out, 130 interrupted.";
+Exit codes:
+  0    Success
+  1    Error
+  2    The awaited task failed
+  3    The awaited task was cancelled
+  4    The awaited task is blocked, or needs an approval, input or a signal
+  64   Invalid usage
+  124  Timed out
+  130  Interrupted";
 
-/// Reads the command line.
+/// Parses the command line.
 pub fn parse(words: impl IntoIterator<Item = std::ffi::OsString>) -> clap::error::Result<CliArgs> {
     CliArgs::from_arg_matches(&command().try_get_matches_from(words)?)
 }
 
-/// Gives the command line's grammar with the grouped help.
-fn command() -> clap::Command {
+/// Returns the command definition, with grouped help.
+pub fn command() -> clap::Command {
     let command = CliArgs::command();
     let groups = grouped(&command);
     command
@@ -204,10 +224,10 @@ fn grouped(command: &clap::Command) -> String {
         for name in *names {
             let about = command.find_subcommand(name).and_then(clap::Command::get_about);
             let about = about.map(ToString::to_string).unwrap_or_default();
-            text.push_str(&format!("  {name:<10} {about}\n"));
+            text.push_str(&format!("  {name:<12} {about}\n"));
         }
     }
-    text
+    text.trim_end().to_owned()
 }
 
 #[cfg(test)]
@@ -221,18 +241,18 @@ mod tests {
         line.split(' ').map(OsString::from).collect()
     }
 
-    /// Gives what is printed, at a width that does not depend on where the test runs.
+    /// Renders help at a fixed width.
     fn help(line: &str) -> String {
         command().term_width(100).try_get_matches_from(words(line)).unwrap_err().to_string()
     }
 
     #[test]
-    fn the_grammar_is_sound() {
+    fn the_command_definition_is_valid() {
         command().debug_assert();
     }
 
     #[test]
-    fn every_subcommand_stands_in_one_group() {
+    fn every_subcommand_is_in_one_group() {
         let mut grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| *names).copied().collect();
         let command = command();
         let mut all: Vec<&str> = command.get_subcommands().map(clap::Command::get_name).collect();
@@ -242,30 +262,45 @@ mod tests {
     }
 
     #[test]
-    fn the_help_reads_well() {
+    fn help_groups_match_the_command_folders() {
+        let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/commands");
+        for (group, names) in GROUPS {
+            for name in *names {
+                let module = match *name {
+                    "reject" => "approve",
+                    "cancel" => "stop",
+                    "resume" => "pause",
+                    "settle" => "take",
+                    other => other,
+                };
+                let file = format!("{}/{}.rs", group.to_lowercase(), module.replace('-', "_"));
+                assert!(root.join(&file).exists(), "{file}");
+            }
+        }
+    }
+
+    #[test]
+    fn top_level_help() {
         insta::assert_snapshot!(help("standfast --help"));
     }
 
     #[test]
     fn every_subcommand_has_help_with_an_example() {
         let command = command();
-        let mut texts = Vec::new();
         for name in command.get_subcommands().map(clap::Command::get_name) {
             let text = help(&format!("standfast {name} --help"));
             assert!(text.contains(&format!("standfast {name}")), "{name}");
             assert!(text.contains("Example"), "{name} has no example");
-            texts.push(format!("$ standfast {name} --help\n{text}"));
         }
-        insta::assert_snapshot!(texts.join("\n"));
     }
 
     #[test]
-    fn a_word_that_a_flag_took_from_the_command_is_told_from_one_of_its_own() {
+    fn an_argument_consumed_by_an_optional_flag_value_gets_a_hint() {
         let id = "t07-4k9v2mq8r5x1c";
         for (line, says) in [
-            (format!("stop --waiting {id}"), format!("`standfast stop {id}`")),
+            (format!("stop --waiting {id}"), format!("`standfast cancel {id}`")),
             (format!("list --waiting {id}"), format!("`standfast explain {id}`")),
-            ("run --resume plan.yaml".to_owned(), "started without --resume".to_owned()),
+            ("run --resume plan.yaml".to_owned(), "omit --resume to run a plan".to_owned()),
         ] {
             let error = parse(words(&format!("standfast {line}"))).unwrap_err();
             assert_eq!(Exit::of_parsing(&error), Exit::Usage, "{line}");
@@ -282,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_command_line_is_a_usage_error_and_help_is_none() {
+    fn invalid_arguments_are_usage_errors_but_help_is_not() {
         for line in ["standfast", "standfast nothing", "standfast explain", "standfast list --x"] {
             let error = parse(words(line)).unwrap_err();
             assert_eq!(Exit::of_parsing(&error), Exit::Usage, "{line}");

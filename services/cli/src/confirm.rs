@@ -1,14 +1,14 @@
-//! Asks the person at the terminal.
+//! Interactive yes/no confirmation.
 
 use std::io::{self, BufRead, IsTerminal, Write};
 
 use crate::failure::CliError;
 
-/// Asks a question that is answered with yes or no. If nobody is there, `instead` says what to add
-/// to the command.
+/// Asks a yes/no question. Without a terminal, fails with the hint `instead`.
 pub fn ask(question: &str, instead: impl Into<String>) -> Result<bool, CliError> {
     if !io::stdin().is_terminal() {
-        return Err(CliError::usage("nobody is there to confirm that").and(instead));
+        return Err(CliError::usage("confirmation required, but standard input is not a terminal")
+            .and(instead));
     }
     let mut out = io::stderr().lock();
     write!(out, "{question} [y/N] ")?;

@@ -1,11 +1,11 @@
-//! How a command finds its server.
+//! Connects a command to an API server.
 //!
 //! ```text
-//! --url given ──yes──▶ that api
+//! --url is set ──yes──▶ use that server
 //!   │no
-//! DIR/endpoint names an api that answers ──yes──▶ that one
+//! the server in DIR/endpoint responds ──yes──▶ use that server
 //!   │no
-//! open DIR here: an api of its own, for as long as the command lasts
+//! open DIR and serve the API in this process until the command exits
 //! ```
 
 use std::path::{Path, PathBuf};
@@ -20,40 +20,42 @@ use crate::wiring::embedded::{self, EmbeddedInstallation};
 use crate::wiring::endpoint::{self, Endpoint};
 use crate::wiring::stores::DATA_DEFAULT;
 
-/// How long a call is repeated while an api does not answer: a person waits.
+/// How long to retry an unavailable API. Short, because a user is waiting.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a wait for a result survives an unavailable API: long enough for a restart.
 pub const WAIT_RETRY_TIMEOUT: Duration = Duration::from_secs(120);
+/// The help section of [`ServerArgs`].
+pub const CONNECTION_HEADING: &str = "Connection options";
 
-/// Names the state or the server that a command works with.
+/// Selects a data directory or a server.
 #[derive(Args, Clone, Debug)]
 pub struct ServerArgs {
-    /// Folder of the state, where no api is named
+    /// Data directory, used when --url is not set
     #[arg(long, env = "STANDFAST_DATA", hide_env_values = true, value_name = "DIR")]
-    #[arg(default_value = DATA_DEFAULT)]
+    #[arg(default_value = DATA_DEFAULT, help_heading = CONNECTION_HEADING)]
     pub data: PathBuf,
-    /// Address of an api; its token is read from STANDFAST_TOKEN
+    /// URL of the API server. The token is read from STANDFAST_TOKEN
     #[arg(long, env = "STANDFAST_URL", hide_env_values = true, value_name = "URL")]
+    #[arg(help_heading = CONNECTION_HEADING)]
     pub url: Option<String>,
-    /// Act for another, such as user:ben: whoever owns the state's folder is trusted; an api
-    /// that is shared refuses it
+    /// Act as this user, such as user:ben. Works only with a local data directory
     #[arg(long = "as", value_name = "PRINCIPAL", value_parser = principal)]
+    #[arg(help_heading = CONNECTION_HEADING)]
     pub acting_as: Option<Principal>,
 }
 
 impl ServerArgs {
-    /// Gives the arguments that make another command work with the same state; empty where
-    /// the defaults do.
+    /// Returns the flags that make a suggested command use the same server.
     pub fn arguments(&self) -> String {
         let acting = self.acting_as.as_ref().map(|who| format!(" --as {}", quoted(who.as_str())));
         format!("{}{}", self.server(), acting.unwrap_or_default())
     }
 
-    /// Says that nobody works on the folder, and which command goes on with a task or with all.
+    /// Explains that no server is running, and how to resume.
     pub fn idle_note(&self, task: Option<&str>) -> String {
         let task = task.map_or_else(String::new, |task| format!(" {task}"));
         let place = self.arguments();
-        format!("nobody works on this state now; go on with: standfast run --resume{task}{place}")
+        format!("no server is running; to continue: standfast run --resume{task}{place}")
     }
 
     fn server(&self) -> String {
@@ -72,7 +74,7 @@ pub fn principal(text: &str) -> Result<Principal, String> {
     Principal::from_input(text).map_err(|fault| fault.to_string())
 }
 
-/// Quotes a word for a shell where it needs to be.
+/// Shell-quotes a word if necessary.
 fn quoted(word: &str) -> String {
     let safe = |letter: char| letter.is_ascii_alphanumeric() || "-_./:@%+=,~".contains(letter);
     match !word.is_empty() && word.chars().all(safe) {
@@ -81,27 +83,27 @@ fn quoted(word: &str) -> String {
     }
 }
 
-/// What a command may do about state that does not exist yet.
+/// How to handle a missing data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IfMissing {
-    /// Say so.
+    /// Return an error.
     Refuse,
-    /// Make it.
+    /// Create it.
     Create,
 }
 
-/// A server that answers.
+/// A connection to the API.
 pub struct ApiConnection {
-    /// To ask it with.
+    /// The API client.
     pub client: Client,
     /// Whether it is on this machine, so that it may read a plan's folder.
     pub loopback: bool,
-    /// The api of this process, where the command opened the state itself: nobody works on it.
+    /// The API that this command started, if no server was running.
     pub embedded: Option<EmbeddedInstallation>,
 }
 
 impl ApiConnection {
-    /// Ends what was opened for this command.
+    /// Shuts down the embedded API, if any.
     pub async fn close(self) {
         if let Some(own) = self.embedded {
             own.close().await;
@@ -109,7 +111,7 @@ impl ApiConnection {
     }
 }
 
-/// Finds the server, or becomes one.
+/// Connects to a server, or starts an embedded API.
 pub async fn connect(place: &ServerArgs, missing: IfMissing) -> Result<ApiConnection, CliError> {
     if let Some(url) = &place.url {
         let url = &with_scheme(url);
@@ -122,25 +124,24 @@ pub async fn connect(place: &ServerArgs, missing: IfMissing) -> Result<ApiConnec
         return connect_to(&endpoint, place.acting_as.as_ref(), None);
     }
     if missing == IfMissing::Refuse {
-        require_state(&place.data, "an api with --url")?;
+        require_state(&place.data, "--url")?;
     }
     let own = embedded::open(&place.data).await?;
     let endpoint = own.endpoint().clone();
     connect_to(&endpoint, place.acting_as.as_ref(), Some(own))
 }
 
-/// Refuses a folder without state, rather than making some there; `other` is what may be named
-/// instead of a folder.
+/// Fails if the directory has no data. `other` is the alternative that the error suggests.
 pub fn require_state(data: &Path, other: &str) -> Result<(), CliError> {
     if embedded::exists(data) {
         return Ok(());
     }
-    let message = format!("there is no state in {}", data.display());
-    let advice = format!("run a plan first, name its folder with --data, or {other}");
+    let message = format!("no Standfast data in {}", data.display());
+    let advice = format!("run a plan first, or pass --data or {other}");
     Err(CliError::new(message).and(advice))
 }
 
-/// Connects to an api on this machine.
+/// Connects to an API on this machine.
 pub fn connect_to(
     endpoint: &Endpoint,
     acting_as: Option<&Principal>,
@@ -164,7 +165,7 @@ fn with_scheme(url: &str) -> String {
     if is_loopback(&http) { http } else { url.to_owned() }
 }
 
-/// Says whether an address is this machine's own.
+/// Returns whether an address is this machine's own.
 fn is_loopback(url: &str) -> bool {
     let Ok(url) = reqwest::Url::parse(url) else { return false };
     let host = url.host_str().unwrap_or_default();
@@ -188,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_are_told_where_the_state_is() {
+    fn suggested_commands_include_connection_flags() {
         let place = |data: &str, url: Option<&str>| ServerArgs {
             data: data.into(),
             url: url.map(str::to_owned),
@@ -198,7 +199,7 @@ mod tests {
         assert_eq!(place("/srv/it's", None).arguments(), r" --data '/srv/it'\''s'");
         assert_eq!(place("x", Some("http://a:1")).arguments(), " --url http://a:1");
         let idle = place("x", None).idle_note(Some("t1"));
-        assert!(idle.ends_with("go on with: standfast run --resume t1 --data x"), "{idle}");
+        assert!(idle.ends_with("to continue: standfast run --resume t1 --data x"), "{idle}");
         let acting_as = Some(Principal::new("user:ben").unwrap());
         let acting = ServerArgs { acting_as, ..place(DATA_DEFAULT, None) };
         assert_eq!(acting.arguments(), " --as user:ben");

@@ -1,4 +1,4 @@
-//! How the program ends: its exit codes, which scripts may rely on.
+//! Exit codes. Scripts depend on these values.
 
 use std::process::ExitCode;
 
@@ -8,26 +8,26 @@ use standfast_protocol::tasks::TaskState;
 /// An exit code with its meaning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// Done; a task that was waited for has completed.
+    /// The command succeeded, and any awaited task completed.
     Completed = 0,
-    /// Something went wrong on the way; nothing is said about the task.
+    /// The command failed. This implies nothing about the task.
     Error = 1,
-    /// The task that was waited for has failed.
+    /// The awaited task failed.
     Failed = 2,
-    /// The task that was waited for was stopped.
+    /// The awaited task was cancelled.
     Cancelled = 3,
-    /// Only a person or a signal can move the task.
+    /// The task needs an operator, an approver or a signal.
     NeedsPerson = 4,
     /// The command line cannot be understood (`EX_USAGE` of sysexits).
     Usage = 64,
     /// The task had no result within the timeout (as with `timeout` from coreutils).
     TimedOut = 124,
-    /// Ended by Ctrl-C (128 + SIGINT, as shells have it).
+    /// Interrupted by Ctrl-C (128 + SIGINT).
     Interrupted = 130,
 }
 
 impl Exit {
-    /// Gives the exit code for a task that has ended; none for one that has not.
+    /// Returns the exit code for a task that has ended; none for one that has not.
     pub fn of_ended(state: TaskState) -> Option<Self> {
         match state {
             TaskState::Completed => Some(Self::Completed),
@@ -52,8 +52,7 @@ impl Exit {
         }
     }
 
-    /// Maps what clap made of a command line: help and version are no errors, and its own
-    /// code for a wrong one would read as "the task failed".
+    /// Returns the exit code for a parsing outcome. clap's own code, 2, would mean a failed task.
     pub fn of_parsing(error: &clap::Error) -> Self {
         if error.use_stderr() { Self::Usage } else { Self::Completed }
     }

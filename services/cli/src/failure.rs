@@ -1,4 +1,4 @@
-//! Why a command could not do its work: one sentence, what to do next, and an exit code.
+//! Command errors: a message, suggested fixes and an exit code.
 
 use std::io;
 
@@ -8,32 +8,32 @@ use standfast_sdk::Error;
 use crate::exit::Exit;
 use crate::text;
 
-/// Faults that are listed: a mistake that a script repeats in each step would hide all others.
+/// Errors to list. A generated plan may repeat one mistake in every step.
 const FAULTS_SHOWN_MAX: usize = 100;
 
-/// A command's failure, as a person is told of it on stderr.
+/// An error that is printed to standard error.
 #[derive(Debug, PartialEq, Eq)]
 pub struct CliError {
-    /// The code to end with.
+    /// The exit code.
     pub exit: Exit,
-    /// What went wrong, in a sentence; empty for an end without a word.
+    /// The message; empty for a silent exit.
     pub message: String,
-    /// Faults one a line, then what to do next.
+    /// Details and hints, one per line.
     pub lines: Vec<String>,
 }
 
 impl CliError {
-    /// Makes a failure of a sentence.
+    /// Creates an error with exit code 1.
     pub fn new(message: impl Into<String>) -> Self {
         Self { exit: Exit::Error, message: message.into(), lines: Vec::new() }
     }
 
-    /// Makes a failure of the command line.
+    /// Creates a usage error.
     pub fn usage(message: impl Into<String>) -> Self {
         Self { exit: Exit::Usage, ..Self::new(message) }
     }
 
-    /// Ends without a word, because it was said already or nobody listens.
+    /// Exits without a message.
     pub fn silent(exit: Exit) -> Self {
         Self { exit, ..Self::new("") }
     }
@@ -43,13 +43,13 @@ impl CliError {
         Self { message: format!("{subject}: {}", self.message), ..self }
     }
 
-    /// Adds a line: a fault, or what to do next.
+    /// Adds a detail or hint.
     pub fn and(mut self, line: impl Into<String>) -> Self {
         self.lines.push(line.into());
         self
     }
 
-    /// Adds faults, one a line: `pointer: message`.
+    /// Adds validation errors as `pointer: message` lines.
     pub fn with_faults(self, faults: impl IntoIterator<Item = (String, String)>) -> Self {
         self.with_fault_lines(faults.into_iter().map(|(pointer, message)| {
             let place = if pointer.is_empty() { "/".to_owned() } else { pointer };
@@ -63,11 +63,11 @@ impl CliError {
         self.lines.extend(lines.by_ref().take(FAULTS_SHOWN_MAX));
         match lines.count() {
             0 => self,
-            more => self.and(format!("and {more} more: mend these first")),
+            more => self.and(format!("and {more} more; fix these first")),
         }
     }
 
-    /// Gives the lines for stderr, free of control characters.
+    /// Returns the lines for stderr, free of control characters.
     pub fn to_lines(&self) -> Vec<String> {
         if self.message.is_empty() && self.lines.is_empty() {
             return Vec::new();
@@ -78,7 +78,7 @@ impl CliError {
     }
 }
 
-/// Failing to write is failing, except into a pipe that nobody reads any more.
+/// Write errors fail the command, except for a closed pipe.
 impl From<io::Error> for CliError {
     fn from(error: io::Error) -> Self {
         match error.kind() {
@@ -102,7 +102,7 @@ fn of_problem(problem: Problem) -> CliError {
     let sentence = if problem.detail.is_empty() { problem.title } else { problem.detail };
     let plan = problem.stop_plan.map(|plan| plan.text).unwrap_or_default();
     let faults = problem.errors.into_iter().map(|fault| (fault.pointer, fault.message));
-    // A single fault may be the sentence already.
+    // Skip a detail that repeats the message.
     let faults = faults.filter(|(pointer, message)| sentence != format!("{pointer}: {message}"));
     let faults: Vec<(String, String)> = faults.collect();
     let failure = CliError::new(sentence).with_faults(faults);
@@ -113,12 +113,12 @@ fn of_problem(problem: Problem) -> CliError {
     }
 }
 
-/// Says what to do next where the problem itself cannot know: it does not see this terminal.
+/// Returns a CLI-specific hint for an API problem.
 fn advice(kind: Option<ProblemKind>) -> Option<&'static str> {
     match kind? {
-        ProblemKind::Unauthorized => Some("put a valid token into STANDFAST_TOKEN"),
-        ProblemKind::NotFound => Some("see the tasks that you may see: standfast list"),
-        ProblemKind::Unavailable => Some("see what is missing: standfast doctor"),
+        ProblemKind::Unauthorized => Some("set STANDFAST_TOKEN to a valid token"),
+        ProblemKind::NotFound => Some("to list your tasks: standfast list"),
+        ProblemKind::Unavailable => Some("to diagnose: standfast doctor"),
         ProblemKind::InvalidPlan
         | ProblemKind::InvalidJson
         | ProblemKind::InvalidRequest
@@ -145,38 +145,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn faults_of_a_plan_stand_one_a_line() {
+    fn plan_errors_are_listed_one_per_line() {
         let fault = |pointer: &str, message: &str| Fault {
             pointer: pointer.into(),
             message: message.into(),
         };
-        let problem = Problem::new(ProblemKind::InvalidPlan, "the plan has 2 faults")
+        let problem = Problem::new(ProblemKind::InvalidPlan, "the plan has 2 errors")
             .with_errors(vec![fault("/steps/0/id", "missing"), fault("", "too \u{1b}[2Jlong")]);
         let failure = CliError::from(Error::Problem(Box::new(problem)));
         assert_eq!(failure.exit, Exit::Error);
         assert_eq!(
             failure.to_lines(),
-            ["standfast: the plan has 2 faults", "  /steps/0/id: missing", "  /: too ␛[2Jlong"]
+            ["standfast: the plan has 2 errors", "  /steps/0/id: missing", "  /: too ␛[2Jlong"]
         );
     }
 
     #[test]
-    fn of_many_faults_the_first_are_listed() {
+    fn long_error_lists_are_truncated() {
         let faults = (0..250).map(|step| (format!("/steps/{step}"), "missing".to_owned()));
         let lines = CliError::new("bad").with_faults(faults).to_lines();
         assert_eq!(lines.len(), 102);
-        assert_eq!(lines[100..], ["  /steps/99: missing", "  and 150 more: mend these first"]);
+        assert_eq!(lines[100..], ["  /steps/99: missing", "  and 150 more; fix these first"]);
     }
 
     #[test]
     fn a_missing_token_says_where_to_put_it() {
         let problem = Problem::new(ProblemKind::Unauthorized, "a valid token is needed");
         let lines = CliError::from(Error::Problem(Box::new(problem))).to_lines();
-        assert_eq!(lines[1], "  put a valid token into STANDFAST_TOKEN");
+        assert_eq!(lines[1], "  set STANDFAST_TOKEN to a valid token");
     }
 
     #[test]
-    fn a_pipe_that_nobody_reads_is_no_error() {
+    fn a_closed_pipe_is_not_an_error() {
         let failure = CliError::from(io::Error::from(io::ErrorKind::BrokenPipe));
         assert_eq!((failure.exit, failure.to_lines().len()), (Exit::Completed, 0));
     }

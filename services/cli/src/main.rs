@@ -1,7 +1,7 @@
-//! The `standfast` command: runs plans, asks and steers tasks, and starts the services.
+//! The `standfast` binary: runs plans, inspects and controls tasks, and starts the services.
 //!
-//! No rule of the task system is in here: commands ask an api, which may be one that they
-//! start themselves over a folder.
+//! It contains no business rules. Commands call the API, either on a server or embedded in this
+//! process.
 
 mod allocator;
 mod args;
@@ -18,6 +18,7 @@ mod exit;
 mod failure;
 mod output;
 mod text;
+mod values;
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! How things are shown, decided once: on a terminal or not, how wide, in colour or not.
+//! Writes to standard output and error, and detects terminal width and colour support.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -8,41 +8,41 @@ use standfast_domain::time::Time;
 
 use crate::failure::CliError;
 
-/// Columns where no terminal says how many and nothing else does: lines are not cut then.
+/// The width without a terminal or `COLUMNS`: lines are not truncated.
 const WIDTH_UNLIMITED: usize = usize::MAX;
-/// The narrowest width that is believed; below it a table would be nothing but cuts.
+/// The minimum width at which tables are still readable.
 const WIDTH_MIN: usize = 40;
 
-/// How to show something to whoever reads standard output.
+/// The capabilities of standard output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OutputStyle {
-    /// Whether a person watches: lines may be redrawn and times are told as people tell them.
+    /// Whether output is a terminal, which enables redrawing and relative times.
     pub terminal: bool,
-    /// Whether colours may be used; they never say anything that words or marks do not.
+    /// Whether to use colours. They never carry information alone.
     pub colour: bool,
-    /// Columns; without end where the output is a file or pipe.
+    /// The width in columns; unlimited for a file or pipe.
     pub width: usize,
-    /// Now, by the local clock, for telling how long ago something was.
+    /// The current time, for relative times.
     pub now: Time,
 }
 
-/// What a colour is for.
+/// The meaning of a colour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tone {
-    /// It went well.
+    /// Success.
     Good,
-    /// It went wrong.
+    /// Failure.
     Bad,
-    /// It needs a look.
+    /// Needs attention.
     Warning,
-    /// It matters less.
+    /// Secondary text.
     Dim,
-    /// It is a heading.
+    /// A heading.
     Strong,
 }
 
 impl OutputStyle {
-    /// Looks at standard output and the environment.
+    /// Detects the style from standard output and the environment.
     pub fn for_stdout() -> Self {
         let terminal = io::stdout().is_terminal();
         let set = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
@@ -55,7 +55,7 @@ impl OutputStyle {
         }
     }
 
-    /// Puts a text into a tone.
+    /// Colours text, if colours are enabled.
     pub fn paint(&self, tone: Tone, text: &str) -> String {
         if !self.colour {
             return text.to_owned();
@@ -71,7 +71,7 @@ impl OutputStyle {
     }
 }
 
-/// Gives the local time, in milliseconds.
+/// Returns the local time, in milliseconds.
 pub fn now() -> Time {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Time(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
@@ -118,7 +118,7 @@ fn to_json(value: &impl Serialize, indented: bool) -> Result<String, CliError> {
     text.map_err(|error| CliError::new(format!("failed to write JSON: {error}")))
 }
 
-/// Tells a person something beside the output proper. Nobody listening there is no failure.
+/// Writes a line to standard error, ignoring write errors.
 pub fn note(text: &str) {
     let _ = writeln!(io::stderr().lock(), "{text}");
 }

@@ -1,19 +1,35 @@
-//! Text from elsewhere, made fit for a terminal: no control characters, known width.
+//! Sanitizes, measures and wraps untrusted text for a terminal.
 //!
-//! A goal, an error or a log line is written by whoever wrote the plan or the program that ran.
-//! An escape code in it could move the cursor, hide lines or answer on behalf of the reader, so
-//! every control character is replaced by its visible picture.
+//! Escape codes in goals, errors or logs could move the cursor or hide output, so control
+//! characters are replaced with visible symbols.
 
-/// Stands for what was cut away.
+use unicode_width::UnicodeWidthStr;
+
+/// Marks truncated text.
 const CUT: char = '…';
 
-/// Makes one line: control characters and line ends become visible, nothing is lost.
+/// Returns one line, with control characters and line breaks made visible.
+///
+/// Emoji, Persian and Indic scripts need zero-width joiners. After ASCII, a joiner could only
+/// disguise one name as another, so it is made visible there.
 pub fn plain(text: &str) -> String {
-    text.chars().map(|letter| picture(letter).unwrap_or(letter)).collect()
+    sanitize(text, |previous, letter| {
+        matches!(letter, '\u{200c}' | '\u{200d}')
+            && !previous.is_ascii()
+            && picture(previous).is_none()
+    })
 }
 
-/// Writes JSON on one line. Characters that [`plain`] would replace are escaped, so that the value
-/// stays exact.
+/// Replaces invisible characters, unless `keep` accepts one given the previous output character.
+fn sanitize(text: &str, keep: impl Fn(char, char) -> bool) -> String {
+    let shown = text.chars().scan(' ', |previous, letter| {
+        *previous = picture(letter).filter(|_| !keep(*previous, letter)).unwrap_or(letter);
+        Some(*previous)
+    });
+    shown.collect()
+}
+
+/// Writes JSON on one line. Invisible characters are escaped, so that the value stays exact.
 pub fn json(value: &serde_json::Value) -> String {
     let mut text = String::new();
     for letter in value.to_string().chars() {
@@ -27,19 +43,18 @@ pub fn json(value: &serde_json::Value) -> String {
     text
 }
 
-/// Like [`plain`], but keeps line feeds and tabs: for logs, which are lines.
+/// Sanitizes a log, keeping line feeds, tabs and the invisible characters of ordinary writing.
 pub fn plain_lines(text: &str) -> String {
-    let lines = text.replace("\r\n", "\n");
-    let keep = |letter| matches!(letter, '\n' | '\t');
-    lines
-        .chars()
-        .map(|letter| picture(letter).filter(|_| !keep(letter)).unwrap_or(letter))
-        .collect()
+    sanitize(&text.replace("\r\n", "\n"), |previous, letter| match letter {
+        '\n' | '\t' | '\u{200b}'..='\u{200f}' | '\u{2060}' => true,
+        // Regional flags are a black flag followed by tag characters.
+        '\u{e0020}'..='\u{e007f}' => matches!(previous, '🏴' | '\u{e0020}'..='\u{e007e}'),
+        _ => false,
+    })
 }
 
-/// Gives the visible picture of a character that a terminal would obey or not show; Unicode
-/// has pictures for ASCII's. Marks that reorder text are among them: with these a command can
-/// be made to read as another one.
+/// Returns a visible replacement for a control or invisible character. This includes bidirectional
+/// marks, which can disguise one command as another.
 fn picture(letter: char) -> Option<char> {
     match letter {
         '\u{00}'..='\u{1f}' => char::from_u32(0x2400 + u32::from(letter)),
@@ -53,59 +68,29 @@ fn picture(letter: char) -> Option<char> {
     }
 }
 
-/// Counts the columns of a terminal that a text takes, escape codes excepted.
+/// Returns the width of sanitized text in terminal columns.
 pub fn width(text: &str) -> usize {
-    text.chars().map(columns).sum()
+    text.width()
 }
 
-/// Gives the columns of one character: none for marks that combine, two for wide ones.
-///
-/// The ranges are the large blocks of Unicode's East Asian Width and of emoji. A character
-/// that a terminal takes as wider costs at most a ragged column.
-fn columns(letter: char) -> usize {
-    match u32::from(letter) {
-        0x0300..=0x036f | 0x0483..=0x0489 | 0x0591..=0x05bd | 0x064b..=0x065f => 0,
-        0x1ab0..=0x1aff | 0x1dc0..=0x1dff | 0x20d0..=0x20ff | 0xfe00..=0xfe0f => 0,
-        0xfe20..=0xfe2f | 0xe0100..=0xe01ef => 0,
-        0x1100..=0x115f | 0x2e80..=0x303e | 0x3041..=0x33ff | 0x3400..=0x4dbf => 2,
-        0x4e00..=0x9fff | 0xa000..=0xa4cf | 0xa960..=0xa97f | 0xac00..=0xd7a3 => 2,
-        0xf900..=0xfaff | 0xfe30..=0xfe6f | 0xff00..=0xff60 | 0xffe0..=0xffe6 => 2,
-        0x1f300..=0x1f64f | 0x1f680..=0x1f6ff | 0x1f900..=0x1f9ff | 0x1fa70..=0x1faff => 2,
-        0x20000..=0x3fffd => 2,
-        _ => 1,
-    }
-}
-
-/// Cuts a text to a width, the last column saying that something was cut. Characters stay
-/// whole, marks stay with their letter.
+/// Truncates text to a width, ending with an ellipsis. Combining marks stay with their letter.
 pub fn fit(text: &str, width_max: usize) -> String {
     if width(text) <= width_max {
         return text.to_owned();
     }
-    let mut fitted = String::new();
-    let mut used = 0;
-    for letter in text.chars() {
-        used += columns(letter);
-        if used + 1 > width_max {
-            break;
-        }
-        fitted.push(letter);
-    }
-    if width_max > 0 {
-        fitted.push(CUT);
-    }
-    fitted
+    let ends: Vec<usize> = text.char_indices().map(|(at, _)| at).collect();
+    let fitting = ends.partition_point(|&end| width(&text[..end]) < width_max);
+    ends[..fitting].last().map_or_else(String::new, |&end| format!("{}{CUT}", &text[..end]))
 }
 
-/// Fills a text with spaces up to a width, after cutting it to that.
+/// Pads or truncates text to a width.
 pub fn pad(text: &str, to: usize) -> String {
     let mut padded = fit(text, to);
     padded.extend(std::iter::repeat_n(' ', to.saturating_sub(width(&padded))));
     padded
 }
 
-/// Breaks a line between words so that each part fits, further parts indented. A word that is
-/// wider stays whole: it may be an id to copy.
+/// Wraps at spaces and indents continuation lines. Long words, such as IDs, are not split.
 pub fn wrap(line: &str, width_max: usize, indent: usize) -> Vec<String> {
     if width(line) <= width_max || width_max <= indent {
         return vec![line.to_owned()];
@@ -138,6 +123,18 @@ mod tests {
     #[test]
     fn logs_keep_their_lines_and_nothing_else() {
         assert_eq!(plain_lines("a\r\nb\tc\rd\u{1b}c\n"), "a\nb\tc␍d␛c\n");
+    }
+
+    #[test]
+    fn joiners_are_kept_where_writing_needs_them() {
+        for text in ["👩\u{200d}💻", "می\u{200c}خواهم", "क्\u{200d}ष"] {
+            assert_eq!([plain(text), plain_lines(text)], [text, text]);
+        }
+        let log = "\u{200f}a\u{200d}🏴\u{e0067}\u{e0062}\u{e007f}";
+        assert_eq!(plain_lines(log), log);
+        assert_eq!(plain_lines("a\u{202e}\u{e0067}"), "a\u{fffd}\u{fffd}");
+        assert_eq!(plain("ad\u{200d}min"), "ad\u{fffd}min");
+        assert_eq!(width("👩\u{200d}💻✅"), 4);
     }
 
     #[test]

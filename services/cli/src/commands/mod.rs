@@ -1,4 +1,4 @@
-//! The subcommands, a file each: what may be typed, and what is done about it.
+//! The subcommands, grouped as in `--help`.
 
 pub mod admin;
 pub mod control;

@@ -1,16 +1,16 @@
-//! Carries out what was typed: each subcommand to its file of `commands`.
+//! Starts the runtime and dispatches to the selected subcommand.
 
 use std::time::Duration;
 
-use crate::args::CliCommand;
-use crate::commands::admin::{bench, dead, doctor, health, token, verify, webhook};
+use crate::args::{self, CliCommand};
+use crate::commands::admin::{bench, completions, dead, doctor, health, token, verify, webhook};
 use crate::commands::control::{
-    amend, answer, approve, attempt, correct, escalate, fork, hand_over, lease, pause, rewind,
-    signal, stop, take,
+    amend, answer, approve, attempt, correct, escalate, fork, hand_over, lease, pause, retry,
+    rewind, signal, stop, take,
 };
 use crate::commands::inspect::{
     artifacts, checkpoints, children, cost, effects, events, explain, inbox, list, logs, queues,
-    report, steps, workers,
+    report, status, steps, workers,
 };
 use crate::commands::serve::{api, dev, scheduler, worker};
 use crate::commands::start::{plan, result, run, submit};
@@ -18,10 +18,10 @@ use crate::exit::Exit;
 use crate::failure::CliError;
 use crate::output;
 
-/// How long the end of the program may wait for threads that are blocked.
+/// How long to wait for blocked threads at exit.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(2);
 
-/// Carries out a command and says how the program ends.
+/// Runs a command and returns its exit code.
 pub fn execute(command: CliCommand) -> Exit {
     run_to_end(command).unwrap_or_else(|failure| {
         failure.to_lines().iter().for_each(|line| output::note(line));
@@ -33,14 +33,14 @@ fn run_to_end(command: CliCommand) -> Result<Exit, CliError> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let runtime = runtime.map_err(|error| CliError::new(format!("failed to start: {error}")))?;
     let result = runtime.block_on(dispatch(command));
-    // Ends what still runs and closes the store, whatever a blocked thread does meanwhile.
+    // Cancels remaining tasks and closes the store, even if a thread is blocked.
     runtime.shutdown_timeout(SHUTDOWN_MAX);
     result
 }
 
-/// Shows what was wrong with a command line, or the help that was asked for.
+/// Prints a usage error or the requested help.
 pub fn refuse(error: &clap::Error) -> Exit {
-    // A pipe that nobody reads is no reason for another message.
+    // Ignore a closed pipe.
     let _ = error.print();
     Exit::of_parsing(error)
 }
@@ -51,6 +51,9 @@ async fn dispatch(command: CliCommand) -> Result<Exit, CliError> {
         CliCommand::Submit(args) => interruptible(submit::execute(args)).await,
         CliCommand::Result(args) => interruptible(result::execute(args)).await,
         CliCommand::Plan(args) => plan::execute(args),
+        CliCommand::Completions(args) => completions::execute(&args, args::command()),
+        CliCommand::Status(args) => interruptible(status::execute(args)).await,
+        CliCommand::Retry(args) => interruptible(retry::execute(args)).await,
         CliCommand::List(args) => interruptible(list::execute(args)).await,
         CliCommand::Inbox(args) => interruptible(inbox::execute(args)).await,
         CliCommand::Queues(args) => interruptible(queues::execute(args)).await,
@@ -80,7 +83,9 @@ async fn dispatch(command: CliCommand) -> Result<Exit, CliError> {
         CliCommand::Attempt(args) => interruptible(attempt::execute(args)).await,
         CliCommand::Pause(args) => interruptible(pause::pause(args)).await,
         CliCommand::Resume(args) => interruptible(pause::resume(args)).await,
-        CliCommand::Stop(args) => interruptible(stop::execute(args)).await,
+        CliCommand::Cancel(args) | CliCommand::Stop(args) => {
+            interruptible(stop::execute(args)).await
+        }
         CliCommand::HandOver(args) => interruptible(hand_over::execute(args)).await,
         CliCommand::Verify(args) => interruptible(verify::execute(args)).await,
         CliCommand::Token(args) => interruptible(token::execute(args)).await,
@@ -96,7 +101,7 @@ async fn dispatch(command: CliCommand) -> Result<Exit, CliError> {
     }
 }
 
-/// Ends a command at Ctrl-C. What it asked a server to do goes on there.
+/// Interrupts a command on Ctrl-C. Requests that the server has accepted still take effect.
 async fn interruptible(
     command: impl Future<Output = Result<Exit, CliError>>,
 ) -> Result<Exit, CliError> {

@@ -8,6 +8,7 @@ use standfast_domain::json::{self, JsonLimits, PLAN_BYTES_MAX};
 use standfast_domain::plan::Fault;
 use standfast_protocol::batches::BatchItem;
 
+use super::literals;
 use super::yaml::{self, YamlError};
 use crate::failure::CliError;
 
@@ -16,13 +17,18 @@ pub const BYTES_MAX: usize = 64 << 20;
 
 /// Returns the items of a batch, or `None` if the text is a single plan, valid or not.
 /// With `is_batch`, any number of plans is a batch.
-pub fn parse(file: &Path, text: &str, is_batch: bool) -> Result<Option<Vec<BatchItem>>, CliError> {
+pub fn parse(
+    file: &Path,
+    text: &str,
+    is_batch: bool,
+    warnings: &mut Vec<Fault>,
+) -> Result<Option<Vec<BatchItem>>, CliError> {
     let has_separator = text.split(['\n', '\r']).any(|line| line.starts_with("---"));
     let json = without_comments(text);
     let first = json.trim_start().trim_start_matches('[');
     let documents = match !has_separator && super::is_json(file, first.as_bytes()) {
         true => json_documents(&json, is_batch),
-        false => yaml_documents(text, is_batch || has_separator),
+        false => yaml_documents(text, is_batch || has_separator, warnings),
     };
     let items = documents.and_then(|documents| match &documents[..] {
         _ if is_batch => items(documents).map(Some),
@@ -64,7 +70,7 @@ fn json_documents(text: &str, is_batch: bool) -> Result<Vec<Value>, Vec<String>>
         let start = stream.byte_offset() - raw.len();
         line += text[std::mem::replace(&mut counted_to, start)..start].matches('\n').count();
         match json::read(raw.as_bytes(), limits) {
-            Ok(document) => documents.push(document),
+            Ok(document) => documents.push(literals::preserve_json(raw, document)),
             Err(faults) => errors.extend(describe(faults).map(|it| format!("line {line}: {it}"))),
         }
     }
@@ -78,8 +84,12 @@ fn json_documents(text: &str, is_batch: bool) -> Result<Vec<Value>, Vec<String>>
 }
 
 /// Splits YAML documents. Returns none if the only plan is invalid.
-fn yaml_documents(text: &str, is_batch: bool) -> Result<Vec<Value>, Vec<String>> {
-    yaml::read_all(text).or_else(|error| match error {
+fn yaml_documents(
+    text: &str,
+    is_batch: bool,
+    warnings: &mut Vec<Fault>,
+) -> Result<Vec<Value>, Vec<String>> {
+    yaml::read_all(text, warnings).or_else(|error| match error {
         _ if !is_batch && text.len() <= PLAN_BYTES_MAX => Ok(Vec::new()),
         YamlError::Syntax(message) => Err(vec![format!("invalid YAML: {message}")]),
         YamlError::Values(faults) => Err(describe(faults).collect()),
@@ -130,7 +140,7 @@ mod tests {
     use super::*;
 
     fn plans(text: &str) -> Result<Option<Vec<Value>>, CliError> {
-        let items = parse(Path::new("-"), text, false)?;
+        let items = parse(Path::new("-"), text, false, &mut Vec::new())?;
         Ok(items.map(|items| items.into_iter().map(|item| item.plan).collect()))
     }
 
@@ -181,7 +191,9 @@ mod tests {
 
     #[test]
     fn the_flag_makes_any_number_of_plans_a_batch() {
-        let count = |text| parse(Path::new("-"), text, true).map(|items| items.unwrap().len());
+        let count = |text| {
+            parse(Path::new("-"), text, true, &mut Vec::new()).map(|items| items.unwrap().len())
+        };
         for (text, plans) in [("", 0), ("\n# none\n", 0), ("{\"n\":1}\n", 1), ("n: 1", 1)] {
             assert_eq!(count(text), Ok(plans), "{text}");
         }

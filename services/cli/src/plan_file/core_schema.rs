@@ -1,17 +1,17 @@
-//! What an unquoted YAML scalar means by the core schema of YAML 1.2
+//! Resolves unquoted scalars according to the YAML 1.2 core schema
 //! (<https://yaml.org/spec/1.2.2/#103-core-schema>).
 
 use serde_json::{Number, Value};
 
-/// Reads an unquoted scalar; an error says what it is that JSON cannot carry.
+/// Resolves an unquoted scalar, or describes why JSON cannot represent it.
 ///
-/// Hexadecimal and octal numbers beyond 64 bits are text: people write hashes and addresses so.
+/// Hexadecimal and octal values over 64 bits remain strings, as they are usually hashes.
 pub fn read(text: &str) -> Result<Value, &'static str> {
     match text {
         "" | "~" | "null" | "Null" | "NULL" => return Ok(Value::Null),
         "true" | "True" | "TRUE" => return Ok(Value::Bool(true)),
         "false" | "False" | "FALSE" => return Ok(Value::Bool(false)),
-        ".nan" | ".NaN" | ".NAN" => return Err("not a number (NaN), which JSON cannot carry"),
+        ".nan" | ".NaN" | ".NAN" => return Err("not a number (NaN), which JSON cannot represent"),
         _ => {}
     }
     for (prefix, radix) in [("0x", 16), ("0o", 8)] {
@@ -23,11 +23,11 @@ pub fn read(text: &str) -> Result<Value, &'static str> {
     let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
     if are_digits(unsigned, 10) {
         let number = text.parse::<i64>().map(Value::from).or_else(|_| text.parse().map(u64::into));
-        return number.map_err(|_| "an integer beyond 64 bits");
+        return number.map_err(|_| "an integer larger than 64 bits");
     }
     if matches!(unsigned, ".inf" | ".Inf" | ".INF") || is_decimal(unsigned) {
         let number = text.parse().ok().and_then(Number::from_f64).map(Value::Number);
-        return number.ok_or("a number beyond a double, which JSON cannot carry");
+        return number.ok_or("a number too large for JSON");
     }
     Ok(text.into())
 }
@@ -55,10 +55,10 @@ mod tests {
     use super::super::yaml;
     use super::*;
 
-    /// Reads forms as they stand in a plan, so that the parser underneath has its say.
+    /// Checks each form through the full YAML parser.
     fn means(forms: &str, expected: &Value) {
         for form in forms.split_whitespace() {
-            let read = yaml::read(&format!("a: {form}\nb: [{form}]"));
+            let read = yaml::read(&format!("a: {form}\nb: [{form}]"), &mut Vec::new());
             assert_eq!(read, Ok(json!({"a": expected, "b": [expected]})), "{form}");
         }
     }
@@ -68,7 +68,7 @@ mod tests {
         means("~ null Null NULL", &json!(null));
         means("true True TRUE", &json!(true));
         means("false False FALSE", &json!(false));
-        assert_eq!(yaml::read("a:"), Ok(json!({"a": null})));
+        assert_eq!(yaml::read("a:", &mut Vec::new()), Ok(json!({"a": null})));
     }
 
     #[test]
@@ -102,7 +102,7 @@ mod tests {
     #[test]
     fn numbers_that_json_cannot_carry_are_refused() {
         for number in [".nan", ".NaN", ".inf", "-.Inf", "+.INF", "1e400", "18446744073709551616"] {
-            let read = yaml::read(&format!("a: {number}"));
+            let read = yaml::read(&format!("a: {number}"), &mut Vec::new());
             assert!(matches!(read, Err(yaml::YamlError::Values(_))), "{number}: {read:?}");
         }
     }

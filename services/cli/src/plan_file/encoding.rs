@@ -1,21 +1,22 @@
-//! Decodes a file as UTF-8, or as UTF-16 after a byte order mark, which PowerShell writes.
+//! Decodes a file as UTF-8, or as UTF-16, which PowerShell writes.
 
-/// Returns the text without its byte order mark, or what is wrong with the encoding.
+use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
+
+/// Returns the text without its byte order mark, or a description of the encoding error.
 pub fn decode(bytes: &[u8]) -> Result<String, String> {
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        _ => match str::from_utf8(bytes) {
-            Ok(text) => Ok(text.trim_start_matches('\u{feff}').to_owned()),
-            Err(error) => Err(format!("is not UTF-8 at byte {}", error.valid_up_to())),
-        },
+    // Without a byte order mark, YAML detects UTF-16 from the first character, which is ASCII.
+    let (encoding, start) = Encoding::for_bom(bytes).unwrap_or(match bytes {
+        [1..=0x7f, 0, ..] => (UTF_16LE, 0),
+        [0, 1..=0x7f, ..] => (UTF_16BE, 0),
+        _ => (UTF_8, 0),
+    });
+    let (text, is_invalid) = encoding.decode_without_bom_handling(&bytes[start..]);
+    if is_invalid {
+        let valid = text.split(char::REPLACEMENT_CHARACTER).next().unwrap_or_default();
+        let line = valid.matches('\n').count() + 1;
+        return Err(format!("is not valid {} at line {line}; save it as UTF-8", encoding.name()));
     }
-}
-
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
-    let (pairs, odd) = bytes.as_chunks();
-    let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
-    text.ok().filter(|_| odd.is_empty()).ok_or_else(|| "is not valid UTF-16".to_owned())
+    Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 
 #[cfg(test)]
@@ -32,5 +33,20 @@ mod tests {
         for bytes in [&b"\xfc"[..], b"\xff\xfe\xfc", b"\xfe\xff\xd8\0"] {
             assert!(decode(bytes).is_err(), "{bytes:?}");
         }
+    }
+
+    #[test]
+    fn utf16_is_detected_without_a_byte_order_mark() {
+        for bytes in [b"a\0\xfc\0", b"\0a\0\xfc"] {
+            assert_eq!(decode(bytes).unwrap(), "aü");
+        }
+    }
+
+    #[test]
+    fn an_error_names_the_line() {
+        assert_eq!(
+            decode(b"a\n\xfc").unwrap_err(),
+            "is not valid UTF-8 at line 2; save it as UTF-8"
+        );
     }
 }

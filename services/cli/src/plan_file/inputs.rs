@@ -1,4 +1,4 @@
-//! `--input NAME=VALUE`: sets what the plan's `input` declares.
+//! `--input NAME=VALUE`: overrides the inputs that a plan declares.
 
 use std::collections::BTreeMap;
 
@@ -8,8 +8,7 @@ use standfast_sdk::Client;
 
 use crate::failure::CliError;
 
-/// Sets inputs in a plan. A name that the plan does not declare is refused: it would be kept
-/// and read by nobody.
+/// Overrides a plan's inputs. An undeclared name is rejected, because it is probably a typo.
 pub fn set(plan: &mut Value, inputs: &[String]) -> Result<(), CliError> {
     for input in inputs {
         let (name, value) = input_assignment(input, &plan["input"])?;
@@ -41,38 +40,38 @@ pub async fn for_task(
 fn input_assignment(text: &str, current: &Value) -> Result<(String, Value), CliError> {
     match text.split_once('=') {
         Some((name, value)) if current[name].is_string() => {
-            let unquoted = serde_json::from_str(value).unwrap_or_else(|_| value.to_owned());
-            Ok((name.to_owned(), Value::String(unquoted)))
+            let quoted =
+                json::read(value.as_bytes(), JsonLimits::PLAN).ok().filter(Value::is_string);
+            Ok((name.to_owned(), quoted.unwrap_or_else(|| value.into())))
         }
         _ => assignment("input", text),
     }
 }
 
-/// Reads what a flag gives a new value: its name, and the value.
+/// Parses a flag's `NAME=VALUE`.
 pub fn assignment(flag: &str, text: &str) -> Result<(String, Value), CliError> {
     let (name, value) = text.split_once('=').ok_or_else(|| {
-        CliError::usage(format!("`--{flag} {text}` is not of the form NAME=VALUE"))
+        CliError::usage(format!("invalid `--{flag} {text}`: expected NAME=VALUE"))
     })?;
     Ok((name.to_owned(), read(flag, name, value)?))
 }
 
-/// Reads a value: JSON if it is, else the text itself. What starts like JSON's brackets and is
-/// none is taken as text too, for shells and people write such texts.
+/// Parses a value as JSON, falling back to a string, as for `[draft] notes`.
 fn read(flag: &str, name: &str, value: &str) -> Result<Value, CliError> {
     let faults = match json::read(value.as_bytes(), JsonLimits::PLAN) {
         Ok(value) => return Ok(value),
         Err(faults) => faults,
     };
-    // JSON by its form that cannot be kept, such as 1e999 or equal keys, is no text.
+    // Well-formed but unsupported JSON, such as 1e999 or duplicate keys, is an error.
     if serde_json::from_str::<serde::de::IgnoredAny>(value).is_ok() || is_number(value) {
         let faults = faults.into_iter().map(|fault| (fault.pointer, fault.message));
-        let message = format!("the value of {flag} `{name}` cannot be kept; quote it to mean text");
+        let message = format!("invalid JSON in --{flag}; for a string, write {name}='\"…\"'");
         return Err(CliError::usage(message).with_faults(faults));
     }
     Ok(Value::String(value.to_owned()))
 }
 
-/// Says whether a text has the form of a JSON number, however large.
+/// Returns whether the text looks like a number of any size.
 fn is_number(text: &str) -> bool {
     let digits = text.strip_prefix('-').unwrap_or(text);
     digits.starts_with(|first: char| first.is_ascii_digit()) && text.parse::<f64>().is_ok()
@@ -82,8 +81,8 @@ fn unknown(name: &str, declared: Option<&Map<String, Value>>) -> CliError {
     let names: Vec<String> =
         declared.into_iter().flat_map(Map::keys).map(|name| format!("`{name}`")).collect();
     let advice = match names.is_empty() {
-        true => "it declares none: add it under `input:` first".to_owned(),
-        false => format!("it declares {}", names.join(", ")),
+        true => "declare it under `input:` in the plan".to_owned(),
+        false => format!("available inputs: {}", names.join(", ")),
     };
     CliError::usage(format!("the plan has no input `{name}`")).and(advice)
 }
@@ -132,10 +131,10 @@ mod tests {
         let failure = with(&["cuont=1"]).unwrap_err();
         assert_eq!(failure.exit, Exit::Usage);
         assert_eq!(failure.message, "the plan has no input `cuont`");
-        assert_eq!(failure.lines, ["it declares `count`, `name`"]);
+        assert_eq!(failure.lines, ["available inputs: `count`, `name`"]);
         let mut plan = json!({"kind": "k"});
         let failure = set(&mut plan, &["a=1".to_owned()]).unwrap_err();
-        assert!(failure.lines[0].starts_with("it declares none"));
+        assert!(failure.lines[0].starts_with("declare it"));
         assert_eq!(with(&["count"]).unwrap_err().exit, Exit::Usage);
     }
 

@@ -1,9 +1,10 @@
-//! A plan's file: read as YAML or JSON, its inputs set from the command line.
+//! Reads YAML and JSON plan files and applies `--input` overrides.
 
 mod batch;
 mod core_schema;
 mod encoding;
 pub mod inputs;
+mod literals;
 mod yaml;
 
 use std::io::Read;
@@ -17,13 +18,13 @@ use standfast_protocol::batches::BatchItem;
 
 use crate::failure::CliError;
 
-/// Names standard input where a file is named.
+/// The file name that means standard input.
 const STANDARD_INPUT: &str = "-";
 
-/// Names a plan's file and sets its inputs.
+/// A plan file and its input overrides.
 #[derive(Args, Clone, Debug)]
 pub struct PlanArgs {
-    /// File of the plan, YAML or JSON; `-` reads standard input
+    /// Plan file in YAML or JSON, or `-` for standard input
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
     #[command(flatten)]
@@ -33,8 +34,8 @@ pub struct PlanArgs {
 /// Sets a plan's inputs.
 #[derive(Args, Clone, Debug)]
 pub struct InputArgs {
-    /// Sets an input that the plan declares; a string stays a string, other values are JSON or
-    /// text. May be repeated
+    /// Override a plan input; may be repeated. The value is parsed as JSON where possible, unless
+    /// the plan's default is a string
     #[arg(long = "input", value_name = "NAME=VALUE")]
     inputs: Vec<String>,
 }
@@ -52,6 +53,8 @@ pub struct PlanFile {
     pub plan: Value,
     /// The file's folder, absolute.
     pub dir: String,
+    /// Unquoted YAML values that may not mean what the author intended.
+    pub warnings: Vec<Fault>,
 }
 
 /// Several plans from one file.
@@ -60,6 +63,8 @@ pub struct PlanBatch {
     pub items: Vec<BatchItem>,
     /// The file's folder, absolute.
     pub dir: String,
+    /// Unquoted YAML values that may not mean what the author intended.
+    pub warnings: Vec<Fault>,
 }
 
 /// The contents of a file that `submit` reads.
@@ -71,9 +76,8 @@ pub enum Plans {
 }
 
 impl PlanFile {
-    /// Says whether the plan has a template that names its folder. Only then is the folder part
-    /// of what is submitted: an api that serves others refuses it, and the same plan from two
-    /// folders is the same plan.
+    /// Returns whether the plan reads `plan.dir`. The directory is only submitted then, because
+    /// shared servers reject it and it affects idempotency.
     pub fn names_its_folder(&self) -> bool {
         uses_plan_dir(&self.plan)
     }
@@ -108,14 +112,15 @@ impl PlanArgs {
     /// Reads one plan or a batch, and sets the inputs of each plan.
     pub fn read_many(&self, is_batch: bool) -> Result<Plans, CliError> {
         let text = contents("the plan", &self.file, batch::BYTES_MAX)?;
-        let Some(mut items) = batch::parse(&self.file, &text, is_batch)? else {
+        let mut warnings = Vec::new();
+        let Some(mut items) = batch::parse(&self.file, &text, is_batch, &mut warnings)? else {
             return single(&self.file, &text, &self.inputs).map(Plans::One);
         };
         for (number, item) in (1..).zip(&mut items) {
             let set = inputs::set(&mut item.plan, &self.inputs.inputs);
             set.map_err(|error| error.about(&format!("plan {number}")))?;
         }
-        Ok(Plans::Batch(PlanBatch { items, dir: directory(&self.file)? }))
+        Ok(Plans::Batch(PlanBatch { items, dir: directory(&self.file)?, warnings }))
     }
 }
 
@@ -126,25 +131,24 @@ pub fn read(file: &Path, inputs: &InputArgs) -> Result<PlanFile, CliError> {
 
 fn single(file: &Path, text: &str, inputs: &InputArgs) -> Result<PlanFile, CliError> {
     check_size("the plan", file, text.len(), PLAN_BYTES_MAX)?;
-    let mut plan = parse("the plan", file, text)?;
+    let mut warnings = Vec::new();
+    let mut plan = parse("the plan", file, text, &mut warnings)?;
     inputs::set(&mut plan, &inputs.inputs)?;
-    Ok(PlanFile { plan, dir: directory(file)? })
+    Ok(PlanFile { plan, dir: directory(file)?, warnings })
 }
 
 fn directory(file: &Path) -> Result<String, CliError> {
     let shown = file.display();
-    // A plan from standard input would be a file here.
+    // For standard input, this resolves to the working directory.
     let absolute = std::path::absolute(file)
         .map_err(|error| CliError::new(format!("failed to find the plan {shown}: {error}")))?;
     let dir = absolute.parent().unwrap_or(Path::new("/")).to_str().map(str::to_owned);
-    dir.ok_or_else(|| {
-        CliError::new(format!("the folder of {shown} is not UTF-8, which a plan cannot name"))
-    })
+    dir.ok_or_else(|| CliError::new(format!("the directory name of {shown} is not valid UTF-8")))
 }
 
 /// Reads any other file as strictly as a plan.
 pub fn read_value(file: &Path) -> Result<Value, CliError> {
-    parse("the file", file, &contents("the file", file, PLAN_BYTES_MAX)?)
+    parse("the file", file, &contents("the file", file, PLAN_BYTES_MAX)?, &mut Vec::new())
 }
 
 /// Reads a file or standard input.
@@ -170,19 +174,25 @@ fn check_size(what: &str, file: &Path, bytes: usize, bytes_max: usize) -> Result
     Ok(())
 }
 
-/// Reads a file's text; what it is shows in its content.
-fn parse(what: &str, file: &Path, text: &str) -> Result<Value, CliError> {
+/// Parses text as JSON or YAML, depending on its content.
+fn parse(
+    what: &str,
+    file: &Path,
+    text: &str,
+    warnings: &mut Vec<Fault>,
+) -> Result<Value, CliError> {
     let faulty = |faults: Vec<Fault>| {
-        let count = crate::show::quantities::count(faults.len() as u64, "fault");
+        let count = crate::show::quantities::count(faults.len() as u64, "error");
         let faults = faults.into_iter().map(|fault| (fault.pointer, fault.message));
         CliError::new(format!("{what} {} has {count}", file.display())).with_faults(faults)
     };
     if is_json(file, text.as_bytes()) {
-        return json::read(text.as_bytes(), JsonLimits::PLAN).map_err(faulty);
+        let value = json::read(text.as_bytes(), JsonLimits::PLAN).map_err(faulty)?;
+        return Ok(literals::preserve_json(text, value));
     }
-    let value = yaml::read(text).map_err(|error| match error {
+    let value = yaml::read(text, warnings).map_err(|error| match error {
         yaml::YamlError::Syntax(message) => {
-            CliError::new(format!("{what} {} is not YAML: {message}", file.display()))
+            CliError::new(format!("{what} {} is not valid YAML: {message}", file.display()))
         }
         yaml::YamlError::Values(faults) => faulty(faults),
     })?;
@@ -190,8 +200,7 @@ fn parse(what: &str, file: &Path, text: &str) -> Result<Value, CliError> {
     if faults.is_empty() { Ok(value) } else { Err(faulty(faults)) }
 }
 
-/// Says whether a text is meant as JSON: an object whose first key is quoted. (YAML reads most
-/// of JSON too, but JSON's own reader knows better what is wrong with it.)
+/// Detects JSON by its extension or a quoted first key. The JSON parser has better error messages.
 fn is_json(file: &Path, bytes: &[u8]) -> bool {
     let mut letters = bytes.iter().filter(|byte| !byte.is_ascii_whitespace());
     let object = letters.next() == Some(&b'{') && matches!(letters.next(), Some(b'"' | b'}'));
@@ -237,8 +246,11 @@ mod tests {
 
     #[test]
     fn a_plan_names_its_folder_only_where_it_says_so() {
-        let file =
-            |text: &str| PlanFile { plan: json!({"steps": [{"with": [text]}]}), dir: "".into() };
+        let file = |text: &str| PlanFile {
+            plan: json!({"steps": [{"with": [text]}]}),
+            dir: "".into(),
+            warnings: Vec::new(),
+        };
         for text in ["${{ plan.dir }}/x", "${{ plan [ 'dir' ] }}", "${{ plan[\"dir\"] }}"] {
             assert!(file(text).names_its_folder(), "{text}");
         }
@@ -246,19 +258,21 @@ mod tests {
     }
 
     #[test]
-    fn faults_are_told_one_a_line() {
+    fn errors_are_listed_one_per_line() {
         let text = r#"{"kind": "a", "kind": "b", "input": {"x": 1e999}}"#;
         let failure = read_text("plan", text, &[]).unwrap_err();
-        assert!(failure.message.ends_with("has 2 faults"), "{}", failure.message);
+        assert!(failure.message.ends_with("has 2 errors"), "{}", failure.message);
         assert!(failure.lines[0].starts_with("/kind: "), "{:?}", failure.lines);
         assert!(failure.lines[1].starts_with("/input/x: "), "{:?}", failure.lines);
     }
 
     #[test]
-    fn what_cannot_be_read_is_named() {
-        for (text, expected) in
-            [("a: [1", "is not YAML: "), ("a: 1\na: 2\n", "is not YAML: "), ("\u{0}", "not YAML")]
-        {
+    fn unreadable_files_report_the_cause() {
+        for (text, expected) in [
+            ("a: [1", "is not valid YAML: "),
+            ("a: 1\na: 2\n", "is not valid YAML: "),
+            ("\u{0}", "not valid YAML"),
+        ] {
             let failure = read_text("plan.yaml", text, &[]).unwrap_err();
             assert!(failure.message.contains(expected), "{text}: {}", failure.message);
         }

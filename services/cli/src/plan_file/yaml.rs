@@ -1,11 +1,11 @@
-//! YAML, read strictly into JSON values.
+//! Strict conversion of YAML to JSON values.
 //!
-//! YAML has more than JSON: what JSON cannot carry is refused by name and place instead of
-//! being bent. Anchors, aliases and merge keys are resolved. Unquoted scalars have the types of
-//! the [core schema](super::core_schema), so that `on: no` and `2026_11` stay what they say.
+//! Values that JSON cannot represent are rejected with their location. Anchors, aliases and merge
+//! keys are resolved. Unquoted scalars follow the [core schema](super::core_schema), so `no` and
+//! `2026_11` remain strings.
 //!
-//! The parser underneath takes further forms for numbers. So each scalar is read with its place,
-//! and the source itself decides what an unquoted one means.
+//! The underlying parser accepts more number formats, so unquoted scalars are resolved from their
+//! source text.
 
 use std::fmt;
 
@@ -19,42 +19,42 @@ use standfast_domain::plan::Fault;
 use standfast_domain::plan::faults::join;
 
 use super::core_schema;
+use super::literals::{self, Literal};
 
-/// Nodes within one another that are read at all; a few more than a plan may have, so that a
-/// plan slightly too deep is told with its place.
+/// The parser's nesting limit. It exceeds the plan limit, whose error includes the location.
 const DEPTH_READ_MAX: usize = DEPTH_MAX + 8;
 
-/// What the parser may use of the stack.
+/// Stack size of the parser thread.
 const STACK_BYTES: usize = 16 * 1024 * 1024;
 
-/// Why a text is no plan in YAML.
+/// An error reading YAML.
 #[derive(Debug, PartialEq)]
 pub enum YamlError {
-    /// It is not YAML, or repeats a key; with line and column.
+    /// Invalid syntax or a duplicate key, with line and column.
     Syntax(String),
-    /// It is YAML that JSON cannot carry.
+    /// Values that JSON cannot represent.
     Values(Vec<Fault>),
 }
 
 /// Reads one YAML document.
-pub fn read(text: &str) -> Result<Value, YamlError> {
-    on_large_stack(|| read_document(text))
+pub fn read(text: &str, warnings: &mut Vec<Fault>) -> Result<Value, YamlError> {
+    on_large_stack(|| read_document(text, warnings))
 }
 
 /// Reads all documents of a stream, and skips empty ones.
-pub fn read_all(text: &str) -> Result<Vec<Value>, YamlError> {
+pub fn read_all(text: &str, warnings: &mut Vec<Fault>) -> Result<Vec<Value>, YamlError> {
     on_large_stack(|| {
         check_source(text)?;
         let read = serde_saphyr::from_str_multiple_with_options(text, options(text));
         let nodes: Vec<_> = read.map_err(|error| YamlError::Syntax(sentence(&error)))?;
-        nodes.into_iter().map(|node| convert(text, node)).collect()
+        nodes.into_iter().map(|node| convert(text, node, warnings)).collect()
     })
 }
 
-fn read_document(text: &str) -> Result<Value, YamlError> {
+fn read_document(text: &str, warnings: &mut Vec<Fault>) -> Result<Value, YamlError> {
     check_source(text)?;
     let read = serde_saphyr::from_str_with_options(text, options(text));
-    convert(text, read.map_err(|error| YamlError::Syntax(sentence(&error)))?)
+    convert(text, read.map_err(|error| YamlError::Syntax(sentence(&error)))?, warnings)
 }
 
 fn options(text: &str) -> serde_saphyr::Options {
@@ -62,7 +62,7 @@ fn options(text: &str) -> serde_saphyr::Options {
     serde_saphyr::options! {
         budget: serde_saphyr::budget! {
             max_depth: DEPTH_READ_MAX,
-            // One anchor may serve every step: what aliases repeat has a limit of its own.
+            // Every step may use the same anchor; alias expansion has a separate limit.
             enforce_alias_anchor_ratio: false,
             // The limits grow with the text, so that a large batch fits.
             max_documents: default.max_documents + text.len(),
@@ -80,18 +80,29 @@ fn options(text: &str) -> serde_saphyr::Options {
     }
 }
 
-fn convert(text: &str, node: Spanned<YamlNode>) -> Result<Value, YamlError> {
-    let mut values = YamlConverter { text, faults: Vec::new() };
-    let value = values.value(node, "");
-    if values.faults.is_empty() { Ok(value) } else { Err(YamlError::Values(values.faults)) }
+fn convert(
+    text: &str,
+    node: Spanned<YamlNode>,
+    warnings: &mut Vec<Fault>,
+) -> Result<Value, YamlError> {
+    let mut converter = YamlConverter { text, faults: Vec::new(), literals: Vec::new() };
+    let mut value = converter.value(node, "");
+    let YamlConverter { mut faults, literals, .. } = converter;
+    for literal in literals {
+        if literals::preserve(&mut value, &literal.pointer, literal.text) {
+            faults.retain(|fault| fault.pointer != literal.pointer);
+        } else {
+            warnings.extend(literal.warning(&value));
+        }
+    }
+    if faults.is_empty() { Ok(value) } else { Err(YamlError::Values(faults)) }
 }
 
-/// Runs a parser that calls itself for each level: in a build without optimisation the deepest plan
-/// takes more than the 2 MiB of an ordinary thread.
+/// Runs the recursive parser, which can exceed the default 2 MiB stack in debug builds.
 fn on_large_stack<T: Send>(run: impl FnOnce() -> T + Send) -> T {
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, run);
-        let ended = thread.expect("the system gives a thread").join();
+        let ended = thread.expect("failed to start the parser thread").join();
         ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
 }
@@ -129,8 +140,7 @@ fn unsupported_tag(text: &str) -> Option<String> {
     ))
 }
 
-/// Finds a control character that YAML forbids; the reader underneath would take a NUL for the
-/// end of the text and drop what follows.
+/// Finds a forbidden control character. The parser would treat NUL as the end of the input.
 fn forbidden(text: &str) -> Option<String> {
     let bad =
         |letter: char| letter.is_control() && !matches!(letter, '\t' | '\n' | '\r' | '\u{85}');
@@ -144,11 +154,11 @@ fn forbidden(text: &str) -> Option<String> {
 fn sentence(error: &serde_saphyr::Error) -> String {
     match (error.budget_breach(), error.location()) {
         (Some(_), Some(place)) => format!(
-            "it nests or repeats itself beyond what is read at line {}, column {}",
+            "too much nesting or alias expansion at line {}, column {}",
             place.line(),
             place.column()
         ),
-        (Some(_), None) => "it nests or repeats itself beyond what is read".to_owned(),
+        (Some(_), None) => "too much nesting or alias expansion".to_owned(),
         (None, _) => error.render_with_formatter(&UserMessageFormatter),
     }
 }
@@ -156,7 +166,7 @@ fn sentence(error: &serde_saphyr::Error) -> String {
 /// A YAML node before it is known to fit into JSON.
 #[derive(Debug)]
 enum YamlNode {
-    /// Null, a truth value or a number, if JSON can carry it; unquoted, or with a tag.
+    /// Null, a boolean or a number; `None` if JSON cannot represent it.
     Typed(Option<Value>),
     Text(String),
     List(Vec<Spanned<YamlNode>>),
@@ -227,19 +237,22 @@ impl<'de> Visitor<'de> for NodeVisitor {
     }
 }
 
-/// Turns nodes into values and gathers what does not fit.
+/// Converts nodes to values, collecting errors and unquoted literals.
 struct YamlConverter<'a> {
     text: &'a str,
     faults: Vec<Fault>,
+    literals: Vec<Literal<'a>>,
 }
 
 impl YamlConverter<'_> {
     fn value(&mut self, node: Spanned<YamlNode>, pointer: &str) -> Value {
         match node.value {
-            YamlNode::Typed(read) => self.typed(read, node.defined).unwrap_or_else(|found| {
-                self.fault(pointer, found, node.defined);
-                Value::Null
-            }),
+            YamlNode::Typed(read) => {
+                self.typed(read, node.defined, pointer).unwrap_or_else(|found| {
+                    self.fault(pointer, found, node.defined);
+                    Value::Null
+                })
+            }
             YamlNode::Text(text) => Value::String(text),
             YamlNode::List(items) => {
                 let items = items.into_iter().enumerate();
@@ -250,15 +263,31 @@ impl YamlConverter<'_> {
         }
     }
 
-    /// Gives what an unquoted scalar means; of a quoted one its tag has decided.
-    fn typed(&self, read: Option<Value>, place: Location) -> Result<Value, &'static str> {
+    /// Resolves a scalar: an unquoted one from its source text, a quoted one by its tag.
+    fn typed(
+        &mut self,
+        read: Option<Value>,
+        place: Location,
+        pointer: &str,
+    ) -> Result<Value, &'static str> {
         let span = place.span();
         let end = span.byte_offset().zip(span.byte_len()).map(|(start, length)| start + length);
         let bytes = span.byte_offset().zip(end);
         let source = bytes.and_then(|(start, end)| self.text.get(start as usize..end as usize));
         match source {
-            Some(plain) if !plain.starts_with(['"', '\'']) => core_schema::read(plain.trim_end()),
-            Some(_) | None => read.ok_or("a number that JSON cannot carry"),
+            Some(plain) if !plain.starts_with(['"', '\'']) => {
+                let text = plain.trim_end();
+                let value = core_schema::read(text);
+                if value != Ok(Value::Null) {
+                    self.literals.push(Literal {
+                        pointer: pointer.to_owned(),
+                        text,
+                        line: place.line(),
+                    });
+                }
+                value
+            }
+            Some(_) | None => read.ok_or("a number that JSON cannot represent"),
         }
     }
 
@@ -269,9 +298,15 @@ impl YamlConverter<'_> {
     ) -> Value {
         let mut map = Map::new();
         for (key, item) in entries {
-            let place = key.defined;
-            let Value::String(name) = self.value(key, pointer) else {
-                self.fault(pointer, "a key that is not text; quote it", place);
+            let (place, literals) = (key.defined, self.literals.len());
+            let key = self.value(key, pointer);
+            self.literals.truncate(literals); // a key is not the value at `pointer`
+            let Value::String(name) = key else {
+                let found = match key {
+                    Value::Object(_) => "an unquoted `{{ … }}` (write a template as \"${{ … }}\")",
+                    _ => "a key that is not a string (quote it)",
+                };
+                self.fault(pointer, found, place);
                 continue;
             };
             let value = self.value(item, &join(pointer, &name));
@@ -292,6 +327,10 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    fn read(text: &str) -> Result<Value, YamlError> {
+        super::read(text, &mut Vec::new())
+    }
 
     fn faults(text: &str) -> Vec<(String, String)> {
         match read(text) {
@@ -345,14 +384,15 @@ mod tests {
         let places: Vec<&str> = found.iter().map(|(pointer, _)| pointer.as_str()).collect();
         assert_eq!(places, ["/a", "/b/1", "/b/2", "/c"]);
         assert!(found[1].1.ends_with("at line 2, column 8"), "{}", found[1].1);
-        assert!(found[3].1.contains("beyond 64 bits"), "{}", found[3].1);
+        assert!(found[3].1.contains("larger than 64 bits"), "{}", found[3].1);
     }
 
     #[test]
     fn keys_that_are_not_text_are_refused() {
         assert_eq!(faults("a: {1: x}\n")[0].0, "/a");
-        assert!(faults("true: x\n")[0].1.contains("not text"));
-        assert!(faults("? [a]\n: x\n")[0].1.contains("not text"));
+        assert!(faults("true: x\n")[0].1.contains("not a string"));
+        assert!(faults("? [a]\n: x\n")[0].1.contains("not a string"));
+        assert!(faults("a: {{ input.n }}\n")[0].1.contains("\"${{ … }}\""));
         assert_eq!(read("'1': x\n"), Ok(json!({"1": "x"})));
     }
 
@@ -368,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn bombs_and_abysses_are_refused() {
+    fn alias_bombs_and_deep_nesting_are_rejected() {
         let mut bomb = String::from("a0: &a0 [x, x, x, x, x, x, x, x, x, x]\n");
         for level in 1..12 {
             let inner = vec![format!("*a{}", level - 1); 10].join(", ");
@@ -378,7 +418,7 @@ mod tests {
         let abyss = syntax(&"[".repeat(100_000));
         assert!(abyss.contains("recursion limit"), "{abyss}");
         let deep = format!("{}x", "- ".repeat(DEPTH_READ_MAX + 1));
-        assert!(syntax(&deep).contains("nests"), "{}", syntax(&deep));
+        assert!(syntax(&deep).contains("nesting"), "{}", syntax(&deep));
     }
 
     #[test]
@@ -396,7 +436,7 @@ mod tests {
             let text = format!("id: a\nif: {condition}\nuses: b\n");
             let message = syntax(&text);
             assert!(message.contains("line 2") && message.contains("put quotes"), "{message}");
-            assert!(read_all(&text).is_err());
+            assert!(read_all(&text, &mut Vec::new()).is_err());
         }
         let text = "a: '!x'\nb: x && !y # !\nc: !!str 1\nd: |\n  if: !x\n";
         assert_eq!(read(text), Ok(json!({"a": "!x", "b": "x && !y", "c": "1", "d": "if: !x\n"})));

@@ -1,4 +1,4 @@
-//! Artifacts of `run` as files: `DIR/artifacts/TASK/NAME`.
+//! Saves the artifacts of `run` to `DIR/artifacts/TASK/NAME`.
 
 use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
@@ -9,8 +9,7 @@ use standfast_sdk::Client;
 use crate::failure::CliError;
 use crate::wiring::embedded::artifacts;
 
-/// Writes a task's artifacts below `DIR/artifacts/TASK` and gives their paths. Where several
-/// steps left the same name, the later ones stand in a folder of their step.
+/// Saves a task's artifacts and returns their paths. Duplicate names go in per-step directories.
 pub async fn save_artifacts(
     client: &Client,
     task: &str,
@@ -31,8 +30,7 @@ pub async fn save_artifacts(
     Ok(files)
 }
 
-/// Gives each artifact its place below the task's folder; none for a name that leads out of
-/// it. Names come from plans and handlers, and these from anywhere.
+/// Returns each artifact's relative path, or `None` if its untrusted name escapes the directory.
 fn artifact_paths(artifacts: &[ArtifactView]) -> Vec<Option<PathBuf>> {
     let mut taken = BTreeSet::new();
     let place = |artifact: &ArtifactView| {
@@ -46,14 +44,14 @@ fn artifact_paths(artifacts: &[ArtifactView]) -> Vec<Option<PathBuf>> {
     artifacts.iter().map(place).collect()
 }
 
-/// Gives a name as a relative path of ordinary parts.
+/// Accepts only relative paths without `..`.
 fn relative_path(name: &str) -> Option<PathBuf> {
     let path = Path::new(name);
     let ordinary = path.components().all(|part| matches!(part, Component::Normal(_)));
     (ordinary && !name.is_empty() && !name.contains('\0')).then(|| path.to_owned())
 }
 
-/// Writes a file whole or not at all.
+/// Writes a file atomically.
 fn write(file: &Path, bytes: &[u8]) -> std::io::Result<()> {
     let folder = file.parent().unwrap_or(Path::new("."));
     std::fs::create_dir_all(folder)?;
@@ -70,7 +68,7 @@ mod tests {
     use crate::show::samples::artifact;
 
     #[test]
-    fn names_that_lead_out_have_no_place() {
+    fn path_traversal_is_rejected() {
         for name in ["../x", "/etc/passwd", "a/../../x", "", "..", "a\0b"] {
             assert_eq!(relative_path(name), None, "{name:?}");
         }
@@ -78,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn the_second_of_a_name_stands_with_its_step() {
+    fn duplicate_names_use_a_step_directory() {
         let all = [artifact("a", "x", 1), artifact("b", "x", 1), artifact("b", "../x", 1)];
         let expected = [Some("x".into()), Some("b/x".into()), None];
         assert_eq!(artifact_paths(&all), expected);

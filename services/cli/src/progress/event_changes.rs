@@ -1,7 +1,7 @@
-//! What events tell: which steps changed, and which attempts failed on the way.
+//! Extracts changed steps and failed attempts from the event stream.
 //!
-//! An attempt that failed is told by one event, what follows by the next ones of its step: a
-//! retry, a new round, or the step's end, which the step itself shows.
+//! The event that follows a failed attempt determines whether the step is retried, starts a new
+//! round or ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,16 +10,16 @@ use standfast_protocol::events::EventView;
 
 use crate::show::quantities::{between, span};
 
-/// What some events told.
+/// The changes found in a batch of events.
 #[derive(Debug, Default)]
 pub struct EventChanges {
     /// Steps that changed.
     pub changed: BTreeSet<String>,
-    /// Attempts that failed and were not their steps' end, in order.
+    /// Failed attempts that will be retried, in order.
     pub failures: Vec<AttemptFailure>,
 }
 
-/// An attempt that failed and was not its step's end.
+/// A failed attempt that will be retried.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AttemptFailure {
     /// The step.
@@ -28,20 +28,20 @@ pub struct AttemptFailure {
     pub started_at: String,
     /// When it failed.
     pub at: String,
-    /// How.
+    /// The failure class.
     pub class: String,
-    /// Why.
+    /// The error message.
     pub message: String,
-    /// What follows.
+    /// The next action, such as a retry.
     pub next_action: String,
 }
 
-/// Failures of which it is not known yet what follows, by step.
+/// Failures whose next action is not yet known, by step.
 #[derive(Debug, Default)]
 pub struct FailureTracker(BTreeMap<String, AttemptFailure>);
 
 impl FailureTracker {
-    /// Takes an event in.
+    /// Processes an event.
     pub fn add_event(&mut self, news: &mut EventChanges, event: EventView) {
         let Some(step) = event.step else { return };
         news.changed.insert(step.clone());
@@ -82,7 +82,7 @@ mod tests {
 
     use super::*;
 
-    /// Gives what follows each failure, and the steps that changed.
+    /// Returns what follows each failure, and the steps that changed.
     fn told(events: &[(&str, &str, Value)]) -> (Vec<String>, Vec<String>) {
         let (mut heard, mut news) = (FailureTracker::default(), EventChanges::default());
         for (kind, step, data) in events {
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_a_failed_attempt_is_told() {
+    fn a_failed_attempt_reports_its_next_action() {
         let failed = ("attempt_failed", "a", json!({"message": "no", "class": "retryable"}));
         let due = json!({"due": "2026-11-29T14:14:12.000Z"});
         for (then, expected) in [

@@ -1,9 +1,8 @@
-//! Follows a task to its end, or to where only a person can move it.
+//! Follows a task until it finishes or needs outside action.
 //!
-//! Events say which steps changed; what is shown is read from the steps themselves. Only an
-//! attempt that failed and was not its step's end is shown from its event: the step does not
-//! keep it. A reading beside the events tells what makes none: progress within an attempt, a
-//! silent worker, a worker that is missing.
+//! Events identify the changed steps, which are then fetched. Retried failures are shown from their
+//! events, because steps do not retain them. Polling covers changes without events, such as
+//! progress updates and stalled or missing workers.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -29,29 +28,29 @@ use crate::output::{OutputStyle, now};
 use crate::show::quantities::between;
 use crate::show::steps::{self, StepColumnWidths, line};
 
-/// Events taken in before they are shown.
+/// Capacity of the event buffer.
 const EVENTS_BUFFERED_MAX: usize = 256;
 /// Changed steps that are read one by one; more are read in pages.
 const SINGLE_READS_MAX: usize = 20;
-/// How often what makes no event is read, in rounds of the screen's interval.
+/// Display ticks between polls.
 const ROUNDS_PER_REFRESH: u32 = 5;
-/// How long the last events of a task that has ended, or stands still, are waited for.
+/// How long to wait for the last events of a finished or blocked task.
 const FINAL_EVENTS_TIMEOUT: Duration = Duration::from_secs(2);
 const IDLE_EVENTS_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// What is followed, and until when.
+/// Options for following a task.
 pub struct FollowOptions<'a> {
-    /// The api.
+    /// The API.
     pub client: &'a Client,
-    /// The task's id.
+    /// The task's ID.
     pub task: &'a str,
-    /// Whether the task is new, so that all of its events are news.
+    /// Whether to show events from the beginning.
     pub is_new: bool,
-    /// Whether to go on where only a person can move the task.
+    /// Whether to keep following a task that needs outside action.
     pub wait_for_people: bool,
-    /// Who answers what it asks.
+    /// How to handle requests for approval or input.
     pub prompts: Prompts,
-    /// How to show it.
+    /// The output style.
     pub style: OutputStyle,
 }
 
@@ -96,7 +95,7 @@ pub async fn follow(
     }
 }
 
-/// Gives the cursor after the last event so far: what came before shows in the steps.
+/// Returns the cursor after the latest event.
 async fn end_of_events(client: &Client, task: &str) -> Result<Option<String>, CliError> {
     let mut after = None;
     loop {
@@ -109,7 +108,7 @@ async fn end_of_events(client: &Client, task: &str) -> Result<Option<String>, Cl
     }
 }
 
-/// The events, taken in by a task of their own so that waiting for them can be broken off.
+/// Events, read by a background task so that waiting for them is cancel safe.
 struct EventFeed {
     arriving: mpsc::Receiver<Result<EventView, Error>>,
     reader_task: tokio::task::JoinHandle<()>,
@@ -131,7 +130,7 @@ impl EventFeed {
         Self { arriving, reader_task, failures: FailureTracker::default() }
     }
 
-    /// Gives what the events that have arrived tell; nothing once the task has ended.
+    /// Returns the next changes, or `None` once the task has finished.
     async fn next(&mut self) -> Result<Option<EventChanges>, CliError> {
         let Some(first) = self.arriving.recv().await else { return Ok(None) };
         let mut news = EventChanges::default();
@@ -142,7 +141,7 @@ impl EventFeed {
         Ok(Some(news))
     }
 
-    /// Gives what the last events tell: those of an ended task come to an end.
+    /// Drains the remaining events, with a timeout.
     async fn remaining_changes(&mut self, ended: bool) -> Result<EventChanges, CliError> {
         let bound = if ended { FINAL_EVENTS_TIMEOUT } else { IDLE_EVENTS_TIMEOUT };
         let deadline = tokio::time::Instant::now() + bound;
@@ -160,16 +159,16 @@ impl Drop for EventFeed {
     }
 }
 
-/// What is known of the task and what of it was shown.
+/// The task's known state, and the lines already printed.
 struct TaskFollower<'a> {
     watch: &'a FollowOptions<'a>,
     screen: &'a ProgressDisplay,
     task: TaskView,
-    /// By id, with the place in the plan.
+    /// By ID, with each step's index in the plan.
     steps: BTreeMap<String, (usize, StepView)>,
     shown: BTreeMap<String, (StepState, u32, u32)>,
     widths: StepColumnWidths,
-    /// Since when only a person can move the task.
+    /// When the task started to need outside action.
     person_since: Option<Instant>,
     waited: Span,
 }
@@ -208,7 +207,7 @@ impl<'a> TaskFollower<'a> {
         self.read_task().await
     }
 
-    /// Shows what failed on the way; reads the task and the steps that changed.
+    /// Prints failed attempts, then fetches the task and its changed steps.
     async fn apply_changes(&mut self, news: EventChanges) -> Result<(), CliError> {
         let changed = news.changed.clone();
         let added = changed.iter().any(|step| !self.steps.contains_key(step));
@@ -220,7 +219,7 @@ impl<'a> TaskFollower<'a> {
         for step in changed {
             steps.push(self.watch.client.step(self.watch.task, &step).await?);
         }
-        // What settled first stands first; times of this form sort as texts.
+        // Print in order of completion. These timestamps sort as strings.
         steps.sort_by(|one, other| one.ended_at.cmp(&other.ended_at));
         for step in steps {
             self.update_step(None, step)?;
@@ -228,7 +227,7 @@ impl<'a> TaskFollower<'a> {
         self.read_task().await
     }
 
-    /// Shows attempts that failed and were not their steps' end.
+    /// Prints failed attempts that will be retried.
     fn failures(&self, news: EventChanges) -> Result<(), CliError> {
         for failed in news.failures {
             self.screen.settled(&self.failed_line(&failed))?;
@@ -250,7 +249,7 @@ impl<'a> TaskFollower<'a> {
         steps::failed_line(&shown, self.widths, &self.style())
     }
 
-    /// Reads what may have changed without an event.
+    /// Polls for changes that produce no event.
     async fn refresh_open_steps(&mut self) -> Result<(), CliError> {
         let open = self.steps.values().filter(|(_, step)| is_open(step.state));
         let open: Vec<String> = open.map(|(_, step)| step.id.clone()).collect();
@@ -275,13 +274,12 @@ impl<'a> TaskFollower<'a> {
         Ok(())
     }
 
-    /// Takes a step in, and shows it for good if it has settled or, where nothing is redrawn,
-    /// come to a stand.
+    /// Records a step. Prints it if it has finished or, without a live display, is waiting.
     fn update_step(&mut self, place: Option<usize>, step: StepView) -> Result<(), CliError> {
         let known = self.steps.get(&step.id).map(|(place, _)| *place);
         let place = place.or(known).unwrap_or(self.steps.len());
         let now = (step.state, step.round, step.attempt);
-        // That it is tried again was shown by the attempt that failed, unless that was before.
+        // The failed attempt already announced the retry, unless it predates this command.
         let reported = step.state == StepState::Retrying && known.is_some();
         let stands = !self.screen.is_live() && is_halted(&step) && !reported;
         let worth_a_line = is_settled(step.state) || stands;
@@ -302,19 +300,19 @@ impl<'a> TaskFollower<'a> {
             .live(open.into_iter().map(|(_, step)| line(step, self.widths, &look)).collect());
     }
 
-    /// Puts what the task asks to whoever is there; true if something was answered.
+    /// Prompts for pending requests. Returns whether any was answered.
     async fn ask(&self) -> Result<bool, CliError> {
         let (client, prompts) = (self.watch.client, self.watch.prompts);
         answer_questions(client, &self.task, prompts, self.screen, self.style()).await
     }
 
-    /// Gives the exit code if following is over.
+    /// Returns the exit code if following is over.
     fn exit(&self) -> Option<Exit> {
         let stands_still = needs_person(&self.task) && !self.watch.wait_for_people;
         Exit::of_ended(self.task.state).or(stands_still.then_some(Exit::NeedsPerson))
     }
 
-    /// Ends the redrawing and says how it ended.
+    /// Closes the display and returns the outcome.
     async fn end(&self, exit: Exit) -> Result<FollowResult, CliError> {
         self.screen.finish();
         if exit == Exit::NeedsPerson && self.screen.is_live() {
@@ -336,7 +334,7 @@ impl<'a> TaskFollower<'a> {
     }
 }
 
-/// How long the last attempt of a step took that has settled.
+/// Returns the duration of a finished step's last attempt.
 fn work_of(step: &StepView) -> Option<Span> {
     let ended_at = steps::attempt_end(step)?;
     let started_at = Time::parse_rfc3339(step.started_at.as_deref()?)?;
@@ -362,7 +360,7 @@ fn is_open(state: StepState) -> bool {
     matches!(state, StepState::Ready | StepState::Running)
 }
 
-/// Steps that came to a stand, for a moment or for longer.
+/// Steps that are waiting, blocked or stalled.
 fn is_halted(step: &StepView) -> bool {
     match step.state {
         StepState::Held | StepState::Retrying => true,
@@ -376,7 +374,7 @@ fn is_halted(step: &StepView) -> bool {
     }
 }
 
-/// Steps that are worth a line while they last.
+/// Steps shown in the live display.
 fn is_in_progress(step: &StepView) -> bool {
     step.state == StepState::Running || is_halted(step)
 }

@@ -1,4 +1,4 @@
-//! How following a task ended, as lines.
+//! The summary printed after following a task.
 
 use std::path::Path;
 
@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 use standfast_domain::time::Span;
 use standfast_protocol::explain::ConfirmedEffect;
 use standfast_protocol::results::TaskResult;
-use standfast_protocol::task_effects::EffectState;
 use standfast_protocol::tasks::{TaskState, TaskView};
 
 use crate::exit::Exit;
@@ -15,24 +14,24 @@ use crate::show::quantities::{between, count, dollars, span};
 use crate::show::{holds, results, tasks};
 use crate::text;
 
-/// Says which task is followed; `whereabouts` is how to find it from elsewhere.
+/// Returns the heading. `whereabouts` says how to inspect the task.
 pub fn head(task: &TaskView, whereabouts: &str, look: &OutputStyle) -> [String; 2] {
     let first = text::fit(&text::plain(&tasks::title(task, " · ")), look.width);
     [look.paint(Tone::Strong, &first), format!("task {} · {whereabouts}", text::plain(&task.id))]
 }
 
-/// A task that is followed no further.
+/// The outcome of following a task.
 #[derive(Clone, Debug)]
 pub struct FollowResult {
-    /// The task as it stands.
+    /// The task's latest state.
     pub task: TaskView,
     /// Its result or error.
     pub result: Option<TaskResult>,
-    /// How the program ends.
+    /// The exit code.
     pub exit: Exit,
-    /// How long the steps' last attempts took, together.
+    /// The total duration of each step's last attempt.
     pub work_time: Span,
-    /// How long only a person could move it while it was followed.
+    /// Time spent waiting for outside action.
     pub wait_time: Span,
 }
 
@@ -44,18 +43,17 @@ impl FollowResult {
         task
     }
 
-    /// Says how it ended and what that took.
+    /// Summarizes the outcome, duration and cost.
     pub fn summary(&self, look: &OutputStyle) -> String {
         let task = &self.task;
         let (word, tone) = match task.state {
             TaskState::Completed => ("completed in", Tone::Good),
             TaskState::Failed => ("failed after", Tone::Bad),
             TaskState::Cancelled => ("cancelled after", Tone::Warning),
-            TaskState::Queued
-            | TaskState::Running
-            | TaskState::Waiting
-            | TaskState::Blocked
-            | TaskState::Cancelling => ("stands still after", Tone::Warning),
+            TaskState::Blocked => ("blocked after", Tone::Warning),
+            TaskState::Queued | TaskState::Running | TaskState::Waiting | TaskState::Cancelling => {
+                ("waiting after", Tone::Warning)
+            }
         };
         let end = task.ended_at.as_deref().unwrap_or(&task.changed_at);
         let took = between(&task.created_at, end).map(span).unwrap_or_default();
@@ -85,13 +83,13 @@ impl FollowResult {
         lines.extend(self.result.iter().flat_map(|result| results::lines(result, place)));
         if self.exit == Exit::NeedsPerson {
             lines.extend(self.task.holds.iter().flat_map(|hold| holds::lines(hold, place, look)));
-            lines.extend(resume.map(|resume| format!("  then go on with: {resume}")));
+            lines.extend(resume.map(|resume| format!("  then continue with: {resume}")));
         }
         lines
     }
 }
 
-/// Names what the task left: files on this machine and changes of the outside world.
+/// Lists the task's saved artifacts and side effects.
 pub fn leftover_lines(files: &[impl AsRef<Path>], effects: &[ConfirmedEffect]) -> Vec<String> {
     let files = files.iter().map(|file| {
         let shown = file.as_ref().display().to_string();
@@ -99,8 +97,7 @@ pub fn leftover_lines(files: &[impl AsRef<Path>], effects: &[ConfirmedEffect]) -
     });
     let effects = effects.iter().map(|effect| {
         let target = effect.target.as_deref().unwrap_or(&effect.name);
-        let landed = EffectState::Landed.as_str();
-        let word = if effect.undone_at.is_some() { "undone" } else { landed };
+        let word = if effect.undone_at.is_some() { "undone" } else { "effect" };
         format!("  {word}    {} → {}", text::plain(&effect.step), text::plain(target))
     });
     files.chain(effects).collect()
@@ -161,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_is_named() {
+    fn artifacts_and_side_effects_are_listed() {
         let effect = ConfirmedEffect {
             step: "publish".into(),
             name: "main".into(),
@@ -177,7 +174,7 @@ mod tests {
             leftover_lines(&[Path::new("./.standfast/artifacts/t/N.md")], &[effect, undone]),
             [
                 "  artifact  ./.standfast/artifacts/t/N.md",
-                "  landed    publish → published/",
+                "  effect    publish → published/",
                 "  undone    publish → published/",
             ]
         );

@@ -1,11 +1,10 @@
-//! Whether only a person or a signal can move a task.
+//! Detects tasks that cannot progress without an operator, an approver or a signal.
 
 use standfast_domain::state::hold::HoldReason;
 use standfast_protocol::holds::{HoldClass, HoldView};
 use standfast_protocol::tasks::{TaskState, TaskView};
 
-/// Says whether nothing but a person or a signal can move the task. While anything runs, waits
-/// for its next attempt or for a clock, the task moves by itself.
+/// Returns whether the task needs outside action, with no running step, retry or timer pending.
 pub fn needs_person(task: &TaskView) -> bool {
     match task.state {
         TaskState::Waiting | TaskState::Blocked => {
@@ -17,8 +16,8 @@ pub fn needs_person(task: &TaskView) -> bool {
                 && !task.holds.is_empty()
                 && (whole || !task.holds.iter().any(ends_without_person))
         }
-        // What is undone goes one after the other: one that failed keeps the rest. Other holds are
-        // those of the plan, and end with it.
+        // Undo steps run in sequence, so a failed one blocks the rest. Other holds end with the
+        // task.
         TaskState::Cancelling => {
             let steps = &task.steps;
             let at_work = steps.running + steps.ready + steps.retrying > 0;
@@ -32,12 +31,12 @@ pub fn needs_person(task: &TaskView) -> bool {
     }
 }
 
-/// Says whether a hold ends without anyone's doing: a timer fires, a child settles.
+/// Returns whether a hold resolves automatically, as timers and child tasks do.
 fn ends_without_person(hold: &HoldView) -> bool {
     match HoldReason::parse(&hold.reason) {
-        // The api says so if all tasks that it waits for need a person.
+        // The API reports it as blocked if all its child tasks need outside action.
         Some(HoldReason::Task) => hold.class == HoldClass::Waiting,
-        // Only somebody outside can send it.
+        // Signals come from outside.
         Some(HoldReason::Signal) => false,
         Some(reason) => reason.facts().ended_by.is_some(),
         None => false,

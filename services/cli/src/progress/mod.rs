@@ -1,5 +1,4 @@
-//! A task as it goes along: a line for each step that settles and, on a terminal, those under
-//! way redrawn below.
+//! Progress output: one line per finished step and, on a terminal, live lines for active steps.
 
 mod artifact_files;
 mod event_changes;

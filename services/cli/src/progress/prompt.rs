@@ -1,4 +1,4 @@
-//! Asks the person at the terminal what a task waits for.
+//! Interactive prompts for approvals and input.
 
 use std::io::{self, BufRead, IsTerminal, Write};
 
@@ -13,24 +13,24 @@ use crate::failure::CliError;
 use crate::output::{self, OutputStyle};
 use crate::show::questions;
 
-/// Who answers what a followed task asks.
+/// How to handle requests for approval or input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Prompts {
-    /// Somebody sits at the terminal.
+    /// Whether the terminal is interactive.
     pub person: bool,
-    /// What its plan calls unattended is approved without asking.
+    /// Whether to approve `unattended` steps automatically.
     pub unattended: bool,
 }
 
 impl Prompts {
-    /// Looks whether somebody can be asked.
+    /// Detects whether prompting is possible.
     pub fn of_terminal(look: &OutputStyle, quiet: bool) -> Self {
         let person = look.terminal && !quiet && io::stdin().is_terminal();
         Self { person, unattended: false }
     }
 }
 
-/// Puts the questions of a task to whoever is there; true if one was answered.
+/// Handles a task's pending requests. Returns whether any was answered.
 pub async fn answer_questions(
     client: &Client,
     task: &TaskView,
@@ -53,7 +53,7 @@ pub async fn answer_questions(
     Ok(answered)
 }
 
-/// Puts one question until it is answered or put off.
+/// Prompts until the request is answered or postponed.
 async fn put(
     client: &Client,
     question: &Question,
@@ -74,12 +74,12 @@ async fn put(
     }
 }
 
-/// Shows a question and reads an answer; `None`: later.
+/// Shows a request and reads the answer, or `None` to postpone.
 fn ask(lines: &[String], question: &Question) -> Result<Option<AnswerBody>, CliError> {
     output::lines(lines.iter().cloned())?;
     let choices = match question.reason.as_str() {
-        "input" => "[a]nswer [s]top [l]ater",
-        _ => "[a]pprove [m]odify [r]eject [s]top [l]ater",
+        "input" => "[a]nswer [s]top task [l]ater",
+        _ => "[a]pprove [m]odify [r]eject [s]top task [l]ater",
     };
     loop {
         let Some(choice) = read_line(&format!("└ {choices} > "))? else { return Ok(None) };
@@ -88,10 +88,10 @@ fn ask(lines: &[String], question: &Question) -> Result<Option<AnswerBody>, CliE
             "a" | "answer" if is_input => read_json("Answer, as JSON > ")?
                 .map(|input| answer("respond", question, Some(input))),
             "a" | "approve" => Some(answer("approve", question, None)),
-            "m" | "modify" if !is_input => read_json("The whole new input, as JSON > ")?
+            "m" | "modify" if !is_input => read_json("Replacement input, as JSON > ")?
                 .map(|input| answer("modify", question, Some(input))),
             "r" | "reject" if !is_input => {
-                let note = read_line("Why > ")?.filter(|why| !why.is_empty());
+                let note = read_line("Reason > ")?.filter(|why| !why.is_empty());
                 Some(AnswerBody { note, ..answer("reject", question, None) })
             }
             "s" | "stop" => Some(answer("stop", question, None)),
@@ -119,7 +119,7 @@ fn read_line(prompt: &str) -> Result<Option<String>, CliError> {
     Ok((bytes > 0).then(|| line.trim().to_owned()))
 }
 
-/// Reads JSON as strictly as a plan; `None` if there is none, which is said.
+/// Reads strict JSON. Prints any errors and returns `None`.
 fn read_json(prompt: &str) -> Result<Option<Value>, CliError> {
     let Some(line) = read_line(prompt)?.filter(|line| !line.is_empty()) else { return Ok(None) };
     match read(line.as_bytes(), JsonLimits::OUTPUT_INLINE) {

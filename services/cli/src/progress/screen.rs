@@ -1,4 +1,4 @@
-//! Where progress is shown: redrawn on a terminal, written once elsewhere, or nowhere.
+//! The progress display: live on a terminal, line by line in a pipe, or disabled.
 
 use std::time::Duration;
 
@@ -7,21 +7,21 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use crate::failure::CliError;
 use crate::output::{self, OutputStyle};
 
-/// Lines that are redrawn; more would push away what has settled.
+/// The limit on live lines, so that finished steps stay visible.
 const LIVE_LINES_MAX: usize = 12;
 
-/// Shows settled lines for good and, where it can, what is under way below them.
+/// Prints permanent lines and, on a terminal, live lines below them.
 pub enum ProgressDisplay {
-    /// A terminal: the lines under way are redrawn.
+    /// A terminal, where active steps are redrawn.
     Live(ProgressBar),
     /// A file or a pipe: each line once.
     Lines,
-    /// Nothing, because something else is printed.
+    /// No progress output.
     Quiet,
 }
 
 impl ProgressDisplay {
-    /// Chooses by what standard output is.
+    /// Selects the display for standard output.
     pub fn of(look: &OutputStyle, quiet: bool) -> Self {
         match (quiet, look.terminal) {
             (true, _) => Self::Quiet,
@@ -35,7 +35,7 @@ impl ProgressDisplay {
         }
     }
 
-    /// Says whether lines under way are shown at all.
+    /// Returns whether live lines are shown.
     pub fn is_live(&self) -> bool {
         match self {
             Self::Live(_) => true,
@@ -43,7 +43,7 @@ impl ProgressDisplay {
         }
     }
 
-    /// Gives how often it is worth looking at what is under way.
+    /// Returns the refresh interval.
     pub fn interval(&self) -> Duration {
         match self {
             Self::Live(_) => Duration::from_millis(200),
@@ -51,7 +51,7 @@ impl ProgressDisplay {
         }
     }
 
-    /// Writes a line that stays.
+    /// Prints a permanent line.
     pub fn settled(&self, line: &str) -> Result<(), CliError> {
         match self {
             Self::Live(bar) => bar.println(line),
@@ -61,7 +61,7 @@ impl ProgressDisplay {
         Ok(())
     }
 
-    /// Redraws what is under way.
+    /// Redraws the live lines.
     pub fn live(&self, mut lines: Vec<String>) {
         if let Self::Live(bar) = self {
             let more = lines.len().saturating_sub(LIVE_LINES_MAX);
@@ -73,7 +73,7 @@ impl ProgressDisplay {
         }
     }
 
-    /// Lets somebody else have the terminal for a while.
+    /// Suspends the display while a prompt uses the terminal.
     pub async fn aside<T: Send + 'static>(
         &self,
         speak: impl FnOnce() -> T + Send + 'static,
@@ -86,10 +86,10 @@ impl ProgressDisplay {
             Some(bar) => bar.suspend(speak),
             None => speak(),
         });
-        speaking.await.map_err(|error| CliError::new(format!("failed to ask: {error}")))
+        speaking.await.map_err(|error| CliError::new(format!("failed to prompt: {error}")))
     }
 
-    /// Ends the redrawing; what was under way disappears.
+    /// Clears the live lines.
     pub fn finish(&self) {
         if let Self::Live(bar) = self {
             bar.finish_and_clear();

@@ -6,7 +6,7 @@ use super::quantities::bytes;
 use super::table::Table;
 use crate::output::OutputStyle;
 
-/// Lists artifacts, one a line; the digest is cut on a terminal and whole elsewhere.
+/// Lists artifacts. Digests are truncated to fit a terminal.
 pub fn table(artifacts: &[ArtifactView], look: &OutputStyle) -> Vec<String> {
     let columns = [("STEP", 28), ("SIZE", 12), ("NAME", 64), ("SHA-256", usize::MAX)];
     let mut table = Table::new(&columns);

@@ -6,10 +6,10 @@ use super::quantities::when;
 use super::table::Table;
 use crate::output::OutputStyle;
 
-/// Lists checkpoints, one a line.
+/// Lists checkpoints, one per line.
 pub fn lines(checkpoints: &[CheckpointView], look: &OutputStyle) -> Vec<String> {
     if checkpoints.is_empty() {
-        return vec!["no checkpoints: no step has settled so far".to_owned()];
+        return vec!["no checkpoints: no steps have finished yet".to_owned()];
     }
     let mut table = Table::new(&[
         ("NUMBER", 7),
@@ -39,7 +39,7 @@ pub fn lines(checkpoints: &[CheckpointView], look: &OutputStyle) -> Vec<String> 
     table.lines(look)
 }
 
-/// Names the step that an event is about; and what has happened, unless the step just may start.
+/// Describes an event. A step that became ready is shown by its ID alone.
 fn next(event: &NextEvent) -> String {
     let what = event.kind.replace('_', " ");
     match &event.step {
@@ -58,7 +58,7 @@ mod tests {
     use crate::output::samples::terminal;
 
     #[test]
-    fn checkpoints_stand_in_their_order_with_what_came_next() {
+    fn checkpoints_are_listed_with_their_next_events() {
         let event = |kind: &str, step: Option<&str>| NextEvent {
             sequence: 9,
             kind: kind.to_owned(),

@@ -1,4 +1,4 @@
-//! The tasks that a task's steps run, as a table.
+//! Child tasks as a table.
 
 use standfast_protocol::children::ChildView;
 
@@ -7,13 +7,13 @@ use super::table::Table;
 use crate::output::OutputStyle;
 use crate::text;
 
-/// Lists the tasks of each step, one a line.
+/// Lists the tasks of each step, one per line.
 pub fn lines(steps: &[(Vec<ChildView>, String)], look: &OutputStyle) -> Vec<String> {
     if steps.iter().all(|(children, _)| children.is_empty()) {
-        return vec!["no tasks: no step of this one has run any so far".to_owned()];
+        return vec!["no child tasks".to_owned()];
     }
     let columns = [("STEP", 28), ("NUMBER", 7), ("TASK", 17), ("STATE", 10)];
-    let mut table = Table::new(&[&columns[..], &[("WHAT", usize::MAX)]].concat());
+    let mut table = Table::new(&[&columns[..], &[("RESULT", usize::MAX)]].concat());
     for (children, step) in steps {
         for child in children {
             let error = child.error.as_deref().map(text::plain);
@@ -39,7 +39,7 @@ mod tests {
     use crate::output::samples::terminal;
 
     #[test]
-    fn children_stand_in_the_order_of_their_items() {
+    fn children_are_listed_in_item_order() {
         let child = |index, state, output, error: Option<&str>| ChildView {
             id: format!("t07-4k9v2mq8r5x{index:02}"),
             index,

@@ -1,4 +1,4 @@
-//! Effects, a block each: what was to happen, what is known of it, and what may be answered.
+//! Side effects, with their outcomes and the commands that resolve them.
 
 use standfast_protocol::task_effects::{EffectState, EffectView, PayloadView};
 
@@ -6,19 +6,17 @@ use super::quantities::{bytes, when_both};
 use crate::output::{OutputStyle, Tone};
 use crate::text;
 
-/// Columns before a line of a block.
+/// Indentation of the detail lines.
 const INDENT: usize = 4;
-/// Columns of the name of a line within a block.
+/// Width of a detail's label.
 const NAME_WIDTH: usize = 9;
-/// Columns of a request or receipt: the whole of it is in the JSON.
+/// Width of a request or receipt; `--json` has the full value.
 const VALUE_WIDTH_MAX: usize = 160;
 
-/// Shows all effects of a task, the uncertain ones first; without any, says so. `place` is added
-/// to commands so that they find the same state.
+/// Formats side effects, uncertain ones first. `place` is appended to suggested commands.
 pub fn lines(effects: &[EffectView], place: &str, look: &OutputStyle) -> Vec<String> {
     if effects.is_empty() {
-        let none = "no effects: no step has recorded a change of the world outside so far";
-        return vec![none.to_owned()];
+        return vec!["no side effects".to_owned()];
     }
     let uncertain = |effect: &&EffectView| effect.standing == EffectState::Uncertain;
     let first = effects.iter().filter(uncertain);
@@ -28,21 +26,20 @@ pub fn lines(effects: &[EffectView], place: &str, look: &OutputStyle) -> Vec<Str
 
 fn block(effect: &EffectView, place: &str, look: &OutputStyle) -> Vec<String> {
     let plain = text::plain;
-    let (mark, tone) = match effect.standing {
-        EffectState::Uncertain => ('?', Tone::Warning),
-        EffectState::InFlight => ('▸', Tone::Strong),
-        EffectState::Landed => ('✓', Tone::Good),
-        EffectState::NotLanded => ('-', Tone::Dim),
+    let (mark, tone, state) = match effect.standing {
+        EffectState::Uncertain => ('?', Tone::Warning, "uncertain"),
+        EffectState::InFlight => ('▸', Tone::Strong, "in flight"),
+        EffectState::Landed => ('✓', Tone::Good, "happened"),
+        EffectState::NotLanded => ('-', Tone::Dim, "did not happen"),
     };
     let how = effect.how.as_deref().map(|how| format!(" ({})", plain(how))).unwrap_or_default();
     let undone = effect.undone_at.as_deref();
     let undone = undone.map(|at| format!(" · undone {}", when_both(at, look))).unwrap_or_default();
     let head = format!(
-        "{mark} {}/{} · {} · {}{how} since {}{undone}",
+        "{mark} {}/{} · {} · {state}{how} · {}{undone}",
         plain(&effect.step),
         plain(&effect.name),
         plain(&effect.class),
-        effect.standing,
         when_both(&effect.since, look)
     );
     let intended = format!(
@@ -54,13 +51,13 @@ fn block(effect: &EffectView, place: &str, look: &OutputStyle) -> Vec<String> {
     );
     let open = matches!(effect.standing, EffectState::InFlight | EffectState::Uncertain);
     let settled = open
-        .then(|| format!("no check and no repeat before {}", when_both(&effect.settled_by, look)));
+        .then(|| format!("not checked or resent before {}", when_both(&effect.settled_by, look)));
     let parts = [
-        ("says", effect.says.as_deref().map(plain)),
+        ("summary", effect.says.as_deref().map(plain)),
         ("target", effect.target.as_deref().map(plain)),
         ("key", Some(plain(&effect.key))),
-        ("intended", Some(intended)),
-        ("settled", settled),
+        ("recorded", Some(intended)),
+        ("retry", settled),
         ("request", effect.request.as_ref().map(|request| exchange(request, look))),
         ("receipt", effect.receipt.as_ref().map(|receipt| exchange(receipt, look))),
     ];
@@ -114,12 +111,12 @@ mod tests {
     }
 
     #[test]
-    fn none_is_a_sentence() {
+    fn an_empty_list_prints_a_message() {
         assert_eq!(lines(&[], "", &terminal(80)).len(), 1);
     }
 
     #[test]
-    fn what_came_from_outside_moves_no_cursor() {
+    fn escape_codes_are_sanitized() {
         let mut effect = samples::effect("pay", EffectState::Landed);
         effect.says = Some("a\u{1b}[2J".to_owned());
         effect.name = "x\u{1b}".to_owned();

@@ -1,4 +1,4 @@
-//! Events, one a line.
+//! Formats events, one per line.
 
 use serde_json::{Map, Value};
 use standfast_protocol::events::EventView;
@@ -10,7 +10,7 @@ use crate::text;
 /// Columns of the type of an event.
 const KIND_WIDTH: usize = 22;
 
-/// Writes an event: number, time, type, step, actor, and what else is known.
+/// Formats an event's number, time, type, step, actor and data.
 pub fn line(event: &EventView, look: &OutputStyle) -> String {
     let step = event.step.as_deref().map(|step| format!("{}  ", text::plain(step)));
     let data = match &event.data {
@@ -28,15 +28,14 @@ pub fn line(event: &EventView, look: &OutputStyle) -> String {
     format!("{}{}", look.paint(Tone::Dim, &head), text::fit(rest.trim_end(), room))
 }
 
-/// Leaves out numbers that have their text beside them, as `until` has in `until_time`.
+/// Omits numeric timestamps that also have a formatted `_time` field.
 fn readable(fields: &Map<String, Value>) -> Map<String, Value> {
     let has_text = |name: &String| fields.contains_key(&format!("{name}_time"));
     let shown = fields.iter().filter(|(name, _)| !has_text(name));
     shown.map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
-/// Says what happened to an effect: which one, what it does, what is known. Digests and spans
-/// are left to the JSON.
+/// Summarizes a side effect event; `--json` has all fields.
 fn effect(data: &Value) -> String {
     let text = |name: &str| match data.get(name) {
         Some(Value::String(text)) => Some(text.clone()),
@@ -51,7 +50,7 @@ fn effect(data: &Value) -> String {
         text("class"),
         text("says"),
         text("target"),
-        with("how", "how"),
+        with("reason:", "how"),
         with("attempt", "attempt"),
         later.map(|generation| format!("generation {generation}")),
         text("receipt_sha256").map(|sha256| format!("receipt {:.12}…", sha256)),
@@ -91,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn an_effect_is_told_in_words() {
+    fn side_effect_events_are_summarized() {
         let event = |kind: &str, data| EventView {
             sequence: 3,
             at: "2026-11-29T14:02:11.000Z".into(),
@@ -106,7 +105,7 @@ mod tests {
         let landed = json!({"name": "main", "generation": 1, "receipt_sha256": "9f31".repeat(16)});
         for (kind, data, told) in [
             ("effect_intended", intended, "main · irreversible · 120.00 EUR to bob · attempt 2"),
-            ("effect_not_landed", not_landed, "main · how refused · generation 2"),
+            ("effect_not_landed", not_landed, "main · reason: refused · generation 2"),
             ("effect_landed", landed, "main · receipt 9f319f319f31…"),
         ] {
             let line = line(&event(kind, data), &pipe());

@@ -1,15 +1,14 @@
-//! The answers to the six questions, as the server worded them.
+//! Wraps and colours the server's explanation of a task.
 
 use standfast_protocol::explain::TaskExplanation;
 
 use crate::output::{OutputStyle, Tone};
 use crate::text;
 
-/// Columns that further lines of an answer are indented by.
+/// Indentation of continuation lines.
 const INDENT: usize = 12;
 
-/// Shows the answers. Lines are broken between words where the terminal is too narrow, commands
-/// excepted: they are there to be copied.
+/// Wraps the explanation to the terminal. Commands stay on one line so that they can be copied.
 pub fn lines(explain: &TaskExplanation, look: &OutputStyle) -> Vec<String> {
     let heads = explain.task.text.len();
     let all = explain.lines().into_iter().enumerate();
@@ -27,8 +26,7 @@ fn toned(line: &str, head: bool, look: &OutputStyle) -> String {
     if head {
         return look.paint(Tone::Strong, line);
     }
-    let numbered = line.chars().next().is_some_and(|first| first.is_ascii_digit());
-    match line.split_at_checked(INDENT).filter(|_| numbered) {
+    match line.split_at_checked(INDENT).filter(|_| !line.starts_with(' ')) {
         Some((question, answer)) => format!("{}{answer}", look.paint(Tone::Dim, question)),
         None => line.to_owned(),
     }
@@ -41,7 +39,7 @@ mod tests {
     use crate::show::samples;
 
     #[test]
-    fn the_six_answers_stand_as_the_server_gave_them() {
+    fn empty_sections_are_omitted() {
         insta::assert_snapshot!(lines(&samples::explain(), &pipe()).join("\n"));
     }
 

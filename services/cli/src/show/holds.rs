@@ -1,4 +1,4 @@
-//! Holds, with the commands that end them.
+//! Holds, with the commands that resolve them.
 
 use standfast_protocol::holds::{AnswerView, HoldView};
 
@@ -6,8 +6,7 @@ use super::steps::hold_text;
 use crate::output::{OutputStyle, Tone};
 use crate::text;
 
-/// Shows a hold: what happened, who can end it, and each answer as a command, the suggested
-/// one first. `place` is added to commands so that they find the same state.
+/// Formats a hold and its answers, the suggested one first. `place` is appended to the commands.
 pub fn lines(hold: &HoldView, place: &str, look: &OutputStyle) -> Vec<String> {
     let whose = match &hold.step {
         Some(step) => format!("step `{}`", text::plain(step)),
@@ -16,7 +15,7 @@ pub fn lines(hold: &HoldView, place: &str, look: &OutputStyle) -> Vec<String> {
     let head = format!("? {whose} · {}", hold_text(hold, look));
     let ends_by = hold.ends_by.iter().map(|by| text::plain(by)).collect::<Vec<_>>();
     let mut lines = vec![look.paint(Tone::Warning, &head)];
-    lines.push(format!("  can be ended by {}", ends_by.join(", ")));
+    lines.push(format!("  can be resolved by {}", ends_by.join(", ")));
     let suggested = |answer: &&AnswerView| hold.suggested.as_ref() == Some(&answer.answer);
     let first = hold.answers.iter().filter(suggested);
     let rest = hold.answers.iter().filter(|answer| !suggested(answer));

@@ -1,4 +1,4 @@
-//! What a task may do, and what it has cost.
+//! A task's permissions, budget and spending.
 
 use standfast_domain::amounts::{USD, show_amount};
 use standfast_protocol::leases::{LeaseView, LimitView};
@@ -10,19 +10,19 @@ use crate::output::OutputStyle;
 /// Shows a lease.
 pub fn lines(lease: &LeaseView, look: &OutputStyle) -> Vec<String> {
     if !lease.leased {
-        let mut lines = vec!["no lease: the task may do all that its submitter may".to_owned()];
+        let mut lines = vec!["no lease: only the submitter's limits apply".to_owned()];
         lines.extend(spent(lease));
         return lines;
     }
     let any = || "any".to_owned();
     let list = |names: &Option<Vec<String>>| names.as_ref().map_or_else(any, |all| all.join(", "));
     let ends = match (&lease.ends_at, lease.over) {
-        (Some(at), true) => format!("over since {}", when_both(at, look)),
+        (Some(at), true) => format!("expired {}", when_both(at, look)),
         (Some(at), false) => format!("until {}", when_both(at, look)),
-        (None, _) => "as long as the task runs".to_owned(),
+        (None, _) => "until the task finishes".to_owned(),
     };
     let mut lines = vec![
-        format!("holds    {ends}"),
+        format!("validity {ends}"),
         format!("tools    {}", list(&lease.tools)),
         format!("effects  {}", list(&lease.effects)),
     ];
@@ -33,7 +33,7 @@ pub fn lines(lease: &LeaseView, look: &OutputStyle) -> Vec<String> {
     lines
 }
 
-/// Says what was spent where nothing is limited.
+/// Formats spending for a task without limits.
 fn spent(lease: &LeaseView) -> Option<String> {
     let each = lease.spent_micros.iter();
     let parts: Vec<String> = each.map(|(meter, spent)| amount(meter, *spent)).collect();
@@ -42,12 +42,12 @@ fn spent(lease: &LeaseView) -> Option<String> {
 
 fn limits(limits: &[LimitView]) -> Table {
     let mut table = Table::new(&[
-        ("LIMIT", 20),
+        ("METER", 20),
         ("SPENT", 20),
         ("RESERVED", 20),
-        ("ASKS AT", 20),
-        ("AT MOST", 20),
-        ("THEN", 10),
+        ("APPROVAL AT", 20),
+        ("LIMIT", 20),
+        ("AT LIMIT", 10),
     ]);
     for limit in limits {
         let shown = |micros: Option<u64>| micros.map(|micros| plain(&limit.meter, micros));
@@ -67,7 +67,7 @@ fn plain(meter: &str, micros: u64) -> String {
     if meter == USD { dollars(micros) } else { show_amount(micros) }
 }
 
-/// Writes an amount with what it is of.
+/// Formats an amount with its unit.
 pub fn amount(meter: &str, micros: u64) -> String {
     if meter == USD { dollars(micros) } else { format!("{} {meter}", show_amount(micros)) }
 }

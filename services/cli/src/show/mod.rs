@@ -1,4 +1,4 @@
-//! What a person is shown, as pure functions from wire values to lines.
+//! Pure functions that format API responses as lines of text.
 
 pub mod artifacts;
 pub mod checkpoints;

@@ -1,4 +1,4 @@
-//! Times, spans, sizes and money as people read them.
+//! Human-readable times, durations, sizes and costs.
 
 use standfast_domain::time::Time;
 
@@ -9,7 +9,7 @@ const MINUTE: u64 = 60 * SECOND;
 const HOUR: u64 = 60 * MINUTE;
 const DAY: u64 = 24 * HOUR;
 
-/// Writes a span: `0.1 s`, `40 s`, `12 min`, `1 h 5 min`, `3 d 4 h`.
+/// Formats a duration: `0.1 s`, `40 s`, `12 min`, `1 h 5 min`, `3 d 4 h`.
 pub fn span(ms: u64) -> String {
     let two = |large: u64, unit: &str, small: u64, part: &str| match small {
         0 => format!("{large} {unit}"),
@@ -24,13 +24,12 @@ pub fn span(ms: u64) -> String {
     }
 }
 
-/// Gives the span between two written times; none if one cannot be read.
+/// Returns the milliseconds between two timestamps, or `None` if either is invalid.
 pub fn between(from: &str, to: &str) -> Option<u64> {
     Some(Time::parse_rfc3339(to)?.since(Time::parse_rfc3339(from)?).0)
 }
 
-/// Says when something was or will be: on a terminal `12 min ago` or `in 5 min`, else the time
-/// itself. What cannot be read as a time is shown as it is.
+/// Formats a time as `12 min ago` or `in 5 min` on a terminal, and unchanged otherwise.
 pub fn when(time: &str, look: &OutputStyle) -> String {
     let Some(at) = Time::parse_rfc3339(time).filter(|_| look.terminal) else {
         return crate::text::plain(time);
@@ -43,8 +42,7 @@ pub fn when(time: &str, look: &OutputStyle) -> String {
     }
 }
 
-/// Says when something was or will be, both ways: `14:02:11 (12 min ago)`, with the date if it
-/// is another day. Clock times are UTC and say so.
+/// Formats a time as `14:02:11Z (12 min ago)`, with the date unless it is today.
 pub fn when_both(time: &str, look: &OutputStyle) -> String {
     let Some(at) = Time::parse_rfc3339(time).filter(|_| look.terminal) else {
         return crate::text::plain(time);
@@ -57,7 +55,7 @@ pub fn when_both(time: &str, look: &OutputStyle) -> String {
     format!("{absolute} ({})", when(time, look))
 }
 
-/// Spans of distances in time: tenths of seconds tell nothing there.
+/// Formats a duration in its largest unit only.
 fn coarse(ms: u64) -> String {
     match ms {
         0..MINUTE => format!("{} s", ms / SECOND),
@@ -73,7 +71,7 @@ pub fn bytes(count: u64) -> String {
     if count < 1024 {
         return format!("{count} B");
     }
-    // Tenths in whole numbers, so that nothing is rounded up to a unit that is not reached.
+    // Integer tenths, so that the value never rounds up to the next unit.
     let (mut tenths, mut unit) = (u128::from(count) * 10 / 1024, 0);
     while tenths >= 10_240 && unit + 1 < UNITS.len() {
         tenths /= 1024;
@@ -82,7 +80,7 @@ pub fn bytes(count: u64) -> String {
     format!("{}.{} {}", tenths / 10, tenths % 10, UNITS[unit])
 }
 
-/// Writes micro-dollars: `$0.00`, `$1.25`, and all digits of what is below a cent.
+/// Formats micro-dollars as `$1.25`, with more digits for fractions of a cent.
 pub fn dollars(micros: u64) -> String {
     let (whole, part) = (micros / 1_000_000, micros % 1_000_000);
     if part.is_multiple_of(10_000) {
@@ -103,7 +101,7 @@ mod tests {
     use crate::output::samples::{pipe, terminal};
 
     #[test]
-    fn spans_have_the_unit_that_tells_most() {
+    fn durations_use_the_largest_unit() {
         let cases = [
             (0, "0.0 s"),
             (120, "0.1 s"),
@@ -120,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_told_from_now_on_a_terminal_and_exactly_elsewhere() {
+    fn times_are_relative_only_on_a_terminal() {
         let time = "2026-11-29T14:02:11.000Z";
         assert_eq!(when(time, &terminal(80)), "12 min ago");
         assert_eq!(when_both(time, &terminal(80)), "14:02:11Z (12 min ago)");

@@ -7,12 +7,12 @@ use super::quantities::when;
 use crate::output::{OutputStyle, Tone};
 use crate::text;
 
-/// Columns of a line's name.
+/// Width of a row's label.
 const NAME_WIDTH: usize = 14;
-/// Hex digits of a digest that are shown: as many as an answer may give.
+/// Hex digits of a digest to show; enough for `--digest`.
 const DIGEST_CHARS: usize = 16;
 
-/// Shows a question. What would run is always shown whole, beside the words.
+/// Formats a request. The input that would run is never truncated.
 pub fn lines(question: &Question, look: &OutputStyle) -> Vec<String> {
     let (asked, card) = (&question.asked, &question.asked.card);
     let class = asked.effect.as_ref().map_or("", |effect| effect["class"].as_str().unwrap_or(""));
@@ -21,42 +21,43 @@ pub fn lines(question: &Question, look: &OutputStyle) -> Vec<String> {
     let verb = if question.reason == "input" { "Input" } else { "Approval" };
     let head = format!("┌ {verb}  {}{class}", text::plain(&question.step));
     let mut rows = vec![
-        ("What", stated(&card["says"])),
+        ("Summary", stated(&card["says"])),
         ("Scope", stated(&card["scope"])),
         ("Evidence", evidence(&card["evidence"])),
-        ("Uncertain", stated(&card["uncertain"])),
+        ("Unknowns", stated(&card["uncertain"])),
         ("Consequences", consequences(&card["consequences"])),
     ];
     if let Some(effect) = &asked.effect {
-        rows.insert(1, ("Touches", stated(&effect["target"])));
+        rows.insert(1, ("Target", stated(&effect["target"])));
         rows.push((
             "Undo",
             match &question.undo {
-                Some(handler) => format!("`{}`, by stop --mode undo", text::plain(handler)),
-                None => "the plan has none".to_owned(),
+                Some(handler) => format!("`{}`, with cancel --mode undo", text::plain(handler)),
+                None => "not available".to_owned(),
             },
         ));
     }
     if let Some(who) = card["modified_by"].as_str() {
-        let changed = format!("{} has changed the input after this was written", text::plain(who));
+        let changed =
+            format!("{} changed the input after this summary was written", text::plain(who));
         rows.push(("Note", changed));
     }
-    rows.push(("Asked again", stated(&card["reason"])));
+    rows.push(("Re-requested", stated(&card["reason"])));
     for (name, digest) in card["artifacts"].as_object().into_iter().flatten() {
         rows.push(("Artifact", format!("{} {:.12}", text::plain(name), stated(digest))));
     }
     let input = text::plain(&asked.input.to_string());
     rows.push(match question.reason.as_str() {
         "input" => ("Answer", input),
-        _ => ("Runs exactly", format!("{} {input}", text::plain(&asked.handler))),
+        _ => ("Will run", format!("{} {input}", text::plain(&asked.handler))),
     });
     rows.push(("Digest", short_digest(question).to_owned()));
     if question.quorum > 1 {
         let so_far = match question.approved_by.is_empty() {
-            true => "nobody".to_owned(),
+            true => "none".to_owned(),
             false => text::plain(&question.approved_by.join(", ")),
         };
-        rows.push(("Needs", format!("{} approvals, so far {so_far}", question.quorum)));
+        rows.push(("Requires", format!("{} approvals; received: {so_far}", question.quorum)));
     }
     if let (Some(at), Some(then)) = (&question.expires_at, &question.on_expiry) {
         rows.push(("Expires", format!("{}, then: {}", when(at, look), text::plain(then))));
@@ -73,7 +74,7 @@ pub fn lines(question: &Question, look: &OutputStyle) -> Vec<String> {
     lines
 }
 
-/// Gives as much of a digest as an answer needs.
+/// Returns the digest prefix to show.
 pub fn short_digest(question: &Question) -> &str {
     question.digest.get(..DIGEST_CHARS).unwrap_or(&question.digest)
 }

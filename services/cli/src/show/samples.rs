@@ -1,4 +1,4 @@
-//! Wire values for the tests of what is shown.
+//! Sample API responses for formatting tests.
 
 use serde_json::json;
 use standfast_protocol::artifacts::ArtifactView;
@@ -79,7 +79,7 @@ pub fn step(id: &str, state: StepState) -> StepView {
     }
 }
 
-/// A hold that a person must end.
+/// A hold that an operator must resolve.
 pub fn hold(step: &str, reason: &str) -> HoldView {
     let answer = |word: &str, effect: &str| AnswerView {
         answer: word.to_owned(),
@@ -102,7 +102,7 @@ pub fn hold(step: &str, reason: &str) -> HoldView {
     }
 }
 
-/// A hold for an effect of which nobody knows whether it has happened.
+/// A hold for a side effect with an unknown outcome.
 pub fn uncertain(step: &str) -> HoldView {
     let key = format!("t2c-81hx0q0000000/{step}/main/1");
     HoldView {
@@ -240,7 +240,7 @@ pub fn explain() -> TaskExplanation {
             staged: Vec::new(),
             in_flight: Vec::new(),
             uncertain: Vec::new(),
-            text: lines(&["nothing"]),
+            text: Vec::new(),
         },
         stop_now: StopPreview {
             told_to_end: Vec::new(),

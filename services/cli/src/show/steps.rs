@@ -1,4 +1,4 @@
-//! Steps, one a line: mark, name, handler, seconds, and what counts.
+//! Formats steps, one per line: symbol, ID, handler, duration and summary.
 
 use serde_json::{Map, Value};
 use standfast_domain::state::outcome::FailureClass;
@@ -27,14 +27,14 @@ pub struct StepColumnWidths {
 }
 
 impl StepColumnWidths {
-    /// Makes room for a step. Names come from outside, so they are measured as shown.
+    /// Widens the columns to fit a step's sanitized names.
     pub fn include(&mut self, step: &StepView) {
         let wide = |text: &str, most: usize| text::width(&text::plain(text)).min(most);
         self.name = self.name.max(wide(&step.id, NAME_WIDTH_MAX));
         self.handler = self.handler.max(wide(&step.uses, HANDLER_WIDTH_MAX));
     }
 
-    /// Gives the widths for some steps.
+    /// Returns the widths for some steps.
     pub fn of(steps: &[StepView]) -> Self {
         let mut widths = Self::default();
         steps.iter().for_each(|step| widths.include(step));
@@ -42,7 +42,7 @@ impl StepColumnWidths {
     }
 }
 
-/// Gives the mark of a state; each has its own, so that none needs a colour.
+/// Returns a state's symbol, which is unique even without colour.
 pub fn mark(state: StepState) -> char {
     match state {
         StepState::Pending => '·',
@@ -67,15 +67,14 @@ fn tone(state: StepState) -> Tone {
     }
 }
 
-/// Writes a step's line. Without a terminal it begins with the time at which the step came
-/// into its state.
+/// Formats a step. Without a terminal, the line starts with the time of its last state change.
 pub fn line(step: &StepView, widths: StepColumnWidths, look: &OutputStyle) -> String {
     let head = head((&step.id, &step.uses), duration(step, look), widths);
     let facts = format!("{head}{}", summary_text(step, look));
     marked(step.state, &step.since, &facts, look)
 }
 
-/// An attempt that failed and was not its step's end.
+/// A failed attempt that will be retried.
 pub struct FailedAttempt<'a> {
     /// The step.
     pub step: &'a str,
@@ -85,16 +84,15 @@ pub struct FailedAttempt<'a> {
     pub millis: Option<u64>,
     /// When it failed.
     pub at: &'a str,
-    /// How.
+    /// The failure class.
     pub class: &'a str,
-    /// Why.
+    /// The error message.
     pub message: &'a str,
-    /// What follows, such as `retry in 2 s`.
+    /// The next action, such as `retry in 2 s`.
     pub next_action: &'a str,
 }
 
-/// Writes the line of such an attempt. Where room is short the message is cut, so that what
-/// follows stays readable.
+/// Formats a failed attempt, truncating the message so that the next action stays visible.
 pub fn failed_line(
     failed: &FailedAttempt<'_>,
     widths: StepColumnWidths,
@@ -102,8 +100,9 @@ pub fn failed_line(
 ) -> String {
     let head = head((failed.step, failed.uses), failed.millis, widths);
     let (class, then) = (text::plain(failed.class), failed.next_action);
-    // What somebody took back or ended has not failed by itself.
-    let word = if failed.class == FailureClass::Cancelled.as_str() { "ended" } else { "failed" };
+    // An attempt ended by a rewind or a cancellation did not fail.
+    let word =
+        if failed.class == FailureClass::Cancelled.as_str() { "interrupted" } else { "failed" };
     let taken = text::width(&format!("{head}{word}:  ({class}) · {then}"));
     let room = look.width.saturating_sub(4 + taken).max(MESSAGE_WIDTH_MIN);
     let message = text::fit(&text::plain(failed.message), room);
@@ -145,32 +144,32 @@ fn duration(step: &StepView, look: &OutputStyle) -> Option<u64> {
     }
 }
 
-/// Gives when the last attempt of a settled step ended: before any hold that settled it.
+/// Returns when a finished step's last attempt ended, excluding any later hold.
 pub fn attempt_end(step: &StepView) -> Option<&str> {
     let settled_at = step.ended_at.as_deref()?;
     Some(step.attempt_ended_at.as_deref().unwrap_or(settled_at))
 }
 
-/// Says in a few words what is worth knowing about a step where it stands.
+/// Summarizes a step according to its state.
 fn summary_text(step: &StepView, look: &OutputStyle) -> String {
     let summary = step.summary.as_deref().map(text::plain);
     match step.state {
         StepState::Pending => String::new(),
         StepState::Ready => match step.waiting_for {
             Some(reason) => {
-                format!("waits: {}", text::plain(&reason.message(&step.queue, &step.uses)))
+                format!("waiting: {}", text::plain(&reason.message(&step.queue, &step.uses)))
             }
             None => "ready".to_owned(),
         },
         StepState::Running => running(step, summary),
         StepState::Retrying => {
-            let at = step.retry_at.as_deref().map(|at| format!(", again {}", when(at, look)));
+            let at = step.retry_at.as_deref().map(|at| format!(", next retry {}", when(at, look)));
             format!("attempt {} {}{}", step.attempt, failure(step), at.unwrap_or_default())
         }
         StepState::Held => match (&step.hold, &step.children) {
             (Some(hold), Some(children)) if hold.reason == "task" => {
                 let ended = children.total.saturating_sub(children.open);
-                format!("{ended} of {} have ended", count(children.total, "task"))
+                format!("{ended} of {} finished", count(children.total, "task"))
             }
             (Some(hold), _) => hold_text(hold, look),
             (None, _) => "held".to_owned(),
@@ -178,7 +177,7 @@ fn summary_text(step: &StepView, look: &OutputStyle) -> String {
         StepState::Succeeded => succeeded(step, summary),
         StepState::Failed => failure(step),
         StepState::Skipped => summary.unwrap_or_else(|| "skipped".to_owned()),
-        StepState::Cancelled => summary.unwrap_or_else(|| "ended with its task".to_owned()),
+        StepState::Cancelled => summary.unwrap_or_else(|| "cancelled with its task".to_owned()),
     }
 }
 
@@ -188,7 +187,7 @@ fn running(step: &StepView, summary: Option<String>) -> String {
         parts.push(format!("attempt {}", step.attempt));
     }
     if step.stalled {
-        parts.push("stalled: its heartbeat is overdue".to_owned());
+        parts.push("stalled: heartbeat overdue".to_owned());
     }
     parts.extend(summary);
     parts.join(", ")
@@ -202,7 +201,7 @@ fn succeeded(step: &StepView, summary: Option<String>) -> String {
         let total = count(children.total, "task");
         return format!("{} of {total} completed", children.completed);
     }
-    // A summary may name the artifact too where there is nothing else to tell.
+    // Skip a summary that only repeats an artifact's name.
     let summary = summary.or_else(|| output_summary(step.output.as_ref()?));
     parts.extend(summary.filter(|summary| {
         step.artifacts.iter().all(|file| !summary.contains(&text::plain(&file.name)))
@@ -210,7 +209,7 @@ fn succeeded(step: &StepView, summary: Option<String>) -> String {
     parts.join(" · ")
 }
 
-/// Says in a few words what an output is: a line itself, or how many lines there are.
+/// Summarizes an output as its only line, or its line count.
 pub fn output_summary(output: &Value) -> Option<String> {
     let written = match output {
         Value::Object(fields) => fields.get("stdout").unwrap_or(output),
@@ -236,11 +235,11 @@ fn failure(step: &StepView) -> String {
     }
 }
 
-/// Says why a step is held and until when.
+/// Describes a hold and its deadline.
 pub fn hold_text(hold: &HoldView, look: &OutputStyle) -> String {
-    // A timer's message is its deadline, which is told better from now.
+    // A timer's message is its deadline, which reads better as a relative time.
     if let ("timer", Some(deadline)) = (hold.reason.as_str(), hold.deadline.as_deref()) {
-        return format!("waits until {}", when_both(deadline, look));
+        return format!("waiting until {}", when_both(deadline, look));
     }
     let deadline = hold.deadline.as_deref().map(|deadline| {
         let then = hold.then.as_deref().map(|then| format!(", then {}", text::plain(then)));
@@ -322,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn an_output_is_told_in_a_few_words() {
+    fn outputs_are_summarized() {
         let cases = [
             (json!({"stdout": "a\nb\n"}), Some("2 lines")),
             (json!({"stdout": "v1.2\u{1b}\n"}), Some("v1.2␛")),

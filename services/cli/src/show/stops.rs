@@ -1,13 +1,12 @@
-//! Stop plans and settlements, as the server worded them.
+//! Wraps and colours the server's cancellation previews and reports.
 
 use crate::output::{OutputStyle, Tone};
 use crate::text;
 
-/// Columns that further lines of an item are indented by.
+/// Indentation of continuation lines.
 const INDENT: usize = 11;
 
-/// Shows the lines: the head, then section by section. Commands are not broken, and `place` is
-/// added to them so that they find the same state.
+/// Wraps the text to the terminal. Commands stay on one line, with `place` appended.
 pub fn lines(shown: &[String], place: &str, look: &OutputStyle) -> Vec<String> {
     let all = shown.iter().enumerate();
     all.flat_map(|(number, line)| {
@@ -22,7 +21,7 @@ pub fn lines(shown: &[String], place: &str, look: &OutputStyle) -> Vec<String> {
     .collect()
 }
 
-/// Adds the place behind the command of a line, before what is said of it.
+/// Inserts the connection flags between a command and its description.
 fn with_server_arguments(line: &str, place: &str) -> String {
     let from = line.find("standfast ").unwrap_or_default();
     let end = line[from..].find("  ").map_or(line.len(), |at| from + at);
@@ -61,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_stands_as_the_server_gave_it_and_its_commands_find_the_same_state() {
+    fn commands_in_a_preview_include_connection_flags() {
         insta::assert_snapshot!(lines(&plan(), " --data /srv/x", &pipe()).join("\n"));
     }
 

@@ -1,15 +1,14 @@
-//! Tables that fit the terminal: all columns but the last keep their width, the last takes
-//! what is left.
+//! Tables that fit the terminal by truncating the last column.
 
 use crate::output::{OutputStyle, Tone};
 use crate::text;
 
 /// Spaces between columns.
 const GAP: usize = 2;
-/// The least that the last column is given, however narrow the terminal.
+/// Minimum width of the last column.
 const LAST_WIDTH_MIN: usize = 12;
 
-/// A table in the making. Cells are shown as plain text, whatever they hold.
+/// A table builder. Cells are sanitized.
 pub struct Table {
     head: Vec<&'static str>,
     widths_max: Vec<usize>,
@@ -17,7 +16,7 @@ pub struct Table {
 }
 
 impl Table {
-    /// Makes a table of columns, each with the most it may take; the last one may take all.
+    /// Creates a table from headings and maximum widths. The last column takes the remaining width.
     pub fn new(columns: &[(&'static str, usize)]) -> Self {
         Self {
             head: columns.iter().map(|(name, _)| *name).collect(),
@@ -32,7 +31,7 @@ impl Table {
         self.rows.push(cells.iter().map(|cell| text::plain(cell)).collect());
     }
 
-    /// Gives the lines; none without rows.
+    /// Returns the lines; none without rows.
     pub fn lines(&self, look: &OutputStyle) -> Vec<String> {
         if self.rows.is_empty() {
             return Vec::new();

@@ -6,10 +6,10 @@ use super::quantities::{dollars, when, when_both};
 use super::table::Table;
 use crate::output::OutputStyle;
 
-/// Columns from which reasons, and both the distance in time and the time itself, have room.
+/// The width from which reasons and absolute times are shown.
 const WIDE_MIN: usize = 120;
 
-/// Lists tasks, one a line.
+/// Lists tasks, one per line.
 pub fn table(tasks: &[TaskView], look: &OutputStyle) -> Vec<String> {
     let wide = look.width >= WIDE_MIN;
     let mut columns = vec![("TASK", 17), ("STATE", 26), ("STEPS", 11)];
@@ -17,7 +17,7 @@ pub fn table(tasks: &[TaskView], look: &OutputStyle) -> Vec<String> {
     if costs {
         columns.push(("COST", 20));
     }
-    columns.extend([("CHANGED", 34), ("WHAT", usize::MAX)]);
+    columns.extend([("UPDATED", 34), ("DESCRIPTION", usize::MAX)]);
     let mut table = Table::new(&columns);
     for task in tasks {
         let (state, changed) = match wide {
@@ -35,8 +35,8 @@ pub fn table(tasks: &[TaskView], look: &OutputStyle) -> Vec<String> {
     table.lines(look)
 }
 
-/// Writes what a task has cost, and what it may cost; nothing if neither is known.
-fn cost(task: &TaskView) -> Option<String> {
+/// Formats a task's cost and budget, if it has either.
+pub fn cost(task: &TaskView) -> Option<String> {
     let limit = task.limits.iter().find(|limit| limit.meter == "usd");
     let spent = dollars(task.cost_usd_micros);
     match limit.and_then(|limit| limit.limit_micros) {
@@ -53,10 +53,10 @@ pub fn title(task: &TaskView, between: &str) -> String {
     }
 }
 
-/// Lists the open holds of tasks, one a line: since when, and who or what can end each.
+/// Lists open holds, with their age and who can resolve them.
 pub fn waiting(tasks: &[TaskView], look: &OutputStyle) -> Vec<String> {
-    let columns = [("TASK", 33), ("WAITS FOR", 16), ("SINCE", 34), ("ENDED BY", 30)];
-    let mut table = Table::new(&[&columns[..], &[("WHAT", usize::MAX)]].concat());
+    let columns = [("TASK", 33), ("REASON", 16), ("SINCE", 34), ("WAITING ON", 30)];
+    let mut table = Table::new(&[&columns[..], &[("DETAILS", usize::MAX)]].concat());
     for task in tasks {
         for hold in &task.holds {
             let name = match &hold.step {
@@ -70,7 +70,7 @@ pub fn waiting(tasks: &[TaskView], look: &OutputStyle) -> Vec<String> {
     table.lines(look)
 }
 
-/// Writes the state; beside it, that a heartbeat is overdue, or why no step starts.
+/// Formats the state, with the reason if the task is stalled or cannot start.
 fn state(task: &TaskView) -> String {
     match (task.stalled, task.waiting_for) {
         (true, _) => format!("{}, stalled", task.state),
@@ -80,7 +80,7 @@ fn state(task: &TaskView) -> String {
 }
 
 /// Writes the state with its reason, such as `blocked: failures`.
-fn state_and_reason(task: &TaskView) -> String {
+pub fn state_and_reason(task: &TaskView) -> String {
     let held = matches!(task.state, TaskState::Waiting | TaskState::Blocked);
     match task.holds.first().filter(|_| held) {
         Some(hold) => format!("{}: {}", task.state, hold.reason),
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_says_for_whom_and_since_when() {
+    fn holds_show_their_reason_and_operator() {
         let lines = waiting(&tasks(), &pipe());
         assert_eq!(lines.len(), 2, "{lines:#?}");
         assert!(lines[1].starts_with("t2c-81hx0q0000000/pay"), "{lines:#?}");

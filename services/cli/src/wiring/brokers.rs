@@ -1,4 +1,4 @@
-//! Connects to the RabbitMQ that is named on the command line.
+//! RabbitMQ options and connection setup.
 
 use std::time::Duration;
 
@@ -11,32 +11,32 @@ use crate::failure::CliError;
 /// How long a command waits for the broker.
 const WAIT: Duration = Duration::from_secs(5);
 
-/// Names a broker.
+/// RabbitMQ connection options.
 #[derive(Args, Clone, Debug)]
 pub struct BrokerArgs {
-    /// The RabbitMQ of the installation, such as amqp://user:password@host:5672/%2f
+    /// RabbitMQ URL, such as amqp://user:password@host:5672/%2f
     #[arg(long, env = "STANDFAST_AMQP", value_name = "URL", hide_env_values = true)]
     amqp: String,
-    /// Prefix of all names on RabbitMQ
+    /// Prefix for RabbitMQ exchange and queue names
     #[arg(long, env = "STANDFAST_AMQP_PREFIX", hide_env_values = true, value_name = "NAME")]
     #[arg(default_value = PREFIX)]
     amqp_prefix: String,
 }
 
-/// Names a broker, or none.
+/// RabbitMQ connection options, for commands that also work without a broker.
 #[derive(Args, Clone, Debug)]
 pub struct AnyBrokerArgs {
-    /// The RabbitMQ of the installation, such as amqp://user:password@host:5672/%2f
+    /// RabbitMQ URL, such as amqp://user:password@host:5672/%2f
     #[arg(long, env = "STANDFAST_AMQP", value_name = "URL", hide_env_values = true)]
     amqp: Option<String>,
-    /// Prefix of all names on RabbitMQ
+    /// Prefix for RabbitMQ exchange and queue names
     #[arg(long, env = "STANDFAST_AMQP_PREFIX", hide_env_values = true, value_name = "NAME")]
     #[arg(default_value = PREFIX)]
     amqp_prefix: String,
 }
 
 impl AnyBrokerArgs {
-    /// Gives the broker, if one was named.
+    /// Returns the broker, if one was named.
     pub fn named(&self) -> Option<BrokerArgs> {
         let amqp = self.amqp.clone()?;
         Some(BrokerArgs { amqp, amqp_prefix: self.amqp_prefix.clone() })
@@ -48,16 +48,16 @@ pub fn settings(args: &BrokerArgs) -> Result<RabbitSettings, RabbitSettingsError
     RabbitSettings::parse(&args.amqp)?.with_prefix(&args.amqp_prefix)
 }
 
-/// Connects, declaring what all share, or says within seconds why not.
+/// Connects and declares the shared topology, with a short timeout.
 pub async fn connect(args: &BrokerArgs) -> Result<RabbitBroker, CliError> {
     let settings = settings(args).map_err(|fault| CliError::usage(format!("failed to {fault}")))?;
     let place = settings.address();
     RabbitBroker::connect(settings, Some(WAIT))
         .await
-        .map_err(|error| failure(error).and(format!("the broker is {place}")))
+        .map_err(|error| failure(error).and(format!("broker address: {place}")))
 }
 
-/// Says why the broker did not do something.
+/// Converts a broker error.
 pub fn failure(error: BrokerError) -> CliError {
     CliError::new(format!("failed to {error}"))
 }
@@ -70,7 +70,7 @@ mod tests {
 
     use super::*;
 
-    /// The brokers know nothing of the protocol, so only here can the two be held together.
+    /// The broker and protocol crates do not depend on each other, so they are compared here.
     #[test]
     fn the_brokers_names_are_the_protocols() {
         let settings = RabbitSettings::parse("amqp://localhost/%2f").unwrap();

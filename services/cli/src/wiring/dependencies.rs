@@ -1,4 +1,4 @@
-//! What api, scheduler and worker share within one process.
+//! Dependencies shared by the API, scheduler and worker within a process.
 
 use std::sync::Arc;
 
@@ -21,34 +21,34 @@ use tokio_util::sync::CancellationToken;
 use super::{handlers, stores};
 use crate::failure::CliError;
 
-/// An engine with what stands around it.
+/// The engine and its supporting services.
 pub struct ServiceDependencies {
     /// Decides and commits.
     pub engine: Engine,
     /// Large outputs, artifacts and logs.
     pub blobs: BlobStore,
-    /// The workers' side.
+    /// Claims and completes attempts for workers.
     pub claims: Arc<ClaimService>,
     /// Workers and handlers that were announced.
     pub registry: Arc<WorkerRegistry>,
-    /// Who may ask.
+    /// Authenticates callers.
     pub tokens: Arc<TokenService>,
     /// The built-in handlers.
     pub handlers: BuiltinHandlers,
-    /// Names the installation.
+    /// The installation's identity.
     pub installation: Installation,
-    /// How long the api's claims last unless renewed.
+    /// How long the API's claims last unless renewed.
     pub claim_length: Span,
     /// How long an ended task is kept unless its plan says otherwise.
     pub retention: Span,
-    /// Host names that requests to the api may name besides loopback ones; empty: any.
+    /// Allowed `Host` headers besides loopback; empty allows any.
     pub public_hosts: Vec<String>,
-    /// Who does the work.
+    /// Whether this is an embedded or a multi-process deployment.
     pub deployment: DeploymentMode,
 }
 
 impl ServiceDependencies {
-    /// Starts an engine over a store and a broker; the store must answer.
+    /// Starts an engine. The store must be available.
     pub async fn start(
         store: Arc<dyn Store>,
         broker: Arc<dyn Broker>,
@@ -81,7 +81,7 @@ impl ServiceDependencies {
         })
     }
 
-    /// Makes an api that serves these parts until `shutdown`.
+    /// Creates an API that runs until `shutdown`.
     pub fn api(
         &self,
         access: AuthMode,
@@ -109,13 +109,15 @@ impl ServiceDependencies {
     }
 }
 
-/// Says why the blobs could not be used, and what to do.
+/// Converts a blob store error and adds a hint.
 pub fn blobs_error(error: BlobError) -> CliError {
     let failure = CliError::new(format!("failed to {error}"));
     match error {
         BlobError::Url { .. } | BlobError::Missing(_) | BlobError::OtherInstallation { .. } => {
             failure
         }
-        BlobError::Unavailable(_) => failure.and("look at the folder's owner and free space"),
+        BlobError::Unavailable(_) => {
+            failure.and("check the directory's permissions and free space")
+        }
     }
 }

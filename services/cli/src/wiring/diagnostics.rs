@@ -1,4 +1,4 @@
-//! The checks of `standfast doctor`: each looks at one thing and says what to do about it.
+//! The checks behind `standfast doctor`.
 
 use std::collections::BTreeSet;
 
@@ -25,26 +25,26 @@ use crate::failure::CliError;
 use crate::output;
 use crate::show::quantities::{count, span};
 
-/// How far the store's clock may be from this machine's: timers follow the store's.
+/// Tolerated skew between the local clock and the store's clock, which drives timers.
 const CLOCK_DIFFERENCE_MS_MAX: u64 = 2_000;
 
-/// Names the check of what could not be accepted.
+/// The name of the check for rejected submissions.
 const REJECTED: &str = "rejected messages";
-/// Names the check of step messages that died.
+/// The name of the check for dead-lettered step messages.
 const DEAD_STEPS: &str = "dead step messages";
 
-/// Looks at the store and what is stored.
+/// Checks the store and its contents.
 pub async fn store(args: &StoreArgs, blobs: Option<&str>, counts: bool) -> Vec<DoctorCheck> {
     if args.redis.is_none()
         && let Some(endpoint) = endpoint::find_answering(&args.data).await
     {
-        // The folder is open elsewhere, which is as good a sign as this process could get.
-        let found = format!("process {} holds {} and answers", endpoint.pid, args.data.display());
+        // A running server has locked the store, so it cannot be inspected further.
+        let found = format!("process {} is serving {}", endpoint.pid, args.data.display());
         return vec![passed_check("store", found)];
     }
     if args.redis.is_none() && !embedded::exists(&args.data) {
-        let found = format!("there is no state in {}", args.data.display());
-        let advice = "run a plan first, name its folder with --data, or a store with --redis";
+        let found = format!("no Standfast data in {}", args.data.display());
+        let advice = "run a plan first, or pass --data or --redis";
         return vec![problem("store", Severity::Error, found, advice)];
     }
     let engine = match stores::engine(args).await {
@@ -57,7 +57,7 @@ pub async fn store(args: &StoreArgs, blobs: Option<&str>, counts: bool) -> Vec<D
     }
     checks.push(clock(&engine).await);
     if args.redis.is_some() {
-        // a folder's own process is all there is to it
+        // Embedded mode has no separate services.
         checks.extend(service_checks(&engine).await);
     }
     checks.extend(webhooks(&engine).await);
@@ -70,7 +70,7 @@ pub async fn store(args: &StoreArgs, blobs: Option<&str>, counts: bool) -> Vec<D
     checks
 }
 
-/// Looks at the broker, if one is named.
+/// Checks the broker, if one is configured.
 pub async fn broker(args: &AnyBrokerArgs) -> Vec<DoctorCheck> {
     let Some(args) = args.named() else { return Vec::new() };
     let broker = match brokers::connect(&args).await {
@@ -92,7 +92,7 @@ async fn store_health(engine: &Engine) -> Vec<DoctorCheck> {
     match engine.store().health().await {
         Ok(health) => health_checks(health),
         Err(error) => {
-            let advice = "start the store, or mend its address or the network";
+            let advice = "check that the store is running and reachable at this address";
             vec![problem("store", Severity::Error, format!("failed to {error}"), advice)]
         }
     }
@@ -110,18 +110,18 @@ fn health_checks(health: StoreHealth) -> Vec<DoctorCheck> {
     checks
 }
 
-/// Says whether answered writes are kept, and which steps are refused if not; the reasons follow.
+/// Reports whether acknowledged writes are durable.
 fn durability(risks: &[String]) -> DoctorCheck {
     if risks.is_empty() {
         return passed_check(
             "durability",
-            "full: each write is on disk before it is answered".to_owned(),
+            "full: writes reach disk before they are acknowledged".to_owned(),
         );
     }
-    let found = "relaxed: the store may lose what it has answered, so steps with checkable and \
-                 irreversible effects are refused";
-    let advice = "change what is named below; or accept that such an effect may happen twice: \
-                  start api, scheduler and workers with --accept-relaxed-durability";
+    let found = "relaxed: the store may lose acknowledged writes, so steps with checkable or \
+                 irreversible side effects are rejected";
+    let advice = "fix the settings below, or accept duplicate side effects by starting the API, \
+                  schedulers and workers with --accept-relaxed-durability";
     problem("durability", Severity::Warning, found.to_owned(), advice)
 }
 
@@ -136,19 +136,15 @@ fn clock_check(store: Time, local: Time) -> DoctorCheck {
     let (ahead, behind) = (store.since(local).0, local.since(store).0);
     let difference = ahead.max(behind);
     if difference <= CLOCK_DIFFERENCE_MS_MAX {
-        return passed_check(
-            "clock",
-            format!("the store's and this machine's differ by {difference} ms"),
-        );
+        return passed_check("clock", format!("store and local clocks differ by {difference} ms"));
     }
     let word = if ahead > behind { "ahead of" } else { "behind" };
-    let found = format!("the store's is {} {word} this machine's", span(difference));
-    let advice = "let both follow a time server; timers go by the store's";
+    let found = format!("the store's clock is {} {word} the local clock", span(difference));
+    let advice = "synchronize both clocks with NTP; timers use the store's clock";
     problem("clock", Severity::Warning, found, advice)
 }
 
-/// Looks who works. An installation that was just made has nobody, which is no fault of it; steps
-/// that nobody takes are.
+/// Checks schedulers and workers. Their absence is only a warning once steps are waiting.
 async fn service_checks(engine: &Engine) -> Vec<DoctorCheck> {
     let mut checks = vec![match schedulers::count_live(engine).await {
         Ok(living) => schedulers_check(living),
@@ -164,7 +160,7 @@ async fn service_checks(engine: &Engine) -> Vec<DoctorCheck> {
     checks
 }
 
-/// Gives the workers that live, and the queues with ready steps that none of them takes from.
+/// Returns the online workers, and the queues that have ready steps but no worker.
 async fn unserved_queues(
     engine: &Engine,
 ) -> Result<(Vec<WorkerInfo>, Vec<(Queue, u64)>), EngineError> {
@@ -189,27 +185,27 @@ async fn unserved_queues(
 fn schedulers_check(living: usize) -> DoctorCheck {
     match living {
         0 => {
-            let advice = "start one: standfast scheduler; clocks, retries and attempts of lost \
-                          workers wait for it";
-            problem("schedulers", Severity::Info, "none lives".to_owned(), advice)
+            let advice =
+                "start one: standfast scheduler; timers, retries and crash recovery need it";
+            problem("schedulers", Severity::Info, "none online".to_owned(), advice)
         }
-        living => passed_check("schedulers", format!("{living} live")),
+        living => passed_check("schedulers", format!("{living} online")),
     }
 }
 
 fn workers_check(workers: &[WorkerInfo]) -> DoctorCheck {
     if workers.is_empty() {
         let advice = "start one: standfast worker --queue default";
-        return problem("workers", Severity::Info, "none lives".to_owned(), advice);
+        return problem("workers", Severity::Info, "none online".to_owned(), advice);
     }
     let queues: BTreeSet<&str> =
         workers.iter().flat_map(|worker| &worker.queues).map(Queue::as_str).collect();
     let queues: Vec<&str> = queues.into_iter().collect();
-    passed_check("workers", format!("{} live, of the queues {}", workers.len(), queues.join(", ")))
+    passed_check("workers", format!("{} online; queues: {}", workers.len(), queues.join(", ")))
 }
 
 fn unserved_check(queue: &Queue, steps: u64) -> DoctorCheck {
-    let found = format!("{} ready, and no live worker takes from it", count(steps, "step"));
+    let found = format!("{} ready, but no worker is consuming this queue", count(steps, "step"));
     let advice = format!("start one: standfast worker --queue {queue}");
     problem(&format!("queue {queue}"), Severity::Warning, found, &advice)
 }
@@ -222,15 +218,15 @@ async fn webhooks(engine: &Engine) -> Vec<DoctorCheck> {
     all.iter().filter_map(webhook_check).collect()
 }
 
-/// Says what is wrong with a webhook, if it is failing.
+/// Reports a failing webhook.
 fn webhook_check(webhook: &Webhook) -> Option<DoctorCheck> {
     let failing = webhook.failing.as_ref()?;
     let (word, advice) = match webhook.disabled {
-        true => ("disabled", "mend its receiver, then: standfast webhook enable"),
-        false => ("failing", "mend its receiver; what it misses now is sent again for a day"),
+        true => ("disabled", "fix the endpoint, then run: standfast webhook enable NAME"),
+        false => ("failing", "fix the endpoint; failed deliveries are retried for one day"),
     };
     let since = failing.since.rfc3339();
-    let found = format!("`{}` is {word} since {since}: {}", webhook.name, failing.message);
+    let found = format!("`{}` has been {word} since {since}: {}", webhook.name, failing.message);
     Some(problem("webhook", Severity::Warning, found, advice))
 }
 
@@ -247,7 +243,7 @@ async fn blobs_marker(engine: &Engine, url: &str) -> DoctorCheck {
     }
 }
 
-/// Counts what stands in each index, over all partitions.
+/// Counts the entries of each index across all partitions.
 async fn entries(engine: &Engine) -> Vec<DoctorCheck> {
     let queues = match engine.queues().await {
         Ok(queues) => queues,
@@ -288,8 +284,8 @@ fn rejected_check(messages: u64, queue: &str) -> DoctorCheck {
         return passed_check(REJECTED, format!("none in {queue}"));
     }
     let found = format!("{} in {queue}", count(messages, "message"));
-    let advice = "`standfast dead list` says why; mend the cause, then send each again with \
-                  `standfast dead requeue ID`, or drop it";
+    let advice = "find the cause with `standfast dead list`, then run `standfast dead requeue ID` \
+                  or `standfast dead drop ID`";
     problem(REJECTED, Severity::Warning, found, advice)
 }
 
@@ -300,17 +296,16 @@ async fn dead_steps(broker: &RabbitBroker) -> DoctorCheck {
     }
 }
 
-/// They only woke, and a scheduler takes them soon: they pile up where there is none.
+/// These messages only accumulate when no scheduler consumes them.
 fn dead_steps_check(depth: &QueueDepth, queue: &str) -> DoctorCheck {
     if depth.ready == 0 {
         return passed_check(DEAD_STEPS, format!("none in {queue}"));
     }
     let found = format!("{} in {queue}", count(depth.ready, "message"));
     if depth.consumers > 0 {
-        return passed_check(DEAD_STEPS, format!("{found}, which a scheduler is taking"));
+        return passed_check(DEAD_STEPS, format!("{found}, being processed by a scheduler"));
     }
-    let advice =
-        "start a scheduler: it counts them, says why they died and wakes their steps again";
+    let advice = "start a scheduler to log the causes and requeue the steps";
     problem(DEAD_STEPS, Severity::Warning, found, advice)
 }
 
@@ -350,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_store_reports_is_a_check_each() {
+    fn each_store_finding_is_a_separate_check() {
         let health = StoreHealth {
             product: "redis 7.0.15".into(),
             durability_risks: vec!["set appendfsync always".into()],
@@ -372,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn who_works_is_named_and_who_is_missing_too() {
+    fn online_and_missing_services_are_reported() {
         let worker = |queue: &str| WorkerInfo {
             process: Default::default(),
             worker: WorkerId::new("w").unwrap(),
@@ -384,8 +379,8 @@ mod tests {
             expires_at: Time(0),
         };
         let workers = [worker("night"), worker("default"), worker("night")];
-        assert_eq!(workers_check(&workers).found, "3 live, of the queues default, night");
-        assert_eq!(schedulers_check(2).found, "2 live");
+        assert_eq!(workers_check(&workers).found, "3 online; queues: default, night");
+        assert_eq!(schedulers_check(2).found, "2 online");
         for check in [workers_check(&[]), schedulers_check(0)] {
             assert_eq!((check.ok, check.severity), (false, Severity::Info), "{check:?}");
             assert!(check.advice.starts_with("start one: standfast "), "{check:?}");
@@ -397,12 +392,12 @@ mod tests {
     }
 
     #[test]
-    fn messages_that_died_are_a_warning_with_their_number_queue_and_cure() {
+    fn dead_letters_are_a_warning_with_advice() {
         let good = |check: DoctorCheck| (check.ok, check.found);
         assert_eq!(good(rejected_check(0, "q")), (true, "none in q".to_owned()));
         let depth = |ready, consumers| dead_steps_check(&QueueDepth { ready, consumers }, "q");
         assert_eq!(good(depth(0, 0)), (true, "none in q".to_owned()));
-        let taken = "1 message in q, which a scheduler is taking".to_owned();
+        let taken = "1 message in q, being processed by a scheduler".to_owned();
         assert_eq!(good(depth(1, 1)), (true, taken));
         for (check, cure) in
             [(rejected_check(3, "q"), "standfast dead list"), (depth(3, 0), "start a scheduler")]

@@ -1,10 +1,10 @@
-//! A whole installation in this process, over one folder: the redb store, queues in memory and
-//! an api on a loopback port that only the folder's owner can use.
+//! Embedded mode: a redb store, in-memory queues and a loopback API that only the owner of the data
+//! directory can use.
 //!
 //! ```text
 //! DIR/standfast.redb   the records        DIR/blobs      large outputs, artifacts, logs
 //! DIR/standfast.lock   held while open    DIR/attempts   folders of running attempts
-//! DIR/endpoint         where to ask       DIR/artifacts  what `run` left for people
+//! DIR/endpoint         API address        DIR/artifacts  files saved by `run`
 //! ```
 
 use std::path::{Path, PathBuf};
@@ -38,32 +38,30 @@ use super::retention::RetainArgs;
 use super::stores;
 use crate::failure::CliError;
 
-/// How long a command waits for what follows on it where nobody works: a stop reaches the tasks
-/// below within a moment. What is left then waits for whoever works on the folder next.
+/// How long a command without a server waits for follow-up work, such as cancelling child tasks.
+/// The next server finishes the rest.
 const FOLLOW_UPS_WAIT_MAX: Duration = Duration::from_secs(5);
-/// How long to wait for the process that holds the folder: a command is done within a moment,
-/// and a process that begins to work answers within one.
+/// How long to wait for another command to release the data directory.
 const FOLDER_WAIT_MAX: Duration = Duration::from_secs(10);
-/// The pause between two tries.
+/// Delay between attempts to lock the data directory.
 const FOLDER_RETRY_DELAY: Duration = Duration::from_millis(100);
-/// How long attempts go on after the first Ctrl-C: none of it, for they are handed back at no
-/// charge and a person waits.
+/// No grace period after Ctrl-C: a user is waiting, and requeueing does not use up a retry.
 const GRACE: Duration = Duration::ZERO;
 
-/// How to work on a folder.
+/// Options for the embedded worker and scheduler.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct EmbeddedArgs {
-    /// Attempts that run at a time
+    /// Maximum concurrent attempts in the built-in worker, from 1 to 1024
     #[arg(long, env = "STANDFAST_CONCURRENCY", value_name = "N", hide_env_values = true)]
     #[arg(default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub concurrency: u16,
-    /// Let `http` steps and webhooks reach loopback and private addresses
+    /// Allow `http` steps and webhooks to reach loopback and private addresses
     #[arg(long, env = "STANDFAST_ALLOW_PRIVATE_ADDRESSES", hide_env_values = true)]
     pub allow_private_addresses: bool,
     /// How long an ended task is kept.
     #[command(flatten)]
     pub retain: RetainArgs,
-    /// Where operators ask.
+    /// Health and metrics options.
     #[command(flatten)]
     pub admin: AdminArgs,
 }
@@ -74,20 +72,19 @@ pub struct EmbeddedInstallation {
     endpoint_file: EndpointFile,
     shutdown: CancellationToken,
     force_shutdown: CancellationToken,
-    /// The worker first: what it hands back, the others still see.
+    /// The worker comes first, so that its attempts are released before the other services end.
     tasks: Vec<JoinHandle<()>>,
-    /// Where nobody works: whose commits may have called for more.
+    /// The engine, if there is no scheduler to finish its follow-up work.
     idle_engine: Option<Engine>,
 }
 
 impl EmbeddedInstallation {
-    /// Gives where it listens.
+    /// Returns the API endpoint.
     pub fn endpoint(&self) -> &Endpoint {
         &self.endpoint
     }
 
-    /// Stops taking work, hands back what runs, and ends. The folder is free once the process
-    /// has ended.
+    /// Requeues running attempts and shuts down. The directory is unlocked when the process exits.
     pub async fn close(self) {
         if let Some(engine) = &self.idle_engine {
             engine.finish_follow_ups(FOLLOW_UPS_WAIT_MAX).await;
@@ -102,23 +99,23 @@ impl EmbeddedInstallation {
     }
 }
 
-/// Gives where `run` leaves artifacts as files, in a folder for each task.
+/// Returns where `run` leaves artifacts as files, in a folder for each task.
 pub fn artifacts(data: &Path) -> PathBuf {
     data.join("artifacts")
 }
 
-/// Says whether a folder holds state.
+/// Returns whether a folder holds state.
 pub fn exists(data: &Path) -> bool {
     data.join("standfast.redb").exists()
 }
 
-/// Opens a folder for one command: its api alone, nobody works.
+/// Opens a data directory for one command, without a worker or scheduler.
 pub async fn open(data: &Path) -> Result<EmbeddedInstallation, CliError> {
     let store = open_when_free(data).await?;
     start(data, store, None, None).await
 }
 
-/// Opens a folder and works on it; `public` is where others may ask besides the folder's owner.
+/// Serves a data directory. `public` is an additional listener for other clients.
 pub async fn work(
     data: &Path,
     work: EmbeddedArgs,
@@ -128,14 +125,17 @@ pub async fn work(
     start(data, store, Some(work), public).await
 }
 
-/// Opens a folder and works on it, or joins the process that does already.
+/// Serves a data directory, or returns the endpoint of its running server.
 pub async fn work_or_join(
     data: &Path,
     how: EmbeddedArgs,
 ) -> Result<(Endpoint, Option<EmbeddedInstallation>), CliError> {
     if let Some(endpoint) = endpoint::find_answering(data).await.filter(|endpoint| endpoint.works) {
         let pid = endpoint.pid;
-        crate::output::note(&format!("process {pid} works on {}; it runs there", data.display()));
+        crate::output::note(&format!(
+            "using the running server for {} (PID {pid})",
+            data.display()
+        ));
         return Ok((endpoint, None));
     }
     let embedded = work(data, how, None).await?;
@@ -162,11 +162,11 @@ async fn open_when_free(data: &Path) -> Result<RedbStore, CliError> {
     }
 }
 
-/// Says who holds the folder, where that process can be asked.
+/// Adds the process that holds the lock to the error, if it is known.
 fn folder_in_use_error(error: RedbOpenError, holder: Option<Endpoint>) -> CliError {
     let failure = stores::not_opened(error);
     match holder {
-        Some(holder) => failure.and(format!("it is process {}, at {}", holder.pid, holder.url)),
+        Some(holder) => failure.and(format!("in use by process {} at {}", holder.pid, holder.url)),
         None => failure,
     }
 }
@@ -193,10 +193,10 @@ async fn start(
     if let Some(work) = work {
         parts.retention = work.retain.retain;
         reap_orphans(&parts.installation.id);
-        // The folder's lock proves that no earlier worker or scheduler lives.
+        // Holding the lock proves that no earlier worker or scheduler is running.
         end_all_claims(&parts.engine).await.map_err(stores::failure)?;
         forget_schedulers(&parts.engine).await.map_err(stores::failure)?;
-        // The queues of an earlier process went with it; what is ready stands in the store.
+        // In-memory queues do not survive a restart, so rebuild them from the store.
         publish_ready(&parts.engine).await.map_err(stores::failure)?;
         let mut watched = MetricSources::of(&parts.engine, &parts.tokens);
         tasks.push(start_worker(&data, &parts, work, &shutdown, &force_shutdown, &mut watched)?);
@@ -246,7 +246,7 @@ fn start_api(
     let api = parts.api(access, true, admin.clone(), shutdown.clone());
     tokio::spawn(async move {
         if let Err(error) = serve(listener, api).await {
-            tracing::error!(%error, "the api ended");
+            tracing::error!(%error, "API server failed");
         }
     })
 }
@@ -277,7 +277,7 @@ fn start_worker(
     let (shutdown, force_shutdown) = (shutdown.clone(), force_shutdown.clone());
     Ok(tokio::spawn(async move {
         if let Err(error) = worker.run(shutdown, force_shutdown).await {
-            tracing::error!(%error, "the worker ended");
+            tracing::error!(%error, "worker failed");
         }
     }))
 }
@@ -299,7 +299,7 @@ fn start_scheduler(
     tokio::spawn(scheduler.run(shutdown.clone()))
 }
 
-/// Makes an id that no process had before.
+/// Generates a unique process ID.
 pub fn process_id(kind: &str) -> WorkerId {
     WorkerId::random(kind, SystemRandom.random()).expect("letters, digits and a dash are a name")
 }
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn files_that_a_run_left_go_with_their_task() {
+    async fn saved_artifacts_expire_with_their_task() {
         let dir = tempfile::tempdir().unwrap();
         let own = work(dir.path(), work_with(Span::from_millis(1)), None).await.unwrap();
         let connection = connect::connect_to(own.endpoint(), None, None).unwrap();
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn every_queue_that_a_plan_names_is_served_whatever_the_room() {
+    async fn one_slot_serves_every_queue_of_a_plan() {
         let dir = tempfile::tempdir().unwrap();
         let state = dir.path().join("state");
         let own = work(&state, work_with(RETENTION_DEFAULT), None).await.unwrap();

@@ -1,8 +1,7 @@
-//! `DIR/endpoint`: how other processes of the same user find the one that holds DIR.
+//! `DIR/endpoint`: lets commands find the server that has the data directory open.
 //!
-//! Only one process can open DIR. It writes here where its api listens and a token for it, in
-//! a file that only its owner may read, and removes it when it ends. After a crash the file
-//! stays behind, so whoever reads it asks the api before anything else.
+//! The server writes its address and a token to this owner-only file and removes it on exit. A
+//! crash leaves a stale file, so readers check the server's health first.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -14,19 +13,19 @@ use standfast_protocol::paths::HEALTH;
 
 /// The file's name within DIR.
 const FILE: &str = "endpoint";
-/// Longest wait for the api of this machine to say that it lives.
+/// Timeout for the local health check.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Where the holder of a folder listens.
+/// The address and credentials of a data directory's server.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Endpoint {
-    /// Address of its api, on a loopback address.
+    /// Address of its API, on a loopback address.
     pub url: String,
     /// A token that acts as the folder's owner.
     pub token: String,
     /// Its process.
     pub pid: u32,
-    /// Whether it also works: a command that opened the folder for itself does not.
+    /// Whether it runs a worker and a scheduler, which one-off commands do not.
     pub works: bool,
 }
 
@@ -49,12 +48,12 @@ pub struct EndpointFile {
 
 impl Drop for EndpointFile {
     fn drop(&mut self) {
-        // What stays behind is asked before it is believed.
+        // A stale file is harmless, because readers check the server's health.
         let _ = std::fs::remove_file(&self.path);
     }
 }
 
-/// Writes the file, whole or not at all. The caller holds the folder.
+/// Writes the file atomically. The caller must hold the directory's lock.
 pub fn write(dir: &Path, endpoint: &Endpoint) -> std::io::Result<EndpointFile> {
     let path = dir.join(FILE);
     let new = dir.join(format!("{FILE}.new"));
@@ -71,7 +70,7 @@ pub fn write(dir: &Path, endpoint: &Endpoint) -> std::io::Result<EndpointFile> {
     Ok(EndpointFile { path })
 }
 
-/// Gives the endpoint of a folder if its api answers.
+/// Returns the directory's endpoint if its server responds.
 pub async fn find_answering(dir: &Path) -> Option<Endpoint> {
     let bytes = tokio::fs::read(dir.join(FILE)).await.ok()?;
     let endpoint: Endpoint = serde_json::from_slice(&bytes).ok()?;

@@ -1,7 +1,6 @@
-//! What a process tells its operator, on stderr.
+//! Logging to standard error.
 //!
-//! A record may quote what others sent, such as the name of a reply queue. So it is made plain
-//! before it is written: one record is one line, and none moves a terminal's cursor.
+//! Records may quote untrusted input, so each is sanitized to a single line.
 
 use std::fmt;
 
@@ -18,14 +17,14 @@ use crate::text;
 /// The AMQP library's name in a filter.
 const LIBRARY: &str = "lapin";
 
-/// What may be typed about it.
+/// Logging options.
 #[derive(Args, Clone, Debug)]
 pub struct LogArgs {
-    /// What is logged, such as info, debug or standfast_engine=debug,warn
+    /// Log level or filter, such as debug or standfast_engine=debug,warn
     #[arg(long, env = "STANDFAST_LOG", hide_env_values = true, value_name = "FILTER")]
     #[arg(default_value = "info")]
     log: String,
-    /// How it is written
+    /// Log format
     #[arg(long, env = "STANDFAST_LOG_FORMAT", hide_env_values = true, value_enum)]
     #[arg(default_value = "text")]
     log_format: LogFormat,
@@ -33,14 +32,13 @@ pub struct LogArgs {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum LogFormat {
-    /// A line for people
+    /// Human-readable lines
     Text,
-    /// A JSON object a line
+    /// One JSON object per line
     Json,
 }
 
-/// Adds what is not logged unless it is asked for by name: the AMQP library reports each failed
-/// try of a connection several times, and the adapter over it says once that the broker is away.
+/// Silences the AMQP library unless the filter names it. The adapter already logs each outage once.
 fn filter(asked: &str) -> String {
     match asked.contains(LIBRARY) {
         true => asked.to_owned(),

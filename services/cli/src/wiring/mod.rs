@@ -1,4 +1,4 @@
-//! Puts ports and adapters together: the only place that names stores and brokers.
+//! Assembles the engine, stores, brokers and services into processes.
 
 pub mod brokers;
 pub mod dependencies;

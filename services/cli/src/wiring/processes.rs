@@ -1,9 +1,10 @@
-//! The processes of an installation over Redis and RabbitMQ, and how each of them ends.
+//! Startup and shutdown of the processes that use Redis and RabbitMQ.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use backon::{ExponentialBuilder, Retryable};
 use clap::Args;
 use standfast_api::admin::AdminEndpoints;
 use standfast_brokers::rabbitmq::RabbitBroker;
@@ -22,24 +23,26 @@ use super::stores;
 use crate::exit::Exit;
 use crate::failure::CliError;
 
-/// How long what is away is waited for at the start, before a supervisor should try again.
+/// How long to wait for Redis or RabbitMQ at startup before exiting.
 pub const START_WAIT: Duration = Duration::from_secs(30);
-/// The shortest and the longest pause between two looks at a Redis that is away.
-const STORE_PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
-/// How long an ending process waits for the confirms of what it sends; the sweep sends the rest.
+/// Delays between attempts to reach Redis at startup.
+const STORE_BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
+    .with_min_delay(Duration::from_millis(100))
+    .with_max_delay(Duration::from_secs(2))
+    .without_max_times();
+/// How long to wait for publisher confirms at shutdown. A scheduler resends the rest.
 const OUTBOX_CLOSES: Duration = Duration::from_secs(2);
 
-/// Where operators ask.
+/// Health and metrics options.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct AdminArgs {
-    /// Where operators ask for health and metrics, a port of 127.0.0.1 or HOST:PORT; nowhere
-    /// when not given
+    /// Serve health checks and Prometheus metrics at this address. The host defaults to 127.0.0.1
     #[arg(long, env = "STANDFAST_ADMIN_ADDR", value_name = "[HOST:]PORT", hide_env_values = true)]
     #[arg(value_parser = admin_addr)]
     pub admin_addr: Option<SocketAddr>,
 }
 
-/// Reads an address; a port alone is one of the loopback address.
+/// Parses an address. A bare port means 127.0.0.1.
 pub fn admin_addr(text: &str) -> Result<SocketAddr, String> {
     if let Ok(port) = text.parse::<u16>() {
         return Ok(SocketAddr::from(([127, 0, 0, 1], port)));
@@ -47,24 +50,23 @@ pub fn admin_addr(text: &str) -> Result<SocketAddr, String> {
     text.parse().map_err(|_| "expected a port, or an address such as 127.0.0.1:9090".to_owned())
 }
 
-/// What every process of an installation is told.
+/// Options shared by `api`, `scheduler` and `worker`.
 #[derive(Args, Clone, Debug)]
 pub struct InstallationArgs {
-    /// The Redis that holds the installation, such as redis://user:password@host:6379/0, or
-    /// rediss for TLS
+    /// Redis URL, such as redis://user:password@host:6379/0. Use rediss:// for TLS
     #[arg(long, env = "STANDFAST_REDIS", value_name = "URL", hide_env_values = true)]
     redis: String,
-    /// Prefix of all keys in Redis
+    /// Prefix for Redis keys
     #[arg(long, env = "STANDFAST_REDIS_PREFIX", value_name = "NAME", hide_env_values = true)]
     #[arg(default_value = stores::PREFIX)]
     redis_prefix: String,
     #[command(flatten)]
     broker: BrokerArgs,
-    /// Where the blobs are, a folder that all processes share
+    /// Directory for artifacts, logs and large values; must be shared by all processes
     #[arg(long, env = "STANDFAST_BLOBS", value_name = "URL", hide_env_values = true)]
     blobs: String,
-    /// Take plans with checkable and irreversible effects although Redis may lose what it has
-    /// answered, at a crash or a failover: such an effect may then be sent twice
+    /// Allow checkable and irreversible side effects even if Redis can lose acknowledged writes.
+    /// They may then be repeated after a crash or failover
     #[arg(long, env = "STANDFAST_ACCEPT_RELAXED_DURABILITY", hide_env_values = true)]
     accept_relaxed_durability: bool,
     #[command(flatten)]
@@ -73,24 +75,23 @@ pub struct InstallationArgs {
     log: LogArgs,
 }
 
-/// One process: what it works with, and how it is told to end.
+/// A server process with its dependencies and shutdown signals.
 pub struct InstallationProcess {
-    /// What it works with.
+    /// The engine and its supporting services.
     pub dependencies: ServiceDependencies,
-    /// What of it its operator can look at; see [`InstallationProcess::start_monitoring`].
+    /// The inputs of [`InstallationProcess::start_monitoring`].
     pub metric_sources: MetricSources,
-    /// Cancelled by the first signal: take nothing new.
+    /// Cancelled by the first signal, to start a graceful shutdown.
     pub shutdown: CancellationToken,
-    /// Cancelled by the second one: end now.
+    /// Cancelled by the second signal, to exit immediately.
     pub force_shutdown: CancellationToken,
     admin_addr: Option<SocketAddr>,
     tasks: Vec<JoinHandle<()>>,
 }
 
 impl InstallationProcess {
-    /// Starts logging, connects, and begins to listen for signals. `wait` is how
-    /// long a broker that is away is waited for; without it the process starts all the same.
-    /// Nothing is given if it is told to end before that.
+    /// Starts logging, connects and installs signal handlers. Without `wait`, the broker may be
+    /// unavailable. Returns `None` if shutdown is requested during startup.
     pub async fn start(
         args: &InstallationArgs,
         wait: Option<Duration>,
@@ -102,7 +103,7 @@ impl InstallationProcess {
             biased;
             connected = connect(args, wait, allow_private_addresses) => connected?,
             () = interrupts.next() => {
-                tracing::info!("told to end before it began");
+                tracing::info!("shutdown requested during startup");
                 return Ok(None);
             }
         };
@@ -126,7 +127,7 @@ impl InstallationProcess {
         }))
     }
 
-    /// Begins to look at what is watched, and to answer operators. Gives what they are shown.
+    /// Starts the probes and the admin server.
     pub async fn start_monitoring(&mut self) -> Result<AdminEndpoints, CliError> {
         let admin = self.metric_sources.clone().admin();
         if let Some(address) = self.admin_addr {
@@ -135,7 +136,7 @@ impl InstallationProcess {
         Ok(admin)
     }
 
-    /// Waits for what still serves, and says how the process ends.
+    /// Waits for background tasks and flushes the outbox.
     pub async fn wait_for_end(self) -> Exit {
         for task in self.tasks {
             // A panic there was reported by the runtime.
@@ -164,34 +165,33 @@ async fn connect(
     Ok((parts, rabbit))
 }
 
-/// Waits until Redis answers; nothing of a process can begin before.
-/// What no waiting can cure is told at once.
+/// Waits for Redis to become available. Configuration errors fail immediately.
 async fn wait_for_redis(store: &RedisStore, wait: Duration) -> Result<(), CliError> {
-    let (deadline, mut pause) = (Instant::now() + wait, STORE_PAUSES.0);
-    let mut said = false;
-    loop {
-        let begun = match store.check_startup().await {
-            Ok(()) => store.now().await,
-            Err(RedisStartupError::Store(error)) => Err(error),
-            Err(error @ RedisStartupError::Unusable(_)) => {
-                return Err(CliError::new(format!("failed to {error}")));
+    let deadline = Instant::now() + wait;
+    let check = || async {
+        store.check_startup().await?;
+        store.now().await.map_err(RedisStartupError::Store)
+    };
+    let mut logged = false;
+    let retrying = check
+        .retry(STORE_BACKOFF)
+        .when(|error| {
+            matches!(error, RedisStartupError::Store(StoreError::Unavailable(_)))
+                && Instant::now() < deadline
+        })
+        .notify(|error, _| {
+            if !std::mem::replace(&mut logged, true) {
+                tracing::warn!(%error, "Redis is unavailable; retrying");
             }
-        };
-        let Err(error) = begun else { return Ok(()) };
-        let mended_by_time = matches!(error, StoreError::Unavailable(_));
-        if !mended_by_time || Instant::now() + pause > deadline {
-            return Err(stores::failure(error.into()));
-        }
-        if !said {
-            tracing::warn!(%error, "redis is not reached; retrying");
-            said = true;
-        }
-        tokio::time::sleep(pause).await;
-        pause = STORE_PAUSES.1.min(pause * 2);
+        });
+    match retrying.await {
+        Ok(_) => Ok(()),
+        Err(RedisStartupError::Store(error)) => Err(stores::failure(error.into())),
+        Err(error) => Err(CliError::new(format!("failed to {error}"))),
     }
 }
 
-/// Answers operators at an address of their own until the shutdown.
+/// Serves health checks and metrics until shutdown.
 pub async fn serve_admin(
     address: SocketAddr,
     admin: AdminEndpoints,
@@ -201,17 +201,17 @@ pub async fn serve_admin(
     let serving = standfast_api::admin::serve(listener, admin, shutdown.clone());
     Ok(tokio::spawn(async move {
         if let Err(error) = serving.await {
-            tracing::error!(%error, "health and metrics are served no more");
+            tracing::error!(%error, "health and metrics server failed");
         }
     }))
 }
 
-/// Binds an address, or says what to do.
+/// Binds a listener.
 pub async fn listen(address: SocketAddr) -> Result<TcpListener, CliError> {
     raise_open_file_limit();
     TcpListener::bind(address).await.map_err(|error| {
         CliError::new(format!("failed to listen on {address}: {error}"))
-            .and("is another process there?")
+            .and("check whether another process is using the port")
     })
 }
 
@@ -234,7 +234,7 @@ async fn forward_signals(
     force_shutdown: CancellationToken,
 ) {
     interrupts.next().await;
-    tracing::info!("ending; a second signal ends at once");
+    tracing::info!("shutting down; send the signal again to force");
     shutdown.cancel();
     interrupts.next().await;
     force_shutdown.cancel();

@@ -1,19 +1,17 @@
-//! How long ended tasks are kept.
+//! The retention option for finished tasks.
 
 use clap::Args;
 use standfast_domain::time::Span;
 
-/// Says how long ended tasks are kept.
+use crate::values;
+
+/// The retention option.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct RetainArgs {
-    /// How long an ended task is kept, with all its records, unless its plan says otherwise
-    #[arg(long, env = "STANDFAST_RETAIN", value_name = "SPAN", hide_env_values = true)]
-    #[arg(value_parser = retain, default_value = "30d")]
+    /// How long to keep finished tasks, unless their plan sets a retention
+    #[arg(long, env = "STANDFAST_RETAIN", value_name = "DURATION", hide_env_values = true)]
+    #[arg(value_parser = values::duration, default_value = "30d")]
     pub retain: Span,
-}
-
-fn retain(text: &str) -> Result<Span, String> {
-    Span::parse(text).ok_or_else(|| "expected a span such as 12h or 30d".to_owned())
 }
 
 #[cfg(test)]
@@ -24,7 +22,7 @@ mod tests {
 
     #[test]
     fn the_default_is_the_engines() {
-        assert_eq!(retain("30d"), Ok(RETENTION_DEFAULT));
-        assert!(retain("soon").is_err());
+        assert_eq!(values::duration("30d"), Ok(RETENTION_DEFAULT));
+        assert!(values::duration("soon").is_err());
     }
 }

@@ -1,21 +1,22 @@
-//! Being told to end: Ctrl-C, or SIGTERM from a supervisor.
+//! Shutdown signals: SIGINT and SIGTERM.
 
 use tokio::sync::mpsc;
 
 use crate::failure::CliError;
 
-/// Signals that are remembered: after the second, nothing is left to ask for.
+/// Signals to buffer. The second one already forces an exit.
 const REMEMBERED: usize = 2;
 
-/// Counts how often this process was told to end, from the moment of listening.
+/// A stream of shutdown signals.
 pub struct Interrupts {
     arriving: mpsc::Receiver<()>,
 }
 
 impl Interrupts {
-    /// Takes over the signals; from here on they no longer end the process by themselves.
+    /// Installs handlers, so that the signals no longer terminate the process.
     pub fn listen() -> Result<Self, CliError> {
-        let failed = |error: std::io::Error| CliError::new(format!("failed to listen: {error}"));
+        let failed =
+            |error: std::io::Error| CliError::new(format!("failed to handle signals: {error}"));
         let (sender, arriving) = mpsc::channel(REMEMBERED);
         #[cfg(unix)]
         {
@@ -25,7 +26,7 @@ impl Interrupts {
                 let sender = sender.clone();
                 tokio::spawn(async move {
                     while signals.recv().await.is_some() {
-                        // A full channel holds what counts already.
+                        // A full channel already holds enough signals.
                         let _ = sender.try_send(());
                     }
                 });
@@ -43,7 +44,7 @@ impl Interrupts {
     /// Waits for the next one. Cancel safe.
     pub async fn next(&mut self) {
         if self.arriving.recv().await.is_none() {
-            // Nobody can tell any more: the caller's other branch decides.
+            // No more signals can arrive.
             std::future::pending::<()>().await;
         }
     }

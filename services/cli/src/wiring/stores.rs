@@ -1,4 +1,4 @@
-//! Opens the store that is named on the command line.
+//! Store options and connection setup.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,23 +13,22 @@ use standfast_stores::redis::{RedisOptions, RedisStore};
 
 use crate::failure::CliError;
 
-/// Where state is kept unless another folder is named.
+/// The default data directory.
 pub const DATA_DEFAULT: &str = "./.standfast";
-/// What every key and queue name starts with unless another prefix is set.
+/// The default prefix of keys and queue names.
 pub const PREFIX: &str = "standfast";
 
-/// Names a store.
+/// Store connection options.
 #[derive(Args, Clone, Debug)]
 pub struct StoreArgs {
-    /// The Redis that holds the installation, such as redis://user:password@host:6379/0, or
-    /// rediss for TLS
+    /// Redis URL, such as redis://user:password@host:6379/0. Use rediss:// for TLS
     #[arg(long, env = "STANDFAST_REDIS", value_name = "URL", hide_env_values = true)]
     pub redis: Option<String>,
-    /// Prefix of all keys in Redis
+    /// Prefix for Redis keys
     #[arg(long, env = "STANDFAST_REDIS_PREFIX", hide_env_values = true, value_name = "NAME")]
     #[arg(default_value = PREFIX)]
     pub redis_prefix: String,
-    /// Folder of the state, where no Redis is named
+    /// Data directory, used when --redis is not set
     #[arg(long, env = "STANDFAST_DATA", hide_env_values = true, value_name = "DIR")]
     #[arg(default_value = DATA_DEFAULT)]
     pub data: PathBuf,
@@ -43,34 +42,36 @@ pub async fn open(args: &StoreArgs) -> Result<Arc<dyn Store>, CliError> {
     }
 }
 
-/// Makes a store of a Redis; nothing is connected yet.
+/// Creates a Redis store without connecting.
 pub fn redis(url: &str, prefix: &str) -> Result<RedisStore, CliError> {
     let options = RedisOptions { prefix: prefix.to_owned(), ..RedisOptions::new(url) };
     RedisStore::open(&options).map_err(|error| CliError::new(format!("failed to {error}")))
 }
 
-/// Opens a folder, making it where it is missing, for its owner alone.
+/// Opens a data directory, creating it with owner-only permissions if necessary.
 pub async fn folder(data: PathBuf) -> Result<RedbStore, CliError> {
     try_folder(data).await?.map_err(not_opened)
 }
 
-/// Opens a folder; the inner error is the store's own, for callers that wait for the folder.
+/// Opens a data directory. The inner error lets callers retry while it is locked.
 pub async fn try_folder(data: PathBuf) -> Result<Result<RedbStore, RedbOpenError>, CliError> {
     let opened = tokio::task::spawn_blocking(move || {
         make_folder(&data).map_err(|source| RedbOpenError::Io { path: data.clone(), source })?;
         RedbStore::open(&data)
     });
-    opened.await.map_err(|error| CliError::new(format!("failed to open the folder: {error}")))
+    opened
+        .await
+        .map_err(|error| CliError::new(format!("failed to open the data directory: {error}")))
 }
 
-/// Says why a folder was not opened, and what to do.
+/// Converts an error from opening the store and adds a hint.
 pub fn not_opened(error: RedbOpenError) -> CliError {
     let failure = CliError::new(format!("failed to {error}"));
     match error {
         RedbOpenError::Locked(_) => failure,
-        RedbOpenError::Io { .. } => failure.and("look at the folder's owner and free space"),
+        RedbOpenError::Io { .. } => failure.and("check the directory's permissions and free space"),
         RedbOpenError::Corrupt { .. } => {
-            failure.and("restore a copy, or start with another --data")
+            failure.and("restore a backup, or use a different --data directory")
         }
         RedbOpenError::Newer { .. } => failure.and("use the version that wrote it, or a newer one"),
     }
@@ -84,8 +85,7 @@ fn make_folder(data: &std::path::Path) -> std::io::Result<()> {
     builder.create(data)
 }
 
-/// Starts an engine for commands that look after the installation and move no task: its queues
-/// are its own, so that nothing it does needs a broker.
+/// Starts an engine for admin commands, which need no external broker.
 pub async fn engine(args: &StoreArgs) -> Result<Engine, CliError> {
     let store = open(args).await?;
     Ok(start(store))
@@ -97,12 +97,12 @@ pub fn start(store: Arc<dyn Store>) -> Engine {
     Engine::start(store, broker, Arc::new(SystemClock::default()), Arc::new(SystemRandom))
 }
 
-/// Says why the engine did not do something.
+/// Converts an engine error.
 pub fn failure(error: EngineError) -> CliError {
     match error {
         EngineError::Refused(refusal) => CliError::new(refusal.to_string()),
         EngineError::Store(error) => {
-            CliError::new(format!("failed to {error}")).and("see what is missing: standfast doctor")
+            CliError::new(format!("failed to {error}")).and("to diagnose: standfast doctor")
         }
     }
 }

@@ -1,8 +1,7 @@
-//! `standfast bench`: how fast an installation works here.
+//! `standfast bench`: measures throughput and latency.
 //!
-//! It runs the jobs under a name of its own, with a worker, a scheduler and an engine of this
-//! process, on the Redis and RabbitMQ of an installation, on none, or on both in turn, and removes
-//! what it wrote. The comparison with the least durable loop is `tests/bench`.
+//! The jobs run on an in-process engine, worker and scheduler, under a temporary prefix that is
+//! removed afterwards. Baseline comparisons are in `tests/bench`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -27,9 +26,9 @@ use crate::output::{self, OutputStyle};
 use crate::show::table::Table;
 use crate::wiring::{brokers, stores};
 
-/// What the table says of the embedded mode.
-const EMBEDDED: &str = "embedded: redb in a folder, queues in this process";
-/// How long the broker may take to answer.
+/// The label for embedded mode.
+const EMBEDDED: &str = "embedded: redb with in-process queues";
+/// Timeout for connecting to the broker.
 const BROKER_WAIT: Duration = Duration::from_secs(5);
 
 const EXAMPLES: &str = "\
@@ -37,19 +36,19 @@ Example:
   standfast bench
   standfast bench --redis redis://127.0.0.1:6379 --amqp amqp://127.0.0.1:5672/%2f --in-flight 256
 
-Without Redis and RabbitMQ it measures the embedded mode in a folder of its own. With them it
-works under a prefix of its own beside what is there, and removes what it wrote; what else runs
-there meanwhile slows it, and it slows that.";
+Without --redis and --amqp, benchmarks embedded mode in a temporary directory. Otherwise it uses a
+temporary prefix and deletes its data afterwards. It competes with any other load on those
+servers.";
 
-/// What may be typed.
+/// The arguments of `standfast bench`.
 #[derive(Args, Debug)]
 #[command(after_help = format!("{EXAMPLES}\n\n{}", BenchJob::help()))]
 pub struct BenchArgs {
-    /// The Redis to work on, beside what is there
+    /// Redis URL
     #[arg(long, env = "STANDFAST_REDIS", value_name = "URL", hide_env_values = true)]
     #[arg(requires = "amqp")]
     redis: Option<String>,
-    /// The RabbitMQ to work on, beside what is there
+    /// RabbitMQ URL
     #[arg(long, env = "STANDFAST_AMQP", value_name = "URL", hide_env_values = true)]
     #[arg(requires = "redis")]
     amqp: Option<String>,
@@ -57,18 +56,18 @@ pub struct BenchArgs {
     #[arg(long, value_name = "JOB", value_delimiter = ',', default_value = BenchJob::DEFAULT)]
     #[arg(value_parser = job(), hide_possible_values = true)]
     jobs: Vec<BenchJob>,
-    /// Measure the embedded mode too, after Redis and RabbitMQ
+    /// Also benchmark embedded mode, after Redis and RabbitMQ
     #[arg(long)]
     embedded: bool,
-    /// Attempts under way at a time
+    /// Number of concurrent attempts, from 1 to 1024
     #[arg(long, value_name = "N", default_value_t = 32)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=1024))]
     in_flight: u16,
-    /// Runs of each job, besides one to warm up
+    /// Measured runs per job, after one warm-up run
     #[arg(long, value_name = "N", default_value_t = 3)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=100))]
     repeats: u16,
-    /// A fifth of the work, for a first look
+    /// Run smaller jobs for a quick estimate
     #[arg(long)]
     quick: bool,
     /// Print JSON
@@ -82,14 +81,14 @@ fn job() -> impl TypedValueParser<Value = BenchJob> {
         .map(|name| BenchJob::from_name(&name).expect("one of the possible values"))
 }
 
-/// What is printed as JSON.
+/// The `--json` output.
 #[derive(Serialize)]
 struct BenchReport {
     /// `embedded`, or `services`.
     on: &'static str,
     in_flight: u16,
     jobs: BTreeMap<String, JobResult>,
-    /// The same jobs embedded, where both were asked for.
+    /// The results in embedded mode, if both modes were measured.
     #[serde(skip_serializing_if = "Option::is_none")]
     embedded: Option<BTreeMap<String, JobResult>>,
 }
@@ -97,36 +96,36 @@ struct BenchReport {
 /// One job's figures.
 #[derive(Serialize)]
 struct JobResult {
-    /// Units a second.
+    /// Operations per second.
     rate: RunStatistics,
-    /// The time of each unit, where the job measures it.
+    /// Latency per operation, if the job measures it.
     #[serde(skip_serializing_if = "Option::is_none")]
     latency: Option<LatencyStatistics>,
-    /// What this process used.
+    /// Resource usage of this process.
     process: ResourceUsage,
-    /// What engine, worker and broker counted in the last run, for each unit.
+    /// Engine, worker and broker counters per operation, from the last run.
     counts: BTreeMap<&'static str, f64>,
 }
 
-/// One run: what it gave, what this process used, what was counted meanwhile.
+/// The sample, resource usage and counters of one run.
 type JobRun = (JobSample, ResourceUsage, BTreeMap<&'static str, u64>);
 
-/// Where the jobs run, and what is to be removed afterwards.
+/// The store and broker under test.
 enum BenchBackend {
     Folder(Arc<RedbStore>, Arc<InProcessBroker>),
     Services(Arc<RedisStore>, Arc<RabbitBroker>, IntakeExchange),
 }
 
-/// Runs the jobs and says how fast they were.
+/// Runs the jobs and prints the results.
 pub async fn execute(args: BenchArgs) -> Result<Exit, CliError> {
     if cfg!(debug_assertions) {
-        output::note("this program is built for trying; `cargo build --release` makes a fast one");
+        output::note("warning: this is a debug build; benchmark with `cargo build --release`");
     }
     let folder = std::env::temp_dir().join(format!("standfast-{}", name()));
     let measured = measure(&args, &folder).await;
     let removed = tokio::fs::remove_dir_all(&folder).await;
     let report = measured?;
-    removed.map_err(|error| CliError::new(format!("failed to remove the folder: {error}")))?;
+    removed.map_err(|error| CliError::new(format!("failed to clean up: {error}")))?;
     match args.json {
         true => output::json(&report)?,
         false => table(&report, &OutputStyle::for_stdout())
@@ -145,8 +144,8 @@ async fn measure(args: &BenchArgs, folder: &Path) -> Result<BenchReport, CliErro
     let Some(services) = services else {
         let messages = args.jobs.iter().filter(|job| **job != BenchJob::EAmqp);
         if messages.count() < args.jobs.len() {
-            let message = "job e-amqp needs a RabbitMQ";
-            return Err(CliError::usage(message).and("name one with --redis and --amqp"));
+            let message = "job e-amqp requires RabbitMQ";
+            return Err(CliError::usage(message).and("pass --redis and --amqp"));
         }
         let jobs =
             run_on_backend(BenchBackend::folder(folder).await?, args, &args.jobs, folder).await?;
@@ -164,7 +163,7 @@ async fn measure(args: &BenchArgs, folder: &Path) -> Result<BenchReport, CliErro
     Ok(BenchReport { on: "services", in_flight, jobs, embedded })
 }
 
-/// Runs jobs on one ground, and removes what they wrote there.
+/// Runs jobs on one backend and deletes their data.
 async fn run_on_backend(
     ground: BenchBackend,
     args: &BenchArgs,
@@ -249,11 +248,11 @@ fn table(report: &BenchReport, look: &OutputStyle) -> Vec<String> {
         "embedded" => EMBEDDED,
         _ => "on Redis and RabbitMQ",
     };
-    lines.push(format!("{on}; {} attempts at a time", report.in_flight));
+    lines.push(format!("{on}; {} concurrent attempts", report.in_flight));
     if let Some(jobs) = &report.embedded {
         lines.push(String::new());
         lines.extend(rows(jobs, look));
-        lines.push(format!("{EMBEDDED}; {} attempts at a time", report.in_flight));
+        lines.push(format!("{EMBEDDED}; {} concurrent attempts", report.in_flight));
     }
     lines
 }
@@ -261,19 +260,16 @@ fn table(report: &BenchReport, look: &OutputStyle) -> Vec<String> {
 fn rows(jobs: &BTreeMap<String, JobResult>, look: &OutputStyle) -> Vec<String> {
     let mut table = Table::new(&[
         ("JOB", 6),
-        ("EACH SECOND", 12),
+        ("OPS/SECOND", 12),
         ("RANGE", 20),
-        ("CPU EACH", 10),
-        ("WHAT", usize::MAX),
+        ("CPU/OP", 10),
+        ("DESCRIPTION", usize::MAX),
     ]);
     for (name, row) in jobs {
         let job = BenchJob::ALL.into_iter().find(|job| job.to_string() == *name);
         let mut what = job.map_or("", BenchJob::description).to_owned();
         if let Some(latency) = row.latency {
-            what += &format!(
-                ": half within {:.2} ms, 99 % within {:.2} ms",
-                latency.p50_ms, latency.p99_ms
-            );
+            what += &format!(": p50 {:.2} ms, p99 {:.2} ms", latency.p50_ms, latency.p99_ms);
         }
         table.row(vec![
             name.clone(),
@@ -304,7 +300,7 @@ impl BenchBackend {
         Ok(Self::Services(Arc::new(store), Arc::new(broker), exchange))
     }
 
-    /// Gives where messages to the intake go.
+    /// Returns the exchange for AMQP submissions.
     fn exchange(&self) -> Option<IntakeExchange> {
         match self {
             Self::Folder(..) => None,
@@ -312,7 +308,7 @@ impl BenchBackend {
         }
     }
 
-    /// Counts what engine, worker and broker did since the start.
+    /// Returns the engine, worker and broker counters.
     fn counts(&self, site: &BenchInstallation) -> BTreeMap<&'static str, u64> {
         let mut counts = site.counts();
         if let Self::Services(_, broker, _) = self {
@@ -323,10 +319,10 @@ impl BenchBackend {
         counts
     }
 
-    /// Removes what the jobs have written; a folder is removed whole by the caller.
+    /// Deletes the data in Redis and RabbitMQ. The caller removes the directory.
     async fn clear(&self) -> Result<(), CliError> {
         let Self::Services(store, broker, _) = self else { return Ok(()) };
-        let failed = |error| CliError::new(format!("failed to remove what was written: {error}"));
+        let failed = |error| CliError::new(format!("failed to delete benchmark data: {error}"));
         store.remove_all().await.map_err(|error| failed(error.to_string()))?;
         broker
             .remove_all(&[standfast_bench::queue()])
@@ -335,7 +331,7 @@ impl BenchBackend {
     }
 }
 
-/// Makes a name that nothing else has.
+/// Generates a unique name.
 fn name() -> String {
     format!("bench-{}", &uuid::Uuid::new_v4().simple().to_string()[..12])
 }

@@ -1,4 +1,4 @@
-//! A token's ceiling as it is typed: a file, and single parts that come on top of it.
+//! Options that limit what a token may do: a ceiling file, and flags that override it.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -11,37 +11,38 @@ use standfast_domain::time::Span;
 
 use crate::failure::CliError;
 use crate::plan_file;
+use crate::values;
 
-/// What the principal may not go beyond.
+/// The limits of a token.
 #[derive(Args, Clone, Debug, Default)]
 pub struct CeilingArgs {
-    /// File of a ceiling, YAML or JSON: handlers, queues, effects, limits (max_attempts,
-    /// attempt_timeout, retention), owners, approvers, operators, viewers. What it leaves out
-    /// stays open
+    /// YAML or JSON file that restricts the token. Fields: handlers, queues, effects, limits
+    /// (max_attempts, attempt_timeout, retention), owners, approvers, operators, viewers. Omitted
+    /// fields are unrestricted
     #[arg(long = "ceiling", value_name = "FILE")]
     file: Option<PathBuf>,
-    /// The only handlers of its plans, or of its workers
+    /// Allow only these handlers
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = handler)]
     ceiling_handlers: Option<Vec<HandlerName>>,
-    /// The only queues of its plans, or of its workers
+    /// Allow only these queues
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = queue)]
     ceiling_queues: Option<Vec<Queue>>,
-    /// The only classes of effects of its plans, or of its workers
+    /// Allow only these side effect classes: none, idempotent, checkable, irreversible
     #[arg(long, value_name = "CLASS", value_delimiter = ',', value_parser = class)]
     ceiling_effects: Option<Vec<EffectClass>>,
-    /// The most attempts of a step
+    /// Maximum attempts per step
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     ceiling_attempts: Option<u32>,
-    /// The longest attempt
-    #[arg(long, value_name = "SPAN", value_parser = span)]
+    /// Maximum attempt timeout
+    #[arg(long, value_name = "DURATION", value_parser = values::duration)]
     ceiling_attempt_timeout: Option<Span>,
-    /// Owners that its plans may name besides itself and its groups, and to whom it may hand
-    /// tasks over: user:ana, group:*, or *
+    /// Owners that the token may assign tasks to, besides itself and its groups, such as user:ana,
+    /// group:* or *
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = naming)]
     ceiling_owners: Option<Vec<PrincipalPattern>>,
 }
 
-/// Reads the file of a ceiling.
+/// Reads a ceiling file.
 pub fn of_file(path: &Path) -> Result<Ceiling, CliError> {
     let value = plan_file::read_value(path)?;
     serde_json::from_value(value)
@@ -49,7 +50,7 @@ pub fn of_file(path: &Path) -> Result<Ceiling, CliError> {
 }
 
 impl CeilingArgs {
-    /// Reads the file, if there is one, and puts the parts that were typed in its place.
+    /// Reads the file, if any, and applies the flags on top.
     pub fn read(self) -> Result<Ceiling, CliError> {
         let mut ceiling = match &self.file {
             Some(path) => of_file(path)?,
@@ -85,10 +86,6 @@ fn class(text: &str) -> Result<EffectClass, String> {
         .ok_or_else(|| "expected `none`, `idempotent`, `checkable` or `irreversible`".to_owned())
 }
 
-fn span(text: &str) -> Result<Span, String> {
-    Span::parse(text).ok_or_else(|| "expected a span such as `30m` or `2h`".to_owned())
-}
-
 fn naming(text: &str) -> Result<PrincipalPattern, String> {
     PrincipalPattern::new(text).map_err(|fault| fault.to_string())
 }
@@ -98,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_typed_takes_the_place_of_what_the_file_says() {
+    fn flags_override_the_file() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("ceiling.yaml");
         let text = "handlers: [http, exec]\neffects: [none]\nlimits: { attempt_timeout: 1h }\n";

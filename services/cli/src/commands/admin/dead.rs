@@ -1,4 +1,4 @@
-//! `standfast dead`: messages that could not be accepted.
+//! `standfast dead`: manages dead-lettered AMQP messages.
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
@@ -19,12 +19,12 @@ use crate::show::table::Table;
 use crate::text;
 use crate::wiring::brokers::{self, BrokerArgs};
 
-/// What may be typed.
+/// The arguments of `standfast dead`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
   standfast dead list
-  standfast dead requeue order-4711      sends it again to where it was first sent
+  standfast dead requeue order-4711
   standfast dead drop --all")]
 pub struct DeadArgs {
     #[command(subcommand)]
@@ -33,21 +33,21 @@ pub struct DeadArgs {
 
 #[derive(Debug, Subcommand)]
 enum DeadCommand {
-    /// Show them with the reason; they stay
+    /// List dead-lettered messages and why they were rejected
     List(DeadListArgs),
-    /// Send them again to where they were first sent
+    /// Republish messages with their original routing key
     Requeue(DeadSelectArgs),
-    /// Remove them for good
+    /// Delete messages permanently
     Drop(DeadSelectArgs),
 }
 
 #[derive(Args, Debug)]
 struct DeadListArgs {
-    /// Messages to show
+    /// Maximum number of messages to show
     #[arg(long, default_value_t = 100)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=REJECTED_LIST_MAX as u64))]
     limit: u64,
-    /// Print JSON, bodies included
+    /// Print JSON, including message bodies
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -56,24 +56,24 @@ struct DeadListArgs {
 
 #[derive(Args, Debug)]
 struct DeadSelectArgs {
-    /// The message's id; of one without, the name that `dead list` shows
+    /// Message ID, as shown by `dead list`
     #[arg(required_unless_present = "all")]
     id: Option<String>,
-    /// All that are there now
+    /// Select all dead-lettered messages
     #[arg(long, conflicts_with = "id")]
     all: bool,
     #[command(flatten)]
     broker: BrokerArgs,
 }
 
-/// Carries out one of the three.
+/// Runs the subcommand.
 pub async fn execute(args: DeadArgs) -> Result<Exit, CliError> {
     match args.command {
         DeadCommand::List(args) => list(args).await,
         DeadCommand::Requeue(args) => {
             let broker = brokers::connect(&args.broker).await?;
             let done = broker.rejected_requeue(&pick(&args)).await;
-            finish(broker, done, &args, "sent again").await
+            finish(broker, done, &args, "requeued").await
         }
         DeadCommand::Drop(args) => {
             let broker = brokers::connect(&args.broker).await?;
@@ -96,7 +96,7 @@ async fn finish(
     broker.close().await;
     let pass = done.map_err(brokers::failure)?;
     if let (0, [], Some(id)) = (pass.done, &pass.skipped_reasons[..], &args.id) {
-        let message = format!("there is no rejected message `{id}`");
+        let message = format!("rejected message `{id}` not found");
         return Err(CliError::new(message).and("see: standfast dead list"));
     }
     let done = format!("{} {what}", count(pass.done as u64, "message"));
@@ -104,7 +104,7 @@ async fn finish(
         output::line(&done)?;
         return Ok(Exit::Completed);
     }
-    let failure = CliError::new(format!("{done}, {} not", pass.skipped_reasons.len()));
+    let failure = CliError::new(format!("{done}, {} skipped", pass.skipped_reasons.len()));
     Err(pass.skipped_reasons.iter().fold(failure, |failure, why| failure.and(text::plain(why))))
 }
 
@@ -127,8 +127,8 @@ async fn list(args: DeadListArgs) -> Result<Exit, CliError> {
 }
 
 fn table(messages: &[RejectedMessage], look: &OutputStyle) -> Vec<String> {
-    let columns = [("MESSAGE", 36), ("SENT TO", 10), ("SIZE", 10), ("REJECTED", 24)];
-    let mut table = Table::new(&[&columns[..], &[("WHY", usize::MAX)]].concat());
+    let columns = [("MESSAGE", 36), ("ROUTING KEY", 11), ("SIZE", 10), ("REJECTED", 24)];
+    let mut table = Table::new(&[&columns[..], &[("REASON", usize::MAX)]].concat());
     for message in messages {
         table.row(vec![
             message.name(),
@@ -141,17 +141,17 @@ fn table(messages: &[RejectedMessage], look: &OutputStyle) -> Vec<String> {
     table.lines(look)
 }
 
-/// Gives the sentence of a problem, or what the broker's own word means.
+/// Describes an API problem or a RabbitMQ dead-letter reason.
 fn reason_text(reason: &str) -> String {
     if let Ok(problem) = serde_json::from_str::<Problem>(reason) {
         return problem.to_string();
     }
     match reason {
         "delivery_limit" => {
-            format!("{DELIVERY_LIMIT} deliveries ended without an answer (delivery_limit)")
+            format!("not acknowledged after {DELIVERY_LIMIT} deliveries (delivery_limit)")
         }
-        "maxlen" => "the queue had no room for it (maxlen)".to_owned(),
-        "expired" => "nobody took it in time (expired)".to_owned(),
+        "maxlen" => "the queue was full (maxlen)".to_owned(),
+        "expired" => "not consumed before its TTL (expired)".to_owned(),
         other => other.to_owned(),
     }
 }
@@ -172,7 +172,7 @@ fn parsed(text: &str) -> Value {
     serde_json::from_str(text).unwrap_or_else(|_| Value::String(text.to_owned()))
 }
 
-/// Shows a body as it came, if it is text; else as text with what is not replaced.
+/// Decodes a body, replacing invalid UTF-8.
 fn body(body: &Bytes) -> String {
     String::from_utf8_lossy(body).into_owned()
 }
@@ -184,7 +184,7 @@ mod tests {
 
     #[test]
     fn a_message_is_shown_with_its_reason() {
-        let reason = r#"{"type":"x","title":"t","status":422,"detail":"the plan has a fault"}"#;
+        let reason = r#"{"type":"x","title":"t","status":422,"detail":"the plan has 1 error"}"#;
         let message = |id: Option<&str>, reason: &str| RejectedMessage {
             message_id: id.map(str::to_owned),
             routing_key: Some("submit".into()),

@@ -1,4 +1,4 @@
-//! `standfast doctor`: what is wrong with an installation, and what to do about it.
+//! `standfast doctor`: reports deployment problems and how to fix them.
 
 use clap::Args;
 use standfast_protocol::health::{DoctorCheck, DoctorReport, Severity};
@@ -11,14 +11,14 @@ use crate::wiring::brokers::AnyBrokerArgs;
 use crate::wiring::diagnostics;
 use crate::wiring::stores::StoreArgs;
 
-/// What may be typed.
+/// The arguments of `standfast doctor`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
   standfast doctor --redis redis://127.0.0.1:6379 --amqp amqp://127.0.0.1:5672/%2f
   standfast doctor --data ./.standfast --counts
 
-Exit code 1 if there is a fault; warnings alone are 0.")]
+Exits with code 1 if any check reports an error. Warnings do not affect the exit code.")]
 pub struct DoctorArgs {
     /// Also count the entries of each index
     #[arg(long)]
@@ -30,12 +30,12 @@ pub struct DoctorArgs {
     store: StoreArgs,
     #[command(flatten)]
     broker: AnyBrokerArgs,
-    /// Where the blobs are, such as file:///var/lib/standfast/blobs
+    /// Blob storage location, such as file:///var/lib/standfast/blobs
     #[arg(long, env = "STANDFAST_BLOBS", hide_env_values = true, value_name = "URL")]
     blobs: Option<String>,
 }
 
-/// Makes every check, whatever the others found.
+/// Runs the checks and prints the findings.
 pub async fn execute(args: DoctorArgs) -> Result<Exit, CliError> {
     let mut checks = diagnostics::store(&args.store, args.blobs.as_deref(), args.counts).await;
     checks.extend(diagnostics::broker(&args.broker).await);
@@ -56,7 +56,7 @@ fn check_lines(check: &DoctorCheck, look: &OutputStyle) -> Vec<String> {
         (true, _) => ("ok", Tone::Good),
         (false, Severity::Info) => ("note", Tone::Dim),
         (false, Severity::Warning) => ("warning", Tone::Warning),
-        (false, Severity::Error) => ("fault", Tone::Bad),
+        (false, Severity::Error) => ("error", Tone::Bad),
     };
     let word = look.paint(tone, &format!("{word:<8}"));
     let mut lines = vec![format!("{word} {}: {}", check.name, text::plain(&check.found))];
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn each_check_says_how_it_is_and_what_to_do() {
+    fn each_check_shows_its_severity_and_advice() {
         let report = DoctorReport {
             checks: vec![
                 check("store", true, Severity::Error, ""),
@@ -97,7 +97,7 @@ mod tests {
                 "ok       store: found␛",
                 "warning  clock: found␛",
                 "         → correct it",
-                "fault    broker: found␛",
+                "error    broker: found␛",
                 "         → start it",
                 "note     index timers: found␛",
             ]

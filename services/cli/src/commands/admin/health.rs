@@ -1,4 +1,4 @@
-//! `standfast health`: asks a process whether it is ready, for container health checks.
+//! `standfast health`: a readiness probe for container health checks.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,28 +11,28 @@ use crate::output;
 use crate::text;
 use crate::wiring::processes::admin_addr;
 
-/// Longest wait for an answer, below the usual time-outs of health checks.
+/// Response timeout, shorter than typical health check timeouts.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Bytes of an answer that are shown: more is not one of ours.
+/// Response bytes to print. Standfast's own responses are shorter.
 const SHOWN_BYTES_MAX: usize = 4096;
 
-/// What may be typed.
+/// The arguments of `standfast health`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Example:
   standfast health --admin-addr 127.0.0.1:9090")]
 pub struct HealthArgs {
-    /// Where the process answers its operator
+    /// The --admin-addr of the process to check
     #[arg(long, env = "STANDFAST_ADMIN_ADDR", hide_env_values = true, value_name = "[HOST:]PORT")]
     #[arg(value_parser = admin_addr)]
     admin_addr: SocketAddr,
 }
 
-/// Asks `/readyz`; ready is exit code 0.
+/// Requests `/readyz` and exits with 0 if the process is ready.
 pub async fn execute(args: HealthArgs) -> Result<Exit, CliError> {
     let failed = |error: reqwest::Error| {
-        let message = format!("failed to ask {}: {}", args.admin_addr, cause(&error));
-        CliError::new(message).and("is the process running, with this --admin-addr?")
+        let message = format!("failed to reach {}: {}", args.admin_addr, cause(&error));
+        CliError::new(message).and("check that the process is running with this --admin-addr")
     };
     let client = standfast_http_client::http_client().no_proxy().timeout(ANSWER_TIMEOUT).build();
     let url = format!("http://{}/readyz", args.admin_addr);
@@ -44,7 +44,7 @@ pub async fn execute(args: HealthArgs) -> Result<Exit, CliError> {
     Ok(if ready { Exit::Completed } else { Exit::Error })
 }
 
-/// Gives the innermost cause: the outer ones say only that a request failed.
+/// Returns the root cause; the outer errors only say that the request failed.
 fn cause(error: &dyn std::error::Error) -> String {
     let mut innermost = error;
     while let Some(source) = innermost.source() {

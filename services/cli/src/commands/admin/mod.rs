@@ -2,6 +2,7 @@
 
 pub mod bench;
 pub(crate) mod ceiling;
+pub mod completions;
 pub mod dead;
 pub mod doctor;
 pub mod health;

@@ -1,4 +1,4 @@
-//! `standfast token`: makes, lists and revokes tokens, directly on the store.
+//! `standfast token`: creates, lists and revokes tokens directly in the store.
 
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Value, json};
@@ -13,9 +13,10 @@ use crate::failure::CliError;
 use crate::output::{self, OutputStyle};
 use crate::show::quantities::when_both;
 use crate::show::table::Table;
+use crate::values;
 use crate::wiring::stores::{self, StoreArgs};
 
-/// What may be typed.
+/// The arguments of `standfast token`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -32,39 +33,39 @@ pub struct TokenArgs {
 
 #[derive(Debug, Subcommand)]
 enum TokenCommand {
-    /// Make a token; only its secret is printed, and only now
+    /// Create a token and print its secret, which cannot be retrieved later
     Create(Box<CreateArgs>),
-    /// List the tokens that were not revoked
+    /// List tokens that have not been revoked
     List(TokenListArgs),
-    /// End a token; processes may honour it for five seconds more
+    /// Revoke a token; takes effect within five seconds
     Revoke(RevokeArgs),
 }
 
 #[derive(Args, Debug)]
 struct CreateArgs {
-    /// What it allows: admin everything; publisher submits, and acts on tasks as their people
-    /// may; participant acts on tasks, submits none; worker announces handlers and claims
-    /// attempts. May be repeated
+    /// Role to grant; may be repeated. admin: full access. publisher: submit tasks and act on
+    /// accessible ones. participant: act on accessible tasks only. worker: register handlers and
+    /// run steps
     #[arg(long = "role", value_enum, required = true, value_name = "ROLE")]
     roles: Vec<RoleArg>,
-    /// Whom it names, such as user:ana or service:billing
+    /// Identity that the token authenticates as, such as user:ana or service:billing
     #[arg(long, alias = "name", value_name = "PRINCIPAL", value_parser = principal)]
     principal: Principal,
-    /// A group that it stands for besides, such as maintainers. May be repeated
+    /// Group membership, such as maintainers; may be repeated
     #[arg(long = "group", value_name = "GROUP", value_parser = group)]
     groups: Vec<Principal>,
-    /// How long it is valid, such as 90d; without it until it is revoked
-    #[arg(long, value_name = "SPAN", value_parser = span)]
+    /// Lifetime, such as 90d. By default the token is valid until revoked
+    #[arg(long, value_name = "DURATION", value_parser = values::duration)]
     expires: Option<Span>,
     #[command(flatten)]
     ceiling: CeilingArgs,
-    /// Make no secret, but say this of a user of the message broker
+    /// Grant these permissions to a RabbitMQ user instead of creating a secret
     #[arg(long, value_name = "USER", conflicts_with = "if_none")]
     amqp_user: Option<String>,
-    /// What it is for
+    /// Description of the token's purpose
     #[arg(long, default_value = "", hide_default_value = true)]
     label: String,
-    /// Make it only if no token is alive; otherwise print nothing
+    /// Create the token only if no valid token exists
     #[arg(long, conflicts_with = "label")]
     if_none: bool,
     #[command(flatten)]
@@ -82,13 +83,13 @@ struct TokenListArgs {
 
 #[derive(Args, Debug)]
 struct RevokeArgs {
-    /// The token's id, as listed
+    /// Token ID, as shown by `token list`
     id: String,
     #[command(flatten)]
     store: StoreArgs,
 }
 
-/// A role as it is typed.
+/// The values of `--role`.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum RoleArg {
     Admin,
@@ -108,7 +109,7 @@ impl From<RoleArg> for Role {
     }
 }
 
-/// Reads a group, with or without its kind.
+/// Parses a group name, with or without `group:`.
 fn group(text: &str) -> Result<Principal, String> {
     match text.contains(':') {
         true => principal(text),
@@ -116,11 +117,7 @@ fn group(text: &str) -> Result<Principal, String> {
     }
 }
 
-fn span(text: &str) -> Result<Span, String> {
-    Span::parse(text).ok_or_else(|| "expected a span such as `90d` or `12h`".to_owned())
-}
-
-/// Carries out one of the three.
+/// Runs the subcommand.
 pub async fn execute(args: TokenArgs) -> Result<Exit, CliError> {
     match args.command {
         TokenCommand::Create(args) => create(*args).await?,
@@ -142,13 +139,13 @@ async fn create(args: CreateArgs) -> Result<(), CliError> {
     let faults = grant.faults();
     if !faults.is_empty() {
         let faults = faults.into_iter().map(|fault| (fault.pointer, fault.message));
-        return Err(CliError::usage("there can be no such token").with_faults(faults));
+        return Err(CliError::usage("invalid token options").with_faults(faults));
     }
     let who = grant.principal.clone();
     if let Some(user) = &args.amqp_user {
         if args.store.redis.is_none() {
-            let message = "--amqp-user is for an installation over Redis: a folder has no broker";
-            return Err(CliError::usage(message).and("name the Redis with --redis"));
+            let message = "--amqp-user requires a deployment with Redis and RabbitMQ";
+            return Err(CliError::usage(message).and("pass --redis"));
         }
         return grant_user(user, grant, &args.store).await;
     }
@@ -160,37 +157,40 @@ async fn create(args: CreateArgs) -> Result<(), CliError> {
     match issued.map_err(stores::failure)? {
         Some(issued) => {
             output::line(&issued.secret)?;
-            output::note(&format!("token {} for {who}; it is not shown again", issued.id));
+            output::note(&format!(
+                "created token {} for {who}; the secret is not shown again",
+                issued.id
+            ));
         }
-        None => output::note("a token exists already; none was made"),
+        None => output::note("a token already exists; none was created"),
     }
     Ok(())
 }
 
-/// Says what a user of the broker may do: there is no secret to print.
+/// Grants permissions to a RabbitMQ user, who needs no secret.
 async fn grant_user(user: &str, grant: TokenGrant, store: &StoreArgs) -> Result<(), CliError> {
     if Principal::new(format!("user:{user}")).is_err() {
-        let message = format!("`{user}` cannot be a principal's name");
-        return Err(CliError::usage(message).and("use letters, digits and ._@+- alone"));
+        let message = format!("invalid --amqp-user `{user}`");
+        return Err(CliError::usage(message).and("use only letters, digits and ._@+-"));
     }
     let who = grant.principal.clone();
     let tokens = TokenService::new(stores::engine(store).await?);
     match tokens.register_amqp_user(user, grant).await.map_err(stores::failure)? {
         Some(id) => {
-            output::line(&format!("{id}: messages of the broker's user `{user}` are by {who}"))?;
+            output::line(&format!("{id}: AMQP user `{user}` now acts as {who}"))?;
             Ok(())
         }
         None => {
-            let message = format!("something is granted to the broker's user `{user}` already");
+            let message = format!("AMQP user `{user}` already has a grant");
             Err(CliError::new(message).and("revoke it first; see: standfast token list"))
         }
     }
 }
 
-/// Opens what there is: looking makes no state.
+/// Opens the store without creating a data directory.
 async fn existing(store: &StoreArgs) -> Result<TokenService, CliError> {
     if store.redis.is_none() {
-        require_state(&store.data, "a store with --redis")?;
+        require_state(&store.data, "--redis")?;
     }
     Ok(TokenService::new(stores::engine(store).await?))
 }
@@ -208,7 +208,7 @@ async fn list(args: TokenListArgs) -> Result<(), CliError> {
     }
     let look = OutputStyle::for_stdout();
     let columns = [("TOKEN", 16), ("ROLES", 24), ("PRINCIPAL", 40), ("GROUPS", 40)];
-    let more = [("CEILING", 8), ("MADE", 40), ("EXPIRES", 40), ("LABEL", usize::MAX)];
+    let more = [("CEILING", 8), ("CREATED", 40), ("EXPIRES", 40), ("LABEL", usize::MAX)];
     let columns = [&columns[..], &more].concat();
     let mut table = Table::new(&columns);
     for token in &tokens {
@@ -216,7 +216,7 @@ async fn list(args: TokenListArgs) -> Result<(), CliError> {
             token.id.clone(),
             roles(token).join(", "),
             match token.amqp_user() {
-                Some(user) => format!("{} (broker's user {user})", token.principal),
+                Some(user) => format!("{} (AMQP user {user})", token.principal),
                 None => token.principal.to_string(),
             },
             token.groups.iter().map(Principal::to_string).collect::<Vec<_>>().join(", "),
@@ -233,7 +233,7 @@ fn roles(token: &AccessToken) -> Vec<&'static str> {
     token.roles.iter().map(|role| role.as_str()).collect()
 }
 
-/// What is kept of a token, its digest excepted: that is nobody's business.
+/// Serializes a token without its hash.
 fn token_json(token: &AccessToken) -> Value {
     json!({
         "id": token.id,
@@ -251,8 +251,8 @@ fn token_json(token: &AccessToken) -> Value {
 async fn revoke(args: RevokeArgs) -> Result<Exit, CliError> {
     let tokens = existing(&args.store).await?;
     if tokens.revoke(&args.id).await.map_err(stores::failure)? {
-        output::line(&format!("token {} is revoked", args.id))?;
+        output::line(&format!("revoked token {}", args.id))?;
         return Ok(Exit::Completed);
     }
-    Err(CliError::new(format!("there is no token `{}`", args.id)).and("see: standfast token list"))
+    Err(CliError::new(format!("token `{}` not found", args.id)).and("see: standfast token list"))
 }

@@ -1,4 +1,4 @@
-//! `standfast verify`: whether a task's history and records agree, and putting right where not.
+//! `standfast verify`: checks a task's records against its event history, and repairs them.
 
 use clap::Args;
 use standfast_protocol::verify::{RepairReport, VerifyFault, VerifyReport};
@@ -10,19 +10,19 @@ use crate::output;
 use crate::show::quantities::count;
 use crate::text;
 
-/// What may be typed.
+/// The arguments of `standfast verify`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
   standfast verify t07-4k9v2mq8r5x1c
   standfast verify t07-4k9v2mq8r5x1c --repair
 
-A repair restores the records that follow from the task's history, and its index entries. What stood
-there is kept as a blob of the task. The exit code is 1 if anything is left that is wrong.")]
+A repair rebuilds the task's records and index entries from its event history. The replaced records
+are backed up in blob storage. Exits with code 1 if any inconsistency remains.")]
 pub struct VerifyArgs {
-    /// The task's id
+    /// Task ID
     task: String,
-    /// Restore what follows from the history, and let the task go on; needs an admin's token
+    /// Rebuild damaged records and let the task continue; requires the admin role
     #[arg(long)]
     repair: bool,
     /// Print JSON
@@ -32,7 +32,7 @@ pub struct VerifyArgs {
     server: ServerArgs,
 }
 
-/// Checks the task, or repairs it; a fault that is left is exit code 1.
+/// Verifies or repairs the task. Exits with 1 if inconsistencies remain.
 pub async fn execute(args: VerifyArgs) -> Result<Exit, CliError> {
     let connection = connect(&args.server, IfMissing::Refuse).await?;
     let idle = connection.embedded.is_some();
@@ -67,17 +67,16 @@ fn repair_lines(done: &RepairReport) -> Vec<String> {
     let restored =
         done.restored.iter().map(|record| format!("✓ restored: {}", text::plain(record)));
     let copies = done.copies.iter();
-    let copies =
-        copies.map(|copy| format!("  what stood there is in the blob {}", text::plain(copy)));
+    let copies = copies.map(|copy| format!("  backup saved as blob {}", text::plain(copy)));
     restored.chain(copies).chain(lines(&done.verified)).collect()
 }
 
 fn lines(report: &VerifyReport) -> Vec<String> {
     let events = count(report.events, "event");
-    // An api of an earlier version names the first fault alone.
+    // Older servers only report the first inconsistency.
     let faults = if report.faults.is_empty() { report.fault.as_slice() } else { &report.faults };
     if report.ok {
-        return vec![format!("✓ {events}: the chain is whole, the records follow from it")];
+        return vec![format!("✓ {events}: the hash chain is intact and the records match")];
     }
     if faults.is_empty() {
         return vec![format!("✗ {events}: history and records differ")];
@@ -120,7 +119,7 @@ mod tests {
         let verified = VerifyReport { ok: true, events: 3, fault: None, faults: Vec::new() };
         let (restored, copies) = (vec!["gate".to_owned()], vec!["t1/ab".to_owned()]);
         let lines = repair_lines(&RepairReport { restored, copies, verified });
-        assert_eq!(lines[..2], ["✓ restored: gate", "  what stood there is in the blob t1/ab"]);
+        assert_eq!(lines[..2], ["✓ restored: gate", "  backup saved as blob t1/ab"]);
         assert!(lines[2].starts_with("✓ 3 events: "));
     }
 }

@@ -1,4 +1,4 @@
-//! `standfast webhook`: addresses that are told over HTTP what happens to tasks.
+//! `standfast webhook`: manages HTTP endpoints that receive task events.
 
 use clap::{Args, Subcommand};
 use standfast_protocol::webhooks::{AddWebhookRequest, WebhookView};
@@ -11,7 +11,7 @@ use crate::show::quantities::when_both;
 use crate::show::table::Table;
 use crate::text;
 
-/// What may be typed.
+/// The arguments of `standfast webhook`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -20,8 +20,8 @@ Examples:
   standfast webhook enable chat
   standfast webhook remove chat
 
-Each event is a CloudEvent, signed as Standard Webhooks says. Receivers at private addresses need
---allow-private-addresses of the process that sends, `standfast scheduler` or `standfast dev`.")]
+Events use the CloudEvents format and are signed according to Standard Webhooks. To deliver to a
+private address, start `standfast scheduler` or `standfast dev` with --allow-private-addresses.")]
 pub struct WebhookArgs {
     #[command(subcommand)]
     command: WebhookCommand,
@@ -29,25 +29,25 @@ pub struct WebhookArgs {
 
 #[derive(Debug, Subcommand)]
 enum WebhookCommand {
-    /// Add one; the key of its signatures is printed, and only now
+    /// Add a webhook and print its signing secret, which cannot be retrieved later
     Add(WebhookAddArgs),
-    /// List them, with what went wrong
+    /// List webhooks and their delivery errors
     List(WebhookListArgs),
-    /// Let one be told again that was disabled
+    /// Re-enable a disabled webhook
     Enable(WebhookNameArgs),
-    /// Remove one
+    /// Remove a webhook
     Remove(WebhookNameArgs),
 }
 
 #[derive(Args, Debug)]
 struct WebhookAddArgs {
-    /// Its name
+    /// Webhook name
     name: String,
-    /// Where it is told
+    /// URL that receives the events
     #[arg(value_name = "URL")]
     address: String,
-    /// What it is told: hold.opened, hold.reminded, task.completed, task.failed or task.cancelled.
-    /// May be repeated; without it everything
+    /// Event to deliver: hold.opened (a task needs attention), hold.reminded, task.completed,
+    /// task.failed or task.cancelled; may be repeated. Defaults to all
     #[arg(long = "event", value_name = "EVENT")]
     events: Vec<String>,
     /// Print JSON
@@ -68,13 +68,13 @@ struct WebhookListArgs {
 
 #[derive(Args, Debug)]
 struct WebhookNameArgs {
-    /// Its name
+    /// Webhook name
     name: String,
     #[command(flatten)]
     server: ServerArgs,
 }
 
-/// Carries out a subcommand.
+/// Runs the subcommand.
 pub async fn execute(args: WebhookArgs) -> Result<Exit, CliError> {
     match args.command {
         WebhookCommand::Add(args) => add(args).await,
@@ -95,7 +95,7 @@ async fn add(args: WebhookAddArgs) -> Result<Exit, CliError> {
     }
     output::line(&added.secret)?;
     let name = text::plain(&added.webhook.name);
-    output::note(&format!("the key of `{name}`'s signatures; it is not shown again"));
+    output::note(&format!("added webhook `{name}`; its signing secret is not shown again"));
     Ok(Exit::Completed)
 }
 
@@ -129,7 +129,7 @@ fn state(webhook: &WebhookView, look: &OutputStyle) -> String {
     match (&webhook.failing_since, &webhook.error) {
         (Some(since), Some(error)) => format!("{word} since {}: {error}", when_both(since, look)),
         _ if webhook.disabled => word.to_owned(),
-        _ => "works".to_owned(),
+        _ => "active".to_owned(),
     }
 }
 
@@ -137,7 +137,7 @@ async fn enable(args: WebhookNameArgs) -> Result<Exit, CliError> {
     let connection = connect(&args.server, IfMissing::Refuse).await?;
     let webhook = connection.client.enable_webhook(&args.name).await?;
     connection.close().await;
-    output::line(&format!("webhook `{}` is told from now on", text::plain(&webhook.name)))?;
+    output::line(&format!("enabled webhook `{}`", text::plain(&webhook.name)))?;
     Ok(Exit::Completed)
 }
 
@@ -147,9 +147,10 @@ async fn remove(args: WebhookNameArgs) -> Result<Exit, CliError> {
     connection.close().await;
     let name = text::plain(&removed.name);
     if !removed.removed {
-        return Err(CliError::new(format!("there is no webhook `{name}`"))
-            .and("see: standfast webhook list"));
+        return Err(
+            CliError::new(format!("webhook `{name}` not found")).and("see: standfast webhook list")
+        );
     }
-    output::line(&format!("webhook `{name}` is removed"))?;
+    output::line(&format!("removed webhook `{name}`"))?;
     Ok(Exit::Completed)
 }

@@ -1,7 +1,6 @@
-//! `standfast answer`: ends a hold.
+//! `standfast answer`: resolves a hold.
 
 use clap::Args;
-use standfast_domain::json::{JsonLimits, read};
 use standfast_protocol::holds::AnswerResponse;
 use standfast_protocol::questions::{AnswerBody, Question};
 
@@ -13,39 +12,41 @@ use crate::failure::CliError;
 use crate::output::{self, OutputStyle};
 use crate::show::questions;
 use crate::text;
+use crate::values::{json, split};
 
-/// What may be typed.
+/// The arguments of `standfast answer`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
   standfast answer t07-4k9v2mq8r5x1c/draft retry
-  standfast answer t07-4k9v2mq8r5x1c/draft skip --note \"written by hand\"
+  standfast answer t07-4k9v2mq8r5x1c/draft skip --note \"not needed\"
   standfast answer t07-4k9v2mq8r5x1c/publish approve --digest 9f31c2aa
   standfast answer t07-4k9v2mq8r5x1c/region respond --input '{\"region\": \"eu\"}'
   standfast answer t2c-81hx0qm4z6w3e/pay happened --receipt '{\"id\": \"ch_55\"}'
   standfast answer t2c-81hx0qm4z6w3e/pay not_happened
 
-What may be answered is in `standfast explain TASK`.")]
+`standfast explain TASK` lists the answers that apply and what each one does.")]
 pub struct AnswerArgs {
-    /// The task, or the step that is held
+    /// Task ID, with the step ID unless the whole task is blocked
     #[arg(value_name = "TASK[/STEP]")]
     held: String,
-    /// The answer, such as retry, skip or stop
+    /// One of retry, skip, stop, approve, modify, reject, respond (provide the output), grant
+    /// (raise a limit), happened or not_happened (resolve an uncertain side effect), keep or
+    /// send_also (resolve a changed side effect)
     answer: String,
-    /// Why, for the history
+    /// Reason to record in the task's history
     #[arg(long)]
     note: Option<String>,
-    /// With approve and modify: the digest of what you were shown. Without it, it is shown now and
-    /// you are asked
+    /// For approve and modify: skip confirmation if the request still has this digest
     #[arg(long)]
     digest: Option<String>,
-    /// With modify: the whole new input. With respond: the output. As JSON
+    /// For modify: the step's new input. For respond: the step's output
     #[arg(long, value_name = "JSON")]
     input: Option<String>,
-    /// With happened: what the outside world answered, as JSON
+    /// For happened: the response from the external system
     #[arg(long, value_name = "JSON")]
     receipt: Option<String>,
-    /// With happened and not_happened: which effect, if several are uncertain
+    /// For happened and not_happened: the side effect, if several are uncertain
     #[arg(long, value_name = "NAME")]
     effect: Option<String>,
     /// Print JSON
@@ -55,7 +56,7 @@ pub struct AnswerArgs {
     server: ServerArgs,
 }
 
-/// Gives the answer and says where task and step stand after it.
+/// Sends the answer and prints the resulting state.
 pub async fn execute(args: AnswerArgs) -> Result<Exit, CliError> {
     let (task, step) = split(&args.held);
     let connection = connect(&args.server, IfMissing::Refuse).await?;
@@ -84,7 +85,7 @@ pub async fn execute(args: AnswerArgs) -> Result<Exit, CliError> {
     print_answered(&answered, args.json, works, &args.server)
 }
 
-/// Says what an answer led to; `works` is false if nobody goes on with it.
+/// Prints the outcome of an answer. `works` is false if no server is running.
 pub(crate) fn print_answered(
     answered: &AnswerResponse,
     json: bool,
@@ -107,41 +108,10 @@ pub(crate) fn print_answered(
     Ok(Exit::Completed)
 }
 
-/// Shows what an answer would be for, and asks.
+/// Shows the request and asks for confirmation.
 fn confirm(question: &Question, answer: &str) -> Result<bool, CliError> {
     let look = OutputStyle::for_stdout();
     questions::lines(question, &look).iter().for_each(|line| output::note(line));
     let digest = questions::short_digest(question);
-    confirm::ask(
-        &format!("└ {answer}?"),
-        format!("if this is what you mean, add: --digest {digest}"),
-    )
-}
-
-/// Reads JSON as strictly as a plan.
-pub(crate) fn json(what: &str, text: &str) -> Result<serde_json::Value, CliError> {
-    read(text.as_bytes(), JsonLimits::OUTPUT_INLINE).map_err(|faults| {
-        let faults = faults.into_iter().map(|fault| (fault.pointer, fault.message));
-        CliError::usage(format!("the {what} is not acceptable JSON")).with_faults(faults)
-    })
-}
-
-/// Tells a task from a step that is named with it.
-pub(crate) fn split(held: &str) -> (&str, Option<&str>) {
-    match held.split_once('/') {
-        Some((task, step)) => (task, Some(step)),
-        None => (held, None),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_step_stands_behind_a_slash() {
-        assert_eq!(split("t1"), ("t1", None));
-        assert_eq!(split("t1/draft"), ("t1", Some("draft")));
-        assert_eq!(split("t1/"), ("t1", Some("")));
-    }
+    confirm::ask(&format!("└ {answer}?"), format!("to confirm, add --digest {digest}"))
 }

@@ -9,13 +9,14 @@ use standfast_protocol::limits::PAGE_LIMIT_MAX;
 use standfast_protocol::questions::{AnswerBody, Question};
 use standfast_sdk::Client;
 
-use super::answer::{print_answered, split};
+use super::answer::print_answered;
 use crate::confirm;
 use crate::connect::{IfMissing, ServerArgs, connect};
 use crate::exit::Exit;
 use crate::failure::CliError;
 use crate::output::{self, OutputStyle};
 use crate::show::questions;
+use crate::values::split;
 
 /// The search through child tasks ends once it has found this many approvals.
 const CANDIDATES_MAX: usize = 20;
@@ -55,10 +56,10 @@ pub struct RejectArgs {
 
 #[derive(Args, Debug)]
 struct DecisionArgs {
-    /// The task. Add the step if the task and its child tasks have several pending approvals
+    /// Task ID. Add the step if the task and its child tasks have several pending approvals
     #[arg(value_name = "TASK[/STEP]")]
     target: String,
-    /// A reason, stored in the task's history
+    /// Reason to record in the task's history
     #[arg(long, alias = "reason")]
     note: Option<String>,
     /// Print JSON
@@ -158,7 +159,12 @@ async fn pending_approvals(
     Ok(found)
 }
 
-async fn open_children(client: &Client, task: &str, step: &str) -> Result<Vec<String>, CliError> {
+/// Returns the IDs of a step's unfinished child tasks.
+pub(super) async fn open_children(
+    client: &Client,
+    task: &str,
+    step: &str,
+) -> Result<Vec<String>, CliError> {
     let mut query = ChildQuery { limit: Some(PAGE_LIMIT_MAX), cursor: None };
     let mut open = Vec::new();
     loop {

@@ -1,4 +1,4 @@
-//! `standfast attempt`: what concerns one attempt of a step.
+//! `standfast attempt`: controls a single attempt of a step.
 
 use clap::{Args, Subcommand};
 use standfast_protocol::bulk_stops::StopAttemptRequest;
@@ -9,12 +9,13 @@ use crate::exit::Exit;
 use crate::failure::CliError;
 use crate::output;
 use crate::text;
+use crate::values::parse_step;
 
-/// What may be typed.
+/// The arguments of `standfast attempt`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Example:
-  standfast attempt stop t07-4k9v2mq8r5x1c/draft --reason \"its worker hangs\"")]
+  standfast attempt stop t07-4k9v2mq8r5x1c/draft --reason \"worker is stuck\"")]
 pub struct AttemptArgs {
     #[command(subcommand)]
     command: AttemptCommand,
@@ -22,7 +23,7 @@ pub struct AttemptArgs {
 
 #[derive(Debug, Subcommand)]
 enum AttemptCommand {
-    /// End a running attempt at no charge, so that another one starts
+    /// Stop a running attempt and start a new one, without using up a retry
     Stop(AttemptStopArgs),
 }
 
@@ -31,15 +32,15 @@ enum AttemptCommand {
 Example:
   standfast attempt stop t07-4k9v2mq8r5x1c/draft --attempt 2
 
-The task goes on. The next attempt runs on whatever worker has room, which may be the same one.")]
+The task continues. The next attempt runs on any available worker, possibly the same one.")]
 struct AttemptStopArgs {
-    /// The step
+    /// Task ID and step ID
     #[arg(value_name = "TASK/STEP", value_parser = parse_step)]
     step: (String, String),
-    /// Which attempt; without it, the one that runs now
+    /// Attempt number; defaults to the running attempt
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     attempt: Option<u32>,
-    /// Why, for the history
+    /// Reason to record in the task's history
     #[arg(long)]
     reason: Option<String>,
     /// Print JSON
@@ -49,20 +50,14 @@ struct AttemptStopArgs {
     server: ServerArgs,
 }
 
-/// Reads a step that is named with its task.
-pub(crate) fn parse_step(text: &str) -> Result<(String, String), String> {
-    let (task, step) = text.split_once('/').ok_or("expected TASK/STEP")?;
-    Ok((task.to_owned(), step.to_owned()))
-}
-
-/// Carries out a subcommand.
+/// Runs the subcommand.
 pub async fn execute(args: AttemptArgs) -> Result<Exit, CliError> {
     match args.command {
         AttemptCommand::Stop(args) => stop(args).await,
     }
 }
 
-/// Stops the attempt; twice is once.
+/// Stops the attempt. Idempotent.
 async fn stop(args: AttemptStopArgs) -> Result<Exit, CliError> {
     let connection = connect(&args.server, IfMissing::Refuse).await?;
     let (client, (task, step)) = (&connection.client, &args.step);
@@ -71,7 +66,7 @@ async fn stop(args: AttemptStopArgs) -> Result<Exit, CliError> {
         None => {
             let view = client.step(task, step).await?;
             if view.state != StepState::Running {
-                let message = format!("no attempt of step `{}` runs", text::plain(step));
+                let message = format!("step `{}` has no running attempt", text::plain(step));
                 return Err(CliError::new(message).and(format!("the step is {}", view.state)));
             }
             view.attempt
@@ -84,22 +79,11 @@ async fn stop(args: AttemptStopArgs) -> Result<Exit, CliError> {
         output::json(&stopped)?;
         return Ok(Exit::Completed);
     }
-    let what = if stopped.stopped { "is stopped" } else { "was over already" };
+    let what = if stopped.stopped { "was stopped" } else { "had already finished" };
     let step = text::plain(&stopped.step);
     output::line(&format!(
-        "attempt {attempt} of step `{step}` {what}, the step is {}",
+        "attempt {attempt} of step `{step}` {what}; the step is {}",
         stopped.state
     ))?;
     Ok(Exit::Completed)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_step_is_named_with_its_task() {
-        assert_eq!(parse_step("t/s"), Ok(("t".to_owned(), "s".to_owned())));
-        assert!(parse_step("t").is_err());
-    }
 }

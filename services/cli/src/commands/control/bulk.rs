@@ -1,4 +1,4 @@
-//! What changes of many tasks by a filter have in common: which are meant, and which were left.
+//! Filters and output shared by bulk cancellation and bulk rewind.
 
 use standfast_protocol::bulk::{BulkFilter, RefusedTask};
 
@@ -7,10 +7,10 @@ use crate::output;
 use crate::show::quantities;
 use crate::text;
 
-/// Tasks that are named one by one where they were left as they are; the others are counted.
+/// Skipped tasks to list individually; the rest are counted.
 const NAMED_MAX: usize = 20;
 
-/// Gives the filter as it is sent.
+/// Converts the filter flags to a request.
 pub fn filter(args: FilterArgs) -> BulkFilter {
     let query = args.query(None);
     BulkFilter {
@@ -26,12 +26,12 @@ pub fn filter(args: FilterArgs) -> BulkFilter {
     }
 }
 
-/// Says which tasks are left as they are, and why.
+/// Lists the skipped tasks with their reasons.
 pub fn name_refused(refused: &[RefusedTask]) {
     if refused.is_empty() {
         return;
     }
-    output::note(&format!("{} not:", tasks(refused.len() as u64)));
+    output::note(&format!("{} skipped:", tasks(refused.len() as u64)));
     for RefusedTask { id, why } in refused.iter().take(NAMED_MAX) {
         output::note(&format!("  {}: {}", text::plain(id), text::plain(why)));
     }
@@ -40,7 +40,7 @@ pub fn name_refused(refused: &[RefusedTask]) {
     }
 }
 
-/// Counts tasks in words.
+/// Formats a number of tasks.
 pub fn tasks(count: u64) -> String {
     quantities::count(count, "task")
 }

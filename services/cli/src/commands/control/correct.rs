@@ -1,4 +1,4 @@
-//! `standfast correct`: puts a wrong value right, and runs again what has used it.
+//! `standfast correct`: replaces a value and reruns the steps that used it.
 
 use clap::{ArgGroup, Args};
 use standfast_protocol::rewinds::{CorrectedOutput, RewindRequest};
@@ -9,7 +9,7 @@ use crate::exit::Exit;
 use crate::failure::CliError;
 use crate::plan_file::inputs;
 
-/// What may be typed.
+/// The arguments of `standfast correct`.
 #[derive(Args, Debug)]
 #[command(
     group = ArgGroup::new("value").required(true),
@@ -18,23 +18,23 @@ Examples:
   standfast correct t07-4k9v2mq8r5x1c --input region=eu --preview
   standfast correct t07-4k9v2mq8r5x1c --output find='{\"price\": 12}'
 
-Only steps that read the value run again, and those that depend on them. Effects that have happened
-stay, unless you undo them."
+Reruns only the steps that read the value, and their dependents. Completed side effects are kept
+unless you pass --undo."
 )]
 pub struct CorrectArgs {
-    /// The task
+    /// Task ID
     task: String,
-    /// Another value for an input of the task; may be repeated
+    /// New value for a task input; may be repeated
     #[arg(long, value_name = "NAME=VALUE", group = "value")]
     input: Vec<String>,
-    /// Another output for a step that is done, as JSON or text
+    /// New output for a finished step, as JSON or text
     #[arg(long, value_name = "STEP=VALUE", group = "value")]
     output: Option<String>,
     #[command(flatten)]
     plan: RewindPlanArgs,
 }
 
-/// Corrects the value, and takes the task back to the steps that have used it.
+/// Corrects the value and rewinds to the steps that used it.
 pub async fn execute(args: CorrectArgs) -> Result<Exit, CliError> {
     let output = args.output.map(|text| inputs::assignment("output", &text)).transpose()?;
     let wanted = RewindRequest {

@@ -1,32 +1,32 @@
-//! `standfast escalate`: puts a question to somebody else too.
+//! `standfast escalate`: adds an approver to a step.
 
 use clap::Args;
 use standfast_domain::ids::Principal;
 use standfast_protocol::taking::EscalateRequest;
 
-use super::attempt::parse_step;
 use crate::connect::{IfMissing, ServerArgs, connect, principal};
 use crate::exit::Exit;
 use crate::failure::CliError;
 use crate::output;
 use crate::text;
+use crate::values::parse_step;
 
-/// What may be typed.
+/// The arguments of `standfast escalate`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Example:
-  standfast escalate t07-4k9v2mq8r5x1c/publish --to ben --reason \"beyond what I may decide\"
+  standfast escalate t07-4k9v2mq8r5x1c/publish --to ben --reason \"above my limit\"
 
-For a step that waits for approval or input. You must be asked yourself, or be an admin. As many
-must approve as before, and who was asked still is.")]
+The step must be waiting for approval or input, and you must be one of its approvers or an admin.
+Existing approvers and the number of required approvals do not change.")]
 pub struct EscalateArgs {
-    /// The step
+    /// Task ID and step ID
     #[arg(value_name = "TASK/STEP", value_parser = parse_step)]
     step: (String, String),
-    /// Who is to be asked too, such as ben or group:board
+    /// User or group to add, such as ben or group:board
     #[arg(long, value_name = "PRINCIPAL", value_parser = principal)]
     to: Principal,
-    /// Why, for the history
+    /// Reason to record in the task's history
     #[arg(long)]
     reason: Option<String>,
     /// Print JSON
@@ -36,7 +36,7 @@ pub struct EscalateArgs {
     server: ServerArgs,
 }
 
-/// Asks somebody else; twice is once.
+/// Adds the approver. Idempotent.
 pub async fn execute(args: EscalateArgs) -> Result<Exit, CliError> {
     let connection = connect(&args.server, IfMissing::Refuse).await?;
     let request = EscalateRequest { to: args.to.to_string(), reason: args.reason };
@@ -47,8 +47,8 @@ pub async fn execute(args: EscalateArgs) -> Result<Exit, CliError> {
         output::json(&asked)?;
         return Ok(Exit::Completed);
     }
-    let too = if asked.changed { "is asked too" } else { "was asked already" };
+    let when = if asked.changed { "now" } else { "already" };
     let step = text::plain(&asked.step);
-    output::line(&format!("{} {too} about step `{step}`", text::plain(&request.to)))?;
+    output::line(&format!("{} is {when} an approver of step `{step}`", text::plain(&request.to)))?;
     Ok(Exit::Completed)
 }

@@ -1,4 +1,4 @@
-//! `standfast hand-over`: gives a task to another owner.
+//! `standfast hand-over`: transfers a task to another owner.
 
 use clap::Args;
 use standfast_domain::ids::Principal;
@@ -10,21 +10,21 @@ use crate::failure::CliError;
 use crate::output;
 use crate::text;
 
-/// What may be typed.
+/// The arguments of `standfast hand-over`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
   standfast hand-over t07-4k9v2mq8r5x1c --to ben --reason \"on holiday until May\"
   standfast hand-over t07-4k9v2mq8r5x1c --to group:finance
 
-Only its owner or an admin can. Who submitted it goes on seeing it.")]
+You must be the task's owner or an admin. The submitter keeps read access.")]
 pub struct HandOverArgs {
-    /// The task's id
+    /// Task ID
     task: String,
-    /// Who is to own it, such as ben or group:finance
+    /// New owner, such as ben or group:finance
     #[arg(long, value_name = "PRINCIPAL", value_parser = principal)]
     to: Principal,
-    /// Why, for the history
+    /// Reason to record in the task's history
     #[arg(long)]
     reason: Option<String>,
     /// Print JSON
@@ -34,7 +34,7 @@ pub struct HandOverArgs {
     server: ServerArgs,
 }
 
-/// Hands the task over; twice is once.
+/// Hands the task over. Idempotent.
 pub async fn execute(args: HandOverArgs) -> Result<Exit, CliError> {
     let connection = connect(&args.server, IfMissing::Refuse).await?;
     let request = HandOverRequest { to: args.to.to_string(), reason: args.reason };

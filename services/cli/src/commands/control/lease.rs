@@ -1,4 +1,4 @@
-//! `standfast lease`: what a task may do, and what people change about that.
+//! `standfast lease`: shows and changes a task's budget and permissions.
 
 use std::collections::BTreeMap;
 
@@ -12,13 +12,16 @@ use crate::failure::CliError;
 use crate::output::{self, OutputStyle};
 use crate::show::leases;
 
-/// What may be typed.
+/// The arguments of `standfast lease`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
   standfast lease show t07-4k9v2mq8r5x1c
   standfast lease renew t07-4k9v2mq8r5x1c --for 24h --limit usd=5
-  standfast lease revoke t07-4k9v2mq8r5x1c --reason \"it loops\"")]
+  standfast lease revoke t07-4k9v2mq8r5x1c --reason \"stuck in a loop\"
+
+A lease limits how long a task may run, how much it may spend, and which handlers and side effects
+it may use.")]
 pub struct LeaseArgs {
     #[command(subcommand)]
     command: LeaseCommand,
@@ -26,19 +29,19 @@ pub struct LeaseArgs {
 
 #[derive(Debug, Subcommand)]
 enum LeaseCommand {
-    /// Show what a task may do, and what it has spent of that
+    /// Show a task's permissions, limits and spending
     Show(ShowArgs),
-    /// Let a task do more, or go on for longer
+    /// Extend the lease, raise its limits or add permissions
     Renew(TermsArgs),
-    /// Let a task do less from now on
+    /// Shorten the lease, lower its limits or remove permissions
     Narrow(TermsArgs),
-    /// Let a task do nothing more: attempts that run are told to end
+    /// Revoke the lease, which blocks the task and interrupts running attempts
     Revoke(RevokeArgs),
 }
 
 #[derive(Args, Debug)]
 struct ShowArgs {
-    /// The task's id
+    /// Task ID
     task: String,
     /// Print JSON
     #[arg(long)]
@@ -49,19 +52,19 @@ struct ShowArgs {
 
 #[derive(Args, Debug)]
 struct TermsArgs {
-    /// How long it holds from now on, such as 24h
-    #[arg(long = "for", value_name = "SPAN")]
+    /// Time from now until the lease expires, such as 24h
+    #[arg(long = "for", value_name = "DURATION")]
     span: Option<String>,
-    /// All tools that it allows from now on: handlers, and queue:NAME; may be repeated
+    /// Allowed handler or queue:NAME; may be repeated. Replaces the current list
     #[arg(long = "tool", value_name = "NAME")]
     tools: Vec<String>,
-    /// All classes of effects that it allows from now on; may be repeated
+    /// Allowed side effect class; may be repeated. Replaces the current list
     #[arg(long = "effect", value_name = "CLASS")]
     effects: Vec<String>,
     /// A limit, such as usd=5 or attempts=30; may be repeated
     #[arg(long = "limit", value_name = "METER=AMOUNT", value_parser = limit)]
     limits: Vec<(String, String)>,
-    /// Why, for the history
+    /// Reason to record in the task's history
     #[arg(long)]
     reason: Option<String>,
     #[command(flatten)]
@@ -70,7 +73,7 @@ struct TermsArgs {
 
 #[derive(Args, Debug)]
 struct RevokeArgs {
-    /// Why, for the history
+    /// Reason to record in the task's history
     #[arg(long)]
     reason: Option<String>,
     #[command(flatten)]
@@ -82,7 +85,7 @@ fn limit(text: &str) -> Result<(String, String), String> {
     Ok((meter.to_owned(), amount.to_owned()))
 }
 
-/// Shows the lease, after a change if one was asked for.
+/// Applies the requested change, if any, and prints the lease.
 pub async fn execute(args: LeaseArgs) -> Result<Exit, CliError> {
     let (of, request) = match args.command {
         LeaseCommand::Show(of) => (of, None),
@@ -107,7 +110,7 @@ pub async fn execute(args: LeaseArgs) -> Result<Exit, CliError> {
     Ok(Exit::Completed)
 }
 
-/// Makes the request from what was typed.
+/// Builds the request from the flags.
 fn changed(
     action: LeaseAction,
     terms: TermsArgs,
@@ -126,7 +129,7 @@ fn changed(
         lease.insert("limits".to_owned(), json!(limits));
     }
     if lease.is_empty() {
-        let message = "say what to change: --for, --tool, --effect or --limit";
+        let message = "specify --for, --tool, --effect or --limit";
         return Err(CliError::usage(message));
     }
     Ok((of, Some(ChangeLeaseRequest { action, lease: Value::Object(lease), reason })))

@@ -11,6 +11,7 @@ pub mod fork;
 pub mod hand_over;
 pub mod lease;
 pub mod pause;
+pub mod retry;
 pub mod rewind;
 pub mod rewind_many;
 pub(crate) mod rewind_plan;

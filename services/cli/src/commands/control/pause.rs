@@ -1,4 +1,4 @@
-//! `standfast pause` and `standfast resume`: nothing new starts, and it goes on.
+//! `standfast pause` and `standfast resume`.
 
 use clap::Args;
 use standfast_protocol::tasks::{PauseRequest, PauseResponse};
@@ -9,19 +9,19 @@ use crate::failure::CliError;
 use crate::output;
 use crate::text;
 
-/// What may be typed.
+/// The arguments of `standfast pause`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
   standfast pause t07-4k9v2mq8r5x1c --reason \"the supplier is down\"
   standfast resume t07-4k9v2mq8r5x1c
 
-Attempts that run go on; nothing new starts, and deadlines and time limits given as spans stand
-still. A pause may be repeated: it says whether anything still runs.")]
+While a task is paused, running attempts continue but no new ones start. Relative deadlines and
+timeouts are suspended. Run `pause` again to check whether any attempts are still running.")]
 pub struct PauseArgs {
-    /// The task's id
+    /// Task ID
     task: String,
-    /// Why, for the history
+    /// Reason to record in the task's history
     #[arg(long)]
     reason: Option<String>,
     /// Print JSON
@@ -31,7 +31,7 @@ pub struct PauseArgs {
     server: ServerArgs,
 }
 
-/// Pauses the task; twice is once.
+/// Pauses the task. Idempotent.
 pub async fn pause(args: PauseArgs) -> Result<Exit, CliError> {
     let (connection, request) = open(&args).await?;
     let paused = connection.client.pause(&args.task, &request).await?;
@@ -39,7 +39,7 @@ pub async fn pause(args: PauseArgs) -> Result<Exit, CliError> {
     show(&args, &paused)
 }
 
-/// Ends every pause of the task; twice is once.
+/// Ends every pause of the task. Idempotent.
 pub async fn resume(args: PauseArgs) -> Result<Exit, CliError> {
     let (connection, request) = open(&args).await?;
     let paused = connection.client.resume(&args.task, &request).await?;
@@ -60,15 +60,18 @@ fn show(args: &PauseArgs, paused: &PauseResponse) -> Result<Exit, CliError> {
     Ok(Exit::Completed)
 }
 
-/// Says in a line where the task stands.
+/// Describes the task's pause state.
 fn line(paused: &PauseResponse) -> String {
     let id = text::plain(&paused.id);
     match &paused.pause {
         Some(pause) if pause.drained => {
-            format!("task {id} is paused since {}, and no attempt runs", text::plain(&pause.since))
+            format!(
+                "task {id} was paused at {}; no attempts are running",
+                text::plain(&pause.since)
+            )
         }
         Some(pause) => format!(
-            "task {id} is paused since {}; attempts that run go on",
+            "task {id} was paused at {}; running attempts continue",
             text::plain(&pause.since)
         ),
         None => format!("task {id} is not paused; it is {}", paused.state),
@@ -87,8 +90,8 @@ mod tests {
         let said =
             |pause| line(&PauseResponse { id: "t07-x".into(), state: TaskState::Blocked, pause });
         let pause = |drained| Some(PauseView { since: since.clone(), drained });
-        assert!(said(pause(true)).ends_with("no attempt runs"));
-        assert!(said(pause(false)).ends_with("attempts that run go on"));
+        assert!(said(pause(true)).ends_with("no attempts are running"));
+        assert!(said(pause(false)).ends_with("running attempts continue"));
         assert_eq!(said(None), "task t07-x is not paused; it is blocked");
     }
 }

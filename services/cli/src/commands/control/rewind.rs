@@ -1,11 +1,10 @@
-//! `standfast rewind`: takes a task back to a step, or all that match a filter to what has failed.
+//! `standfast rewind`: reruns a task from a step, or reruns failed steps in bulk.
 
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 use standfast_domain::state::outcome::FailureClass;
 use standfast_protocol::rewinds::RewindRequest;
 
-use super::answer::split;
 use super::bulk;
 use super::rewind_many::{self, BulkRewindOptions};
 use super::rewind_plan::{RewindPlanArgs, follow};
@@ -13,58 +12,58 @@ use crate::commands::inspect::list::FilterArgs;
 use crate::connect::{IfMissing, connect};
 use crate::exit::Exit;
 use crate::failure::CliError;
+use crate::values::split;
 
-/// What may be typed.
+/// The arguments of `standfast rewind`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
-  standfast rewind t07-4k9v2mq8r5x1c                     # what has failed runs again
+  standfast rewind t07-4k9v2mq8r5x1c                     # rerun the failed steps
   standfast rewind t07-4k9v2mq8r5x1c/draft --preview
   standfast rewind t07-4k9v2mq8r5x1c --to reviewed --digest 41c7d09ab2f3
   standfast rewind t07-4k9v2mq8r5x1c/book --undo --keep mail
   standfast rewind --label team=tools --class timeout --count
   standfast rewind --state failed --step fetch --per-second 20
 
-The step and all that depends on it run again; after a checkpoint, all that has settled since.
-Effects that have happened stay, unless you undo them: they are not sent again. A task that has
-completed or failed goes on by this; one that was stopped does not.
+Reruns a step and its dependents, or all steps that finished after a checkpoint. Completed side
+effects are not repeated unless you undo them. Completed and failed tasks are reopened; cancelled
+tasks cannot be rewound.
 
-With filters it takes back all tasks in which something has failed: it counts first, and asks.
-Broken off, the same command goes on where it was.")]
+With filters, reruns the failed steps of all matching tasks after showing a count and asking for
+confirmation. If it is interrupted, run the same command again to continue.")]
 pub struct RewindArgs {
-    /// The task, and the first step that runs again; without a step, those that have failed;
-    /// without a task, filters say which tasks
+    /// Task ID and the first step to rerun, by default the failed steps. Omit to use filters
     #[arg(value_name = "TASK[/STEP]")]
     target: Option<String>,
-    /// The first step that runs again, or a checkpoint by its number or name
+    /// First step to rerun, or a checkpoint number or name
     #[arg(long, value_name = "STEP|CHECKPOINT", requires = "target")]
     to: Option<String>,
     #[command(flatten)]
     plan: RewindPlanArgs,
-    /// With filters: only say what would be taken back
+    /// With filters: count the matching tasks without changing them
     #[arg(long, conflicts_with = "target")]
     count: bool,
-    /// With filters: take back so many tasks a second at most
+    /// With filters: maximum number of tasks to rewind per second
     #[arg(long, value_name = "TASKS", conflicts_with = "target")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     per_second: Option<u32>,
     /// Only tasks in which this step has failed
-    #[arg(long, conflicts_with = "target")]
+    #[arg(long, help_heading = "Filters", conflicts_with = "target")]
     step: Option<String>,
-    /// Only tasks in which a step has failed like this
-    #[arg(long, conflicts_with = "target")]
+    /// Only tasks with a step failure of this class
+    #[arg(long, help_heading = "Filters", conflicts_with = "target")]
     #[arg(value_parser = PossibleValuesParser::new(FailureClass::ALL.map(FailureClass::as_str)))]
     class: Option<String>,
     #[command(flatten)]
     filter: FilterArgs,
 }
 
-/// Takes the task back, or all tasks that are meant.
+/// Rewinds one task, or all matching tasks.
 pub async fn execute(args: RewindArgs) -> Result<Exit, CliError> {
     let filter = bulk::filter(args.filter);
     let Some(target) = args.target else {
         if let Some(option) = args.plan.option_of_one_task() {
-            return Err(CliError::usage(format!("{option} is for one task: name it")));
+            return Err(CliError::usage(format!("{option} requires a task ID")));
         }
         let RewindArgs { step, class, per_second, count, .. } = args;
         let RewindPlanArgs { reason, yes, json, server, .. } = args.plan;
@@ -72,11 +71,11 @@ pub async fn execute(args: RewindArgs) -> Result<Exit, CliError> {
         return rewind_many::execute(filter, how, &server).await;
     };
     if !filter.is_empty() {
-        return Err(CliError::usage("name a task or filters, not both"));
+        return Err(CliError::usage("specify a task ID or filters, not both"));
     }
     let (task, step) = split(&target);
     if step.is_some() && args.to.is_some() {
-        return Err(CliError::usage("name the step once: TASK/STEP, or --to"));
+        return Err(CliError::usage("specify the step as TASK/STEP or with --to, not both"));
     }
     let to = step.map(str::to_owned).or(args.to);
     let connection = connect(&args.plan.server, IfMissing::Refuse).await?;

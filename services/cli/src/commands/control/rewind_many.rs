@@ -1,5 +1,4 @@
-//! `standfast rewind` with filters: counts first, asks, and takes back page by page, no faster
-//! than told.
+//! `standfast rewind` with filters: counts, confirms, then rewinds page by page at a limited rate.
 
 use std::time::Duration;
 
@@ -19,28 +18,28 @@ use crate::failure::CliError;
 use crate::output;
 use crate::show::quantities;
 
-/// Tasks that one call takes back at most, as the server has it.
+/// The server's limit on tasks rewound per request.
 const PAGE_MAX: u32 = 200;
 
-/// What is asked for besides the filter.
+/// Options other than the filter.
 pub struct BulkRewindOptions {
     /// Only tasks in which this step has failed.
     pub step: Option<String>,
-    /// Only tasks in which a step has failed like this.
+    /// Only tasks with a step failure of this class.
     pub class: Option<String>,
-    /// Why, for the history of each.
+    /// The reason recorded in each task's history.
     pub reason: Option<String>,
-    /// Tasks a second at most.
+    /// Maximum tasks per second.
     pub per_second: Option<u32>,
     /// Only count.
     pub count: bool,
-    /// Do not ask.
+    /// Skip confirmation.
     pub yes: bool,
     /// Print JSON.
     pub json: bool,
 }
 
-/// What a rewind of all that match would do.
+/// The preview of a bulk rewind.
 #[derive(Debug, Default, Serialize)]
 struct RewindCount {
     tasks: u64,
@@ -50,15 +49,14 @@ struct RewindCount {
     refused: Vec<RefusedTask>,
 }
 
-/// Counts, asks, takes back. Broken off anywhere, the same command goes on where it was.
+/// Counts, confirms and rewinds. Safe to run again after an interruption.
 pub async fn execute(
     mut filter: BulkFilter,
     how: BulkRewindOptions,
     place: &ServerArgs,
 ) -> Result<Exit, CliError> {
     if filter.is_empty() && how.step.is_none() && how.class.is_none() {
-        let message = "name a task, or filters such as --state, --label, --step or --class; \
-                       without them every task in which something has failed would be meant";
+        let message = "specify a task ID, or filters such as --state, --label, --step or --class";
         return Err(CliError::usage(message));
     }
     let connection = connect(place, IfMissing::Refuse).await?;
@@ -73,7 +71,7 @@ pub async fn execute(
     match how.json {
         true => output::json(&done)?,
         false => {
-            output::line(&format!("{} taken back", bulk::tasks(done.rewound)))?;
+            output::line(&format!("{} rewound", bulk::tasks(done.rewound)))?;
             name_refused(&done.refused);
         }
     }
@@ -83,7 +81,7 @@ pub async fn execute(
     Ok(Exit::Completed)
 }
 
-/// Counts, and bounds the filter by the time of that, so that what fails later is not meant.
+/// Counts the matches and pins the filter to that time, which excludes later failures.
 async fn count(
     client: &Client,
     filter: &mut BulkFilter,
@@ -111,7 +109,7 @@ async fn count(
     }
 }
 
-/// Says what was counted, and whether to go on: as told, or as a person answers.
+/// Prints the count and returns whether to proceed.
 fn proceed(found: &RewindCount, how: &BulkRewindOptions) -> Result<bool, CliError> {
     if how.count && how.json {
         output::json(found)?;
@@ -128,25 +126,25 @@ fn proceed(found: &RewindCount, how: &BulkRewindOptions) -> Result<bool, CliErro
     if how.yes || found.tasks == 0 {
         return Ok(true);
     }
-    let instead = "add --yes to take them back, or --count to count alone";
-    let yes = confirm::ask(&format!("Take back {}?", bulk::tasks(found.tasks)), instead)?;
+    let instead = "add --yes to rewind them, or --count to only count them";
+    let yes = confirm::ask(&format!("Rewind {}?", bulk::tasks(found.tasks)), instead)?;
     if !yes {
-        output::note("nothing was taken back");
+        output::note("nothing was rewound");
     }
     Ok(yes)
 }
 
 fn lines(found: &RewindCount) -> Vec<String> {
-    let mut lines = vec![format!("{} would be taken back", bulk::tasks(found.tasks))];
+    let mut lines = vec![format!("{} would be rewound", bulk::tasks(found.tasks))];
     if found.tasks > 0 {
-        lines.push(format!("runs again  {}", quantities::count(found.steps, "step")));
+        lines.push(format!("rerun       {}", quantities::count(found.steps, "step")));
     }
     if found.effects > 0 {
-        let effects = quantities::count(found.effects, "effect");
-        lines.push(format!("stays       {effects} of these steps: not sent again"));
+        let effects = quantities::count(found.effects, "side effect");
+        lines.push(format!("keep        {effects}: will not be repeated"));
     }
     if found.ended > 0 {
-        lines.push(format!("goes on     {} that ended", bulk::tasks(found.ended)));
+        lines.push(format!("reopen      {}", bulk::tasks(found.ended)));
     }
     lines
 }
@@ -171,8 +169,8 @@ async fn rewind(
     let mut told = 0;
     loop {
         let page = client.rewind_many(&request).await.map_err(|error| {
-            let rewound = format!("{} taken back before that", bulk::tasks(done.rewound));
-            CliError::from(error).and(rewound).and("the same command goes on where this one ended")
+            let rewound = format!("{} rewound before the error", bulk::tasks(done.rewound));
+            CliError::from(error).and(rewound).and("run the same command again to continue")
         })?;
         done.rewound += page.rewound;
         done.refused.extend(page.refused);
@@ -181,7 +179,7 @@ async fn rewind(
             return Ok(done);
         }
         if done.rewound - told >= u64::from(PAGE_MAX) && !how.json {
-            output::note(&format!("taken back {} of {}", done.rewound, found.tasks));
+            output::note(&format!("rewound {} of {}", done.rewound, found.tasks));
             told = done.rewound;
         }
         if let Some(rate) = how.per_second {
@@ -190,7 +188,7 @@ async fn rewind(
     }
 }
 
-/// Gives how long so many tasks take at a rate.
+/// Returns the time that `tasks` take at the given rate.
 fn time_for(tasks: u64, per_second: u32) -> Duration {
     Duration::from_secs_f64(tasks as f64 / f64::from(per_second))
 }
@@ -200,11 +198,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_count_says_what_runs_again_what_stays_and_what_goes_on() {
+    fn a_count_covers_steps_effects_and_reopened_tasks() {
         let found =
             RewindCount { tasks: 2_000, ended: 1, steps: 4_000, effects: 3, refused: vec![] };
         insta::assert_snapshot!(lines(&found).join("\n"));
-        assert_eq!(lines(&RewindCount::default()), ["0 tasks would be taken back"]);
+        assert_eq!(lines(&RewindCount::default()), ["0 tasks would be rewound"]);
     }
 
     #[test]

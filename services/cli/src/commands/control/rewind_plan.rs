@@ -1,4 +1,4 @@
-//! Shows what taking a task back does, asks, and does it.
+//! Previews a rewind, asks for confirmation and applies it.
 
 use clap::Args;
 use standfast_protocol::rewinds::{RewindPlan, RewindRequest, RewoundTasks, TasksChoice};
@@ -11,35 +11,35 @@ use crate::failure::CliError;
 use crate::output;
 use crate::text;
 
-/// Steps that are named; of the others only their number is told.
+/// Steps to list individually; the rest are counted.
 const NAMED_MAX: usize = 20;
 /// Digits of a digest that are shown.
 const DIGEST_CHARS: usize = 12;
 
-/// What `rewind` and `correct` have in common.
+/// Options shared by `rewind` and `correct`.
 #[derive(Args, Debug)]
 pub struct RewindPlanArgs {
-    /// Undo effects before their steps run again: one, those of a step, or all without a name
+    /// Undo side effects before rerunning their steps: all, those of a step, or a single one
     #[arg(long, value_name = "STEP[/EFFECT]", num_args = 0..=1, require_equals = true,
         default_missing_value = "")]
     undo: Vec<String>,
-    /// With --undo: let this effect stay
+    /// With --undo: do not undo this side effect
     #[arg(long, value_name = "STEP[/EFFECT]", requires = "undo")]
     keep: Vec<String>,
-    /// What becomes of the tasks that steps have run: `stop` and `keep` say it of those that have
-    /// not ended, and all are started anew; `adopt` takes them over
+    /// How to treat child tasks. stop (default): cancel unfinished ones and restart all. keep:
+    /// detach unfinished ones and restart all. adopt: reuse running and completed ones
     #[arg(long, value_name = "[STEP=]stop|keep|adopt", value_parser = tasks_choice)]
     tasks: Vec<(Option<String>, TasksChoice)>,
-    /// Show what runs again; change nothing
+    /// Show which steps would rerun, without changing anything
     #[arg(long, conflicts_with_all = ["digest", "reason", "yes"])]
     preview: bool,
-    /// Do it without asking if the preview still has this digest, whole or its first 8 digits
+    /// Skip confirmation if the preview still has this digest (at least 8 characters)
     #[arg(long)]
     digest: Option<String>,
-    /// Do it without asking
-    #[arg(long, conflicts_with = "digest")]
+    /// Skip confirmation
+    #[arg(long, short, conflicts_with = "digest")]
     pub yes: bool,
-    /// Why, for the history
+    /// Reason to record in the task's history
     #[arg(long)]
     pub reason: Option<String>,
     /// Print JSON
@@ -50,7 +50,7 @@ pub struct RewindPlanArgs {
 }
 
 impl RewindPlanArgs {
-    /// Names an option that was typed and says nothing about many tasks.
+    /// Returns a flag that was set but only applies to a single task.
     pub fn option_of_one_task(&self) -> Option<&'static str> {
         let typed = [
             ("--undo", !self.undo.is_empty()),
@@ -62,7 +62,7 @@ impl RewindPlanArgs {
     }
 }
 
-/// Reads what becomes of tasks: those of one step, or of all.
+/// Parses `--tasks`.
 fn tasks_choice(text: &str) -> Result<(Option<String>, TasksChoice), String> {
     let (step, word) = match text.split_once('=') {
         Some((step, word)) => (Some(step.to_owned()), word),
@@ -77,7 +77,7 @@ fn tasks_choice(text: &str) -> Result<(Option<String>, TasksChoice), String> {
     Ok((step, choice))
 }
 
-/// Shows what a request would do, asks, and takes the task back.
+/// Previews, confirms and applies a rewind.
 pub async fn follow(
     connection: ApiConnection,
     task: &str,
@@ -108,8 +108,8 @@ pub async fn follow(
             return Ok(Exit::Completed);
         }
         lines(&plan).iter().for_each(|line| output::note(line));
-        let instead = "if this is what you mean, add --yes, or --digest with the digest above";
-        if !args.yes && !confirm::ask("Take the task back?", instead)? {
+        let instead = "to confirm, add --yes, or --digest with the digest above";
+        if !args.yes && !confirm::ask("Rewind the task?", instead)? {
             connection.close().await;
             return Ok(Exit::Completed);
         }
@@ -124,15 +124,15 @@ pub async fn follow(
         return Ok(Exit::Completed);
     }
     let id = text::plain(&rewound.id);
-    output::line(&format!("task {id} is taken back; it is {}", rewound.state))?;
+    output::line(&format!("rewound task {id}; it is {}", rewound.state))?;
     if !works {
         output::note(&args.server.idle_note(Some(&rewound.id)));
     }
     Ok(Exit::Completed)
 }
 
-/// Shows, where the task has moved since the preview, what the rewind would do now.
-fn refusal(error: Error) -> CliError {
+/// Adds the new preview to the error if the task has changed.
+pub(super) fn refusal(error: Error) -> CliError {
     let plan = match &error {
         Error::Problem(problem) => problem.rewind_plan.clone(),
         _ => None,
@@ -140,7 +140,7 @@ fn refusal(error: Error) -> CliError {
     plan.iter().flat_map(|plan| lines(plan)).fold(error.into(), CliError::and)
 }
 
-/// Names steps, as many as fit.
+/// Formats a list of steps, truncating a long one.
 pub fn named(steps: &[String]) -> String {
     let named: Vec<String> = steps.iter().take(NAMED_MAX).map(|step| text::plain(step)).collect();
     match steps.len() - named.len() {
@@ -150,44 +150,43 @@ pub fn named(steps: &[String]) -> String {
     }
 }
 
-fn lines(plan: &RewindPlan) -> Vec<String> {
+/// Formats a preview.
+pub(super) fn lines(plan: &RewindPlan) -> Vec<String> {
     let mut lines = Vec::new();
     for effect in plan.effects.iter().filter(|effect| effect.undone) {
         let (step, name) = (text::plain(&effect.step), text::plain(&effect.name));
-        lines.push(format!("is undone   effect `{name}` of `{step}`: it may be resent"));
+        lines.push(format!("undo        side effect `{name}` of `{step}`: may then be repeated"));
     }
-    lines.push(format!("runs again  {}", named(&plan.steps)));
+    lines.push(format!("rerun       {}", named(&plan.steps)));
     if !plan.withdrawn.is_empty() {
-        lines.push(format!("withdrawn   {}", named(&plan.withdrawn)));
+        lines.push(format!("remove      {}", named(&plan.withdrawn)));
     }
     if plan.kept > 0 {
-        lines.push(format!("stays       {} of the plan's steps", plan.kept));
+        lines.push(format!("keep        {} of the plan's steps", plan.kept));
     }
     for effect in plan.effects.iter().filter(|effect| !effect.undone) {
         let (step, name) = (text::plain(&effect.step), text::plain(&effect.name));
-        lines.push(format!("stays       effect `{name}` of `{step}`: it is not sent again"));
+        lines.push(format!("keep        side effect `{name}` of `{step}`: will not be repeated"));
     }
     for tasks in &plan.tasks {
         let (step, RewoundTasks { total, open, .. }) = (text::plain(&tasks.step), tasks);
         lines.push(match tasks.choice {
             TasksChoice::Adopt => {
-                format!(
-                    "is adopted  the tasks of `{step}`, {total}: what did not complete runs again"
-                )
+                format!("adopt       child tasks of `{step}` ({total}); unsuccessful ones rerun")
             }
             TasksChoice::Stop if *open > 0 => {
-                format!("is stopped  {open} of the {total} tasks of `{step}`; then all run again")
+                format!("cancel      {open} of {total} child tasks of `{step}`, then rerun all")
             }
             TasksChoice::Keep if *open > 0 => {
-                format!("goes on     {open} of the {total} tasks of `{step}`, alone; all run again")
+                format!("detach      {open} of {total} child tasks of `{step}`, then rerun all")
             }
             TasksChoice::Stop | TasksChoice::Keep => {
-                format!("runs again  all tasks of `{step}`, {total}: their effects remain")
+                format!("rerun       child tasks of `{step}` ({total}), keeping their side effects")
             }
         });
     }
     if plan.reopens {
-        lines.push("goes on     the task, which has ended".to_owned());
+        lines.push("reopen      the finished task".to_owned());
     }
     let digest: String = text::plain(&plan.digest).chars().take(DIGEST_CHARS).collect();
     lines.push(format!("digest      {digest}"));
@@ -201,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_runs_again_what_stays_and_what_is_undone_is_said() {
+    fn a_preview_lists_steps_effects_and_child_tasks() {
         let effect = |step: &str, undone| RewoundEffect {
             step: step.to_owned(),
             name: "main".to_owned(),

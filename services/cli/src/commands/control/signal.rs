@@ -1,7 +1,6 @@
-//! `standfast signal`: tells tasks what they wait for.
+//! `standfast signal`: sends a signal to waiting tasks.
 
 use clap::Args;
-use standfast_domain::json::{JsonLimits, read};
 use standfast_protocol::signals::SignalRequest;
 
 use crate::connect::{IfMissing, ServerArgs, connect};
@@ -9,29 +8,30 @@ use crate::exit::Exit;
 use crate::failure::CliError;
 use crate::output;
 use crate::text;
+use crate::values;
 
-/// What may be typed.
+/// The arguments of `standfast signal`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
   standfast signal paid --key order-4711 --payload '{\"cents\": 800}'
   standfast signal paid --task t07-4k9v2mq8r5x1c
 
-Without --task it reaches all tasks that wait for it now. A task that is named keeps it until one of
-its steps waits for it.")]
+Without --task, the signal goes to all tasks that are currently waiting for it. With --task, it is
+buffered until a step of that task waits for it.")]
 pub struct SignalArgs {
-    /// The signal's name, as in the plan
+    /// Signal name
     name: String,
-    /// What it is about
+    /// Correlation key, such as an order number
     #[arg(long)]
     key: Option<String>,
-    /// What it says, as JSON: the output of the step that waits for it
+    /// Payload, which becomes the output of the waiting step
     #[arg(long, value_name = "JSON")]
     payload: Option<String>,
-    /// Only this task
+    /// Send the signal to this task only
     #[arg(long)]
     task: Option<String>,
-    /// By what it is known if it is sent again
+    /// Deduplication ID
     #[arg(long)]
     id: Option<String>,
     /// Print JSON
@@ -41,14 +41,9 @@ pub struct SignalArgs {
     server: ServerArgs,
 }
 
-/// Sends the signal and says who has taken it.
+/// Sends the signal and lists its recipients.
 pub async fn execute(args: SignalArgs) -> Result<Exit, CliError> {
-    let payload = args.payload.as_deref().map(|text| {
-        read(text.as_bytes(), JsonLimits::OUTPUT_INLINE).map_err(|faults| {
-            let faults = faults.into_iter().map(|fault| (fault.pointer, fault.message));
-            CliError::usage("the payload is not acceptable JSON").with_faults(faults)
-        })
-    });
+    let payload = args.payload.as_deref().map(|text| values::json("payload", text));
     let signal = SignalRequest {
         name: args.name,
         key: args.key,
@@ -62,7 +57,12 @@ pub async fn execute(args: SignalArgs) -> Result<Exit, CliError> {
             match args.json {
                 true => return output::json(&told).map(|()| Exit::Completed),
                 false => {
-                    vec![format!("{} by {}", text::plain(&told.became), text::plain(&told.task))]
+                    let outcome = match told.became.as_str() {
+                        "taken" => "delivered to",
+                        "kept" => "buffered for",
+                        _ => "already received by",
+                    };
+                    vec![format!("{outcome} {}", text::plain(&told.task))]
                 }
             }
         }
@@ -70,7 +70,7 @@ pub async fn execute(args: SignalArgs) -> Result<Exit, CliError> {
             let told = connection.client.signal_all(&signal).await?;
             match args.json {
                 true => return output::json(&told).map(|()| Exit::Completed),
-                false => told.tasks.iter().map(|task| format!("taken by {task}")).collect(),
+                false => told.tasks.iter().map(|task| format!("delivered to {task}")).collect(),
             }
         }
     };

@@ -1,5 +1,4 @@
-//! `standfast stop`: stops a task for good, or all that match a filter; or says what a stop would
-//! do or has done.
+//! `standfast cancel` and `standfast stop`: cancel tasks, preview a cancellation or report on one.
 
 use clap::Args;
 use standfast_protocol::stops::StopPlanQuery;
@@ -16,45 +15,45 @@ use crate::output::{self, OutputStyle};
 use crate::show::stops;
 use crate::text;
 
-/// What may be typed.
+/// The arguments of `standfast stop`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
-  standfast stop t07-4k9v2mq8r5x1c --reason \"wrong branch\"
-  standfast stop t07-4k9v2mq8r5x1c --preview --mode undo
-  standfast stop t07-4k9v2mq8r5x1c --mode undo --digest 41c7d09ab2f3
-  standfast stop t07-4k9v2mq8r5x1c --report
-  standfast stop --state queued --label team=tools --count
-  standfast stop --state queued --label team=tools --reason \"wrong branch\"
-  standfast stop --waiting failures --older 2d
+  standfast cancel t07-4k9v2mq8r5x1c --reason \"wrong branch\"
+  standfast cancel t07-4k9v2mq8r5x1c --preview --mode undo
+  standfast cancel t07-4k9v2mq8r5x1c --mode undo --digest 41c7d09ab2f3
+  standfast cancel t07-4k9v2mq8r5x1c --report
+  standfast cancel --state queued --label team=tools --count
+  standfast cancel --state queued --label team=tools --reason \"wrong branch\"
+  standfast cancel --waiting failures --older 2d
 
-A stop of one task asks nothing: it is stored at once. To look first, use --preview, and stop by
-the digest that it shows: if the task has moved since, nothing is stopped and the new plan is
-shown. A stop by filters counts first and asks.")]
+Cancellation is permanent. A single task is cancelled immediately, without confirmation. To check
+first, use --preview and then pass its digest: if the task has changed since, it is not cancelled.
+With filters, the command shows a count and asks for confirmation.")]
 pub struct StopArgs {
-    /// The task's id; without it, filters say which tasks
+    /// Task ID. Omit to use filters
     task: Option<String>,
-    /// Nothing new starts; halt: running attempts are told to end; drain: they may finish;
-    /// undo: as halt, then what has landed is undone, the last first
+    /// halt: interrupt running attempts. drain: let them finish. undo: interrupt them, then undo
+    /// completed side effects in reverse order
     #[arg(long, value_parser = mode, default_value = "halt")]
     mode: StopMode,
-    /// Show what a stop of this mode would do; stop nothing
+    /// Show what cancelling would do, without changing anything
     #[arg(long, requires = "task", conflicts_with_all = ["report", "digest", "reason"])]
     preview: bool,
-    /// Stop only by the plan with this digest, whole or its first 8 digits or more
+    /// Cancel only if the preview still has this digest (at least 8 characters)
     #[arg(long, requires = "task", conflicts_with = "report")]
     digest: Option<String>,
-    /// Show what the stop came to, item by item; stop nothing
+    /// Show the outcome of an earlier cancellation
     #[arg(long, requires = "task", conflicts_with_all = ["reason", "mode"])]
     report: bool,
-    /// Why, for the history
+    /// Reason to record in the task's history
     #[arg(long)]
     reason: Option<String>,
-    /// With filters: only say how many tasks would be stopped
+    /// With filters: count the matching tasks without changing them
     #[arg(long, conflicts_with = "task")]
     count: bool,
-    /// With filters: stop them without asking
-    #[arg(long, conflicts_with = "task")]
+    /// With filters: skip confirmation
+    #[arg(long, short)]
     yes: bool,
     /// Print JSON
     #[arg(long)]
@@ -69,7 +68,7 @@ fn mode(word: &str) -> Result<StopMode, String> {
     StopMode::parse(word).ok_or_else(|| "expected `halt`, `drain` or `undo`".to_owned())
 }
 
-/// Stops the task, twice is once; or looks at what that would do or has done.
+/// Cancels the task, or shows a preview or report. Idempotent.
 pub async fn execute(args: StopArgs) -> Result<Exit, CliError> {
     let filter = bulk::filter(args.filter);
     let Some(task) = args.task else {
@@ -78,7 +77,7 @@ pub async fn execute(args: StopArgs) -> Result<Exit, CliError> {
         return stop_many::execute(filter, how, &place).await;
     };
     if !filter.is_empty() {
-        return Err(CliError::usage("name a task or filters, not both"));
+        return Err(CliError::usage("specify a task ID or filters, not both"));
     }
     let connection = connect(&args.server, IfMissing::Refuse).await?;
     if args.preview || args.report {
@@ -98,7 +97,7 @@ pub async fn execute(args: StopArgs) -> Result<Exit, CliError> {
     Ok(Exit::Completed)
 }
 
-/// Shows what a stop of a mode would do; without one, what the stop came to.
+/// Prints the preview for a mode or, without one, the cancellation report.
 async fn show_stop_plan(
     client: &Client,
     task: &str,
@@ -130,13 +129,13 @@ fn print(stopped: &StopResponse, works: bool, place: &str) -> Result<(), CliErro
     let (id, state) = (text::plain(&stopped.id), stopped.state);
     let mode = text::plain(&stopped.stop.mode);
     output::line(&format!(
-        "task {id} is {state}, stopped by {by} at {} ({mode})",
+        "task {id} is {state}, requested by {by} at {} ({mode})",
         stopped.stop.at
     ))?;
-    output::note(&format!("what it comes to: standfast stop {id} --report{place}"));
+    output::note(&format!("for details: standfast cancel {id} --report{place}"));
     if !works && state == TaskState::Cancelling {
         let command = format!("standfast run --resume {id}{place}");
-        output::note(&format!("what must still run at its end runs with: {command}"));
+        output::note(&format!("to run its cleanup steps: {command}"));
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! `standfast stop` with filters: counts first, asks, and stops page by page.
+//! `standfast cancel` with filters: counts, confirms, then cancels page by page.
 
 use serde::Serialize;
 use standfast_protocol::bulk::{BulkFilter, RefusedTask};
@@ -13,15 +13,15 @@ use crate::exit::Exit;
 use crate::failure::CliError;
 use crate::output;
 
-/// What is asked for besides the filter.
+/// Options other than the filter.
 pub struct BulkStopOptions {
-    /// What happens to running attempts and to what has landed.
+    /// How to treat running attempts and completed side effects.
     pub mode: StopMode,
-    /// Why, for the history of each.
+    /// The reason recorded in each task's history.
     pub reason: Option<String>,
     /// Only count.
     pub count: bool,
-    /// Do not ask.
+    /// Skip confirmation.
     pub yes: bool,
     /// Print JSON.
     pub json: bool,
@@ -34,15 +34,14 @@ struct StopCount {
     refused: Vec<RefusedTask>,
 }
 
-/// Counts, asks, stops. Broken off anywhere, the same command goes on where it was.
+/// Counts, confirms and cancels. Safe to run again after an interruption.
 pub async fn execute(
     mut filter: BulkFilter,
     how: BulkStopOptions,
     place: &ServerArgs,
 ) -> Result<Exit, CliError> {
     if filter.is_empty() {
-        let message = "name a task, or filters such as --state, --label or --waiting; a stop \
-                       without them would mean every task";
+        let message = "specify a task ID, or filters such as --state, --label or --waiting";
         return Err(CliError::usage(message));
     }
     let connection = connect(place, IfMissing::Refuse).await?;
@@ -60,8 +59,7 @@ pub async fn execute(
     Ok(Exit::Completed)
 }
 
-/// Counts, and bounds the filter by the time of that, so that what comes later, or is held
-/// later, is not meant.
+/// Counts the matches and pins the filter to that time, which excludes later tasks and holds.
 async fn count(
     client: &Client,
     filter: &mut BulkFilter,
@@ -87,14 +85,14 @@ async fn count(
     Ok(counted)
 }
 
-/// Says what was counted, and whether to go on: as told, or as a person answers.
+/// Prints the count and returns whether to proceed.
 fn proceed(counted: &StopCount, how: &BulkStopOptions) -> Result<bool, CliError> {
     if how.count && how.json {
         output::json(counted)?;
         return Ok(false);
     }
     let tasks = counted.tasks;
-    let would = format!("{} would be stopped ({})", bulk::tasks(tasks), how.mode.as_str());
+    let would = format!("{} would be cancelled ({})", bulk::tasks(tasks), how.mode.as_str());
     if how.count {
         output::line(&would)?;
         name_refused(&counted.refused);
@@ -105,10 +103,10 @@ fn proceed(counted: &StopCount, how: &BulkStopOptions) -> Result<bool, CliError>
     if how.yes || tasks == 0 {
         return Ok(true);
     }
-    let instead = "add --yes to stop them, or --count to count alone";
-    let yes = confirm::ask(&format!("Stop {}?", bulk::tasks(tasks)), instead)?;
+    let instead = "add --yes to cancel them, or --count to only count them";
+    let yes = confirm::ask(&format!("Cancel {}?", bulk::tasks(tasks)), instead)?;
     if !yes {
-        output::note("nothing was stopped");
+        output::note("nothing was cancelled");
     }
     Ok(yes)
 }
@@ -129,8 +127,8 @@ async fn stop(
     };
     loop {
         let page = client.stop_many(&request).await.map_err(|error| {
-            let stopped = format!("{} stopped before that", bulk::tasks(done.stopped));
-            CliError::from(error).and(stopped).and("the same command goes on where this one ended")
+            let stopped = format!("{} cancelled before the error", bulk::tasks(done.stopped));
+            CliError::from(error).and(stopped).and("run the same command again to continue")
         })?;
         done.stopped += page.stopped;
         done.already += page.already;
@@ -140,7 +138,7 @@ async fn stop(
             return Ok(done);
         }
         if page.stopped > 0 && !how.json {
-            output::note(&format!("stopped {} of {}", done.stopped, counted.tasks));
+            output::note(&format!("cancelled {} of {}", done.stopped, counted.tasks));
         }
     }
 }
@@ -148,9 +146,9 @@ async fn stop(
 fn show(done: &StopManyResponse) -> Result<(), CliError> {
     let already = match done.already {
         0 => String::new(),
-        count => format!("; {count} had been stopped before"),
+        count => format!("; {count} already cancelled"),
     };
-    output::line(&format!("{} stopped{already}", bulk::tasks(done.stopped)))?;
+    output::line(&format!("{} cancelled{already}", bulk::tasks(done.stopped)))?;
     name_refused(&done.refused);
     Ok(())
 }

@@ -1,31 +1,31 @@
-//! `standfast take` and `standfast settle`: a person does a step instead of a worker.
+//! `standfast take` and `standfast settle`: complete a step manually.
 
 use clap::Args;
 use standfast_protocol::questions::AnswerBody;
 use standfast_protocol::taking::TakeRequest;
 
-use super::answer::{json, print_answered};
-use super::attempt::parse_step;
+use super::answer::print_answered;
 use crate::connect::{IfMissing, ServerArgs, connect};
 use crate::exit::Exit;
 use crate::failure::CliError;
 use crate::output;
 use crate::text;
+use crate::values::{json, parse_step};
 
-/// What may be typed to take a step.
+/// The arguments of `standfast take`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
-  standfast take t07-4k9v2mq8r5x1c/draft --reason \"I write it myself\"
+  standfast take t07-4k9v2mq8r5x1c/draft --reason \"writing it manually\"
   standfast settle t07-4k9v2mq8r5x1c/draft --output '{\"words\": 120}'
 
-A worker that runs the step is told to end. What it has sent meanwhile still counts.
-`standfast answer TASK/STEP retry` gives the step back.")]
+A running attempt is interrupted; any side effects it has already caused stay recorded. To return
+the step to the workers, use `standfast answer TASK/STEP retry`.")]
 pub struct TakeArgs {
-    /// The step
+    /// Task ID and step ID
     #[arg(value_name = "TASK/STEP", value_parser = parse_step)]
     step: (String, String),
-    /// Why, for the history
+    /// Reason to record in the task's history
     #[arg(long)]
     reason: Option<String>,
     /// Print JSON
@@ -35,21 +35,22 @@ pub struct TakeArgs {
     server: ServerArgs,
 }
 
-/// What may be typed to say what came of a step.
+/// The arguments of `standfast settle`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Example:
   standfast settle t07-4k9v2mq8r5x1c/draft --output '{\"words\": 120}' --note \"by hand\"
 
-For a step that you have taken, or that has failed for good. It is the answer `respond`.")]
+The step must have been taken over with `standfast take`, or be blocked after its last retry.
+Equivalent to `standfast answer TASK/STEP respond --input JSON`.")]
 pub struct SettleArgs {
-    /// The step
+    /// Task ID and step ID
     #[arg(value_name = "TASK/STEP", value_parser = parse_step)]
     step: (String, String),
-    /// What came of it, as JSON: the steps that need it read this
+    /// The step's output, passed to the steps that depend on it
     #[arg(long, value_name = "JSON")]
     output: String,
-    /// Why, for the history
+    /// Reason to record in the task's history
     #[arg(long)]
     note: Option<String>,
     /// Print JSON
@@ -59,7 +60,7 @@ pub struct SettleArgs {
     server: ServerArgs,
 }
 
-/// Takes a step; twice is once.
+/// Takes a step. Idempotent.
 pub async fn take(args: TakeArgs) -> Result<Exit, CliError> {
     let connection = connect(&args.server, IfMissing::Refuse).await?;
     let (task, step) = &args.step;
@@ -70,12 +71,13 @@ pub async fn take(args: TakeArgs) -> Result<Exit, CliError> {
         return Ok(Exit::Completed);
     }
     let (task, step) = (text::plain(&taken.task), text::plain(&taken.step));
-    output::line(&format!("step `{step}` is yours, the task is {}", taken.state))?;
-    output::note(&format!("when it is done: standfast settle {task}/{step} --output '{{…}}'"));
+    output::line(&format!("took over step `{step}`; the task is {}", taken.state))?;
+    let server = args.server.arguments();
+    output::note(&format!("to finish: standfast settle {task}/{step} --output '{{…}}'{server}"));
     Ok(Exit::Completed)
 }
 
-/// Settles a step with what a person has done.
+/// Completes a step with the given output.
 pub async fn settle(args: SettleArgs) -> Result<Exit, CliError> {
     let request = AnswerBody {
         answer: "respond".to_owned(),

@@ -1,4 +1,4 @@
-//! `standfast artifacts`: what steps left behind.
+//! `standfast artifacts`: lists and downloads the files that steps produced.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -12,21 +12,21 @@ use crate::failure::CliError;
 use crate::output::{self, OutputStyle};
 use crate::show::artifacts;
 
-/// What may be typed.
+/// The arguments of `standfast artifacts`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
   standfast artifacts t07-4k9v2mq8r5x1c
   standfast artifacts t07-4k9v2mq8r5x1c RELEASE_NOTES.md --output notes.md")]
 pub struct ArtifactsArgs {
-    /// The task's id
+    /// Task ID
     task: String,
-    /// The artifact to fetch, as NAME or STEP/NAME; without it they are listed
+    /// Artifact to download, as NAME or STEP/NAME. Omit to list all
     name: Option<String>,
-    /// Write it to this file instead of standard output
+    /// Write the artifact to this file instead of standard output
     #[arg(long, short, value_name = "PATH", requires = "name")]
     output: Option<PathBuf>,
-    /// Print the list, or what is known of the one fetched, as JSON
+    /// Print artifact metadata as JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -36,7 +36,7 @@ pub struct ArtifactsArgs {
 /// Lists artifacts or fetches one, checked against its digest.
 pub async fn execute(args: ArtifactsArgs) -> Result<Exit, CliError> {
     if args.json && args.name.is_some() && args.output.is_none() {
-        return Err(CliError::usage("with --json the bytes need a file: add --output PATH"));
+        return Err(CliError::usage("downloading with --json requires --output PATH"));
     }
     let connection = connect(&args.server, IfMissing::Refuse).await?;
     let page = connection.client.artifacts(&args.task).await?;
@@ -70,7 +70,7 @@ fn list(page: &ArtifactPage, json: bool) -> Result<(), CliError> {
     output::lines(artifacts::table(&page.artifacts, &OutputStyle::for_stdout()))
 }
 
-/// Finds the one that is meant; a name that several steps left needs its step.
+/// Finds an artifact by `NAME` or, if that is ambiguous, by `STEP/NAME`.
 fn find<'a>(artifacts: &'a [ArtifactView], name: &str) -> Result<&'a ArtifactView, CliError> {
     let whole = |artifact: &ArtifactView| format!("{}/{}", artifact.step, artifact.name);
     let found: Vec<&ArtifactView> = artifacts
@@ -82,15 +82,15 @@ fn find<'a>(artifacts: &'a [ArtifactView], name: &str) -> Result<&'a ArtifactVie
         [] => {
             let names: Vec<String> = artifacts.iter().map(whole).collect();
             let advice = match names.is_empty() {
-                true => "the task has none yet".to_owned(),
-                false => format!("there are {}", names.join(", ")),
+                true => "the task has no artifacts".to_owned(),
+                false => format!("available: {}", names.join(", ")),
             };
-            Err(CliError::new(format!("there is no artifact `{name}`")).and(advice))
+            Err(CliError::new(format!("artifact `{name}` not found")).and(advice))
         }
         [..] => {
             let names: Vec<String> = found.into_iter().map(whole).collect();
-            let message = format!("several steps left an artifact `{name}`");
-            Err(CliError::new(message).and(format!("name one of {}", names.join(", "))))
+            let message = format!("several steps produced an artifact named `{name}`");
+            Err(CliError::new(message).and(format!("specify one of {}", names.join(", "))))
         }
     }
 }
@@ -106,7 +106,7 @@ mod tests {
         assert_eq!(find(&all, "y/z").unwrap().bytes, 3);
         assert_eq!(find(&all, "b/y/z").unwrap().bytes, 3);
         assert_eq!(find(&all, "b/x").unwrap().bytes, 2);
-        assert_eq!(find(&all, "x").unwrap_err().lines, ["name one of a/x, b/x"]);
-        assert_eq!(find(&all, "n").unwrap_err().lines, ["there are a/x, b/x, b/y/z"]);
+        assert_eq!(find(&all, "x").unwrap_err().lines, ["specify one of a/x, b/x"]);
+        assert_eq!(find(&all, "n").unwrap_err().lines, ["available: a/x, b/x, b/y/z"]);
     }
 }

@@ -1,4 +1,4 @@
-//! `standfast checkpoints`: the points that a task has passed.
+//! `standfast checkpoints`: lists a task's checkpoints.
 
 use clap::Args;
 use standfast_protocol::checkpoints::{CheckpointPage, CheckpointQuery, CheckpointView};
@@ -11,17 +11,17 @@ use crate::failure::CliError;
 use crate::output::{self, OutputStyle};
 use crate::show::checkpoints;
 
-/// What may be typed.
+/// The arguments of `standfast checkpoints`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
   standfast checkpoints t07-4k9v2mq8r5x1c
   standfast checkpoints t07-4k9v2mq8r5x1c --json
 
-There is one after every step of the plan that has settled. EFFECTS counts what the task had
-changed outside by then.")]
+A checkpoint is recorded whenever a step finishes. EFFECTS is the number of side effects completed
+up to that point.")]
 pub struct CheckpointsArgs {
-    /// The task's id
+    /// Task ID
     task: String,
     /// Print JSON
     #[arg(long)]
@@ -42,7 +42,7 @@ pub async fn execute(args: CheckpointsArgs) -> Result<Exit, CliError> {
     Ok(Exit::Completed)
 }
 
-/// Reads every checkpoint of a task, page by page, the first one first.
+/// Fetches all checkpoints of a task, oldest first.
 async fn all_checkpoints(client: &Client, task: &str) -> Result<Vec<CheckpointView>, CliError> {
     let mut query = CheckpointQuery { limit: Some(PAGE_LIMIT_MAX), cursor: None };
     let mut checkpoints = Vec::new();

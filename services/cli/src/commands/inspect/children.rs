@@ -1,4 +1,4 @@
-//! `standfast children`: the tasks that a task's steps run.
+//! `standfast children`: lists a task's child tasks.
 
 use clap::Args;
 use standfast_protocol::children::{ChildPage, ChildQuery, ChildView};
@@ -11,17 +11,19 @@ use crate::failure::CliError;
 use crate::output::{self, OutputStyle};
 use crate::progress::all_steps;
 use crate::show::children;
+use crate::values;
 
-/// What may be typed.
+/// The arguments of `standfast children`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
   standfast children t07-4k9v2mq8r5x1c
   standfast children t07-4k9v2mq8r5x1c research --json")]
 pub struct ChildrenArgs {
-    /// The task's id
+    /// Task ID, optionally with a step ID
+    #[arg(value_name = "TASK[/STEP]")]
     task: String,
-    /// The step; all that run tasks if it is left out
+    /// Step ID; defaults to all steps with child tasks
     step: Option<String>,
     /// Print JSON
     #[arg(long)]
@@ -31,7 +33,8 @@ pub struct ChildrenArgs {
 }
 
 /// Lists every child.
-pub async fn execute(args: ChildrenArgs) -> Result<Exit, CliError> {
+pub async fn execute(mut args: ChildrenArgs) -> Result<Exit, CliError> {
+    (args.task, args.step) = values::task_and_step(&args.task, args.step)?;
     let connection = connect(&args.server, IfMissing::Refuse).await?;
     let client = &connection.client;
     let steps = match &args.step {

@@ -1,4 +1,4 @@
-//! `standfast cost`: what a task has cost, step by step.
+//! `standfast cost`: shows a task's cost per step.
 
 use clap::Args;
 use serde::Serialize;
@@ -14,16 +14,16 @@ use crate::show::leases::amount;
 use crate::show::quantities::dollars;
 use crate::show::table::Table;
 
-/// What may be typed.
+/// The arguments of `standfast cost`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
   standfast cost t07-4k9v2mq8r5x1c
   standfast cost t07-4k9v2mq8r5x1c --json | jq .spent_micros.usd
 
-Attempts that failed count too. The limits are in `standfast lease show`.")]
+Costs include failed attempts. To see the task's budget, use `standfast lease show`.")]
 pub struct CostArgs {
-    /// The task's id
+    /// Task ID
     task: String,
     /// Print JSON
     #[arg(long)]
@@ -32,7 +32,7 @@ pub struct CostArgs {
     server: ServerArgs,
 }
 
-/// What one step has cost.
+/// The cost of one step.
 #[derive(Serialize)]
 struct StepCost {
     step: String,
@@ -40,7 +40,7 @@ struct StepCost {
     cost_usd_micros: u64,
 }
 
-/// What a task has cost.
+/// The cost of a task.
 #[derive(Serialize)]
 struct TaskCost {
     #[serde(flatten)]
@@ -48,7 +48,7 @@ struct TaskCost {
     steps: Vec<StepCost>,
 }
 
-/// Adds nothing up itself: each step and the task know what they have cost.
+/// Prints the costs that the server reports.
 pub async fn execute(args: CostArgs) -> Result<Exit, CliError> {
     let connection = connect(&args.server, IfMissing::Refuse).await?;
     let lease = connection.client.lease(&args.task).await?;
@@ -80,9 +80,6 @@ pub async fn execute(args: CostArgs) -> Result<Exit, CliError> {
     output::lines(table.lines(&OutputStyle::for_stdout()))?;
     let all: Vec<String> =
         lease.spent_micros.iter().map(|(meter, spent)| amount(meter, *spent)).collect();
-    output::line(&format!(
-        "in all: {}",
-        if all.is_empty() { "nothing".to_owned() } else { all.join(", ") }
-    ))?;
+    output::line(&format!("total: {}", if all.is_empty() { dollars(0) } else { all.join(", ") }))?;
     Ok(Exit::Completed)
 }

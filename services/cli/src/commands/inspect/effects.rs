@@ -1,4 +1,4 @@
-//! `standfast effects`: what a task has changed outside, or may have.
+//! `standfast effects`: lists a task's side effects.
 
 use clap::Args;
 use standfast_protocol::limits::PAGE_LIMIT_MAX;
@@ -11,17 +11,17 @@ use crate::failure::CliError;
 use crate::output::{self, OutputStyle};
 use crate::show::effects;
 
-/// What may be typed.
+/// The arguments of `standfast effects`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
   standfast effects t2c-81hx0qm4z6w3e
   standfast effects t2c-81hx0qm4z6w3e --json
 
-Marks: ? uncertain, ▸ in flight, ✓ landed, - not landed. The uncertain ones come first, each with
-the commands that settle it.")]
+Symbols: ? outcome unknown, ▸ in flight, ✓ happened, - did not happen. Side effects with an unknown
+outcome are listed first, with the commands that resolve them.")]
 pub struct EffectsArgs {
-    /// The task's id
+    /// Task ID
     task: String,
     /// Print JSON
     #[arg(long)]

@@ -1,4 +1,4 @@
-//! `standfast events`: a task's history, once or as it happens.
+//! `standfast events`: prints or streams a task's event history.
 
 use clap::Args;
 use standfast_protocol::events::{EventQuery, EventView};
@@ -11,29 +11,29 @@ use crate::failure::CliError;
 use crate::output::{self, OutputStyle};
 use crate::show::events;
 
-/// What may be typed.
+/// The arguments of `standfast events`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
   standfast events t07-4k9v2mq8r5x1c --follow
   standfast events t07-4k9v2mq8r5x1c --after 12 --json")]
 pub struct EventsArgs {
-    /// The task's id
+    /// Task ID
     task: String,
-    /// Show events as they happen, until the task has ended
+    /// Stream new events until the task finishes
     #[arg(long, short)]
     follow: bool,
-    /// Begin after this event's number
+    /// Start after this event number
     #[arg(long, value_name = "NUMBER")]
     after: Option<u64>,
-    /// Print JSON, one event a line
+    /// Print JSON, one event per line
     #[arg(long)]
     json: bool,
     #[command(flatten)]
     server: ServerArgs,
 }
 
-/// Shows the history; followed, a broken connection is resumed where it broke.
+/// Prints the history. With `--follow`, reconnects without losing events.
 pub async fn execute(args: EventsArgs) -> Result<Exit, CliError> {
     let connection = connect(&args.server, IfMissing::Refuse).await?;
     let after = args.after.map(|number| number.to_string());
@@ -49,7 +49,7 @@ pub async fn execute(args: EventsArgs) -> Result<Exit, CliError> {
     Ok(Exit::Completed)
 }
 
-/// Shows what has happened so far, page by page.
+/// Prints the events recorded so far.
 async fn once(
     client: &Client,
     task: &str,

@@ -1,4 +1,4 @@
-//! `standfast explain`: the six questions.
+//! `standfast explain`: explains a task's state, its blockers and what happens next.
 
 use clap::Args;
 
@@ -9,13 +9,13 @@ use crate::output::{self, OutputStyle};
 use crate::progress::task_result;
 use crate::show::{explain, results};
 
-/// What may be typed.
+/// The arguments of `standfast explain`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Example:
   standfast explain t07-4k9v2mq8r5x1c")]
 pub struct ExplainArgs {
-    /// The task's id
+    /// Task ID
     task: String,
     /// Print JSON
     #[arg(long)]
@@ -24,7 +24,7 @@ pub struct ExplainArgs {
     server: ServerArgs,
 }
 
-/// Asks the six questions and shows the answers.
+/// Prints the explanation, followed by the stack trace of any error.
 pub async fn execute(args: ExplainArgs) -> Result<Exit, CliError> {
     let connection = connect(&args.server, IfMissing::Refuse).await?;
     let answers = connection.client.explain(&args.task).await?;

@@ -1,4 +1,4 @@
-//! `standfast inbox`: what waits for you.
+//! `standfast inbox`: lists the holds that the caller can resolve.
 
 use clap::Args;
 use standfast_protocol::limits::PAGE_LIMIT_MAX;
@@ -11,7 +11,7 @@ use crate::output::{self, OutputStyle};
 use crate::show::{holds, questions};
 use crate::text;
 
-/// What may be typed.
+/// The arguments of `standfast inbox`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -27,7 +27,7 @@ pub struct InboxArgs {
     server: ServerArgs,
 }
 
-/// Lists everything that waits, the longest wait first.
+/// Lists the inbox, oldest first.
 pub async fn execute(args: InboxArgs) -> Result<Exit, CliError> {
     let connection = connect(&args.server, IfMissing::Refuse).await?;
     let mut query = InboxQuery { limit: Some(PAGE_LIMIT_MAX), cursor: None };
@@ -46,7 +46,7 @@ pub async fn execute(args: InboxArgs) -> Result<Exit, CliError> {
         return Ok(Exit::Completed);
     }
     if items.is_empty() {
-        output::note("nothing waits for you");
+        output::note("your inbox is empty");
     }
     let look = OutputStyle::for_stdout();
     output::lines(items.iter().flat_map(|item| lines(item, &args.server.arguments(), &look)))?;

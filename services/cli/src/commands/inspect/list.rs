@@ -12,8 +12,9 @@ use crate::exit::Exit;
 use crate::failure::CliError;
 use crate::output::{self, OutputStyle};
 use crate::show::tasks;
+use crate::values;
 
-/// What may be typed.
+/// The arguments of `standfast list`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -23,13 +24,13 @@ Examples:
 pub struct ListArgs {
     #[command(flatten)]
     filter: FilterArgs,
-    /// Only tasks with this text in their id, kind, goal or a label
+    /// Only tasks whose ID, kind, goal or labels contain this text
     #[arg(long)]
     text: Option<String>,
-    /// Tasks a page
+    /// Number of tasks per page
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(PAGE_LIMIT_MAX)))]
     limit: Option<u32>,
-    /// Go on after the page that named this cursor
+    /// Continue from the cursor printed with the previous page
     #[arg(long, conflicts_with = "all")]
     cursor: Option<String>,
     /// Show every page
@@ -42,38 +43,39 @@ pub struct ListArgs {
     server: ServerArgs,
 }
 
-/// Which tasks are meant: those that match all of it.
+/// Task filters. A task must match all of them.
 #[derive(Args, Clone, Debug)]
 pub struct FilterArgs {
     /// Only tasks in this state
-    #[arg(long, value_enum)]
+    #[arg(long, value_enum, help_heading = "Filters")]
     state: Option<TaskStateArg>,
     /// Only tasks of this kind
-    #[arg(long)]
+    #[arg(long, help_heading = "Filters")]
     kind: Option<String>,
     /// Only tasks of this owner, such as ana or group:finance
-    #[arg(long, value_name = "PRINCIPAL", value_parser = principal)]
+    #[arg(long, value_name = "PRINCIPAL", value_parser = principal, help_heading = "Filters")]
     owner: Option<Principal>,
     /// Only tasks with this label; may be repeated
-    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label, help_heading = "Filters")]
     labels: Vec<(String, String)>,
-    /// Only tasks accepted at or after this time (RFC 3339)
-    #[arg(long, value_name = "TIME")]
+    /// Only tasks created at or after this time, such as 2026-01-01 (UTC) or 2026-01-01T09:00+01:00
+    #[arg(long, value_name = "TIME", value_parser = values::time, help_heading = "Filters")]
     created_after: Option<String>,
-    /// Only tasks accepted before this time
-    #[arg(long, value_name = "TIME")]
+    /// Only tasks created before this time
+    #[arg(long, value_name = "TIME", value_parser = values::time, help_heading = "Filters")]
     created_before: Option<String>,
-    /// Only tasks with an open hold, of this reason if one is named; the longest wait first
+    /// Only waiting or blocked tasks, longest wait first. Optionally takes a reason, such as
+    /// approval, signal or failures
     #[arg(long, value_name = "REASON", num_args = 0..=1, default_missing_value = "any")]
-    #[arg(value_parser = reason)]
+    #[arg(value_parser = reason, help_heading = "Filters")]
     waiting: Option<String>,
-    /// Only tasks with an open hold that is as old as this, such as 30m, 1h or 2d
-    #[arg(long, value_name = "SPAN", value_parser = span)]
-    older: Option<u64>,
+    /// Only tasks that have been waiting or blocked for at least this long, such as 30m or 2d
+    #[arg(long, value_name = "DURATION", value_parser = values::duration, help_heading = "Filters")]
+    older: Option<Span>,
 }
 
 impl FilterArgs {
-    /// Gives the filters of a list, with a page's size.
+    /// Converts the filters to a query with the given page size.
     pub fn query(self, limit: Option<u32>) -> TaskQuery {
         TaskQuery {
             state: self.state.map(TaskState::from),
@@ -83,14 +85,14 @@ impl FilterArgs {
             created_after: self.created_after,
             created_before: self.created_before,
             waiting: self.waiting,
-            older_ms: self.older,
+            older_ms: self.older.map(|duration| duration.0),
             limit,
             ..TaskQuery::default()
         }
     }
 }
 
-/// A task's state, as it is typed.
+/// The values of `--state`.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum TaskStateArg {
     Queued,
@@ -123,21 +125,15 @@ fn label(text: &str) -> Result<(String, String), String> {
     Ok((key.to_owned(), value.to_owned()))
 }
 
-/// Takes a hold's reason, which the server knows best, but no task's id: the word behind a flag
-/// that may go without one is the flag's.
+/// Rejects a task ID that `--waiting` consumed as its optional value. The server validates reasons.
 fn reason(text: &str) -> Result<String, String> {
     match TaskId::parse(text) {
         Ok(task) => Err(format!(
-            "that is a task's id, not a reason; name a task without filters, as in `standfast stop \
-             {task}` or `standfast explain {task}`"
+            "expected a reason, found a task ID; for a single task, use `standfast cancel {task}` \
+             or `standfast explain {task}`"
         )),
         Err(_) => Ok(text.to_owned()),
     }
-}
-
-fn span(text: &str) -> Result<u64, String> {
-    let span = Span::parse(text).ok_or("expected a span such as `30m`, `1h` or `2d`")?;
-    Ok(span.0)
 }
 
 /// Lists one page, or all of them one after the other.
@@ -175,14 +171,14 @@ fn print(page: &TaskPage, waiting: bool, json: bool) -> Result<(), CliError> {
         return output::json(page);
     }
     if page.tasks.is_empty() {
-        output::note("no such tasks");
+        output::note("no matching tasks");
     }
     output::lines(match waiting {
         true => tasks::waiting(&page.tasks, &OutputStyle::for_stdout()),
         false => tasks::table(&page.tasks, &OutputStyle::for_stdout()),
     })?;
     if let Some(cursor) = &page.next_cursor {
-        output::note(&format!("there are more: --cursor {cursor}, or --all"));
+        output::note(&format!("for more, add --cursor {cursor} or --all"));
     }
     Ok(())
 }

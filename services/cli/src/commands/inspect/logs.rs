@@ -1,4 +1,4 @@
-//! `standfast logs`: what attempts wrote.
+//! `standfast logs`: prints the logs of attempts.
 
 use std::io::Write;
 
@@ -15,33 +15,39 @@ use crate::output;
 use crate::progress::all_steps;
 use crate::show::quantities::bytes;
 use crate::text;
+use crate::values;
 
-/// What may be typed.
+/// The arguments of `standfast logs`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
-  standfast logs t07-4k9v2mq8r5x1c              every step that has begun
-  standfast logs t07-4k9v2mq8r5x1c draft --follow")]
+  standfast logs t07-4k9v2mq8r5x1c
+  standfast logs t07-4k9v2mq8r5x1c/draft --follow")]
 pub struct LogsArgs {
-    /// The task's id
+    /// Task ID, optionally with a step ID
+    #[arg(value_name = "TASK[/STEP]")]
     task: String,
-    /// The step; every step that has begun when not given
+    /// Step ID; defaults to all steps that have started
     step: Option<String>,
-    /// The attempt; the last one when not given
-    #[arg(long, value_name = "N", requires = "step")]
+    /// Attempt number; defaults to the latest. Requires a step
+    #[arg(long, value_name = "N")]
     attempt: Option<u32>,
-    /// Go on until the attempt is over
+    /// Stream the log until the attempt finishes
     #[arg(long, short)]
     follow: bool,
-    /// Print JSON, one page of text a line
+    /// Print JSON, one log chunk per line
     #[arg(long)]
     json: bool,
     #[command(flatten)]
     server: ServerArgs,
 }
 
-/// Shows the log of one step, or of all that have begun, one after the other.
-pub async fn execute(args: LogsArgs) -> Result<Exit, CliError> {
+/// Prints the log of one step, or of all started steps.
+pub async fn execute(mut args: LogsArgs) -> Result<Exit, CliError> {
+    (args.task, args.step) = values::task_and_step(&args.task, args.step)?;
+    if args.attempt.is_some() && args.step.is_none() {
+        return Err(CliError::usage("--attempt requires a step; specify TASK/STEP"));
+    }
     let connection = connect(&args.server, IfMissing::Refuse).await?;
     let reader = LogReader { client: &connection.client, args: &args };
     match &args.step {
@@ -62,7 +68,7 @@ impl LogReader<'_> {
         let steps = all_steps(self.client, &self.args.task).await?;
         let mut begun: Vec<&StepView> = steps.iter().filter(|step| step.attempt > 0).collect();
         if begun.is_empty() {
-            output::note("no step has begun");
+            output::note("no steps have started");
         }
         // Running ones last: with `--follow` the others would never be reached.
         begun.sort_by_key(|step| step.state == StepState::Running);
@@ -89,8 +95,8 @@ impl LogReader<'_> {
             if page.ended || !more {
                 return Ok(());
             }
-            // One attempt is followed to its end, not into the next one. A step that has not
-            // begun yet has attempt 0, which is waited out.
+            // Pin the attempt, so that following ends with it. Attempt 0 means that it has not
+            // started.
             query.attempt = query.attempt.or((page.attempt > 0).then_some(page.attempt));
             query.offset = Some(page.next_offset);
         }
@@ -102,7 +108,7 @@ impl LogReader<'_> {
         }
         if page.dropped_bytes > 0 {
             let size = bytes(page.dropped_bytes);
-            output::line(&format!("… {size} were not kept …"))?;
+            output::line(&format!("… {size} truncated …"))?;
         }
         let mut out = std::io::stdout().lock();
         out.write_all(text::plain_lines(&page.text).as_bytes())?;

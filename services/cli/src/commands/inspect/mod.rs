@@ -12,5 +12,6 @@ pub mod list;
 pub mod logs;
 pub mod queues;
 pub mod report;
+pub mod status;
 pub mod steps;
 pub mod workers;

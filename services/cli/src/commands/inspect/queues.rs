@@ -1,4 +1,4 @@
-//! `standfast queues`: what waits in each queue, and how its attempts have ended.
+//! `standfast queues`: shows each queue's backlog and throughput.
 
 use clap::Args;
 use standfast_protocol::queues::QueueView;
@@ -10,14 +10,14 @@ use crate::output::{self, OutputStyle};
 use crate::show::quantities;
 use crate::show::table::Table;
 
-/// What may be typed.
+/// The arguments of `standfast queues`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
   standfast queues
   standfast queues --json | jq '.queues[] | select(.workers == 0)'")]
 pub struct QueuesArgs {
-    /// Print JSON, with the last hour by the minute
+    /// Print JSON, including per-minute counts for the last hour
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -34,7 +34,7 @@ pub async fn execute(args: QueuesArgs) -> Result<Exit, CliError> {
         return Ok(Exit::Completed);
     }
     if found.queues.is_empty() {
-        output::note("no step has ever been ready");
+        output::note("no queues have been used yet");
     }
     output::lines(table(&found.queues).lines(&OutputStyle::for_stdout()))?;
     Ok(Exit::Completed)
@@ -42,12 +42,12 @@ pub async fn execute(args: QueuesArgs) -> Result<Exit, CliError> {
 
 fn table(queues: &[QueueView]) -> Table {
     let mut table = Table::new(&[
-        ("queue", 40),
-        ("ready", 10),
-        ("oldest", 10),
-        ("workers", 10),
-        ("succeeded in 1 h", 20),
-        ("failed in 1 h", 20),
+        ("QUEUE", 40),
+        ("READY", 10),
+        ("OLDEST", 10),
+        ("WORKERS", 10),
+        ("SUCCEEDED (1H)", 20),
+        ("FAILED (1H)", 20),
     ]);
     for queue in queues {
         let [succeeded, failed] =

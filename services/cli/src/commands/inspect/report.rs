@@ -1,9 +1,7 @@
-//! `standfast report`: what tasks have come to, by kind.
-
-use std::collections::BTreeMap;
+//! `standfast report`: summarizes outcomes and costs by task kind.
 
 use clap::Args;
-use standfast_protocol::reports::{KindReport, ReportPage};
+use standfast_protocol::reports::{ReportRow, ReportTotals};
 
 use super::list::FilterArgs;
 use crate::connect::{IfMissing, ServerArgs, connect};
@@ -13,15 +11,15 @@ use crate::output::{self, OutputStyle};
 use crate::show::quantities::{dollars, span};
 use crate::show::table::Table;
 
-/// What may be typed.
+/// The arguments of `standfast report`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
-  standfast report --created-after 2026-03-01T00:00:00Z
+  standfast report --created-after 2026-03-01
   standfast report --label team=tools --json
 
-The cost of a completed task has all attempts in it, and those of tasks that failed or were stopped.
-Work is lost when its attempt fails or is given back.")]
+COST PER COMPLETED TASK divides the total cost, including failed and cancelled tasks, by the number
+of completed tasks. WASTED ATTEMPTS are attempts that failed or were interrupted.")]
 pub struct ReportArgs {
     #[command(flatten)]
     filter: FilterArgs,
@@ -32,63 +30,46 @@ pub struct ReportArgs {
     server: ServerArgs,
 }
 
-/// Adds the parts up.
+/// Prints the totals that the server computes.
 pub async fn execute(args: ReportArgs) -> Result<Exit, CliError> {
     let connection = connect(&args.server, IfMissing::Refuse).await?;
-    let mut query = args.filter.query(None);
-    let mut kinds: BTreeMap<String, KindReport> = BTreeMap::new();
-    loop {
-        let page = connection.client.report(&query).await?;
-        for part in page.kinds {
-            match kinds.get_mut(&part.kind) {
-                Some(sum) => sum.add(&part),
-                None => {
-                    kinds.insert(part.kind.clone(), part);
-                }
-            }
-        }
-        query.cursor = page.next_cursor;
-        if query.cursor.is_none() {
-            break;
-        }
-    }
+    let report = connection.client.report_totals(&args.filter.query(None)).await?;
     connection.close().await;
-    let kinds: Vec<KindReport> = kinds.into_values().collect();
     if args.json {
-        output::json(&ReportPage { kinds, next_cursor: None })?;
+        output::json(&report)?;
         return Ok(Exit::Completed);
     }
-    if kinds.is_empty() {
-        output::note("no such tasks");
+    if report.kinds.is_empty() {
+        output::note("no matching tasks");
     }
-    output::lines(table(&kinds).lines(&OutputStyle::for_stdout()))?;
+    output::lines(table(&report).lines(&OutputStyle::for_stdout()))?;
     Ok(Exit::Completed)
 }
 
-fn table(kinds: &[KindReport]) -> Table {
+fn table(report: &ReportTotals) -> Table {
     let mut table = Table::new(&[
         ("KIND", 40),
         ("COMPLETED", 10),
         ("FAILED", 10),
-        ("STOPPED", 10),
+        ("CANCELLED", 10),
         ("OPEN", 10),
         ("COST", 16),
-        ("A COMPLETED ONE", 16),
-        ("WORK LOST", 10),
-        ("WAITED FOR PEOPLE", 18),
+        ("COST PER COMPLETED TASK", 23),
+        ("WASTED ATTEMPTS", 15),
+        ("HUMAN WAIT", 18),
     ]);
-    for kind in kinds {
-        let each = kind.cost_usd_micros.checked_div(kind.completed);
-        let lost = (kind.attempts_lost * 100).checked_div(kind.attempts);
+    let total = (report.kinds.len() > 1).then_some(("(total)", &report.total));
+    for (name, row) in report.kinds.iter().map(|row| (row.counts.kind.as_str(), row)).chain(total) {
+        let ReportRow { counts: kind, .. } = row;
         table.row(vec![
-            kind.kind.clone(),
+            name.to_owned(),
             kind.completed.to_string(),
             kind.failed.to_string(),
             kind.cancelled.to_string(),
             kind.open.to_string(),
             dollars(kind.cost_usd_micros),
-            each.map(dollars).unwrap_or_default(),
-            lost.map(|percent| format!("{percent} %")).unwrap_or_default(),
+            row.cost_per_completed_usd_micros.map(dollars).unwrap_or_default(),
+            row.attempts_lost_percent.map(|percent| format!("{percent}%")).unwrap_or_default(),
             span(kind.waited_for_people_ms),
         ]);
     }
@@ -101,18 +82,18 @@ mod tests {
     use crate::output::samples::pipe;
 
     #[test]
-    fn the_cost_of_a_completed_task_has_that_of_all_others_in_it() {
-        let refund = KindReport {
-            kind: "refund".to_owned(),
-            completed: 4,
-            failed: 1,
-            cancelled: 1,
-            open: 2,
-            cost_usd_micros: 1_000_000,
-            attempts: 20,
-            attempts_lost: 5,
-            waited_for_people_ms: 7_200_000,
+    fn several_kinds_get_a_total_row() {
+        let row = |kind: &str, n: u64| {
+            serde_json::json!({
+                "kind": kind, "completed": 4 * n, "failed": n, "cancelled": n, "open": 2 * n,
+                "cost_usd_micros": 1_000_000 * n, "cost_per_completed_usd_micros": 250_000,
+                "attempts": 20 * n, "attempts_lost": 5 * n, "attempts_lost_percent": 25,
+                "waited_for_people_ms": 7_200_000 * n,
+            })
         };
-        insta::assert_snapshot!(table(&[refund]).lines(&pipe()).join("\n"));
+        let kinds = [row("order", 1), row("refund", 2)];
+        let report = serde_json::json!({ "kinds": kinds, "total": row("", 3) });
+        let report = serde_json::from_value(report).unwrap();
+        insta::assert_snapshot!(table(&report).lines(&pipe()).join("\n"));
     }
 }

@@ -11,16 +11,16 @@ use crate::output::{self, OutputStyle};
 use crate::progress::all_steps;
 use crate::show::{results, steps};
 
-/// What may be typed.
+/// The arguments of `standfast steps`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Example:
   standfast steps t07-4k9v2mq8r5x1c
 
-Marks: ✓ succeeded, ✗ failed, - skipped, ■ cancelled, ▸ running, ↻ retrying, ? held, … ready,
-· pending.")]
+Symbols: ✓ succeeded, ✗ failed, - skipped, ■ cancelled, ▸ running, ↻ retrying,
+? waiting or blocked, … queued, · waiting for dependencies.")]
 pub struct StepsArgs {
-    /// The task's id
+    /// Task ID
     task: String,
     /// Show the stack trace of each step's latest failure
     #[arg(long)]
@@ -55,7 +55,7 @@ pub async fn execute(args: StepsArgs) -> Result<Exit, CliError> {
     Ok(Exit::Completed)
 }
 
-/// Says whether a step would go on by itself if somebody worked.
+/// Returns whether the step would progress if a server were running.
 fn can_progress(step: &StepView) -> bool {
     let waits = step.hold.as_ref().is_some_and(|hold| hold.class == HoldClass::Waiting);
     match step.state {

@@ -43,12 +43,12 @@ pub async fn execute(args: WorkersArgs) -> Result<Exit, CliError> {
 
 fn table(workers: &[WorkerView]) -> Table {
     let mut table = Table::new(&[
-        ("worker", 40),
-        ("host", 40),
-        ("pid", 10),
-        ("load", 12),
-        ("queues", 40),
-        ("handlers", 60),
+        ("WORKER", 40),
+        ("HOST", 40),
+        ("PID", 10),
+        ("LOAD", 12),
+        ("QUEUES", 40),
+        ("HANDLERS", 60),
     ]);
     let number = |value: Option<u32>| value.map_or("-".to_owned(), |value| value.to_string());
     for worker in workers {

@@ -1,4 +1,4 @@
-//! `standfast api`: the HTTP api of an installation.
+//! `standfast api`: runs the HTTP API server.
 
 use std::net::SocketAddr;
 
@@ -14,38 +14,38 @@ use crate::wiring::processes::{InstallationArgs, InstallationProcess, listen};
 use crate::wiring::retention::RetainArgs;
 use crate::wiring::stores;
 
-/// What may be typed.
+/// The arguments of `standfast api`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Example:
   standfast api --redis redis://127.0.0.1:6379 --amqp amqp://127.0.0.1:5672/%2f \\
       --blobs file:///var/lib/standfast/blobs
 
-Beyond a loopback address it listens only once a token exists: standfast token create.")]
+To listen on a non-loopback address, first create a token with `standfast token create`.")]
 pub struct ApiArgs {
-    /// Where it listens
+    /// Address to listen on
     #[arg(long, env = "STANDFAST_LISTEN", value_name = "HOST:PORT", hide_env_values = true)]
     #[arg(default_value = "127.0.0.1:8080")]
     listen: SocketAddr,
-    /// A host name under which it is reached, without port; may be repeated. Requests that name
-    /// another are refused; without any, all are taken that carry a token
+    /// Allowed Host header, without the port; may be repeated. By default, authenticated requests
+    /// may use any host
     #[arg(long = "public-host", env = "STANDFAST_PUBLIC_HOST", value_name = "HOST")]
     #[arg(hide_env_values = true, value_delimiter = ',')]
     public_hosts: Vec<String>,
     #[command(flatten)]
     retain: RetainArgs,
-    /// How long a claim lasts unless renewed; the same for all processes of an installation.
-    /// Hidden: shorter than the usual 30 s serves tests, and drops attempts when the store is slow.
-    #[arg(long, env = "STANDFAST_CLAIM_LENGTH", value_name = "SPAN", hide = true)]
+    /// Time until an unrenewed claim expires; must match across processes. For tests only: short
+    /// claims lose attempts when the store is slow
+    #[arg(long, env = "STANDFAST_CLAIM_LENGTH", value_name = "DURATION", hide = true)]
     #[arg(value_parser = claim_length, default_value = "30s")]
     claim_length: Span,
     #[command(flatten)]
     installation: InstallationArgs,
 }
 
-/// Serves until told to end.
+/// Serves until shutdown.
 pub async fn execute(args: ApiArgs) -> Result<Exit, CliError> {
-    // Without the broker submissions are still taken, so the api does not wait for it.
+    // Submissions are accepted without the broker, so the API does not wait for it.
     let started = InstallationProcess::start(&args.installation, None, false).await?;
     let Some(mut process) = started else { return Ok(Exit::Completed) };
     process.dependencies.claim_length = args.claim_length;
@@ -53,16 +53,17 @@ pub async fn execute(args: ApiArgs) -> Result<Exit, CliError> {
     process.dependencies.public_hosts = args.public_hosts;
     let loopback = args.listen.ip().is_loopback();
     if !loopback && !process.dependencies.tokens.any_issued().await.map_err(stores::failure)? {
-        let message = format!("{} can be reached by others, and no token exists", args.listen);
+        let message =
+            format!("cannot listen on non-loopback address {}: no token exists", args.listen);
         let advice = "standfast token create --role admin --principal user:NAME";
-        return Err(CliError::new(message).and(format!("make one first: {advice}")));
+        return Err(CliError::new(message).and(format!("create one first: {advice}")));
     }
     let listener = listen(args.listen).await?;
     let address = listener.local_addr().unwrap_or(args.listen); // port 0 is any that is free
     let access = AuthMode::Tokens { open_if_none: loopback };
     let admin = process.start_monitoring().await?;
     let api = process.dependencies.api(access, loopback, admin, process.shutdown.clone());
-    tracing::info!(%address, "the api listens");
+    tracing::info!(%address, "API listening");
     let served = tokio::select! {
         served = serve(listener, api) => served,
         () = process.force_shutdown.cancelled() => Ok(()),

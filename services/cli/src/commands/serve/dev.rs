@@ -1,4 +1,4 @@
-//! `standfast dev`: a whole installation in one process, over one folder.
+//! `standfast dev`: runs the API, a scheduler and a worker in one process.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -15,21 +15,21 @@ use crate::wiring::processes::listen;
 use crate::wiring::signals::Interrupts;
 use crate::wiring::stores::DATA_DEFAULT;
 
-/// What may be typed.
+/// The arguments of `standfast dev`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Example:
   standfast dev
-  standfast submit examples/release-notes.yaml --wait      in another terminal
+  standfast submit examples/release-notes.yaml --wait    # in another terminal
 
-Commands with the same --data find it by themselves. The api also answers at --listen, without a
-token as long as none was ever made.")]
+Commands that use the same data directory connect to this server automatically. The API at --listen
+requires no authentication until the first token is created.")]
 pub struct DevArgs {
-    /// Where the api listens, a loopback address
+    /// Loopback address for the API and the web console
     #[arg(long, env = "STANDFAST_LISTEN", value_name = "HOST:PORT", hide_env_values = true)]
     #[arg(default_value = "127.0.0.1:8080")]
     listen: SocketAddr,
-    /// Folder of the state
+    /// Data directory
     #[arg(long, env = "STANDFAST_DATA", value_name = "DIR", hide_env_values = true)]
     #[arg(default_value = DATA_DEFAULT)]
     data: PathBuf,
@@ -39,11 +39,11 @@ pub struct DevArgs {
     log: LogArgs,
 }
 
-/// Works on the folder until told to end.
+/// Serves the data directory until shutdown.
 pub async fn execute(args: DevArgs) -> Result<Exit, CliError> {
     if !args.listen.ip().is_loopback() {
-        let message = format!("{} can be reached by others", args.listen);
-        let advice = "use a loopback address here, or `standfast api` for an installation";
+        let message = format!("--listen {} is not a loopback address", args.listen);
+        let advice = "use 127.0.0.1, or run `standfast api` to accept remote connections";
         return Err(CliError::usage(message).and(advice));
     }
     logging::start(&args.log)?;
@@ -53,10 +53,10 @@ pub async fn execute(args: DevArgs) -> Result<Exit, CliError> {
     let embedded = embedded::work(&args.data, args.work, Some(listener)).await?;
     let data = args.data.display();
     output::note(&format!(
-        "console and api at http://{address} · state in {data} · Ctrl-C ends it"
+        "console and API at http://{address} · data in {data} · press Ctrl-C to stop"
     ));
     interrupts.next().await;
-    output::note("ending: what runs is handed back; Ctrl-C again ends at once");
+    output::note("shutting down and requeueing running steps; press Ctrl-C again to force");
     tokio::select! {
         () = embedded.close() => Ok(Exit::Completed),
         () = interrupts.next() => Ok(Exit::Interrupted),

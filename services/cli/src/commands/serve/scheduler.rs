@@ -1,4 +1,4 @@
-//! `standfast scheduler`: moves time along for an installation, and takes in its messages.
+//! `standfast scheduler`: runs timers, recovery and the AMQP intake.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,41 +16,39 @@ use crate::wiring::embedded::process_id;
 use crate::wiring::processes::{InstallationArgs, InstallationProcess, START_WAIT};
 use crate::wiring::retention::RetainArgs;
 
-/// What may be typed.
+/// The arguments of `standfast scheduler`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Example:
   standfast scheduler --redis redis://127.0.0.1:6379 --amqp amqp://127.0.0.1:5672/%2f \\
       --blobs file:///var/lib/standfast/blobs
 
-Any number may run; they share the partitions out among themselves.")]
+You can run several schedulers; they divide the work automatically.")]
 pub struct SchedulerArgs {
     #[command(flatten)]
     retain: RetainArgs,
-    /// How long a claim lasts unless renewed; the same for all processes of an installation.
-    /// Hidden: shorter than the usual 30 s serves tests, and drops attempts when the store is slow.
-    #[arg(long, env = "STANDFAST_CLAIM_LENGTH", value_name = "SPAN", hide = true)]
+    /// Time until an unrenewed claim expires; must match across processes. For tests only
+    #[arg(long, env = "STANDFAST_CLAIM_LENGTH", value_name = "DURATION", hide = true)]
     #[arg(value_parser = claim_length, default_value = "30s")]
     claim_length: Span,
-    /// Take messages of the broker's users only if something was granted to them; see
-    /// standfast token create --amqp-user. Without it any of them publishes as user:NAME, within
-    /// the ceiling for those without a grant
+    /// Accept messages only from RabbitMQ users registered with `token create --amqp-user`. By
+    /// default, other users submit as user:NAME, restricted by --amqp-ceiling
     #[arg(long, env = "STANDFAST_AMQP_GRANTED_USERS_ONLY", hide_env_values = true)]
     amqp_granted_users_only: bool,
-    /// File of the ceiling for users of the broker without a grant, as for standfast token create.
-    /// By default: effects none and idempotent; 100 attempts of 24h; 30d of retention; nobody else
-    /// named
+    /// File that restricts unregistered RabbitMQ users, in the format of `token create --ceiling`.
+    /// The default allows only idempotent side effects, 100 attempts of up to 24h and 30d of
+    /// retention, and does not allow naming other users
     #[arg(long, env = "STANDFAST_AMQP_CEILING", hide_env_values = true, value_name = "FILE")]
     #[arg(conflicts_with = "amqp_granted_users_only")]
     amqp_ceiling: Option<PathBuf>,
-    /// Tell webhooks at loopback and private addresses too
+    /// Allow webhooks to reach loopback and private addresses
     #[arg(long, env = "STANDFAST_ALLOW_PRIVATE_ADDRESSES", hide_env_values = true)]
     allow_private_addresses: bool,
     #[command(flatten)]
     installation: InstallationArgs,
 }
 
-/// Carries out its duties until told to end.
+/// Runs until shutdown.
 pub async fn execute(args: SchedulerArgs) -> Result<Exit, CliError> {
     let ungranted = match (&args.amqp_ceiling, args.amqp_granted_users_only) {
         (_, true) => None,
@@ -77,7 +75,7 @@ pub async fn execute(args: SchedulerArgs) -> Result<Exit, CliError> {
     };
     process.metric_sources.scheduler = Some(scheduler.gauges());
     process.start_monitoring().await?;
-    tracing::info!("the scheduler works");
+    tracing::info!("scheduler started");
     tokio::select! {
         _ = async {
             tokio::join!(

@@ -1,8 +1,7 @@
-//! `standfast worker`: runs steps of an installation.
+//! `standfast worker`: runs steps that use the built-in handlers.
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use clap::Args;
 use standfast_bench::NoopHandler;
@@ -14,10 +13,11 @@ use standfast_worker::{BuiltinHandlers, EnvironmentSecrets, WorkerService, Worke
 
 use crate::exit::Exit;
 use crate::failure::CliError;
+use crate::values;
 use crate::wiring::embedded::process_id;
 use crate::wiring::processes::{InstallationArgs, InstallationProcess, START_WAIT};
 
-/// What may be typed.
+/// The arguments of `standfast worker`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Example:
@@ -25,41 +25,40 @@ Example:
       --redis redis://127.0.0.1:6379 --amqp amqp://127.0.0.1:5672/%2f \\
       --blobs file:///var/lib/standfast/blobs
 
-Told to end, it takes nothing new, finishes what fits into the grace period, and hands back the
-rest at no charge.")]
+On SIGTERM or Ctrl-C, the worker stops accepting steps and waits up to --grace for running ones.
+Unfinished steps are requeued without using up a retry.")]
 pub struct WorkerArgs {
-    /// A queue to take from; may be repeated
+    /// Queue to consume; may be repeated
     #[arg(long = "queue", env = "STANDFAST_QUEUE", value_name = "NAME", hide_env_values = true)]
     #[arg(value_parser = queue, value_delimiter = ',', default_value = "default")]
     queues: Vec<Queue>,
-    /// Attempts that run at a time, over all queues
+    /// Maximum concurrent attempts across all queues, from 1 to 1024
     #[arg(long, env = "STANDFAST_CONCURRENCY", value_name = "N", hide_env_values = true)]
     #[arg(default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=1024))]
     concurrency: u16,
-    /// Steps that a slot may take over in a row, without a message, from what its steps release
-    /// in the same queue; others of the queue wait meanwhile
+    /// Run up to N consecutive steps of a task directly, ahead of other steps in the same queue;
+    /// at most 1000
     #[arg(long, env = "STANDFAST_STAY", value_name = "N", hide_env_values = true)]
     #[arg(default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=1_000))]
     stay: u32,
-    /// How long attempts may go on after the worker was told to end
-    #[arg(long, env = "STANDFAST_GRACE", value_name = "SPAN", hide_env_values = true)]
-    #[arg(value_parser = span, default_value = "30s")]
-    grace: Duration,
-    /// Folder for the attempts' own folders
+    /// How long to wait for running attempts at shutdown
+    #[arg(long, env = "STANDFAST_GRACE", value_name = "DURATION", hide_env_values = true)]
+    #[arg(value_parser = values::duration, default_value = "30s")]
+    grace: Span,
+    /// Parent directory for the working directories of attempts
     #[arg(long, env = "STANDFAST_ATTEMPTS", value_name = "DIR", hide_env_values = true)]
     attempts: Option<PathBuf>,
-    /// Folder with a file for each secret, beside STANDFAST_SECRET_NAME in the environment
+    /// Directory with one file per secret, in addition to STANDFAST_SECRET_* environment variables
     #[arg(long, env = "STANDFAST_SECRETS", value_name = "DIR", hide_env_values = true)]
     secrets: Option<PathBuf>,
-    /// Let `http` steps reach loopback and private addresses
+    /// Allow `http` steps to reach loopback and private addresses
     #[arg(long, env = "STANDFAST_ALLOW_PRIVATE_ADDRESSES", hide_env_values = true)]
     allow_private_addresses: bool,
-    /// How long a claim lasts unless renewed; the same for all processes of an installation.
-    /// Hidden: shorter than the usual 30 s serves tests, and drops attempts when the store is slow.
-    #[arg(long, env = "STANDFAST_CLAIM_LENGTH", value_name = "SPAN", hide = true)]
+    /// Time until an unrenewed claim expires; must match across processes. For tests only
+    #[arg(long, env = "STANDFAST_CLAIM_LENGTH", value_name = "DURATION", hide = true)]
     #[arg(value_parser = claim_length, default_value = "30s")]
     claim_length: Span,
-    /// Run steps of `noop` too, which do nothing. Hidden: the benchmark measures with them.
+    /// Enable the `noop` handler for benchmarks
     #[arg(long, hide = true)]
     noop: bool,
     #[command(flatten)]
@@ -76,20 +75,15 @@ fn queue(text: &str) -> Result<Queue, String> {
     Queue::new(text).map_err(|fault| fault.to_string())
 }
 
-fn span(text: &str) -> Result<Duration, String> {
-    let span = Span::parse(text).ok_or("expected a span such as 30s, 10m or 1h30m")?;
-    Ok(span.to_std())
-}
-
-/// Reads a claim's length: heartbeats come each third of it, so a second is the least.
+/// Parses a claim duration. The minimum leaves time for three heartbeats.
 pub fn claim_length(text: &str) -> Result<Span, String> {
-    let wanted = || "expected a span from 1s to 1h, such as 30s".to_owned();
+    let wanted = || "expected a duration from 1s to 1h, such as 30s".to_owned();
     let span = Span::parse(text).ok_or_else(wanted)?;
     let fits = (Span::from_secs(1)..=Span::from_secs(3_600)).contains(&span);
     fits.then_some(span).ok_or_else(wanted)
 }
 
-/// Works until told to end.
+/// Runs until shutdown.
 pub async fn execute(args: WorkerArgs) -> Result<Exit, CliError> {
     let wait = Some(START_WAIT);
     let started =
@@ -103,12 +97,12 @@ pub async fn execute(args: WorkerArgs) -> Result<Exit, CliError> {
         queues: args.queues,
         concurrency: args.concurrency,
         chained_steps_max: args.stay,
-        grace: args.grace,
+        grace: args.grace.to_std(),
         claim_length: args.claim_length,
         attempts,
         secrets: Arc::new(EnvironmentSecrets { folder: args.secrets }),
     };
-    tracing::info!(worker = %settings.worker, "the worker works");
+    tracing::info!(worker = %settings.worker, "worker started");
     let (claims, registry) = (parts.claims.clone(), parts.registry.clone());
     let handlers = match args.noop {
         true => with_noop(&parts.handlers),

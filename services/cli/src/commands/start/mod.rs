@@ -4,3 +4,4 @@ pub mod plan;
 pub mod result;
 pub mod run;
 pub mod submit;
+pub mod warnings;

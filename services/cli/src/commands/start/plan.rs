@@ -1,14 +1,12 @@
-//! `standfast plan`: looks at plans without running them or asking anyone.
+//! `standfast plan`: validates plans offline and prints their schema.
 
 use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
-use serde_json::Value;
 use standfast_domain::ids::Principal;
 use standfast_domain::plan::faults::sort;
 use standfast_domain::plan::schema::plan_schema;
 use standfast_domain::plan::{Fault, Plan, read};
-use standfast_domain::state::record::EffectClass;
 use standfast_engine::commands::plan_analysis::analyze_plan;
 use standfast_engine::commands::submission::{
     HandlerCatalog, RETENTION_DEFAULT, SubmissionInput, prepare_submission,
@@ -20,8 +18,9 @@ use crate::output;
 use crate::plan_file::PlanArgs;
 use crate::show::quantities::count;
 use crate::text;
+use crate::wiring::handlers;
 
-/// What may be typed.
+/// The arguments of `standfast plan`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -34,9 +33,9 @@ pub struct PlanCommandArgs {
 
 #[derive(Debug, Subcommand)]
 enum PlanCommand {
-    /// Read a plan; list its faults and warn of what looks wrong
+    /// Validate a plan and list its errors and warnings
     ///
-    /// The exit code is 1 if the plan has a fault, and 0 if it has only warnings.
+    /// Exits with code 1 if the plan has errors, and 0 if it has only warnings.
     Check(CheckArgs),
     /// Print the JSON Schema of a plan
     Schema,
@@ -46,10 +45,10 @@ enum PlanCommand {
 struct CheckArgs {
     #[command(flatten)]
     plan: PlanArgs,
-    /// A handler of your own workers that the plan may use; may be repeated
+    /// Name of a custom handler that the plan may use; may be repeated
     #[arg(long = "handler", value_name = "NAME")]
     handlers: Vec<String>,
-    /// Fail on warnings too
+    /// Treat warnings as errors
     #[arg(long)]
     strict: bool,
     /// Print the plan as JSON, as it would be submitted
@@ -76,7 +75,9 @@ fn check(args: &CheckArgs) -> Result<(), CliError> {
         key: None,
         traceparent: None,
     };
-    let CheckedPlan { plan, faults, warnings } = check_plan(submitted, &announced);
+    let catalog = handlers::built_in("", false)?;
+    let CheckedPlan { plan, faults, mut warnings } = check_plan(submitted, &catalog, &announced);
+    warnings.extend(file.warnings);
     let shown = args.plan.file.display();
     let warned: Vec<String> = warnings.iter().map(|found| line("warning: ", found)).collect();
     let found = found(faults.len(), warned.len());
@@ -86,6 +87,7 @@ fn check(args: &CheckArgs) -> Result<(), CliError> {
         return Err(error.with_fault_lines(faults.chain(warned)));
     }
     if args.json {
+        warned.iter().for_each(|line| output::note(&text::plain(line)));
         return output::json(&file.plan);
     }
     let steps = count((plan.steps.len() + plan.finally.len()) as u64, "step");
@@ -93,7 +95,7 @@ fn check(args: &CheckArgs) -> Result<(), CliError> {
     output::lines(warned.into_iter().map(|line| format!("  {}", text::plain(&line))))
 }
 
-/// A plan with all that is wrong with it.
+/// A plan with its errors and warnings.
 struct CheckedPlan {
     plan: Plan,
     faults: Vec<Fault>,
@@ -101,16 +103,19 @@ struct CheckedPlan {
 }
 
 /// Checks a plan against all rules, and analyzes it.
-fn check_plan(submitted: SubmissionInput, announced: &BTreeSet<String>) -> CheckedPlan {
+fn check_plan(
+    submitted: SubmissionInput,
+    catalog: &dyn HandlerCatalog,
+    announced: &BTreeSet<String>,
+) -> CheckedPlan {
     let body = submitted.body.clone();
-    let prepared =
-        prepare_submission(submitted, RETENTION_DEFAULT, &BuiltInHandlerChecks, announced);
+    let prepared = prepare_submission(submitted, RETENTION_DEFAULT, catalog, announced);
     let (plan, mut faults) = match prepared {
         Ok(submission) => (submission.plan, Vec::new()),
         Err(faults) => (read::read(&body).plan, faults),
     };
-    let analysis = analyze_plan(&plan, &BuiltInHandlerChecks, output::now());
-    // What breaks a rule is not read in full, so more about the same step would mislead.
+    let analysis = analyze_plan(&plan, catalog, output::now());
+    // An invalid step is only partly parsed, so analyzing it would mislead.
     let broken: BTreeSet<String> = faults.iter().map(part).collect();
     let is_new = |found: &Fault| !broken.contains(&part(found));
     faults.extend(analysis.faults.into_iter().filter(is_new));
@@ -120,7 +125,7 @@ fn check_plan(submitted: SubmissionInput, announced: &BTreeSet<String>) -> Check
     CheckedPlan { plan, faults, warnings }
 }
 
-/// Names the step, or the field of the plan, that a fault is in.
+/// Returns the step or top-level field that contains an error.
 fn part(fault: &Fault) -> String {
     let tokens: Vec<&str> = fault.pointer.split('/').take(3).collect();
     tokens.join("/")
@@ -128,8 +133,8 @@ fn part(fault: &Fault) -> String {
 
 fn found(faults: usize, warnings: usize) -> String {
     let faults = match faults {
-        0 => "no faults".to_owned(),
-        number => count(number as u64, "fault"),
+        0 => "no errors".to_owned(),
+        number => count(number as u64, "error"),
     };
     match warnings {
         0 => faults,
@@ -142,30 +147,18 @@ fn line(prefix: &str, Fault { pointer, message }: &Fault) -> String {
     format!("{prefix}{place}: {message}")
 }
 
-/// The built-in handlers.
-struct BuiltInHandlerChecks;
-
-impl HandlerCatalog for BuiltInHandlerChecks {
-    fn check(&self, handler: &str, with: &Value) -> Option<Vec<(String, String)>> {
-        crate::wiring::handlers::check(handler, with)
-    }
-
-    fn effect_class(&self, handler: &str, with: &Value) -> Result<EffectClass, String> {
-        crate::wiring::handlers::effect_class(handler, with)
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 
-    /// Checks a plan; gives the places of its faults and of its warnings.
+    /// Returns the pointers of a plan's errors and warnings.
     fn places(body: Value) -> (Vec<String>, Vec<String>) {
         let (by, plan_dir) = (Principal::local(), Some("/plans".to_owned()));
         let submitted = SubmissionInput { body, plan_dir, by, key: None, traceparent: None };
-        let checked = check_plan(submitted, &BTreeSet::new());
+        let checked =
+            check_plan(submitted, &handlers::built_in("", false).unwrap(), &BTreeSet::new());
         let places = |faults: Vec<Fault>| faults.into_iter().map(|fault| fault.pointer).collect();
         (places(checked.faults), places(checked.warnings))
     }
@@ -188,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_only_fail_is_a_fault() {
+    fn a_certain_failure_is_an_error() {
         let command = |argument: &str| json!({"with": {"command": ["echo", argument]}});
         step_has(&command("${{ input.nope }}"), &["/with/command/1"], &[]);
         step_has(&command("n=${{ input.nope }}"), &["/with/command/1"], &[]);
@@ -203,9 +196,9 @@ mod tests {
     }
 
     #[test]
-    fn what_may_be_right_or_never_be_reached_is_a_warning() {
+    fn a_possible_failure_is_a_warning() {
         let nope = json!({"command": ["echo", "${{ input.nope }}"]});
-        // Another `--input` may be a text.
+        // Another `--input` may be a string.
         let count = json!({"command": ["echo", "${{ input.count }}"]});
         step_has(&json!({"with": count}), &[], &["/with/command/1"]);
         step_has(&json!({"if": "input.count"}), &[], &["/if"]);
@@ -227,7 +220,11 @@ mod tests {
             let plan = json!({"kind": "k", "lease": {"limits": {"usd": 1}}, "steps": steps});
             let (by, body) = (Principal::local(), plan);
             let input = SubmissionInput { body, plan_dir: None, by, key: None, traceparent: None };
-            let checked = check_plan(input, &["llm".to_owned()].into());
+            let checked = check_plan(
+                input,
+                &handlers::built_in("", false).unwrap(),
+                &["llm".to_owned()].into(),
+            );
             assert_eq!(checked.faults, []);
             checked.warnings.into_iter().map(|it| it.pointer).collect::<Vec<_>>()
         };
@@ -244,14 +241,14 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_without_input_gets_it_from_whoever_submits_it() {
+    fn undeclared_input_is_only_a_warning() {
         let with = json!({"with": {"command": ["echo", "${{ input.name }}"]}});
         let plan = json!({"kind": "k", "steps": [exec("a", &with)]});
         assert_eq!(places(plan), (vec![], vec!["/steps/0/with/command/1".to_owned()]));
     }
 
     #[test]
-    fn a_completion_that_never_comes_is_a_fault() {
+    fn an_unsatisfiable_completion_check_is_an_error() {
         for (condition, faults) in [
             ("steps.a.status == 'sucess'", 1),
             ("steps.a.status", 1),

@@ -23,7 +23,7 @@ Examples:
 Errors and stack traces go to standard error. The wait continues through approvals and pauses.
 Exit codes: 0 completed, 2 failed, 3 cancelled, 4 blocked by a failed step, 124 timed out.")]
 pub struct ResultArgs {
-    /// The task's ID
+    /// Task ID
     task: String,
     /// Stop waiting after this long, such as 30s or 5m; 0 checks once. The task continues
     #[arg(long, value_name = "DURATION", value_parser = duration)]
@@ -36,9 +36,7 @@ pub struct ResultArgs {
 }
 
 fn duration(text: &str) -> Result<Duration, &'static str> {
-    let seconds =
-        || Duration::try_from_secs_f64(text.strip_suffix('s').unwrap_or(text).parse().ok()?).ok();
-    let duration = Span::parse(text).map(Span::to_std).or_else(seconds);
+    let duration = Span::parse(text).or_else(|| Span::parse(&format!("{text}s"))).map(Span::to_std);
     duration.ok_or("expected seconds, or a duration such as 500ms, 30s or 1h30m")
 }
 

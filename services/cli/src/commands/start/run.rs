@@ -1,4 +1,4 @@
-//! `standfast run`: a plan from start to end in this process, with nothing else installed.
+//! `standfast run`: runs a plan in this process, without a server.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,6 +9,7 @@ use standfast_protocol::tasks::{TaskQuery, TaskState, TaskView};
 use standfast_sdk::Client;
 
 use crate::commands::start::submit::submit;
+use crate::commands::start::warnings;
 use crate::connect::{self, ApiConnection, ServerArgs, principal};
 use crate::exit::Exit;
 use crate::failure::CliError;
@@ -23,63 +24,65 @@ use crate::wiring::endpoint;
 use crate::wiring::signals::Interrupts;
 use crate::wiring::stores::DATA_DEFAULT;
 
-/// How long the end may wait for the word on what is under way outside.
+/// Timeout for listing in-flight side effects at shutdown.
 const FINAL_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What may be typed.
+/// The arguments of `standfast run`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
   standfast run examples/release-notes.yaml --input count=5
-  standfast run --resume                     goes on with the newest unfinished task
+  standfast run --resume                     # the newest unfinished task
   standfast run --resume t07-4k9v2mq8r5x1c
 
-Ctrl-C stops taking work and hands back what runs; a second one ends at once. Either way
-`standfast run --resume` goes on where it was.")]
+Ctrl-C interrupts and requeues running steps; a second Ctrl-C exits immediately. In both cases,
+`standfast run --resume` continues the task.")]
 pub struct RunArgs {
-    /// File of the plan, YAML or JSON; `-` reads standard input
+    /// Plan file in YAML or JSON, or `-` for standard input
     #[arg(value_name = "PLAN", required_unless_present = "resume")]
     plan: Option<PathBuf>,
     #[command(flatten)]
     inputs: InputArgs,
-    /// Go on with a task that is there: this one, or the newest unfinished one
+    /// Continue an existing task; defaults to the newest unfinished one
     #[arg(long, value_name = "TASK", num_args = 0..=1, value_parser = resumable)]
     #[arg(conflicts_with_all = ["plan", "inputs"])]
     resume: Option<Option<TaskId>>,
-    /// Go on waiting where only a person can move the task, instead of ending with code 4
+    /// Keep waiting if the task is blocked or needs an approval, input or a signal, instead of
+    /// exiting with code 4
     #[arg(long)]
     wait_for_people: bool,
-    /// Approve what the plan calls `unattended: true` without asking
+    /// Automatically approve steps marked `unattended: true`
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
     work: EmbeddedArgs,
-    /// Folder of the state
+    /// Data directory
     #[arg(long, env = "STANDFAST_DATA", hide_env_values = true, value_name = "DIR")]
     #[arg(default_value = DATA_DEFAULT)]
     data: PathBuf,
-    /// Act for another, such as user:ben, instead of as user:local
+    /// Act as this user, such as user:ben, instead of user:local
     #[arg(long = "as", value_name = "PRINCIPAL", value_parser = principal)]
     acting_as: Option<Principal>,
-    /// Print the task as JSON at the end, and nothing before
+    /// Print the final task as JSON instead of showing progress
     #[arg(long)]
     json: bool,
 }
 
-/// Reads a task's id: the word behind `--resume` is the flag's, also where a plan was meant.
+/// Parses a task ID, with a hint in case `--resume` consumed the plan argument.
 fn resumable(text: &str) -> Result<TaskId, String> {
-    TaskId::parse(text).map_err(|fault| format!("{fault}; a plan is started without --resume"))
+    TaskId::parse(text).map_err(|fault| format!("{fault}; omit --resume to run a plan"))
 }
 
-/// Works on the folder until the task has ended, or only a person can move it.
+/// Runs until the task finishes or needs outside action.
 pub async fn execute(args: RunArgs) -> Result<Exit, CliError> {
-    // Read first: a plan that cannot be read should leave no folder behind.
+    // Read first, so that an unreadable plan does not create a data directory.
     let file = match &args.plan {
         Some(plan) => Some(plan_file::read(plan, &args.inputs)?),
         None => None,
     };
+    file.iter().for_each(warnings::print);
     if args.resume.is_some() {
-        connect::require_state(&args.data, "a plan to run")?;
+        connect::require_state(&args.data, "a plan file")?;
     }
     let mut interrupts = Interrupts::listen()?;
     let began = output::now().rfc3339();
@@ -102,7 +105,7 @@ pub async fn execute(args: RunArgs) -> Result<Exit, CliError> {
                 screen.finish();
                 let data = args.data.display();
                 output::note(&format!(
-                    "the process that worked on {data} has ended; this one goes on"
+                    "the process serving {data} has exited; continuing in this one"
                 ));
                 connection = run.connection().await?;
                 fresh = false;
@@ -119,27 +122,26 @@ pub async fn execute(args: RunArgs) -> Result<Exit, CliError> {
                     () = connection.close() => {}
                     () = interrupts.next() => {}
                 }
-                output::note(&format!("go on with: {}", run.resume_command(&task)));
+                output::note(&format!("to continue: {}", run.resume_command(&task)));
                 return Ok(Exit::Interrupted);
             }
         }
     }
 }
 
-/// Says what an end means for what runs, and for what may have been sent already.
+/// Returns the shutdown message, which names steps with in-flight side effects.
 fn interrupt_note(under_way: &[String]) -> String {
     let sent = match under_way {
         [] => String::new(),
         steps => format!(
-            "; `{}` may have changed something outside already, and what became of it `standfast \
-             explain` will say",
+            "; `{}` may already have caused a side effect (check with `standfast explain`)",
             text::plain(&steps.join("`, `"))
         ),
     };
-    format!("ending: what runs is handed back{sent}; Ctrl-C again ends at once")
+    format!("shutting down and requeueing running steps{sent}; press Ctrl-C again to force")
 }
 
-/// One run, as it was asked for.
+/// One invocation of `run`.
 struct RunCommand<'a> {
     args: &'a RunArgs,
     style: OutputStyle,
@@ -155,7 +157,7 @@ impl RunCommand<'_> {
         format!("standfast run --resume {task}{}", self.server_arguments())
     }
 
-    /// Finds the task to go on with; `began` is when this process did.
+    /// Finds the task to resume. `began` is the start time of this process.
     async fn find_resumed_task(&self, client: &Client, began: &str) -> Result<String, CliError> {
         if let Some(Some(named)) = &self.args.resume {
             return Ok(client.get(named.as_str()).await?.id);
@@ -165,18 +167,18 @@ impl RunCommand<'_> {
             None => newest_ended_since(client, began).await?,
         };
         newest.map(|task| task.id).ok_or_else(|| {
-            let message = format!("no task in {} is unfinished", self.args.data.display());
+            let message = format!("no unfinished task in {}", self.args.data.display());
             CliError::new(message).and("start one with: standfast run PLAN")
         })
     }
 
-    /// Works on the folder, or finds the process that does already.
+    /// Starts an embedded server, or connects to the running one.
     async fn connection(&self) -> Result<ApiConnection, CliError> {
         let (endpoint, own) = embedded::work_or_join(&self.args.data, self.args.work).await?;
         connect::connect_to(&endpoint, self.args.acting_as.as_ref(), own)
     }
 
-    /// Names the steps whose effects are under way here, if that can be had at once.
+    /// Returns the steps with in-flight side effects, or none after a timeout.
     async fn effects_in_progress(&self, connection: &ApiConnection, task: &str) -> Vec<String> {
         if connection.embedded.is_none() {
             return Vec::new(); // nothing is ended: another process works
@@ -186,12 +188,12 @@ impl RunCommand<'_> {
         asked.ok().and_then(Result::ok).map(|told| told.open.in_flight).unwrap_or_default()
     }
 
-    /// True if no other process works on the folder any more.
+    /// Returns whether no other process serves the data directory.
     async fn is_folder_free(&self) -> bool {
         endpoint::find_answering(&self.args.data).await.is_none()
     }
 
-    /// Says which task it is, and how to find it from elsewhere.
+    /// Prints the task ID and how to inspect the task.
     async fn announce(
         &self,
         connection: &ApiConnection,
@@ -201,15 +203,14 @@ impl RunCommand<'_> {
         let view = connection.client.get(task).await?;
         let state = text::plain(&self.args.data.display().to_string());
         let place = self.server_arguments();
-        let whereabouts = format!("state in {state} · elsewhere: standfast explain {task}{place}");
+        let whereabouts = format!("data in {state} · details: standfast explain {task}{place}");
         for line in progress::head(&view, &whereabouts, &self.style) {
             screen.settled(&line)?;
         }
         Ok(())
     }
 
-    /// Follows the task to its end, or to where only a person can move it, and says how it ended;
-    /// `fresh`: all that happens to it is news.
+    /// Follows the task and prints its outcome. With `fresh`, all of its events are shown.
     async fn follow_to_end(
         &self,
         connection: &ApiConnection,
@@ -233,7 +234,7 @@ impl RunCommand<'_> {
         Ok(ended.exit)
     }
 
-    /// Keeps the artifacts as files and says how it ended.
+    /// Saves the artifacts and prints the outcome.
     async fn show(&self, connection: &ApiConnection, ended: &FollowResult) -> Result<(), CliError> {
         let client = &connection.client;
         let task = &ended.task.id;
@@ -249,7 +250,7 @@ impl RunCommand<'_> {
     }
 }
 
-/// Finds the newest task that has not ended: one look for each state that it can be in.
+/// Finds the newest unfinished task, with one query per state.
 async fn newest_unfinished(client: &Client) -> Result<Option<TaskView>, CliError> {
     let mut newest: Option<TaskView> = None;
     for &state in TaskState::ALL.iter().filter(|state| !state.is_ended()) {
@@ -261,8 +262,7 @@ async fn newest_unfinished(client: &Client) -> Result<Option<TaskView>, CliError
     Ok(newest)
 }
 
-/// Finds the newest task that was not over when this process began: work goes on at once, so
-/// it may have moved, even ended, while it was looked for.
+/// Finds the newest task that was unfinished at startup. It may have finished during the search.
 async fn newest_ended_since(client: &Client, began: &str) -> Result<Option<TaskView>, CliError> {
     let mut cursor = None;
     loop {

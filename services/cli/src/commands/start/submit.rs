@@ -6,6 +6,7 @@ use clap::Args;
 use serde_json::Value;
 use standfast_protocol::tasks::{SubmitRequest, SubmitResponse};
 
+use super::warnings;
 use crate::connect::{ApiConnection, IfMissing, ServerArgs, connect};
 use crate::exit::Exit;
 use crate::failure::CliError;
@@ -33,13 +34,13 @@ pub struct SubmitArgs {
     /// Treat the file as a batch even if it has one plan or none
     #[arg(long)]
     batch: bool,
-    /// Wait for the result; the exit code says how the task ended
+    /// Wait for the result; the exit code reflects the task's outcome
     #[arg(long)]
     wait: bool,
-    /// With --wait: go on waiting where only a person can move the task
+    /// With --wait: keep waiting if the task is blocked or needs an approval, input or a signal
     #[arg(long, requires = "wait")]
     wait_for_people: bool,
-    /// Idempotency key; one is made when neither this nor the plan names one
+    /// Idempotency key; defaults to the plan's `idempotency_key`, or a generated one
     #[arg(long)]
     key: Option<String>,
     /// Print JSON; for a batch, one line per plan
@@ -52,10 +53,15 @@ pub struct SubmitArgs {
 /// Submits, and with `--wait` follows the task to its end.
 pub async fn execute(args: SubmitArgs) -> Result<Exit, CliError> {
     let plans = args.plan.read_many(args.batch)?;
+    match &plans {
+        Plans::One(file) => warnings::print(file),
+        Plans::Batch(batch) => warnings::print_batch(batch),
+    }
     let connection = connect(&args.server, IfMissing::Create).await?;
     if args.wait && connection.embedded.is_some() {
-        let message = format!("nobody works on the state in {}", args.server.data.display());
-        let advice = "start `standfast dev` first, or use `standfast run`, which works itself";
+        let message =
+            format!("cannot wait: no server is running for {}", args.server.data.display());
+        let advice = "start `standfast dev` first, or use `standfast run`";
         connection.close().await;
         return Err(CliError::new(message).and(advice));
     }
@@ -99,7 +105,7 @@ fn print_submitted(
     }
     output::line(&submitted.id)?;
     let place = args.server.arguments();
-    let word = if submitted.created { "accepted" } else { "was here already" };
+    let word = if submitted.created { "accepted" } else { "already exists" };
     let (id, state) = (&submitted.id, submitted.state);
     output::note(&format!("{word}, {state}; see: standfast explain {id}{place}"));
     if !works && !state.is_ended() {
@@ -125,7 +131,7 @@ async fn wait(
     let place = args.server.arguments();
     let screen = ProgressDisplay::of(&look, args.json);
     let id = &submitted.id;
-    let whereabouts = format!("elsewhere: standfast explain {id}{place}");
+    let whereabouts = format!("details: standfast explain {id}{place}");
     for line in head(&connection.client.get(id).await?, &whereabouts, &look) {
         screen.settled(&line)?;
     }
@@ -133,7 +139,7 @@ async fn wait(
         ended = follow(&watch, &screen) => ended?,
         _ = tokio::signal::ctrl_c() => {
             screen.finish();
-            output::note(&format!("the task goes on; see: standfast explain {id}{place}"));
+            output::note(&format!("the task continues; see: standfast explain {id}{place}"));
             return Ok(Exit::Interrupted);
         }
     };

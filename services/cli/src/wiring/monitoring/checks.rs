@@ -1,4 +1,4 @@
-//! What a process needs to work, looked at one by one.
+//! Readiness checks for `/readyz`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,19 +10,18 @@ use standfast_domain::commit::Scope;
 use standfast_engine::Engine;
 use tokio_util::task::AbortOnDropHandle;
 
-/// How often a process writes to the store only to see whether it can.
+/// Interval between probe writes.
 const WRITE_INTERVAL: Duration = Duration::from_secs(5);
-/// The same after a write that failed, so that a store that came back is seen soon.
+/// The shorter interval after a failed write, to detect recovery quickly.
 const WRITE_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The longest that the last such write may be ago: a store that hangs fails none of them.
+/// Maximum age of the last successful write. This detects a store that hangs without errors.
 const WRITE_AGE_MAX: Duration = Duration::from_secs(15);
-/// The longest that a loop which looks every few seconds may be silent: with the time between
-/// two probes, a loop that stands still is seen within half a minute.
+/// How long a polling loop may be inactive before it counts as stuck.
 const LOOP_SILENT_MAX: Duration = Duration::from_secs(20);
-/// The record of the installation that is written to see whether the store takes writes.
+/// The record that the probe writes.
 const FIELD: &str = "pulse";
 
-/// The store answers, and nothing about its settings and role loses or refuses data.
+/// Checks that the store is available and safely configured.
 pub struct StoreCheck(pub Engine);
 
 #[async_trait]
@@ -40,13 +39,13 @@ impl ReadinessCheck for StoreCheck {
     }
 }
 
-/// Writes to the store again and again, and looks at its settings, for as long as it lives.
+/// Periodically writes to the store and checks its configuration, until dropped.
 pub struct WriteProbe {
     last: Arc<Mutex<LastWrite>>,
     _writing: AbortOnDropHandle<()>,
 }
 
-/// How many faults the store's settings and role have, for metrics.
+/// The number of store configuration problems, for metrics.
 pub type FaultCount = Arc<AtomicU64>;
 
 #[derive(Default)]
@@ -57,7 +56,7 @@ struct LastWrite {
 }
 
 impl WriteProbe {
-    /// Begins to write, and to count the store's faults.
+    /// Starts the probe.
     pub fn start(engine: &Engine, faults: FaultCount) -> Self {
         let last = Arc::new(Mutex::new(LastWrite::default()));
         let (engine, noted) = (engine.clone(), last.clone());
@@ -84,8 +83,7 @@ async fn write(engine: &Engine, last: &Mutex<LastWrite>) {
     }
 }
 
-/// Logs once that the store's settings have become such that they lose or refuse data, whoever
-/// changed them, and once that they are in order again.
+/// Logs changes in the store's configuration problems.
 async fn check_settings(engine: &Engine, known: &mut Vec<String>, count: &AtomicU64) {
     let Ok(health) = engine.store().health().await else { return };
     count.store(health.faults.len() as u64, Ordering::Relaxed);
@@ -93,7 +91,7 @@ async fn check_settings(engine: &Engine, known: &mut Vec<String>, count: &Atomic
         return;
     }
     match health.faults.is_empty() {
-        true => tracing::info!("the store's settings are in order again"),
+        true => tracing::info!("store configuration is safe again"),
         false => tracing::warn!(faults = health.faults.join("; "), "the store may lose data"),
     }
     *known = health.faults;
@@ -103,7 +101,7 @@ fn lock(last: &Mutex<LastWrite>) -> MutexGuard<'_, LastWrite> {
     last.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The store took a write within the last seconds.
+/// Checks that a write succeeded recently.
 pub struct WriteCheck(pub WriteProbe);
 
 #[async_trait]
@@ -118,15 +116,15 @@ impl ReadinessCheck for WriteCheck {
         if recent && last.error.is_none() {
             return Ok(());
         }
-        let why = last.error.clone().unwrap_or_else(|| "no answer yet".to_owned());
+        let why = last.error.clone().unwrap_or_else(|| "no response yet".to_owned());
         Err(match last.written {
             Some(at) => format!("the last write was {} s ago: {why}", at.elapsed().as_secs()),
-            None => format!("nothing was written yet: {why}"),
+            None => format!("no successful write yet: {why}"),
         })
     }
 }
 
-/// Publishing is possible, and no subscription has a fault.
+/// Checks that publishing and all subscriptions work.
 pub struct BrokerCheck(pub Engine);
 
 #[async_trait]
@@ -145,7 +143,7 @@ impl ReadinessCheck for BrokerCheck {
     }
 }
 
-/// The worker is subscribed to each of its queues, and its loops live.
+/// Checks that the worker is consuming all its queues and is not stuck.
 pub struct WorkerCheck(pub Arc<standfast_worker::WorkerGauges>);
 
 #[async_trait]
@@ -159,7 +157,7 @@ impl ReadinessCheck for WorkerCheck {
     }
 }
 
-/// The scheduler's timers are looked at.
+/// Checks that the scheduler is polling timers.
 pub struct SchedulerCheck(pub Arc<standfast_scheduler::SchedulerGauges>);
 
 #[async_trait]
@@ -170,9 +168,9 @@ impl ReadinessCheck for SchedulerCheck {
 
     async fn check(&self) -> Result<(), String> {
         match self.0.since_timers_ran() {
-            None => Err("timers were not looked at yet".to_owned()),
+            None => Err("timers have not been polled yet".to_owned()),
             Some(silent) if silent > LOOP_SILENT_MAX => {
-                Err(format!("timers were not looked at for {} s", silent.as_secs()))
+                Err(format!("timers have not been polled for {} s", silent.as_secs()))
             }
             Some(_) => Ok(()),
         }

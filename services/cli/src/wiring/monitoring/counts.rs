@@ -1,4 +1,4 @@
-//! What a process counts, read from where it is counted whenever somebody asks.
+//! Process metrics, collected on each scrape.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,11 +16,11 @@ use standfast_worker::QueueGauges;
 use super::MetricSources;
 use super::checks::FaultCount;
 
-/// The counts of a process.
+/// Collects the metrics of a process.
 pub struct MetricsCollector {
-    /// Where most of them are counted.
+    /// The components that hold the counters.
     pub sources: MetricSources,
-    /// Faults of the store's settings and role.
+    /// The number of store configuration problems.
     pub faults: FaultCount,
 }
 
@@ -35,24 +35,24 @@ impl Collector for MetricsCollector {
         let mut page = MetricsEncoder(encoder);
         let watched = &self.sources;
         let [commits, refused, wakes, unconfirmed] = watched.engine.counters().read();
-        page.counter("standfast_commits", "Commits tried", commits)?;
-        page.counter("standfast_commits_refused", "Commits that met a change", refused)?;
+        page.counter("standfast_commits", "Commits attempted", commits)?;
+        page.counter("standfast_commits_refused", "Commit conflicts", refused)?;
         page.counter("standfast_wakes", "Step messages sent to wake workers", wakes)?;
-        let help = "Step messages that the broker did not confirm; the sweep sends them again";
+        let help = "Step messages not confirmed by the broker; a scheduler republishes them";
         page.counter("standfast_wakes_unconfirmed", help, unconfirmed)?;
         let [sent, unsent, dropped] = watched.engine.counters().read_outgoing();
-        page.counter("standfast_outgoing_sent", "Outgoing messages that arrived", sent)?;
-        let help = "Tries to send an outgoing message that were not confirmed";
+        page.counter("standfast_outgoing_sent", "Outbox messages delivered", sent)?;
+        let help = "Outbox delivery attempts that were not confirmed";
         page.counter("standfast_outgoing_unconfirmed", help, unsent)?;
-        let help = "Outgoing messages given up: their reply queue is gone";
+        let help = "Outbox messages dropped because the reply queue no longer exists";
         page.counter("standfast_outgoing_dropped", help, dropped)?;
-        let help = "Dollars that attempts have cost whose outcomes this process has stored";
+        let help = "Cost in USD of the attempts recorded by this process";
         page.dollars(
             "standfast_attempts_cost_usd",
             help,
             watched.engine.counters().cost_usd_micros(),
         )?;
-        let (name, help) = ("standfast_commands_refused", "Commands refused, by missing right");
+        let (name, help) = ("standfast_commands_refused", "Commands denied, by missing permission");
         page.tally(name, help, "right", watched.tokens.refusals().counts())?;
         of_store(&mut page, watched.engine.store_monitor(), read(&self.faults))?;
         if let Some(scheduler) = &watched.scheduler {
@@ -69,13 +69,13 @@ impl Collector for MetricsCollector {
 }
 
 fn of_store(page: &mut MetricsEncoder<'_>, standing: &StoreMonitor, faults: u64) -> fmt::Result {
-    let help = "1 while the store answers and takes writes, else 0";
+    let help = "1 if the store is available and writable, otherwise 0";
     page.gauge("standfast_store_up", help, &[], u64::from(standing.is_healthy()))?;
-    let help = "Times that the store went away or refused writes";
+    let help = "Times the store became unavailable or rejected writes";
     page.counter("standfast_store_outages", help, standing.outages())?;
-    let help = "Calls that the store did not carry out";
+    let help = "Failed store requests";
     page.counter("standfast_store_failures", help, standing.failures())?;
-    let help = "Faults of the store's settings and role that lose or refuse data";
+    let help = "Store configuration problems that can lose data or reject writes";
     page.gauge("standfast_store_faults", help, &[], faults)
 }
 
@@ -84,28 +84,32 @@ fn of_scheduler(
     gauges: &standfast_scheduler::SchedulerGauges,
 ) -> fmt::Result {
     for (name, help, count) in [
-        ("standfast_scheduler_timer_rounds", "Looks at the timers that ended", &gauges.rounds),
-        ("standfast_scheduler_timers_fired", "Timers that did something", &gauges.fired),
-        ("standfast_scheduler_claims_taken_over", "Attempts taken over", &gauges.taken_over),
+        ("standfast_scheduler_timer_rounds", "Completed timer polls", &gauges.rounds),
+        ("standfast_scheduler_timers_fired", "Timers fired", &gauges.fired),
+        ("standfast_scheduler_claims_taken_over", "Lost attempts recovered", &gauges.taken_over),
         (
             "standfast_scheduler_steps_swept",
-            "Lost step messages sent again",
+            "Lost step messages republished",
             &gauges.steps_republished,
         ),
-        ("standfast_scheduler_outgoing_swept", "Promises kept later", &gauges.outgoing_republished),
+        (
+            "standfast_scheduler_outgoing_swept",
+            "Outbox messages resent",
+            &gauges.outgoing_republished,
+        ),
         ("standfast_scheduler_tasks_removed", "Tasks removed after retention", &gauges.removed),
     ] {
         page.counter(name, help, read(count))?;
     }
     let name = "standfast_scheduler_steps_dead";
-    page.tally(name, "Step messages that died, by reason", "reason", &gauges.dead)?;
+    page.tally(name, "Dead-lettered step messages, by reason", "reason", &gauges.dead)?;
     let name = "standfast_intake_messages";
-    let help = "Messages dealt with: created, known, or the kind of problem";
+    let help = "AMQP intake messages processed, by outcome: created, known or an error type";
     page.tally(name, help, "outcome", &gauges.intake.messages)?;
     let name = "standfast_intake_messages_held";
     page.gauge(
         name,
-        "Messages that wait for store or broker",
+        "AMQP intake messages waiting for the store or broker",
         &[],
         read(&gauges.intake.messages_held),
     )
@@ -118,14 +122,14 @@ fn of_worker(
     let name = "standfast_worker_deliveries_spent";
     page.tally(
         name,
-        "Deliveries that woke for nothing, by reason",
+        "Deliveries that did not start an attempt, by reason",
         "reason",
         &gauges.deliveries.unneeded,
     )?;
     let name = "standfast_worker_deliveries_malformed";
-    page.counter(name, "Deliveries that could not be read", read(&gauges.deliveries.malformed))?;
+    page.counter(name, "Malformed deliveries", read(&gauges.deliveries.malformed))?;
     let name = "standfast_worker_deliveries_held";
-    let help = "Deliveries held because the store does not answer";
+    let help = "Deliveries waiting because the store is unavailable";
     page.gauge(name, help, &[], read(&gauges.deliveries.held))?;
     let queues: Vec<(String, QueueGauges)> =
         gauges.queues().into_iter().map(|(queue, counts)| (queue.to_string(), counts)).collect();
@@ -134,10 +138,10 @@ fn of_worker(
         each.collect::<Vec<_>>()
     };
     let name = "standfast_worker_attempts_running";
-    page.family(name, "Attempts that run now", false, &["queue"], of(|q| q.running))?;
+    page.family(name, "Attempts currently running", false, &["queue"], of(|q| q.running))?;
     let name = "standfast_worker_subscribed";
     let subscribed = of(|q| u64::from(q.subscribed));
-    page.family(name, "1 while the broker has the consumer", false, &["queue"], subscribed)?;
+    page.family(name, "1 if the worker is consuming the queue", false, &["queue"], subscribed)?;
     let name = "standfast_worker_attempts_started";
     page.family(name, "Attempts started", true, &["queue"], of(|q| q.starts))?;
     let outcome = |word: &str, value| {
@@ -163,17 +167,17 @@ fn of_rabbit(page: &mut MetricsEncoder<'_>, rabbit: &RabbitBroker) -> fmt::Resul
     let (name, help) = ("standfast_rabbitmq_blocked", "1 while the broker blocks publishers");
     page.gauge(name, help, &[], u64::from(standing.blocked))?;
     for (name, help, count) in [
-        ("standfast_rabbitmq_reconnections", "Connections opened again", counts.reconnections),
-        ("standfast_rabbitmq_resubscriptions", "Consumers made again", counts.resubscriptions),
+        ("standfast_rabbitmq_reconnections", "Connections reopened", counts.reconnections),
+        ("standfast_rabbitmq_resubscriptions", "Consumers resubscribed", counts.resubscriptions),
         (
             "standfast_rabbitmq_renewals",
-            "Queues declared anew, not served before",
+            "Unresponsive queues that were recreated",
             counts.recreations,
         ),
         ("standfast_rabbitmq_confirmed", "Messages confirmed", counts.confirmed),
-        ("standfast_rabbitmq_returned", "Messages that found no queue", counts.returned),
-        ("standfast_rabbitmq_nacked", "Messages refused", counts.nacked),
-        ("standfast_rabbitmq_unanswered", "Messages without an answer", counts.unanswered),
+        ("standfast_rabbitmq_returned", "Unroutable messages", counts.returned),
+        ("standfast_rabbitmq_nacked", "Messages rejected by the broker", counts.nacked),
+        ("standfast_rabbitmq_unanswered", "Messages never confirmed", counts.unanswered),
         ("standfast_rabbitmq_acks_lost", "Acknowledgements lost", counts.acks_lost),
     ] {
         page.counter(name, help, count)?;

@@ -1,5 +1,4 @@
-//! How much waits in each queue, looked up in the store when somebody asks: what autoscalers
-//! go by.
+//! Queue depth metrics for autoscalers, read from the store on each scrape.
 
 use async_trait::async_trait;
 use standfast_api::admin::{GaugeSample, GaugeSource};
@@ -16,7 +15,7 @@ impl GaugeSource for QueueDepths {
         match all(&self.0).await {
             Ok(gauges) => gauges,
             Err(error) => {
-                tracing::debug!(%error, "queues not counted");
+                tracing::debug!(%error, "failed to read queue depths");
                 Vec::new()
             }
         }
@@ -45,7 +44,7 @@ async fn one(engine: &Engine, queue: &Queue, now: Time) -> Result<[GaugeSample; 
         gauge("standfast_queue_ready", "Steps that are ready and not claimed", ready.count),
         gauge(
             "standfast_queue_oldest_ready_age_seconds",
-            "How long the oldest of these has been ready",
+            "Seconds that the oldest ready step has been waiting",
             age,
         ),
     ])

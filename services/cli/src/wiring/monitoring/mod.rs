@@ -1,4 +1,4 @@
-//! What a process tells its operator: checks for `/readyz`, counts and depths for `/metrics`.
+//! The `/readyz` and `/metrics` endpoints of a process.
 
 mod checks;
 mod counts;
@@ -18,14 +18,14 @@ use self::checks::{
 use self::counts::MetricsCollector;
 use self::depths::QueueDepths;
 
-/// The parts of a process that can be looked at.
+/// The monitored components of a process.
 #[derive(Clone)]
 pub struct MetricSources {
     /// The engine, its store and its broker.
     pub engine: Engine,
-    /// Who may use it, and who was refused.
+    /// The token service, which counts denied commands.
     pub tokens: Arc<TokenService>,
-    /// The broker once more, for its counts, if it is RabbitMQ.
+    /// The RabbitMQ adapter, if used.
     pub rabbit: Option<Arc<RabbitBroker>>,
     /// The worker, if the process has one.
     pub worker: Option<Arc<standfast_worker::WorkerGauges>>,
@@ -34,14 +34,13 @@ pub struct MetricSources {
 }
 
 impl MetricSources {
-    /// Looks at an engine and its tokens alone.
+    /// Monitors only the engine and the token service.
     pub fn of(engine: &Engine, tokens: &Arc<TokenService>) -> Self {
         let (engine, tokens) = (engine.clone(), tokens.clone());
         Self { engine, tokens, rabbit: None, worker: None, scheduler: None }
     }
 
-    /// Begins to look, and gives what the operator is shown. Depths of queues are the same in
-    /// every process; workers, of which there are many, leave them to the others.
+    /// Starts monitoring. Queue depths are global, so worker-only processes do not report them.
     pub fn admin(self) -> AdminEndpoints {
         let faults = FaultCount::default();
         let probe = WriteProbe::start(&self.engine, faults.clone());
@@ -101,7 +100,7 @@ mod tests {
         Arc::new(InProcessBroker::new())
     }
 
-    /// Submits a plan of steps that nobody runs.
+    /// Submits a plan whose steps have no worker.
     async fn submit(parts: &ServiceDependencies, steps: usize) {
         let step = |n: usize| {
             json!({"id": format!("s{n}"), "uses": "exec", "queue": "q",
@@ -121,7 +120,7 @@ mod tests {
         parts.engine.submit(submission.unwrap()).await.unwrap();
     }
 
-    /// Asks the operator's endpoints; gives whether it went well, and the text.
+    /// Requests an admin endpoint. Returns whether it succeeded, and the body.
     async fn asked(admin: AdminEndpoints, path: &str) -> (bool, String) {
         let listener = tokio::net::TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -171,7 +170,7 @@ mod tests {
         let (ready, text) = asked(watched.admin(), "/readyz").await;
         assert!(!ready, "{text}");
         assert!(text.contains("worker: not subscribed"), "{text}");
-        assert!(text.contains("scheduler: timers were not looked at yet"), "{text}");
+        assert!(text.contains("scheduler: timers have not been polled yet"), "{text}");
     }
 
     #[tokio::test(flavor = "multi_thread")]

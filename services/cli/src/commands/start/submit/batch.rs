@@ -26,7 +26,7 @@ const ERRORS_SHOWN_MAX: usize = 20;
 pub(super) async fn submit(
     connection: &ApiConnection,
     args: &SubmitArgs,
-    PlanBatch { mut items, dir }: PlanBatch,
+    PlanBatch { mut items, dir, .. }: PlanBatch,
 ) -> Result<Exit, CliError> {
     for item in &mut items {
         if connection.loopback && plan_file::uses_plan_dir(&item.plan) {
