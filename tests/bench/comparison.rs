@@ -134,7 +134,7 @@ async fn open_baseline(redis: &str, amqp: &str, in_flight: u16) -> anyhow::Resul
     for _ in 1..OPENINGS_MAX {
         match BaselineLoop::open(redis, amqp, in_flight).await {
             Ok(least) => return Ok(least),
-            Err(error) => eprintln!("least loop opened anew: {error}"),
+            Err(error) => eprintln!("reconnecting the baseline: {error}"),
         }
     }
     BaselineLoop::open(redis, amqp, in_flight).await

@@ -91,7 +91,7 @@ pub async fn stored_memory(redis: &PrivateRedis, quiet: bool) -> anyhow::Result<
     }
     let shown = shown.unwrap_or_default();
     if !quiet {
-        println!("  of a task of one step that has ended, in bytes ({} tasks):", tasks.len());
+        println!("  bytes per finished one-step task ({} tasks):", tasks.len());
         println!("    records {:.0}, events {:.0}", mean(&records), mean(&events));
         println!("    indexes, their bytes over all tasks: {}", json!(by_index));
         println!("    one task: {shown:#}");

@@ -253,7 +253,7 @@ async fn answer_effect(world: &Simulation, place: &HeldEffectEntry<'_>) {
     if told.is_ok() && ended {
         world.trace.count("truth told after the end");
     }
-    if told.as_ref().is_err_and(|refusal| refusal.to_string().contains("still be under way")) {
+    if told.as_ref().is_err_and(|refusal| refusal.to_string().contains("still be in flight")) {
         world.trace.count("truth told too early");
     }
     world.trace.record("person", format_args!("about {}: {}", effect.key, describe_answer(&told)));

@@ -5,8 +5,7 @@ use std::process::{Child, Command, Output, Stdio};
 
 use serde_json::Value;
 
-/// Gives the path of the binary: `STANDFAST_TEST_BINARY`, else the one beside the tests or beside
-/// this program.
+/// Returns `STANDFAST_TEST_BINARY`, or else the binary in this build's target directory.
 pub fn binary_path() -> PathBuf {
     if let Some(path) = std::env::var_os("STANDFAST_TEST_BINARY") {
         return path.into();
@@ -69,7 +68,7 @@ pub async fn start_dev(directory: &Path, options: &[&str]) -> ChildProcess {
 pub struct ChildProcess(pub Child);
 
 impl ChildProcess {
-    /// Starts one; its output goes to a file.
+    /// Starts a process and appends its output to `log`.
     pub fn start(mut command: Command, log: &Path) -> Self {
         let file = std::fs::File::options().create(true).append(true).open(log).unwrap();
         command.stdout(file.try_clone().unwrap()).stderr(file);
@@ -82,7 +81,7 @@ impl ChildProcess {
         let _ = self.0.wait();
     }
 
-    /// Sends SIGTERM and gives the exit code.
+    /// Sends SIGTERM and returns the exit code.
     pub fn terminate(&mut self) -> Option<i32> {
         let pid = self.0.id().to_string();
         assert!(Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
@@ -96,7 +95,7 @@ impl Drop for ChildProcess {
     }
 }
 
-/// Numbers that look random and are the same for the same seed; the seed is printed.
+/// A seeded random number generator that prints its seed.
 pub struct TestRng(u64);
 
 impl TestRng {
@@ -117,7 +116,7 @@ impl TestRng {
         Self(seed)
     }
 
-    /// Gives a number below `end`.
+    /// Returns a number below `end`.
     pub fn below(&mut self, end: u64) -> u64 {
         // SplitMix64, by Steele, Lea and Flood (2014).
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);

@@ -15,17 +15,17 @@ use crate::private_redis::free_port;
 use crate::processes::ServiceInstallation;
 use crate::wait;
 
-/// The most of a core that a process may use while it waits for the broker.
+/// The share of a core that a process may use while it waits for the broker.
 const WAITING_SHARE_MAX: f64 = 0.3;
 
-/// An installation, usually on a broker of its own. Fields are dropped in this order.
+/// An installation and its processes, usually with a private broker. Field order is drop order.
 pub struct ProcessCluster {
     pub processes: Vec<ManagedProcess>,
     pub installation: ServiceInstallation,
     rabbit: Option<PrivateRabbit>,
 }
 
-/// One process with a port for its operator, its log in a file of its own.
+/// A service process with an admin port and a log file.
 pub struct ManagedProcess {
     pub name: String,
     pub child: ChildProcess,
@@ -35,7 +35,7 @@ pub struct ManagedProcess {
     log: PathBuf,
 }
 
-/// What a process has said and used until a moment.
+/// The log size and CPU time of a process at one moment.
 pub struct UsageBaseline {
     log_bytes: usize,
     cpu: Duration,
@@ -50,7 +50,7 @@ impl ProcessCluster {
         Self::start_processes(own, Some(node), words).await
     }
 
-    /// The same on the broker that all tests share: for what does it no harm.
+    /// Starts a cluster on the shared broker, for tests that inject no broker faults.
     pub async fn start_on_shared_broker(claim_length: &'static str, words: &[&[&str]]) -> Self {
         Self::start_processes(ServiceInstallation::start(claim_length).await, None, words).await
     }
@@ -70,12 +70,12 @@ impl ProcessCluster {
         fleet
     }
 
-    /// Gives the broker of its own.
+    /// Returns the private broker.
     pub fn rabbit(&self) -> &PrivateRabbit {
         self.rabbit.as_ref().expect("it was started with a broker of its own")
     }
 
-    /// Starts one more process; gives its number.
+    /// Starts another process and returns its index.
     pub fn add_process(&mut self, words: &[&str]) -> usize {
         let number = self.processes.len();
         let name = format!("{}-{number}", words[0]);
@@ -83,22 +83,22 @@ impl ProcessCluster {
         number
     }
 
-    /// Starts a process again that has ended.
+    /// Restarts a process that has exited.
     pub fn restart_process(&mut self, number: usize) {
         self.processes[number].restart(&self.installation);
     }
 
-    /// Waits until a process calls itself ready.
+    /// Waits until a process passes its readiness check.
     pub async fn wait_until_ready(&self, number: usize) {
         self.processes[number].wait_until_ready().await;
     }
 
-    /// Waits until a process calls itself not ready with these words in the reason.
+    /// Waits until a process fails its readiness check with `cause` in the response.
     pub async fn wait_until_unready(&self, number: usize, cause: &str) -> String {
         self.processes[number].wait_until_unready(cause).await
     }
 
-    /// Opens a channel beside those of the fleet, which a drill may close like any other.
+    /// Opens a separate connection and channel to the cluster's broker.
     pub async fn channel(&self) -> (Connection, Channel) {
         wait::until("a channel", async || {
             let properties = ConnectionProperties::default();
@@ -141,7 +141,7 @@ impl ProcessCluster {
         tasks
     }
 
-    /// Makes a plan of steps in a row; each writes to the ledger and then takes `seconds`.
+    /// Returns a chain of steps that each log their start and sleep for `seconds`.
     pub fn chain_plan(&self, steps: usize, seconds: &str) -> Value {
         let steps: Vec<Value> = (0..steps)
             .map(|n| {
@@ -152,7 +152,7 @@ impl ProcessCluster {
         json!({ "kind": "chain", "steps": steps })
     }
 
-    /// Makes a step that writes to the ledger and then runs a script.
+    /// Returns a step that logs its start and runs a script.
     pub fn logged_step(&self, id: &str, needs: &[String], script: &str) -> Value {
         let script = format!("echo $STANDFAST_TASK/$STANDFAST_STEP >> $LEDGER; {script}");
         json!({ "id": id, "uses": "exec", "needs": needs,
@@ -161,7 +161,7 @@ impl ProcessCluster {
                           "env": { "LEDGER": self.installation.start_log_path() } } })
     }
 
-    /// Waits until the ledger shows the start of a task's step.
+    /// Waits until a step has logged its start.
     pub async fn wait_for_start(&self, task: &str, step: &str) {
         let name = format!("{task}/{step}");
         wait::until(&format!("{name} to start"), async || {
@@ -182,8 +182,7 @@ impl ProcessCluster {
         }
     }
 
-    /// Checks what the processes did since the marks: nothing was said twice, and none was busy
-    /// with waiting.
+    /// Asserts that no process has repeated a warning or busy-waited since the baselines.
     pub fn assert_quiet_since(&self, marks: &[UsageBaseline]) {
         for (member, mark) in self.processes.iter().zip(marks) {
             let used = member.cpu_time() - mark.cpu;
@@ -207,7 +206,7 @@ impl ProcessCluster {
         self.processes.iter().map(ManagedProcess::usage_baseline).collect()
     }
 
-    /// Adds up a counter or gauge over all processes; labels are given as they are written.
+    /// Sums a metric over all processes. `name` includes the labels.
     pub async fn metric(&self, name: &str) -> f64 {
         let mut sum = 0.0;
         for member in &self.processes {
@@ -218,7 +217,7 @@ impl ProcessCluster {
 }
 
 impl ManagedProcess {
-    /// Starts one under a name; `variables` are added to its environment.
+    /// Starts a process with additional environment variables.
     pub fn start(
         own: &ServiceInstallation,
         name: &str,
@@ -234,13 +233,13 @@ impl ManagedProcess {
         Self { name: name.to_owned(), child, arguments, variables, admin_port, log }
     }
 
-    /// Starts it again once it has ended, with the same port and log.
+    /// Restarts the process after it has exited, with the same port and log.
     pub fn restart(&mut self, own: &ServiceInstallation) {
         let command = command(own, &self.arguments, &self.variables, self.admin_port);
         self.child = ChildProcess::start(command, &self.log);
     }
 
-    /// Asks whether it can work; gives its reason, or why no answer came, if it cannot.
+    /// Runs the readiness check. The error is the response body or the connection error.
     pub async fn readiness(&self) -> Result<(), String> {
         match self.get_admin("/readyz").await {
             Ok((true, _)) => Ok(()),
@@ -249,7 +248,7 @@ impl ManagedProcess {
         }
     }
 
-    /// Gives where its metrics are read.
+    /// Returns the URL of the metrics endpoint.
     pub fn metrics_url(&self) -> String {
         format!("http://127.0.0.1:{}/metrics", self.admin_port)
     }
@@ -262,7 +261,7 @@ impl ManagedProcess {
         Ok((answer.status().is_success(), answer.text().await?))
     }
 
-    /// Reads one metric, its labels given as they are written; zero where it is not shown.
+    /// Reads a metric, or zero if it is absent. `name` includes the labels.
     pub async fn metric(&self, name: &str) -> f64 {
         let (_, text) = self.get_admin("/metrics").await.unwrap();
         let found = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
@@ -289,12 +288,12 @@ impl ManagedProcess {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    /// Counts the lines of its log that contain a text.
+    /// Counts the log lines that contain `text`.
     pub fn count_log_lines(&self, text: &str) -> usize {
         self.log().lines().filter(|line| line.contains(text)).count()
     }
 
-    /// Gives the time of all its cores that it has used.
+    /// Returns the user and system CPU time.
     pub fn cpu_time(&self) -> Duration {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid())).unwrap();
         let after_name = stat.rsplit_once(')').unwrap().1;
@@ -304,7 +303,7 @@ impl ManagedProcess {
         Duration::from_millis((ticks(14) + ticks(15)) * 10)
     }
 
-    /// Gives its memory that is not swapped out, in bytes.
+    /// Returns the resident set size.
     pub fn resident_bytes(&self) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap();
         let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();

@@ -141,12 +141,12 @@ impl TestInstallation {
         self.services.push(tokio::spawn(scheduler.run(shutdown)));
     }
 
-    /// Submits a plan whose folder is the installation's; gives its faults if it has any.
+    /// Submits a plan from the installation's directory, or returns its validation errors.
     pub async fn submit(&self, plan: Value) -> Result<TaskId, Vec<Fault>> {
         self.submit_from(&self.directory, plan).await
     }
 
-    /// Submits a plan that lies in a folder; gives its faults if it has any.
+    /// Submits a plan from another directory, or returns its validation errors.
     pub async fn submit_from(
         &self,
         folder: &std::path::Path,
@@ -156,18 +156,18 @@ impl TestInstallation {
         Ok(self.engine.submit(submission).await.unwrap().0)
     }
 
-    /// Submits a plan without faults that the engine may refuse.
+    /// Submits a valid plan that the engine may reject.
     pub async fn try_submit(&self, plan: Value) -> Result<TaskId, EngineError> {
         Ok(self.submit_keyed(plan).await?.0)
     }
 
-    /// The same for a plan with a key; says too whether its task is new.
+    /// Submits a plan with an idempotency key, and also returns whether the task is new.
     pub async fn submit_keyed(&self, plan: Value) -> Result<(TaskId, bool), EngineError> {
         let submission = self.prepare(&self.directory, plan, None).unwrap();
         self.engine.submit(submission).await
     }
 
-    /// Submits a plan without faults that comes with a trace context.
+    /// Submits a valid plan with a trace context.
     pub async fn submit_traced(&self, plan: Value, traceparent: &str) -> TaskId {
         let traceparent = Some(traceparent.to_owned());
         let submission = self.prepare(&self.directory, plan, traceparent).unwrap();
@@ -247,7 +247,7 @@ impl TestInstallation {
         .await
     }
 
-    /// Waits for the end and checks that the log gives the records.
+    /// Waits until the task ends, and verifies its records against its event log.
     pub async fn wait_verified(&self, task: &TaskId, state: TaskState) -> Header {
         let header = self.wait_for_state(task, &[state]).await;
         let verified = standfast_engine::queries::verify::verify(&self.engine, task).await.unwrap();
@@ -255,7 +255,7 @@ impl TestInstallation {
         header
     }
 
-    /// Gives a command to the engine as the local user.
+    /// Executes a command as the local user.
     pub async fn execute(
         &self,
         task: &TaskId,

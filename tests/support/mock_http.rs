@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
-/// What it does with a request that it has read.
+/// How the server responds to a request.
 pub enum MockHttpResponse {
     /// Answers with this status and the number of the request as `id`.
     Status(u16),
@@ -32,7 +32,7 @@ pub struct MockHttpServer {
 }
 
 impl MockHttpServer {
-    /// Starts one that asks `answer` about the head of each request and its number from 1.
+    /// Starts a server that calls `answer` with each request's head and 1-based number.
     pub async fn start<A: Into<MockHttpResponse>>(
         answer: impl Fn(&str, usize) -> A + Send + Sync + 'static,
     ) -> Self {
@@ -59,7 +59,7 @@ impl MockHttpServer {
         Self { url, requests: sent }
     }
 
-    /// Gives the heads of all requests in the order of their coming.
+    /// Returns the request heads in order of arrival.
     pub fn request_heads(&self) -> Vec<String> {
         self.requests.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -70,7 +70,7 @@ impl MockHttpServer {
     }
 }
 
-/// Gives a header of a request's head, its name in lower case.
+/// Returns a header from a request head. The name must be lowercase.
 pub fn header<'a>(head: &'a str, name: &str) -> Option<&'a str> {
     head.lines().find_map(|line| {
         let (found, value) = line.split_once(':')?;
@@ -78,8 +78,7 @@ pub fn header<'a>(head: &'a str, name: &str) -> Option<&'a str> {
     })
 }
 
-/// Reads a request whole and gives its head, names of headers in lower case; nothing of one that
-/// breaks off: it may as well not have been sent.
+/// Reads a request and returns its head with lowercase header names, unless it is truncated.
 async fn read(stream: &mut BufReader<TcpStream>) -> Option<String> {
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {

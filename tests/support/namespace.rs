@@ -6,12 +6,12 @@ use std::time::Duration;
 use standfast_brokers::rabbitmq::{RabbitBroker, RabbitSettings};
 use standfast_stores::redis::{RedisOptions, RedisStore};
 
-/// Gives Redis's address.
+/// Returns the URL of the shared Redis.
 pub fn redis_url() -> String {
     std::env::var("STANDFAST_TEST_REDIS").unwrap_or_else(|_| "redis://127.0.0.1:6379".to_owned())
 }
 
-/// Gives RabbitMQ's address.
+/// Returns the URL of the shared RabbitMQ.
 pub fn amqp_url() -> String {
     std::env::var("STANDFAST_TEST_AMQP")
         .unwrap_or_else(|_| "amqp://guest:guest@127.0.0.1:5672/%2f".to_owned())

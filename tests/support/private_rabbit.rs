@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use crate::private_redis::free_port;
 use crate::wait;
 
-/// A start of the Erlang machine on a loaded computer of two cores.
+/// Start-up timeout, sized for a busy two-core machine.
 const START_BOUND: Duration = Duration::from_secs(90);
 
 /// Where packages put the scripts that take their settings from the environment.
@@ -34,19 +34,19 @@ pub struct PrivateRabbit {
     folder: TempDir,
     /// The script that was started last: it runs as long as its node.
     started: Mutex<Option<Child>>,
-    /// Lives on a pipe to this process, and ends the node when the pipe breaks.
+    /// Stops the node when its pipe from this process closes.
     watcher: Child,
 }
 
 impl PrivateRabbit {
-    /// Makes a node with further lines of `rabbitmq.conf` and starts it.
+    /// Starts a node with additional lines in `rabbitmq.conf`.
     pub async fn start(settings: &[&str]) -> Self {
         let node = Self::create(settings);
         node.start_and_wait().await;
         node
     }
 
-    /// Makes a node that does not run yet. Consumers' time-outs are looked at each second.
+    /// Configures a node without starting it. It checks consumer timeouts every second.
     pub fn create(settings: &[&str]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let (port, dist_port) = (free_port(), free_port());
@@ -72,12 +72,12 @@ impl PrivateRabbit {
         }
     }
 
-    /// Gives the address; heartbeats are short, so that a frozen node is noticed soon.
+    /// Returns the URL, with a short heartbeat so that clients detect a frozen node quickly.
     pub fn url(&self) -> String {
         self.url_of("guest")
     }
 
-    /// Gives the address of a user whose password is its name.
+    /// Returns the URL for a user whose password equals its name.
     pub fn url_of(&self, user: &str) -> String {
         format!("amqp://{user}:{user}@127.0.0.1:{}/%2f?heartbeat=5", self.port)
     }
@@ -104,14 +104,14 @@ impl PrivateRabbit {
         command
     }
 
-    /// True if it lets clients in.
+    /// Returns whether the node accepts connections.
     pub async fn accepts_clients(&self) -> bool {
         let url = self.url();
         let attempt = Connection::connect(&url, ConnectionProperties::default());
         matches!(tokio::time::timeout(Duration::from_secs(2), attempt).await, Ok(Ok(_)))
     }
 
-    /// Starts the machine, also after a kill, and waits until it lets clients in.
+    /// Starts or restarts the node and waits until it accepts connections.
     pub async fn start_and_wait(&self) {
         self.spawn_node();
         wait::within(START_BOUND, "the node to let clients in", async || {
@@ -120,8 +120,7 @@ impl PrivateRabbit {
         .await;
     }
 
-    /// Starts the machine, also after a kill, and does not wait. One that runs already goes on: a
-    /// second one of its name would end and take the file with its process id away.
+    /// Starts the node unless it is running. A duplicate would exit and delete the PID file.
     pub fn spawn_node(&self) {
         let mut started = self.started.lock().unwrap();
         if started.as_mut().is_some_and(|script| script.try_wait().unwrap().is_none()) {
@@ -133,7 +132,7 @@ impl PrivateRabbit {
         *started = Some(command.spawn().expect("rabbitmq-server is started"));
     }
 
-    /// Runs `rabbitmqctl`, expects success, gives what it printed.
+    /// Runs `rabbitmqctl`, asserts success and returns its output.
     pub async fn rabbitmqctl(&self, arguments: &[&str]) -> String {
         let mut command = self.command("rabbitmqctl");
         command.arg("-q").arg("-n").arg(&self.name).args(arguments);
@@ -143,15 +142,15 @@ impl PrivateRabbit {
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    /// Closes all connections; nothing is said of a node that has gone meanwhile.
+    /// Closes all connections. Ignores errors, because the node may be down.
     pub async fn close_connections(&self) {
         let mut command = self.command("rabbitmqctl");
         command.arg("-q").arg("-n").arg(&self.name).args(["close_all_connections", "drill"]);
         let _ = tokio::task::spawn_blocking(move || command.output()).await;
     }
 
-    /// Takes the server of each of these quorum queues away and leaves the queue's record, as a
-    /// kill at a bad moment does; the node is stopped for it and started again.
+    /// Restarts the node without the Raft state of these quorum queues, but with their
+    /// declarations. A badly timed crash has the same effect.
     pub async fn drop_queue_servers(&self, queues: &[&str]) {
         self.rabbitmqctl(&["stop_app"]).await;
         self.signal("-9");
@@ -186,7 +185,7 @@ impl PrivateRabbit {
         assert!(self.rabbitmqctl(&["eval", &cancel]).await.contains("ok"), "{queue} has consumers");
     }
 
-    /// Sends a signal to the Erlang machine; one that is killed has ended then.
+    /// Sends a signal to the Erlang VM. After `-9`, waits for it to exit.
     pub fn signal(&self, signal: &str) {
         let pid = std::fs::read_to_string(self.folder.path().join("pid")).unwrap();
         let status = Command::new("kill").arg(signal).arg(pid.trim()).status().unwrap();
@@ -198,13 +197,13 @@ impl PrivateRabbit {
         }
     }
 
-    /// Gives the id of the Erlang machine's process.
+    /// Returns the process ID of the Erlang VM.
     pub fn pid(&self) -> u32 {
         let pid = std::fs::read_to_string(self.folder.path().join("pid")).unwrap();
         pid.trim().parse().unwrap()
     }
 
-    /// Gives the node's own log.
+    /// Returns the node's log.
     pub fn log(&self) -> String {
         let Ok(files) = std::fs::read_dir(self.folder.path().join("log")) else {
             return String::new();

@@ -27,17 +27,17 @@ impl PrivateRedis {
         redis
     }
 
-    /// Gives the address.
+    /// Returns the connection URL.
     pub fn url(&self) -> String {
         format!("redis://127.0.0.1:{}", self.port)
     }
 
-    /// Gives the folder of its files.
+    /// Returns the data directory.
     pub fn path(&self) -> &std::path::Path {
         self.directory.path()
     }
 
-    /// Gives the process's id.
+    /// Returns the process ID.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
@@ -73,7 +73,7 @@ impl PrivateRedis {
         self.signal("CONT");
     }
 
-    /// Puts files copied before in the place of its own; it must have been killed.
+    /// Replaces the append-only files with a copy. The server must be stopped.
     pub fn restore_files(&self, from: &std::path::Path) {
         let files = self.directory.path().join(APPEND_ONLY_DIRECTORY);
         std::fs::remove_dir_all(&files).unwrap();
@@ -93,7 +93,7 @@ impl PrivateRedis {
         .await;
     }
 
-    /// Runs one command that is answered with a text or a number.
+    /// Runs a command that returns a string or a number.
     pub async fn command(&self, words: &[&str]) -> String {
         let client = redis::Client::open(self.url()).unwrap();
         let mut connection = client.get_multiplexed_async_connection().await.unwrap();
@@ -131,7 +131,7 @@ fn copy(from: &std::path::Path, to: &std::path::Path) {
     }
 }
 
-/// Finds a port that nobody listens on.
+/// Returns an unused port.
 pub fn free_port() -> u16 {
     std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }

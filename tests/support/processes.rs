@@ -15,16 +15,16 @@ use crate::namespace::{TestNamespace, amqp_url};
 use crate::private_redis::{PrivateRedis, free_port};
 use crate::wait;
 
-/// What an api asks of a Redis before it calls itself ready.
+/// Redis settings that the readiness check requires.
 const DURABLE_REDIS_OPTIONS: [&str; 4] =
     ["--appendonly", "yes", "--maxmemory-policy", "noeviction"];
 
-/// The same, and each write is on disk before it is answered: what effects ask of it.
+/// Redis settings that irreversible side effects require.
 const SYNCED_REDIS_OPTIONS: [&str; 6] =
     ["--appendonly", "yes", "--appendfsync", "always", "--maxmemory-policy", "noeviction"];
 
-/// Where processes of one test keep everything; queues are removed when it is dropped, so
-/// processes must be dropped before it: declare them after it.
+/// The shared state of one test's processes. Dropping it deletes the queues, so declare processes
+/// after it.
 pub struct ServiceInstallation {
     pub directory: tempfile::TempDir,
     pub redis: PrivateRedis,
@@ -39,12 +39,12 @@ pub struct ServiceInstallation {
 }
 
 impl ServiceInstallation {
-    /// Starts a Redis and makes a first token; no process of ours runs yet.
+    /// Starts Redis and creates an admin token. Starts no services.
     pub async fn start(claim_length: &'static str) -> Self {
         Self::start_with_broker(&amqp_url(), claim_length).await
     }
 
-    /// The same over a Redis that syncs each write before it answers.
+    /// Like [`Self::start_with_broker`], with `appendfsync always`.
     pub async fn start_synced(amqp: &str, claim_length: &'static str) -> Self {
         Self::start_with_servers(
             PrivateRedis::start(&SYNCED_REDIS_OPTIONS).await,
@@ -54,7 +54,7 @@ impl ServiceInstallation {
         .await
     }
 
-    /// The same with a broker that is named.
+    /// Like [`Self::start`], with the given broker.
     pub async fn start_with_broker(amqp: &str, claim_length: &'static str) -> Self {
         Self::start_with_servers(
             PrivateRedis::start(&DURABLE_REDIS_OPTIONS).await,
@@ -64,7 +64,7 @@ impl ServiceInstallation {
         .await
     }
 
-    /// The same with a Redis and a broker that are named.
+    /// Like [`Self::start`], with the given Redis and broker.
     pub async fn start_with_servers(
         redis: PrivateRedis,
         amqp: &str,
@@ -92,7 +92,7 @@ impl ServiceInstallation {
         format!("http://127.0.0.1:{}", self.port)
     }
 
-    /// Makes a command of the binary that knows this installation.
+    /// Returns a `standfast` command configured for this installation.
     pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = binary::command(self.path());
         command.args(arguments);
@@ -108,7 +108,7 @@ impl ServiceInstallation {
         command
     }
 
-    /// Runs a command to its end; panics unless it ends with `code`. Gives what it printed.
+    /// Runs a command, asserts its exit code and returns its output.
     pub fn run(&self, arguments: &[&str], code: i32) -> String {
         let output = self.command(arguments).output().unwrap();
         let text = output_text(&output);
@@ -116,7 +116,7 @@ impl ServiceInstallation {
         text
     }
 
-    /// Makes a token and gives its secret.
+    /// Creates a token and returns its secret.
     pub fn make_token(&self, role: &str, name: &str) -> String {
         let arguments = ["token", "create", "--role", role, "--name", name];
         let output = self.command(&arguments).output().unwrap();
@@ -124,13 +124,13 @@ impl ServiceInstallation {
         String::from_utf8(output.stdout).unwrap().trim().to_owned()
     }
 
-    /// Starts a process; its log is a file named like its first word.
+    /// Starts a process that logs to `SUBCOMMAND.log`.
     pub fn start_process(&self, arguments: &[&str]) -> ChildProcess {
         let log = self.path().join(format!("{}.log", arguments[0]));
         ChildProcess::start(self.command(arguments), &log)
     }
 
-    /// Starts an api and waits until it can work.
+    /// Starts an API process and waits until it is ready.
     pub async fn start_api(&self) -> ChildProcess {
         let mut api = self.start_process(&["api"]);
         let url = format!("{}/readyz", self.url());
@@ -148,7 +148,7 @@ impl ServiceInstallation {
         api
     }
 
-    /// Gives what processes of a kind have logged.
+    /// Returns the contents of `KIND.log`.
     pub fn log(&self, kind: &str) -> String {
         std::fs::read_to_string(self.path().join(format!("{kind}.log"))).unwrap_or_default()
     }
@@ -158,7 +158,7 @@ impl ServiceInstallation {
         client.retry_timeout(Duration::from_secs(30))
     }
 
-    /// Waits until what is published is taken in: a scheduler has declared the queue for it.
+    /// Waits until a scheduler consumes the intake queue.
     pub async fn wait_for_intake(&self) {
         let properties = lapin::ConnectionProperties::default();
         let connection = lapin::Connection::connect(&self.amqp, properties).await.unwrap();
@@ -183,7 +183,7 @@ impl ServiceInstallation {
         connection.close(200, "done".into()).await.unwrap();
     }
 
-    /// Publishes plans with the example script; gives the tasks' ids.
+    /// Publishes plans with the example script and returns the task IDs.
     pub async fn publish(&self, plan: &Value, count: usize) -> Vec<String> {
         self.wait_for_intake().await;
         let file = self.path().join("published.json");
@@ -199,7 +199,7 @@ impl ServiceInstallation {
         answers.map(|answer| answer["submitted"]["id"].as_str().unwrap().to_owned()).collect()
     }
 
-    /// Waits until all tasks have ended well and checks their histories.
+    /// Waits until all tasks have completed, and verifies their event logs.
     pub async fn wait_all_completed(&self, tasks: &[String]) {
         let client = self.client();
         for task in tasks {
@@ -229,7 +229,7 @@ impl ServiceInstallation {
         self.path().join("ledger")
     }
 
-    /// Counts how often each `TASK/STEP` has started, by the ledger.
+    /// Counts the logged starts of each `TASK/STEP`.
     pub fn start_counts(&self) -> BTreeMap<String, usize> {
         let mut starts = BTreeMap::new();
         let text = std::fs::read_to_string(self.start_log_path()).unwrap_or_default();
@@ -239,8 +239,7 @@ impl ServiceInstallation {
         starts
     }
 
-    /// Makes a plan of three steps over two queues; each writes to the ledger when it starts
-    /// and then takes `seconds`.
+    /// Returns three steps on two queues that each log their start and sleep for `seconds`.
     pub fn two_queue_plan(&self, seconds: &str) -> Value {
         let script = "echo $STANDFAST_TASK/$STANDFAST_STEP >> $LEDGER; sleep $SECONDS";
         let step = |id: &str, queue: &str, needs: &[&str]| {
@@ -274,12 +273,12 @@ impl Drop for ServiceInstallation {
     }
 }
 
-/// Gives the folder of the examples.
+/// Returns the path of `examples/`.
 pub fn examples_directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples").canonicalize().unwrap()
 }
 
-/// Gives a Python that has pika, or says how to get one.
+/// Returns the test Python. Panics with instructions if it lacks pika.
 pub fn python_with_pika() -> Command {
     let program = std::env::var("STANDFAST_TEST_PYTHON").unwrap_or_else(|_| "python3".to_owned());
     let found = Command::new(&program).args(["-c", "import pika"]).stderr(Stdio::null()).status();
@@ -291,7 +290,7 @@ pub fn python_with_pika() -> Command {
     Command::new(program)
 }
 
-/// Gives both outputs of a command as text.
+/// Returns stdout followed by stderr.
 pub fn output_text(output: &Output) -> String {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     format!("{}{}", text(&output.stdout), text(&output.stderr))

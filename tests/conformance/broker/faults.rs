@@ -203,7 +203,7 @@ case!(a_limit_of_the_broker_is_named_and_waited_for, |rabbit, node| {
     })
     .await;
     let declared = rabbit.broker.declare(&work_queue()).await;
-    assert!(matches!(&declared, Err(BrokerError::Topology(said)) if said.contains("its limit")));
+    assert!(matches!(&declared, Err(BrokerError::Topology(said)) if said.contains("broker limit")));
     node.rabbitmqctl(&["clear_vhost_limits"]).await;
     until("there is room", HEALED, || async { waiting.health().await.connected }).await;
     rabbit.broker.declare(&work_queue()).await.unwrap();

@@ -50,7 +50,7 @@ case!(a_queue_with_other_arguments_is_named_and_left_alone, |rabbit| {
     let expected = [("x-message-ttl", "none", "5000"), ("x-queue-type", "quorum", "classic")].map(
         |(argument, wanted, found)| {
             BrokerError::Topology(format!(
-                "the queue `{name}` exists with another `{argument}`: wanted {wanted}, found \
+                "the queue `{name}` exists with a different `{argument}`: expected {wanted}, found \
                  {found}; delete it when it is empty, or set another prefix"
             ))
         },
@@ -79,7 +79,7 @@ async fn a_start_over_a_foreign_exchange_fails_with_its_name() {
     rabbit.clean().await;
     let Some(BrokerError::Topology(text)) = fault else { panic!("{fault:?}") };
     let start =
-        format!("the exchange `{name}` exists with another `type`: wanted direct, found topic");
+        format!("the exchange `{name}` exists with a different `type`: wanted direct, found topic");
     assert!(text.starts_with(&start), "{text}");
 }
 
@@ -214,7 +214,7 @@ case!(rejected_messages_are_listed_requeued_and_dropped, |rabbit| {
     assert_eq!(broker.rejected_drop(&RejectedSelection::One("k3".to_owned())).await, Ok(done(0)));
     let pass = broker.rejected_requeue(&RejectedSelection::All).await.unwrap();
     assert_eq!((pass.done, pass.skipped_reasons.len()), (3, 1));
-    assert!(pass.skipped_reasons[0].contains("`k4` does not prove who sent it"), "{pass:?}");
+    assert!(pass.skipped_reasons[0].contains("`k4` has no verified sender"), "{pass:?}");
     let mut intake = broker.subscribe(MessageSource::Intake, 10).await.unwrap();
     let mut again = take(&mut intake, 3).await;
     again.sort();
@@ -273,7 +273,7 @@ async fn a_start_without_a_broker_says_why() {
     let _reachable = RawAmqpConnection::connect(&url()).await;
     let place = url().split('@').nth(1).unwrap().to_owned();
     let cases = [
-        (format!("amqp://nobody:wrong@{place}"), "refuses user `nobody`"),
+        (format!("amqp://nobody:wrong@{place}"), "rejected user `nobody`"),
         ("amqp://no-such-host.invalid/".to_owned(), "the host `no-such-host.invalid` is unknown"),
         ("amqp://127.0.0.1:1/".to_owned(), "refused"),
     ];

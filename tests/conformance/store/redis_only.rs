@@ -253,7 +253,7 @@ async fn a_replica_that_could_take_over_is_a_risk() {
     replica.run(&["REPLICAOF", "127.0.0.1", &server.port.to_string()]);
     wait::until("the replica to be named", async || {
         let risks = store.health().await.unwrap().durability_risks;
-        risks.first()?.starts_with("redis has a replica").then_some(())
+        risks.first()?.starts_with("Redis has a replica").then_some(())
     })
     .await;
 }

@@ -64,7 +64,8 @@ fn imports(modules: &Modules, nested: &[&str]) -> Imports {
             }
             let paths = resolve(&mut &file.code[at..], module.clone());
             let targets = paths.iter().filter_map(|path| owner(path, modules, nested));
-            for to in targets.filter(|to| *to != from) {
+            // Aliases in `deprecated` are re-exported at their old paths: an intended cycle.
+            for to in targets.filter(|to| *to != from && to != "deprecated") {
                 let location = format!("{}:{line}: {from} imports {to}", file.path);
                 found.entry((from.clone(), to)).or_insert(location);
             }

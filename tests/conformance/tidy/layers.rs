@@ -101,6 +101,7 @@ const FORBIDDEN_IMPORTS: &[(&str, &[&str])] = &[
 
 /// Libraries that the domain may use. None of them does I/O or starts threads.
 const DOMAIN_DEPENDENCIES: &[&str] = &[
+    "base64",
     "compact_str",
     "hex",
     "schemars",

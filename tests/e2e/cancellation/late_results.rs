@@ -87,7 +87,7 @@ async fn a_worker_that_stood_still_finds_a_result(fleet: &ProcessCluster) {
     worker.signal("CONT");
     // It is logged even if a heartbeat has learned first that the attempt is another's.
     wait::until("the late result to be refused", async || {
-        (worker.count_log_lines("result not taken") > 0).then_some(())
+        (worker.count_log_lines("result rejected") > 0).then_some(())
     })
     .await;
     nothing_followed(fleet, &task).await;

@@ -178,14 +178,14 @@ async fn a_stopped_attempt_is_notified_at_once_and_the_next_one_starts() {
     let url = own.url();
     let stop = ["attempt", "stop", &step, "--reason", "it hangs", "--url", &url];
     let text = own.run(&stop, 0);
-    assert!(text.contains("attempt 1 of step `only` is stopped, the step is ready"), "{text}");
+    assert!(text.contains("attempt 1 of step `only` was stopped; the step is ready"), "{text}");
     told(&own, &task, 1).await;
     starts(&own, &task, 2).await; // though it may be tried once: it was not charged
 
     let request = StopAttemptRequest::default();
     let refused = client.stop_attempt(&task, "only", 1, &request).await.unwrap_err();
     assert_eq!(refused.problem(), Some(ProblemKind::NotApplicable));
-    assert!(refused.to_string().contains("attempt 2 runs now"), "{refused}");
+    assert!(refused.to_string().contains("the current attempt is 2"), "{refused}");
     let events = own.events(&task).await;
     let failed = events.iter().find(|event| event.kind == "attempt_failed").unwrap();
     assert_eq!(failed.actor, "user:operator");
@@ -286,12 +286,12 @@ async fn a_stop_by_filter_holds_though_every_process_dies() {
     let (url, begin) = (own.url(), Instant::now());
     let filter = ["stop", "--label", "batch=one", "--kind", "batch", "--url", &url];
     let asked = own.run(&filter, 64); // nobody is there to confirm
-    assert!(asked.contains(&format!("{} tasks would be stopped", tasks.len())), "{asked}");
+    assert!(asked.contains(&format!("{} tasks would be cancelled", tasks.len())), "{asked}");
     let stopped = own.run(&[&filter[..], &["--yes"]].concat(), 0);
-    assert!(stopped.contains(&format!("{} tasks stopped", tasks.len())), "{stopped}");
+    assert!(stopped.contains(&format!("{} tasks cancelled", tasks.len())), "{stopped}");
     println!("counted and stopped after {:.1} s", begin.elapsed().as_secs_f64());
     let again = own.run(&[&filter[..], &["--yes"]].concat(), 0);
-    assert!(again.contains("0 tasks stopped"), "{again}");
+    assert!(again.contains("0 tasks cancelled"), "{again}");
     api.kill();
     scheduler.kill();
 

@@ -147,7 +147,7 @@ async fn a_second_process_reports_the_owner_of_the_data_directory() {
     let first = binary::start_dev(directory, &[]).await;
     let listen = format!("127.0.0.1:{}", free_port());
     let text = run(directory, &["dev", "--listen", &listen], 1);
-    assert!(text.contains("another process holds it"), "{text}");
+    assert!(text.contains("another process is using it"), "{text}");
     assert!(text.contains(&format!("process {}", first.0.id())), "{text}");
 }
 
@@ -168,7 +168,7 @@ async fn an_uncertain_effect_ends_a_run_and_its_answer_lets_it_complete() {
     let happened = format!("standfast answer {task}/only happened --receipt '{{…}}'");
     let not_happened = format!("standfast answer {task}/only not_happened");
     assert!(text.contains(&happened) && text.contains(&not_happened), "{text}");
-    assert!(text.contains(&format!("Look for key {task}/only/main/1")), "{text}");
+    assert!(text.contains(&format!("key {task}/only/main/1")), "{text}");
 
     let text = run(directory, &["effects", &task], 0);
     assert!(text.starts_with("? only/main · irreversible · uncertain since"), "{text}");
@@ -182,7 +182,7 @@ async fn an_uncertain_effect_ends_a_run_and_its_answer_lets_it_complete() {
     let held = format!("{task}/only");
     run(directory, &["answer", &held, "happened", "--receipt", r#"{"id": "ch_55"}"#], 0);
     let text = run(directory, &["run", "--resume", &task], 0);
-    assert!(text.contains("landed    only"), "{text}");
+    assert!(text.contains("effect    only"), "{text}");
     let page = binary::run_json(directory, &["effects", &task], &[0]);
     assert_eq!(page["effects"][0]["receipt"]["value"], json!({ "id": "ch_55" }), "{page}");
     let text = run(directory, &["events", &task], 0);
@@ -204,7 +204,7 @@ async fn run_takes_over_when_the_serving_process_dies() {
     let mut run = ChildProcess::start(command, &directory.join("run.log"));
     let said = || std::fs::read_to_string(directory.join("run.log")).unwrap_or_default();
     wait::until("the run to follow the other process", async || {
-        said().contains("elsewhere:").then_some(())
+        said().contains("standfast explain").then_some(())
     })
     .await;
     dev.0.kill().unwrap();
@@ -212,7 +212,7 @@ async fn run_takes_over_when_the_serving_process_dies() {
     std::fs::write(directory.join("go"), "").unwrap();
     let status = wait::until("the run to end", async || run.0.try_wait().unwrap()).await;
     let text = said();
-    assert!(text.contains("has ended; this one goes on"), "{text}");
+    assert!(text.contains("has exited; continuing"), "{text}");
     assert!(status.code() == Some(0) && text.contains("completed in"), "{status}: {text}");
 }
 
@@ -236,9 +236,9 @@ async fn output_reports_undone_effects_and_missing_workers() {
     run(directory, &["run", "plan.json"], 4);
     let task = newest(directory);
     let text = run(directory, &["explain", &task], 0);
-    assert!(text.contains("nobody works on this folder"), "{text}");
+    assert!(text.contains("no process is running"), "{text}");
     assert!(text.contains("can be undone"), "{text}");
-    let idle = "go on with: standfast run --resume";
+    let idle = "standfast run --resume";
     let text = run(directory, &["list"], 0);
     assert!(!text.contains(idle), "only a person can move it: {text}");
 
@@ -246,10 +246,10 @@ async fn output_reports_undone_effects_and_missing_workers() {
     let text = run(directory, &["list"], 0);
     assert!(text.contains(idle), "{text}");
     let text = run(directory, &["run", "--resume", &task], 3);
-    assert!(text.contains("undone    only") && !text.contains("landed    only"), "{text}");
+    assert!(text.contains("undone    only") && !text.contains("effect    only"), "{text}");
     let text = run(directory, &["explain", &task], 0);
     assert!(text.contains(", undone at ") && !text.contains("can be undone"), "{text}");
-    assert!(!text.contains("nobody works"), "it has ended: {text}");
+    assert!(!text.contains("no process is running"), "it has ended: {text}");
     let text = run(directory, &["effects", &task], 0);
     assert!(text.contains(" · undone "), "{text}");
 }
@@ -275,7 +275,7 @@ async fn read_commands_report_a_missing_data_directory_without_creating_it() {
     let looks = [&["doctor"][..], &["list"], &["token", "list"], &["run", "--resume"]];
     for look in looks {
         let text = run(place.path(), look, 1);
-        assert!(text.contains("there is no state in ./.standfast"), "{look:?}: {text}");
+        assert!(text.contains("no Standfast data in ./.standfast"), "{look:?}: {text}");
         assert_eq!(std::fs::read_dir(place.path()).unwrap().count(), 0, "{look:?}");
     }
 }

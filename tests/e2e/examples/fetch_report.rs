@@ -58,7 +58,7 @@ async fn the_report_completes_although_one_service_fails_twice() {
     let mut failed = Vec::new();
     for event in world.events(&task).await {
         if let Change::AttemptFailed { step, class, message, .. } = event.change {
-            assert!(message.contains("answered 503"), "{message}");
+            assert!(message.contains("returned 503"), "{message}");
             failed.push((step.as_str().to_owned(), format!("{class:?}")));
         }
     }

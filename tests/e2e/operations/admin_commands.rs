@@ -93,7 +93,7 @@ async fn relaxed_durability_is_reported_and_must_be_accepted() {
     .await;
     assert_eq!(ready().await["durability"], "relaxed", "accepting changes nothing about it");
     let text = own.run(&["effects", &task.id, "--url", &own.url()], 0);
-    assert!(text.starts_with("no effects:"), "{text}");
+    assert!(text.starts_with("no side effects"), "{text}");
     let text = own.run(&["doctor"], 0);
     assert!(text.contains("warning  durability: relaxed"), "{text}");
 }

@@ -12,7 +12,7 @@ async fn sigterm_while_waiting_for_the_broker_exits_cleanly() {
     for kind in ["worker", "scheduler"] {
         let mut process = ManagedProcess::start(&own, kind, &[kind], &[]);
         wait::until(&format!("the {kind} to look for the broker"), async || {
-            (process.count_log_lines("the broker is not reached") > 0).then_some(())
+            (process.count_log_lines("the broker is unreachable") > 0).then_some(())
         })
         .await;
         process.signal("TERM");
@@ -31,14 +31,19 @@ async fn services_wait_for_redis_to_start() {
     let processes = kinds.map(|(kind, words)| ManagedProcess::start(&own, kind, words, &[]));
     for process in &processes {
         wait::until(&format!("{} to look for redis", process.name), async || {
-            (process.count_log_lines("redis is not reached") > 0).then_some(())
+            (process.count_log_lines("Redis is unavailable; retrying") > 0).then_some(())
         })
         .await;
     }
     own.redis.start_again().await;
     for process in &processes {
         process.wait_until_ready().await;
-        assert_eq!(process.count_log_lines("redis is not reached"), 1, "{}", process.log());
+        assert_eq!(
+            process.count_log_lines("Redis is unavailable; retrying"),
+            1,
+            "{}",
+            process.log()
+        );
     }
 }
 
@@ -51,9 +56,9 @@ async fn a_redis_configuration_error_fails_startup_without_retries() {
     };
     let cluster = PrivateRedis::start(&["--cluster-enabled", "yes"]).await;
     for (url, wanted) in [
-        (at("", &locked, ""), "it wants a password, and the URL has none"),
-        (at(":wrong@", &locked, ""), "it refuses the user or password of the URL"),
-        (at("", &own.redis, "/99"), "it has no database of the number at the end of the URL"),
+        (at("", &locked, ""), "requires a password"),
+        (at(":wrong@", &locked, ""), "rejected the user or password"),
+        (at("", &own.redis, "/99"), "database number in the URL does not exist"),
         (at("", &cluster, ""), "it runs in cluster mode"),
     ] {
         let mut process =
@@ -62,7 +67,7 @@ async fn a_redis_configuration_error_fails_startup_without_retries() {
         let log = process.log();
         assert_eq!(code, Some(1), "{log}");
         assert!(log.contains(wanted), "{wanted}: {log}");
-        assert_eq!(process.count_log_lines("redis is not reached"), 0, "{log}");
+        assert_eq!(process.count_log_lines("Redis is unavailable; retrying"), 0, "{log}");
     }
     own.redis.kill();
 }
@@ -82,7 +87,7 @@ async fn a_worker_exits_when_its_queue_has_conflicting_arguments() {
     let code = worker.wait_for_exit().await;
     let log = worker.log();
     assert_eq!(code, Some(1), "{log}");
-    for part in [name.as_str(), "wanted", "found", "delete it"] {
+    for part in [name.as_str(), "expected", "found", "delete it"] {
         assert!(log.contains(part), "`{part}` in: {log}");
     }
 }

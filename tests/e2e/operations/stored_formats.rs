@@ -39,7 +39,7 @@ fn check_and_answer(run: impl Fn(&[&str]) -> String) -> BTreeMap<String, String>
 
     let ids: BTreeMap<_, _> = tasks.map(|task| (text(task, "kind"), text(task, "id"))).collect();
     for id in ids.values() {
-        assert!(run(&["verify", id]).contains("the chain is whole"));
+        assert!(run(&["verify", id]).contains("the hash chain is intact"));
     }
     assert_eq!(run(&["artifacts", &ids["release"], "notes.md"]), "naïve – 名前");
     assert!(run(&["explain", &ids["booking"]]).contains("undone at"));
@@ -57,7 +57,7 @@ fn check_and_answer(run: impl Fn(&[&str]) -> String) -> BTreeMap<String, String>
 fn resume_suspended(run: impl Fn(&[&str]) -> String) -> String {
     let page: Value = serde_json::from_str(&run(&["list", "--json"])).unwrap();
     let id = page["tasks"][0]["id"].as_str().unwrap().to_owned();
-    assert!(run(&["verify", &id]).contains("the chain is whole"));
+    assert!(run(&["verify", &id]).contains("the hash chain is intact"));
     run(&["resume", &id]);
     id
 }
@@ -71,7 +71,7 @@ fn end_wait_of_child(run: impl Fn(&[&str]) -> String) -> String {
     let states: Vec<&Value> = children.iter().map(|child| &child["state"]).collect();
     assert_eq!(states, ["completed", "waiting"]);
     for task in [&id, children[0]["id"].as_str().unwrap()] {
-        assert!(run(&["verify", task]).contains("the chain is whole"));
+        assert!(run(&["verify", task]).contains("the hash chain is intact"));
     }
     run(&["answer", &format!("{}/wait", children[1]["id"].as_str().unwrap()), "skip"]);
     id
@@ -84,7 +84,7 @@ fn answer_people(run: impl Fn(&[&str]) -> String, me: &str) -> String {
     let own = own.unwrap();
     assert_eq!(own["goal"], "Everything that people do");
     let id = own["id"].as_str().unwrap().to_owned();
-    assert!(run(&["verify", &id]).contains("the chain is whole"));
+    assert!(run(&["verify", &id]).contains("the hash chain is intact"));
     let step = |name: &str| format!("{id}/{name}");
     for name in ["pay", "ask"] {
         run(&["escalate", &step(name), "--to", me]);
@@ -107,7 +107,7 @@ fn renew_lease_and_end_wait(run: impl Fn(&[&str]) -> String) -> [String; 2] {
     let [leased, offer] = ["leased", "offer"].map(|kind| {
         let own = page["tasks"].as_array().unwrap().iter().find(|task| task["kind"] == kind);
         let id = own.unwrap()["id"].as_str().unwrap().to_owned();
-        assert!(run(&["verify", &id]).contains("the chain is whole"));
+        assert!(run(&["verify", &id]).contains("the hash chain is intact"));
         id
     });
     assert!(run(&["events", &leased]).contains("the first result was wrong"));
@@ -131,7 +131,7 @@ fn signal_forks_and_families(run: impl Fn(&[&str]) -> String) -> Vec<String> {
     assert!(run(&["explain", first]).contains(fork["id"].as_str().unwrap()));
     assert!(run(&["artifacts", fork["id"].as_str().unwrap()]).contains("notes.md"));
     for id in &ids {
-        assert!(run(&["verify", id]).contains("the chain is whole"));
+        assert!(run(&["verify", id]).contains("the hash chain is intact"));
     }
     run(&["signal", "go"]);
     ids
@@ -144,14 +144,14 @@ fn unblock_results(run: impl Fn(&[&str]) -> String) -> Vec<(String, Value)> {
     let mut tasks = Vec::new();
     for task in page["tasks"].as_array().unwrap() {
         let id = task["id"].as_str().unwrap();
-        assert!(run(&["verify", id]).contains("the chain is whole"));
+        assert!(run(&["verify", id]).contains("the hash chain is intact"));
         let result = match task["kind"].as_str().unwrap() {
             "template" => json!({ "text": "naïve ${{ secrets.KEY }}" }),
             "setter" => json!(42),
             _ => {
                 let page: Value = serde_json::from_str(&run(&["children", id, "--json"])).unwrap();
                 let child = page["children"][0]["id"].as_str().unwrap();
-                assert!(run(&["verify", child]).contains("the chain is whole"));
+                assert!(run(&["verify", child]).contains("the hash chain is intact"));
                 assert!(run(&["steps", child, "--json"]).contains("lookup.py, line 3"));
                 run(&["answer", &format!("{child}/raise"), "skip"]);
                 let all = json!([{ "task": child, "status": "completed", "output": "done" }]);
@@ -171,7 +171,7 @@ fn unblock_guards(run: impl Fn(&[&str]) -> String) -> Vec<String> {
     let mut ids = Vec::new();
     for task in json(&["list", "--json"])["tasks"].as_array().unwrap() {
         let id = task["id"].as_str().unwrap();
-        assert!(run(&["verify", id]).contains("the chain is whole"));
+        assert!(run(&["verify", id]).contains("the hash chain is intact"));
         match task["kind"].as_str().unwrap() {
             "agent" => {
                 let held = task["holds"][0]["step"].as_str().unwrap();
@@ -215,7 +215,7 @@ fn tasks_continue_from_a_data_directory_in_format_1() {
     let ids = check_and_answer(&run);
     for kind in ["payment", "held", "reminder"] {
         run(&["run", "--resume", &ids[kind]]);
-        assert!(run(&["verify", &ids[kind]]).contains("the chain is whole"));
+        assert!(run(&["verify", &ids[kind]]).contains("the hash chain is intact"));
     }
 }
 
@@ -224,7 +224,7 @@ fn tasks_continue_from_a_data_directory_in_format_2() {
     let run = runner("format-2/embedded");
     let id = resume_suspended(&run);
     run(&["run", "--resume", &id]);
-    assert!(run(&["verify", &id]).contains("the chain is whole"));
+    assert!(run(&["verify", &id]).contains("the hash chain is intact"));
 }
 
 #[test]
@@ -232,7 +232,7 @@ fn tasks_continue_from_a_data_directory_in_format_3() {
     let run = runner("format-3/embedded");
     let id = end_wait_of_child(&run);
     run(&["run", "--resume", &id]);
-    assert!(run(&["verify", &id]).contains("the chain is whole"));
+    assert!(run(&["verify", &id]).contains("the hash chain is intact"));
 }
 
 #[test]
@@ -241,7 +241,7 @@ fn tasks_continue_from_a_data_directory_in_format_4() {
     let id = answer_people(&run, "user:local");
     run(&["run", "--resume", &id]);
     assert!(run(&["logs", &id, "last"]).contains("amended"), "the input that a person has given");
-    assert!(run(&["verify", &id]).contains("the chain is whole"));
+    assert!(run(&["verify", &id]).contains("the hash chain is intact"));
 }
 
 #[test]
@@ -250,7 +250,7 @@ fn tasks_continue_from_a_data_directory_in_format_5() {
     let [leased, offer] = renew_lease_and_end_wait(&run);
     for id in [&leased, &offer] {
         run(&["run", "--resume", id]);
-        assert!(run(&["verify", id]).contains("the chain is whole"));
+        assert!(run(&["verify", id]).contains("the hash chain is intact"));
     }
     assert!(run(&["cost", &leased]).contains("$0.80"), "what was spent before counts");
 }
@@ -262,7 +262,7 @@ fn tasks_continue_from_a_data_directory_in_format_6() {
     assert_eq!(tasks.len(), 3);
     for id in &tasks {
         run(&["run", "--resume", id]);
-        assert!(run(&["verify", id]).contains("the chain is whole"));
+        assert!(run(&["verify", id]).contains("the hash chain is intact"));
     }
 }
 
@@ -271,7 +271,7 @@ fn tasks_continue_from_a_data_directory_in_format_7() {
     let run = runner("format-7/embedded");
     for (id, _) in unblock_results(&run) {
         run(&["run", "--resume", &id]);
-        assert!(run(&["verify", &id]).contains("the chain is whole"));
+        assert!(run(&["verify", &id]).contains("the hash chain is intact"));
     }
 }
 
@@ -360,7 +360,7 @@ fn tasks_continue_from_a_data_directory_in_format_8() {
     let run = runner("format-8/embedded");
     for id in unblock_guards(&run) {
         run(&["run", "--resume", &id]);
-        assert!(run(&["verify", &id]).contains("the chain is whole"));
+        assert!(run(&["verify", &id]).contains("the hash chain is intact"));
     }
 }
 

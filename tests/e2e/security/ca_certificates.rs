@@ -20,7 +20,7 @@ const KEY: &[u8] = include_bytes!("../../fixtures/certificates/key.pem");
 
 /// What `standfast-http-client` says.
 const REASON: &str = "this machine has no CA certificates: install the package ca-certificates, or \
-                      set SSL_CERT_FILE to a file of them";
+                      set SSL_CERT_FILE to a CA bundle";
 
 /// Answers every `https` request with an empty object, for as long as the tests run.
 pub fn serve() -> SocketAddr {

@@ -72,7 +72,7 @@ async fn an_untrusted_certificate_fails_startup_with_the_reason() {
         let log = scheduler.log();
         assert_eq!(code, Some(1), "{log}");
         assert!(log.contains(wanted), "{wanted}: {log}");
-        assert_eq!(scheduler.count_log_lines("redis is not reached"), 0, "{log}");
+        assert_eq!(scheduler.count_log_lines("Redis is unavailable; retrying"), 0, "{log}");
         let output = tls.own.command(&["doctor"]).envs(variables).output().unwrap();
         assert_eq!(output.status.code(), Some(1), "{}", output_text(&output));
         assert!(output_text(&output).contains(wanted), "{wanted}: {}", output_text(&output));

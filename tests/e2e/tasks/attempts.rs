@@ -47,7 +47,7 @@ async fn a_step_that_kills_its_worker_is_held_while_other_tasks_continue() {
     assert_eq!(waits, 2, "each but the last is followed by a wait");
     let explain = client.explain(&task).await.unwrap();
     let why = explain.why.text.join("\n");
-    assert!(why.contains("worker_died") && why.contains("fell silent"), "{why}");
+    assert!(why.contains("worker_died") && why.contains("stopped responding"), "{why}");
     assert!(why.contains(&format!("standfast answer {task}/kill retry")), "{why}");
 }
 

@@ -7,7 +7,7 @@ use standfast_tests::wait;
 use standfast_tests::cluster::ProcessCluster;
 
 /// What a process logs once for each time that it declares a queue anew.
-const DONE: &str = "deleted and declared anew";
+const DONE: &str = "recreated a queue";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tasks_continue_after_their_queue_loses_its_server() {
@@ -25,7 +25,7 @@ async fn tasks_continue_after_their_queue_loses_its_server() {
         (waiting == Some(WaitingFor::Unsubscribed)).then_some(explain.why.text.join("\n"))
     })
     .await;
-    assert!(explained.contains("no worker takes from queue `default`"), "{explained}");
+    assert!(explained.contains("no worker is consuming queue `default`"), "{explained}");
     let reason = fleet.wait_until_unready(2, "INTERNAL_ERROR").await;
     assert!(reason.contains(&queue), "{reason}");
     fleet.assert_completed_once(&[task], 2).await;

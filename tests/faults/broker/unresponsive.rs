@@ -52,7 +52,7 @@ async fn an_alarm_blocks_publishers(fleet: &ProcessCluster) {
     let marks = fleet.usage_baselines();
     fleet.rabbit().rabbitmqctl(&["set_vm_memory_high_watermark", "0.00001"]).await;
     for number in 0..fleet.processes.len() {
-        fleet.wait_until_unready(number, "blocks publishers").await;
+        fleet.wait_until_unready(number, "blocking publishers").await;
     }
     wait::until("the metric to count all four", async || {
         (fleet.metric("standfast_rabbitmq_blocked").await == 4.0).then_some(())
@@ -118,8 +118,8 @@ async fn the_queue_is_replaced_by_an_incompatible_one(fleet: &ProcessCluster) {
     let foreign = channel.queue_declare(name.as_str().into(), durable, FieldTable::default());
     foreign.await.unwrap();
     for number in [2, 3] {
-        let text = fleet.wait_until_unready(number, "exists with another `x-").await;
-        assert!(text.contains(&name) && text.contains("wanted"), "{text}");
+        let text = fleet.wait_until_unready(number, "exists with a different `x-").await;
+        assert!(text.contains(&name) && text.contains("expected"), "{text}");
     }
     let tasks = fleet.submit_all("deleted", &fleet.chain_plan(2, "0"), 4).await;
     delete().await.unwrap();

@@ -97,7 +97,7 @@ async fn a_scheduler_that_dies_at_any_point_still_sends_its_reply() {
         // It ends in order, so that its messages are acked and the next one dies of its own.
         let log = async || std::fs::read_to_string(&log).ok();
         wait::until("the heir to work", async || {
-            log().await.filter(|text| text.contains("the scheduler works"))
+            log().await.filter(|text| text.contains("scheduler started"))
         })
         .await;
         assert_eq!(heir.terminate(), Some(0), "{point}: {}", log().await.unwrap_or_default());

@@ -38,7 +38,7 @@ async fn submit(own: &ServiceInstallation, id: &str, then: &str, count: usize) -
 async fn begin_shutdown(process: &ManagedProcess) {
     process.signal("TERM");
     wait::until("the shutdown to begin", async || {
-        (process.count_log_lines("a second signal ends at once") == 1).then_some(())
+        (process.count_log_lines("send the signal again") == 1).then_some(())
     })
     .await;
 }

@@ -35,10 +35,8 @@ async fn a_stalled_worker_that_comes_back_overwrites_nothing() {
     std::fs::write(&first, "").unwrap(); // its process ends; its worker does not hear of it
     stalled.signal("CONT");
     wait::until("the stalled worker to hear that it lost", async || {
-        (stalled.count_log_lines("attempt was taken over")
-            + stalled.count_log_lines("result not taken")
-            > 0)
-        .then_some(())
+        (stalled.count_log_lines("claim lost") + stalled.count_log_lines("result rejected") > 0)
+            .then_some(())
     })
     .await;
     std::fs::write(&second, "").unwrap();

@@ -19,7 +19,7 @@ use tokio::task::JoinHandle;
 use crate::start_log::{logged_script, once_each};
 
 /// What a process says when an outage is over.
-const OVER: &str = "the store answers and takes writes again";
+const OVER: &str = "the store has recovered";
 
 /// Gives a plan of a step, a timer and another step.
 fn plan(own: &ServiceInstallation) -> Value {
@@ -131,8 +131,8 @@ impl OutageHarness {
     }
 }
 
-const AWAY: &str = "the store does not answer";
-const REFUSES: &str = "the store refuses writes";
+const AWAY: &str = "the store is unavailable; waiting";
+const REFUSES: &str = "the store is rejecting writes";
 const SETTINGS: &str = "the store may lose data";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -152,7 +152,7 @@ async fn a_killed_or_frozen_redis_is_reported_once_and_services_recover() {
 
     println!("frozen, for longer than calls wait");
     scene.own.redis.signal("STOP");
-    scene.wait_until_unready("store: no answer within").await;
+    scene.wait_until_unready("store: no response within").await;
     for process in &scene.processes {
         wait::until(&format!("{} to say it", process.name), async || {
             (process.count_log_lines(AWAY) == 2).then_some(())
@@ -173,7 +173,9 @@ async fn rejected_writes_and_eviction_policies_are_reported_once_and_services_re
     let load = BackgroundLoad::start(scene.own.client(), plan(&scene.own));
 
     println!("a replica");
-    scene.own.redis.command(&["REPLICAOF", "127.0.0.1", "1"]).await;
+    let silent_primary = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = silent_primary.local_addr().unwrap().port().to_string();
+    scene.own.redis.command(&["REPLICAOF", "127.0.0.1", &port]).await;
     scene.wait_until_unready("point the URL at the primary").await;
     scene.wait_until_unready("write: ").await;
     scene.own.redis.command(&["REPLICAOF", "NO", "ONE"]).await;

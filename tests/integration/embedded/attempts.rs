@@ -176,7 +176,7 @@ async fn a_step_behind_a_full_worker_fails_after_its_queue_time_and_says_so() {
     world.wait_verified(&second, TaskState::Blocked).await;
     let state = world.step(&second, "a").await.unwrap();
     let StepStatus::Held { hold } = &state.status else { panic!("{state:?}") };
-    assert!(hold.message.ends_with("handler `exec` are full"), "{}", hold.message);
+    assert!(hold.message.ends_with("handler `exec` are busy"), "{}", hold.message);
     std::fs::write(directory.path().join("gate"), "").unwrap();
     world.wait_verified(&first, TaskState::Completed).await;
     world.shut_down().await;

@@ -16,7 +16,6 @@ stage_services() {
     require_programs rabbitmq-server rabbitmq-server rabbitmqctl
     require_programs openssl openssl
     require_programs curl curl
-    require_programs jq jq
     use_redis
     use_rabbitmq
 }

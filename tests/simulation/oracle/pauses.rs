@@ -11,7 +11,7 @@ use super::TaskOracle;
 use crate::state::RecordedEvent;
 
 /// What ends a step whose total time is over, as its event says.
-const TIME_OVER: &str = "its total time is used up";
+const TIME_OVER: &str = "the step exceeded its total timeout";
 
 /// One pause.
 struct PausePeriod {

@@ -37,7 +37,7 @@ async fn a_call_returns_a_typed_result_or_the_remote_error() -> Result<(), Resul
     let details = &error.task_error().unwrap().details;
     assert!(details.type_name.as_ref().unwrap().ends_with("BadAmount"));
     assert_eq!(details.cause.as_deref(), Some("invalid digit found in string"));
-    assert!(format!("{error:?}").contains("at tests/e2e/rust_sdk/rig.rs:"), "{error:?}");
+    assert!(format!("{error:?}").contains("at tests/e2e/dev_server.rs:"), "{error:?}");
     worker.stop().await;
     Ok(())
 }

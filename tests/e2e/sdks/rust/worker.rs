@@ -146,8 +146,8 @@ async fn a_worker_survives_its_handlers_and_runs_a_chain() -> Result<(), ResultE
     let worker = Running::start(worker, &dev.client).await;
     for (input, expected) in [
         (json!("panic"), "rust_sdk::worker::misbehave"),
-        (json!("huge"), "the outcome was refused"),
-        (json!("deep"), "the outcome was refused"),
+        (json!("huge"), "the outcome was rejected"),
+        (json!("deep"), "the outcome was rejected"),
         (json!("verbose"), "üüü"),
         (json!(7), "expected a string"),
     ] {
