@@ -25,6 +25,8 @@ use standfast_domain::state::record::{
 pub use self::below::TasksBelow;
 pub(crate) use self::drivers::ActiveDrivers;
 pub use self::results::ChildResult;
+use crate::commands::children::creation::start_children;
+use crate::commands::children::parting::part_with_children;
 use crate::ports::{BATCH_MAX, IndexRange};
 use crate::{Engine, EngineError};
 
@@ -67,7 +69,7 @@ impl Engine {
             let Some((_, definition)) = &planned else { return Ok(moved) };
             let goes_on = match (own.header.phase, own.children.join) {
                 (Phase::Main, JoinStatus::Waiting) => {
-                    self.start_children(task, definition, &own, &mut family).await?
+                    start_children(self, task, definition, &own, &mut family).await?
                 }
                 (Phase::Main, JoinStatus::Reached) => self.join_children(task, step, &own).await?,
                 (Phase::Main, JoinStatus::Left | JoinStatus::Stopping | JoinStatus::Detaching)
@@ -75,10 +77,10 @@ impl Engine {
                 {
                     // Whoever was creating some may still be at it: they must exist to be stopped.
                     self.command_children(task, step, ChildrenCommand::Cut).await?
-                        || self.start_children(task, definition, &own, &mut family).await?
+                        || start_children(self, task, definition, &own, &mut family).await?
                 }
                 (_, JoinStatus::Stopping | JoinStatus::Finishing | JoinStatus::Detaching) => {
-                    self.part_with_children(task, step, &own).await?;
+                    part_with_children(self, task, step, &own).await?;
                     return Ok(true); // they end by themselves; the sweep looks again
                 }
                 _ => self.command_children(task, step, ChildrenCommand::Leave).await?,

@@ -59,7 +59,7 @@ impl<'e> ForkPoint<'e> {
     ) -> Result<Inheritance, EngineError> {
         let (origin, effects) = (self.origin.clone(), ceiling.effects.clone());
         let begun = Inheritance::of_fork(new.clone(), origin, effects);
-        let sent = self.engine.with_effects_of(&self.origin.task, begun).await?;
+        let sent = with_effects_of(self.engine, &self.origin.task, begun).await?;
         let settled = self.then.ask(|task| {
             let mut all = sent.clone();
             all.add_results(task, plan)?;
@@ -93,17 +93,15 @@ impl<'e> ForkPoint<'e> {
     }
 }
 
-impl Engine {
-    /// Adds what the steps of a task have changed outside, as it stands now.
-    pub(crate) async fn with_effects_of(
-        &self,
-        task: &TaskId,
-        begun: Inheritance,
-    ) -> Result<Inheritance, EngineError> {
-        let add = |view: &View| {
-            let mut all = begun.clone();
-            all.add_effects(view).map(|()| all)
-        };
-        self.query(task, add).await
-    }
+/// Adds what the steps of a task have changed outside, as it stands now.
+pub(crate) async fn with_effects_of(
+    engine: &Engine,
+    task: &TaskId,
+    begun: Inheritance,
+) -> Result<Inheritance, EngineError> {
+    let add = |view: &View| {
+        let mut all = begun.clone();
+        all.add_effects(view).map(|()| all)
+    };
+    engine.query(task, add).await
 }

@@ -20,6 +20,7 @@ use standfast_expressions::json_bytes;
 
 use super::predecessors::EarlierTasks;
 use super::{ChildrenStep, buffered};
+use crate::commands::children::predecessors::{earlier_tasks, inherited_by};
 use crate::ports::StoreError;
 use crate::{Engine, EngineError};
 
@@ -46,123 +47,120 @@ pub(super) struct Family {
     earlier: Option<EarlierTasks>,
 }
 
-impl Engine {
-    /// Creates the next children of a step and notes that they exist. False if there is nothing to
-    /// go on with: another process is ahead, or a task above forbids it.
-    pub(super) async fn start_children(
-        &self,
-        task: &TaskId,
-        definition: &Definition,
-        own: &ChildrenStep,
-        cached: &mut Option<Family>,
-    ) -> Result<bool, EngineError> {
-        let step = &definition.plan.id;
-        if cached.is_none() {
-            *cached = self.read_family(task, definition, own).await?;
-        }
-        let Some(family) = cached.as_ref() else { return Ok(false) };
-        let from = own.children.started;
-        let through = own.children.total.min(from + CHILDREN_STARTED_MAX);
-        let places = self.open_children(task, step, from, CHILDREN_STARTED_MAX as usize).await?;
-        if places.iter().any(|it| it.start > 1) && self.is_replaced(task, step, own).await? {
-            return Ok(true);
-        }
-        let places: Vec<_> = places.into_iter().filter(|it| it.index < through).collect();
-        let command = own.fence(ChildrenCommand::Created(through, places.clone()));
-        let births = places.into_iter().map(|position| {
-            let child = position.task(task);
-            let submission = family.submission(position.clone());
-            async move {
-                let item = submission.parent.as_ref().and_then(|parent| parent.item.as_ref());
-                let earlier = family.earlier.as_ref();
-                let inherited = self.inherited_by(task, &position, item, earlier).await?;
-                let submission = Submission { inherited, ..submission };
-                self.create(&child, submission, Principal::system(), Vec::new()).await
-            }
-        });
-        let input_bytes: usize = family.input.input.values().map(json_bytes).sum();
-        let at_once = COPIED_INPUT_BYTES_MAX.div_ceil(input_bytes.max(1));
-        for created in buffered(births, at_once).await {
-            match created {
-                Ok(_) => {}
-                Err(EngineError::Refused(CommandRejection::ParentNotOpen(..))) => return Ok(false),
-                Err(error) => return Err(error),
-            }
-        }
-        // A hand-over in the meantime may have missed these tasks.
-        let created = TreeCommand::FinishCascade { number: None, owner: family.owner.clone() };
-        if self.command_tree(task, created).await?.changed {
-            *cached = None;
-        }
-        self.command_children(task, step, command).await
+/// Creates the next children of a step and notes that they exist. False if there is nothing to
+/// go on with: another process is ahead, or a task above forbids it.
+pub(super) async fn start_children(
+    engine: &Engine,
+    task: &TaskId,
+    definition: &Definition,
+    own: &ChildrenStep,
+    cached: &mut Option<Family>,
+) -> Result<bool, EngineError> {
+    let step = &definition.plan.id;
+    if cached.is_none() {
+        *cached = read_family(engine, task, definition, own).await?;
     }
+    let Some(family) = cached.as_ref() else { return Ok(false) };
+    let from = own.children.started;
+    let through = own.children.total.min(from + CHILDREN_STARTED_MAX);
+    let places = engine.open_children(task, step, from, CHILDREN_STARTED_MAX as usize).await?;
+    if places.iter().any(|it| it.start > 1) && engine.is_replaced(task, step, own).await? {
+        return Ok(true);
+    }
+    let places: Vec<_> = places.into_iter().filter(|it| it.index < through).collect();
+    let command = own.fence(ChildrenCommand::Created(through, places.clone()));
+    let births = places.into_iter().map(|position| {
+        let child = position.task(task);
+        let submission = family.submission(position.clone());
+        async move {
+            let item = submission.parent.as_ref().and_then(|parent| parent.item.as_ref());
+            let earlier = family.earlier.as_ref();
+            let inherited = inherited_by(engine, task, &position, item, earlier).await?;
+            let submission = Submission { inherited, ..submission };
+            engine.create(&child, submission, Principal::system(), Vec::new()).await
+        }
+    });
+    let input_bytes: usize = family.input.input.values().map(json_bytes).sum();
+    let at_once = COPIED_INPUT_BYTES_MAX.div_ceil(input_bytes.max(1));
+    for created in buffered(births, at_once).await {
+        match created {
+            Ok(_) => {}
+            Err(EngineError::Refused(CommandRejection::ParentNotOpen(..))) => return Ok(false),
+            Err(error) => return Err(error),
+        }
+    }
+    // A hand-over in the meantime may have missed these tasks.
+    let created = TreeCommand::FinishCascade { number: None, owner: family.owner.clone() };
+    if engine.command_tree(task, created).await?.changed {
+        *cached = None;
+    }
+    engine.command_children(task, step, command).await
+}
 
-    async fn read_family(
-        &self,
-        task: &TaskId,
-        definition: &Definition,
-        own: &ChildrenStep,
-    ) -> Result<Option<Family>, EngineError> {
-        let step = &definition.plan.id;
-        let Uses::Task(plan) = &definition.plan.uses else { return Ok(None) };
-        self.register_queues_of(&plan.plan.steps).await?;
-        let resolution = definition.templated.then(|| Key::Resolution(step.clone(), own.round));
-        let keys = [Key::Meta, Key::Owner].into_iter().chain(resolution);
-        let keys: Vec<Key> = keys.collect();
-        let mut found = self.read(task, &keys).await?;
-        let mut take = |key: &Key| found.remove(key).flatten();
-        let Some(Record::Meta(meta)) = take(&Key::Meta) else { return Ok(None) };
-        let ownership = match take(&Key::Owner) {
-            Some(Record::Owner(ownership)) => ownership,
-            _ => Ownership::initial(&meta),
-        };
-        let owner = ownership.owner.clone();
-        let former_owners =
-            ownership.all_owners(&meta).filter(|it| **it != owner).cloned().collect();
-        let guards = child_guards(definition, &meta.approvers);
-        let mut view = View::new(task.clone());
-        view.load(Key::Header, Some(Record::Header(own.header.clone())), None);
-        view.load(Key::Gate, Some(Record::Gate(own.gate.clone())), None);
-        view.load(Key::Meta, Some(Record::Meta(meta.clone())), None);
-        let lease = |view: &View| child_lease(view, plan, &own.children.share);
-        let (lease, leases_from) = self.query_tree(&mut view, lease).await?;
-        let with = match keys.get(2).and_then(take) {
-            Some(Record::Value(with)) => with,
-            _ => definition.plan.with.clone(),
-        };
-        let unreadable = |fault: Fault| {
-            let place = format!("the child tasks of step `{step}`{}", fault.pointer);
-            StoreError::Corrupt(format!("{place}: {}", fault.message))
-        };
-        let input = ChildrenInput::read(&with).map_err(unreadable)?;
-        // One that has become a task of its own has nothing above it.
-        let parent = meta.parent.as_ref().filter(|_| own.header.is_child);
-        let (mut ancestors, stops_from) = match parent {
-            Some(parent) if parent.outlives_parent => {
-                (parent.ancestors.clone(), u32::try_from(parent.ancestors.len()).unwrap_or(0))
-            }
-            Some(parent) => (parent.ancestors.clone(), parent.stops_from),
-            None => (Vec::new(), 0),
-        };
-        ancestors.push(task.clone());
-        let sha256 = digest_hex(&json!(plan.plan));
-        let meta = *meta;
-        let earlier = self.earlier_tasks(task, definition, own, input.items.as_deref()).await?;
-        Ok(Some(Family {
-            meta,
-            owner,
-            former_owners,
-            guards,
-            ancestors,
-            stops_from,
-            plan: ChildrenPlan::clone(plan),
-            lease,
-            leases_from,
-            sha256,
-            input,
-            earlier,
-        }))
-    }
+async fn read_family(
+    engine: &Engine,
+    task: &TaskId,
+    definition: &Definition,
+    own: &ChildrenStep,
+) -> Result<Option<Family>, EngineError> {
+    let step = &definition.plan.id;
+    let Uses::Task(plan) = &definition.plan.uses else { return Ok(None) };
+    engine.register_queues_of(&plan.plan.steps).await?;
+    let resolution = definition.templated.then(|| Key::Resolution(step.clone(), own.round));
+    let keys = [Key::Meta, Key::Owner].into_iter().chain(resolution);
+    let keys: Vec<Key> = keys.collect();
+    let mut found = engine.read(task, &keys).await?;
+    let mut take = |key: &Key| found.remove(key).flatten();
+    let Some(Record::Meta(meta)) = take(&Key::Meta) else { return Ok(None) };
+    let ownership = match take(&Key::Owner) {
+        Some(Record::Owner(ownership)) => ownership,
+        _ => Ownership::initial(&meta),
+    };
+    let owner = ownership.owner.clone();
+    let former_owners = ownership.all_owners(&meta).filter(|it| **it != owner).cloned().collect();
+    let guards = child_guards(definition, &meta.approvers);
+    let mut view = View::new(task.clone());
+    view.load(Key::Header, Some(Record::Header(own.header.clone())), None);
+    view.load(Key::Gate, Some(Record::Gate(own.gate.clone())), None);
+    view.load(Key::Meta, Some(Record::Meta(meta.clone())), None);
+    let lease = |view: &View| child_lease(view, plan, &own.children.share);
+    let (lease, leases_from) = engine.query_tree(&mut view, lease).await?;
+    let with = match keys.get(2).and_then(take) {
+        Some(Record::Value(with)) => with,
+        _ => definition.plan.with.clone(),
+    };
+    let unreadable = |fault: Fault| {
+        let place = format!("the child tasks of step `{step}`{}", fault.pointer);
+        StoreError::Corrupt(format!("{place}: {}", fault.message))
+    };
+    let input = ChildrenInput::read(&with).map_err(unreadable)?;
+    // One that has become a task of its own has nothing above it.
+    let parent = meta.parent.as_ref().filter(|_| own.header.is_child);
+    let (mut ancestors, stops_from) = match parent {
+        Some(parent) if parent.outlives_parent => {
+            (parent.ancestors.clone(), u32::try_from(parent.ancestors.len()).unwrap_or(0))
+        }
+        Some(parent) => (parent.ancestors.clone(), parent.stops_from),
+        None => (Vec::new(), 0),
+    };
+    ancestors.push(task.clone());
+    let sha256 = digest_hex(&json!(plan.plan));
+    let meta = *meta;
+    let earlier = earlier_tasks(engine, task, definition, own, input.items.as_deref()).await?;
+    Ok(Some(Family {
+        meta,
+        owner,
+        former_owners,
+        guards,
+        ancestors,
+        stops_from,
+        plan: ChildrenPlan::clone(plan),
+        lease,
+        leases_from,
+        sha256,
+        input,
+        earlier,
+    }))
 }
 
 impl Family {

@@ -25,89 +25,86 @@ enum Told {
     Absent,
 }
 
-impl Engine {
-    /// Does with the open children of a step what its parting from them says. Where the parent is
-    /// ending, those that were never created never will be: its gate is closed.
-    pub(super) async fn part_with_children(
-        &self,
-        task: &TaskId,
-        step: &StepId,
-        own: &ChildrenStep,
-    ) -> Result<(), EngineError> {
-        let is_ending = own.header.phase != Phase::Main;
-        if is_ending {
-            self.command_children(task, step, ChildrenCommand::Cut).await?;
-        }
-        let command = match own.children.join {
-            JoinStatus::Finishing => None,
-            JoinStatus::Detaching => Some(Command::Detach),
-            JoinStatus::Waiting | JoinStatus::Reached | JoinStatus::Left | JoinStatus::Stopping => {
-                Some(stop(task, own))
-            }
-        };
-        // Those that only had to be started tell nothing, and those that exist may end.
-        let (mut from, mut have_ended) = (0, false);
-        if command.is_none() || own.children.detached > 0 {
-            from = own.children.started;
-        }
-        while from < own.children.total {
-            let places = self.open_children(task, step, from, BATCH_MAX).await?;
-            let Some(last) = places.last() else { break };
-            if self.is_replaced(task, step, own).await? {
-                return Ok(());
-            }
-            from = last.index + 1;
-            let told = places.into_iter().map(|position| {
-                let child = position.task(task);
-                let command = command.clone();
-                async move { (position, self.tell_child(&child, command).await) }
-            });
-            let mut never = Vec::new();
-            for (position, told) in buffered(told, TOLD_AT_ONCE).await {
-                match told? {
-                    Told::Done => {}
-                    Told::HasEnded => have_ended = true,
-                    Told::Absent if is_ending => never.push(never_created(position)),
-                    Told::Absent => return Ok(()), // it is about to be created
-                }
-            }
-            if !never.is_empty() {
-                self.command_children(task, step, ChildrenCommand::End(never)).await?;
-            }
-        }
-        match own.children.join {
-            JoinStatus::Finishing => {
-                let through = own.children.started + CHILDREN_STARTED_MAX;
-                let through = through.min(own.children.total);
-                self.command_children(task, step, own.fence(ChildrenCommand::Start(through)))
-                    .await?;
-            }
-            JoinStatus::Detaching if !have_ended => {
-                self.command_children(task, step, own.fence(ChildrenCommand::Detach)).await?;
-            }
-            _ => {}
-        }
-        Ok(())
+/// Does with the open children of a step what its parting from them says. Where the parent is
+/// ending, those that were never created never will be: its gate is closed.
+pub(super) async fn part_with_children(
+    engine: &Engine,
+    task: &TaskId,
+    step: &StepId,
+    own: &ChildrenStep,
+) -> Result<(), EngineError> {
+    let is_ending = own.header.phase != Phase::Main;
+    if is_ending {
+        engine.command_children(task, step, ChildrenCommand::Cut).await?;
     }
-
-    /// Tells a child something, or only finds out whether it exists.
-    async fn tell_child(
-        &self,
-        child: &TaskId,
-        command: Option<Command>,
-    ) -> Result<Told, EngineError> {
-        let Some(command) = command else {
-            let found = self.read(child, &[Key::Header]).await?.into_values().flatten().next();
-            return Ok(found.map_or(Told::Absent, |_| Told::Done));
-        };
-        match self.execute(child, command, Principal::system(), Vec::new()).await {
-            Ok(_) => Ok(Told::Done),
-            Err(EngineError::Refused(
-                CommandRejection::TaskEnded(_) | CommandRejection::OutcomeDecided(_),
-            )) => Ok(Told::HasEnded),
-            Err(EngineError::Refused(CommandRejection::TaskNotFound(_))) => Ok(Told::Absent),
-            Err(error) => Err(error),
+    let command = match own.children.join {
+        JoinStatus::Finishing => None,
+        JoinStatus::Detaching => Some(Command::Detach),
+        JoinStatus::Waiting | JoinStatus::Reached | JoinStatus::Left | JoinStatus::Stopping => {
+            Some(stop(task, own))
         }
+    };
+    // Those that only had to be started tell nothing, and those that exist may end.
+    let (mut from, mut have_ended) = (0, false);
+    if command.is_none() || own.children.detached > 0 {
+        from = own.children.started;
+    }
+    while from < own.children.total {
+        let places = engine.open_children(task, step, from, BATCH_MAX).await?;
+        let Some(last) = places.last() else { break };
+        if engine.is_replaced(task, step, own).await? {
+            return Ok(());
+        }
+        from = last.index + 1;
+        let told = places.into_iter().map(|position| {
+            let child = position.task(task);
+            let command = command.clone();
+            async move { (position, tell_child(engine, &child, command).await) }
+        });
+        let mut never = Vec::new();
+        for (position, told) in buffered(told, TOLD_AT_ONCE).await {
+            match told? {
+                Told::Done => {}
+                Told::HasEnded => have_ended = true,
+                Told::Absent if is_ending => never.push(never_created(position)),
+                Told::Absent => return Ok(()), // it is about to be created
+            }
+        }
+        if !never.is_empty() {
+            engine.command_children(task, step, ChildrenCommand::End(never)).await?;
+        }
+    }
+    match own.children.join {
+        JoinStatus::Finishing => {
+            let through = own.children.started + CHILDREN_STARTED_MAX;
+            let through = through.min(own.children.total);
+            engine.command_children(task, step, own.fence(ChildrenCommand::Start(through))).await?;
+        }
+        JoinStatus::Detaching if !have_ended => {
+            engine.command_children(task, step, own.fence(ChildrenCommand::Detach)).await?;
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Tells a child something, or only finds out whether it exists.
+async fn tell_child(
+    engine: &Engine,
+    child: &TaskId,
+    command: Option<Command>,
+) -> Result<Told, EngineError> {
+    let Some(command) = command else {
+        let found = engine.read(child, &[Key::Header]).await?.into_values().flatten().next();
+        return Ok(found.map_or(Told::Absent, |_| Told::Done));
+    };
+    match engine.execute(child, command, Principal::system(), Vec::new()).await {
+        Ok(_) => Ok(Told::Done),
+        Err(EngineError::Refused(
+            CommandRejection::TaskEnded(_) | CommandRejection::OutcomeDecided(_),
+        )) => Ok(Told::HasEnded),
+        Err(EngineError::Refused(CommandRejection::TaskNotFound(_))) => Ok(Told::Absent),
+        Err(error) => Err(error),
     }
 }
 
