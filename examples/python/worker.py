@@ -21,7 +21,7 @@ import urllib.parse
 import urllib.request
 import uuid
 
-CONTROL_WAIT_MS = 30_000  # long-poll duration for cancel notices
+NOTICE_MS = 30_000  # long-poll duration for cancel notices
 WAIT_MS = 10_000  # long-poll duration for claims
 RESPONSE_SECONDS = 30  # response timeout, in addition to the long poll
 GRACE_SECONDS = 20  # how long an attempt may continue after SIGTERM
@@ -173,12 +173,12 @@ class Attempt:
 
     def listen(self):
         """Waits for a cancel notice, then triggers a heartbeat to confirm it."""
-        query = urllib.parse.urlencode({**self.holder, "wait_ms": CONTROL_WAIT_MS})
+        query = urllib.parse.urlencode({**self.holder, "wait_ms": NOTICE_MS})
         for pause in pauses():
             began = time.monotonic()
             try:
                 while not self.reported.is_set():
-                    answer = self.api.call("GET", f"{self.path}/control?{query}", wait_ms=CONTROL_WAIT_MS)
+                    answer = self.api.call("GET", f"{self.path}/control?{query}", wait_ms=NOTICE_MS)
                     if answer["stop"]:
                         self.due.set()
                         return
