@@ -3,7 +3,7 @@ import { defineConfig } from "vitest/config";
 const api = process.env.STANDFAST_URL ?? "http://127.0.0.1:8080";
 
 export default defineConfig({
-  // The api carries these files under these names: services/api/src/routes/admin/console.rs.
+  // The API embeds these files by name: services/api/src/routes/admin/console.rs.
   build: {
     modulePreload: false,
     cssCodeSplit: false,
@@ -15,7 +15,7 @@ export default defineConfig({
       },
     },
   },
-  // The api refuses changes from pages of another host than the one that it is asked as.
+  // The API rejects writes whose Origin does not match the Host header.
   server: { proxy: { "/v1": { target: api, changeOrigin: false } } },
   test: { include: ["tests/**/*.test.ts"], testTimeout: 30_000, hookTimeout: 60_000 },
 });

@@ -1,8 +1,8 @@
-// The frame of all pages: where one can go, who is signed in, and the page itself.
+// The application shell: navigation, session and routing.
 
 import { useContext, useEffect, useState } from "preact/hooks";
 import { LocationProvider, Route, Router, useLocation } from "preact-iso";
-import { answerOf, client, entriesOf, onSignedOut, type Schemas } from "./lib/api";
+import { client, entriesOf, onSignedOut, type Schemas, unwrap } from "./lib/api";
 import { useLive } from "./lib/live";
 import { Inbox, InboxContext } from "./pages/inbox";
 import { REPORT, Report } from "./pages/report";
@@ -12,11 +12,11 @@ import { Task } from "./pages/task";
 import { Tasks } from "./pages/tasks";
 import { Workers } from "./pages/workers";
 
-/** How many are read, as many as somebody answers in one go; and how often. */
+/** The inbox page's item limit and poll interval. */
 const INBOX_SHOWN = [100, 3000] as const;
-/** The same while only their count is shown: questions can be long. */
+/** The same for the navigation badge, which fetches less because items can be large. */
 const INBOX_COUNTED = [20, 5000] as const;
-/** What the page itself shows; other addresses of this host belong to the api. */
+/** Paths handled by the client-side router. The others belong to the API. */
 const PAGES = /^\/(?!v1\/)/;
 
 export function App() {
@@ -42,7 +42,7 @@ function Frame({ onSignOut }: { onSignOut: () => void }) {
   return (
     <InboxContext.Provider value={inbox}>
       <a class="skip" href="#main">
-        Skip to the page
+        Skip to content
       </a>
       <Navigation onSignOut={onSignOut} />
       <main id="main">
@@ -53,7 +53,7 @@ function Frame({ onSignOut }: { onSignOut: () => void }) {
           <Route path="/inbox" component={Inbox} />
           <Route path="/workers" component={Workers} />
           <Route path="/submit" component={Submit} />
-          <Route default component={() => <p class="empty">There is no such page.</p>} />
+          <Route default component={() => <p class="empty">Page not found.</p>} />
         </Router>
       </main>
     </InboxContext.Provider>
@@ -63,7 +63,7 @@ function Frame({ onSignOut }: { onSignOut: () => void }) {
 function readInbox(most: number) {
   return entriesOf<Schemas["InboxItem"]>(most, async (cursor) => {
     const query = { limit: most, ...cursor };
-    const page = await answerOf(client.GET("/v1/inbox", { params: { query } }));
+    const page = await unwrap(client.GET("/v1/inbox", { params: { query } }));
     return { entries: page.items, next: page.next_cursor };
   });
 }
@@ -71,7 +71,7 @@ function readInbox(most: number) {
 function Navigation({ onSignOut }: { onSignOut: () => void }) {
   const inbox = useContext(InboxContext);
   const { path } = useLocation();
-  const session = useLive("session", () => answerOf(client.GET("/v1/session")), 60_000);
+  const session = useLive("session", () => unwrap(client.GET("/v1/session")), 60_000);
   const waiting = inbox.value?.entries.length ?? 0;
   const pages = [
     { href: "/", name: "Tasks" },
@@ -84,7 +84,7 @@ function Navigation({ onSignOut }: { onSignOut: () => void }) {
     { href: "/submit", name: "Submit" },
   ];
   const signOut = async () => {
-    await answerOf(client.DELETE("/v1/session"));
+    await unwrap(client.DELETE("/v1/session"));
     onSignOut();
   };
   return (

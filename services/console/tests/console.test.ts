@@ -80,26 +80,31 @@ test("a plan is submitted and followed to its end", async () => {
     "    uses: exec",
     "    with: {command: [sh, -c, 'echo one; until test -e go; do sleep 0.1; done; echo two']}",
   ];
-  await page.getByLabel("Plan, in YAML").fill(`${plan.join("\n")}\n`);
+  await page.getByLabel("Plan (YAML or JSON)").fill(`${plan.join("\n")}\n`);
   await button("Submit").click();
   await page.getByRole("link", { name: /count/ }).first().click();
   await page.locator(".log", { hasText: "one" }).waitFor();
-  await button("Restart this attempt").click();
+  await button("Restart attempt").click();
   await page.getByText(/^standfast attempt stop .*\/count --attempt 1$/).waitFor();
-  await page.getByRole("dialog").getByRole("button", { name: "Restart this attempt" }).click();
+  await page.getByRole("dialog").getByRole("button", { name: "Restart attempt" }).click();
   await button("Attempt 2").waitFor();
-  await button("Stop…").click();
-  await page.getByText("told to end").first().waitFor();
-  await button("Stop it").click();
+  await button("Cancel task…").click();
+  await page
+    .getByRole("dialog")
+    .getByText(/Running +.*count/)
+    .waitFor();
+  await button("Cancel task").click();
   await page.locator("header .state", { hasText: "cancelled" }).waitFor();
 });
 
 test("a faulty plan keeps its text and names each fault", async () => {
   await page.goto("/submit");
-  await page.getByLabel("Plan, in YAML").fill("kind: x\nsteps: [{id: a, uses: exec, wth: {}}]");
+  await page
+    .getByLabel("Plan (YAML or JSON)")
+    .fill("kind: x\nsteps: [{id: a, uses: exec, wth: {}}]");
   await button("Submit").click();
   await page.getByRole("alert").getByText("/steps/0/wth").waitFor();
-  expect(await page.getByLabel("Plan, in YAML").inputValue()).toContain("wth");
+  expect(await page.getByLabel("Plan (YAML or JSON)").inputValue()).toContain("wth");
   expect(complaints.splice(0)).toEqual([expect.stringContaining("422")]);
 });
 
@@ -108,9 +113,9 @@ test("text from tasks stays text, and an approval from the inbox lets the step r
   await page.goto("/inbox");
   const item = page.getByRole("article").filter({ has: page.getByText(id) });
   await item.getByText(MARKUP).first().waitFor();
-  await item.getByRole("button", { name: "Approve" }).click();
+  await item.getByRole("button", { name: "Approve", exact: true }).click();
   await item.getByText(`standfast answer ${id}/publish approve`).waitFor();
-  await item.getByRole("button", { name: "Send: approve" }).click();
+  await item.getByRole("button", { name: "Confirm: approve" }).click();
   await item.waitFor({ state: "detached" });
   await page.goto(`/tasks/${id}?step=publish`);
   await page.locator("header .state", { hasText: "completed" }).waitFor();
@@ -130,7 +135,7 @@ test("an input step is answered in a form made from its schema", async () => {
   await page.getByLabel("City").fill("Lima");
   expect(await page.getByLabel("days").inputValue()).toBe("3");
   await page.getByLabel("days").fill(BIG);
-  await button("Send: respond").click();
+  await button("Confirm: respond").click();
   await page.locator("header .state", { hasText: "completed" }).waitFor();
   await page.locator(".step details", { hasText: "Output" }).getByText(`"days": ${BIG}`).waitFor();
 });
@@ -140,11 +145,11 @@ test.each([
   `kind: pay\nsteps: [{id: ask, uses: approval, with: {says: Pay, input: {to: ${BIG}}}}]`,
 ])("a 64-bit integer is submitted, approved and shown exactly (%#)", async (plan) => {
   await page.goto("/submit");
-  await page.getByLabel("Plan, in YAML").fill(plan);
+  await page.getByLabel("Plan (YAML or JSON)").fill(plan);
   await button("Submit").click();
   await page.locator(".card pre", { hasText: `"to": ${BIG}` }).waitFor();
   await button("Approve").click();
-  await button("Send: approve").click();
+  await button("Confirm: approve").click();
   await page.getByRole("region", { name: "Result" }).getByText(`"to": ${BIG}`).waitFor();
 });
 
@@ -178,17 +183,17 @@ test("a worker shows its host and PID, and a failure its type, cause and stack",
 test("what has not started can be changed", async () => {
   const id = await server.submit(asks("the old goal"));
   await page.goto(`/tasks/${id}?step=after`);
-  await button("Change").click();
+  await button("Edit").click();
   await page.getByLabel("New goal").fill("the new goal");
   await page.getByText(`standfast amend ${id} --goal 'the new goal'`).waitFor();
-  await page.getByRole("dialog").getByRole("button", { name: "Change" }).click();
+  await page.getByRole("dialog").getByRole("button", { name: "Edit" }).click();
   await page.getByRole("heading", { name: "the new goal" }).waitFor();
-  await button("Change its input").click();
-  await page.getByLabel("The whole new input").fill('{"command":\n  ["echo", "changed"]}');
+  await button("Edit input").click();
+  await page.getByLabel("New input").fill('{"command":\n  ["echo", "changed"]}');
   await page.getByText(`amend ${id}/after --input '{"command": ["echo", "changed"]}'`).waitFor();
-  await page.getByRole("dialog").getByRole("button", { name: "Change its input" }).click();
+  await page.getByRole("dialog").getByRole("button", { name: "Edit input" }).click();
   await page.getByRole("dialog").waitFor({ state: "detached" });
-  expect(await page.locator(":focus").textContent()).toBe("Change its input");
+  expect(await page.locator(":focus").textContent()).toBe("Edit input");
   await server.answer(id, "publish", "approve");
   await page.locator(".log", { hasText: "changed" }).waitFor();
   await page.getByText("Input", { exact: true }).click();
@@ -202,12 +207,12 @@ test("a person does a step instead of the workers", async () => {
   ];
   const id = await server.submit({ kind: "letter", steps });
   await page.goto(`/tasks/${id}?step=draft`);
-  await button("Do it by hand").click();
-  await page.getByRole("dialog").getByRole("button", { name: "Do it by hand" }).click();
-  await button("Say what came of it").click();
-  await page.getByLabel("Output of the step").fill('{"words": 120}');
+  await button("Take over").click();
+  await page.getByRole("dialog").getByRole("button", { name: "Take over" }).click();
+  await button("Complete manually").click();
+  await page.getByLabel("Step output").fill('{"words": 120}');
   await page.getByText(`standfast settle ${id}/draft --output '{"words": 120}'`).waitFor();
-  await page.getByRole("dialog").getByRole("button", { name: "Say what came of it" }).click();
+  await page.getByRole("dialog").getByRole("button", { name: "Complete manually" }).click();
   await page.locator(".step pre", { hasText: '"words": 120' }).waitFor();
   await page.locator("header .state", { hasText: "completed" }).waitFor();
 });
@@ -221,28 +226,26 @@ test("a task that has completed goes back to a step, and does just what was show
   await page.goto(`/tasks/${id}?step=draft`);
   await page.locator("header .state", { hasText: "completed" }).waitFor();
   const dialog = page.getByRole("dialog");
-  await button("Go back to this step").click();
-  await dialog
-    .getByText(/runs again +draft, send\s+stays +1 of the plan's steps\s+goes on/)
-    .waitFor();
+  await button("Rewind to this step").click();
+  await dialog.getByText(/Rerun +draft, send\s+Keep +1 step\s+Reopen/).waitFor();
   await dialog.getByText(new RegExp(`^standfast rewind ${id}/draft --digest \\w{12}$`)).waitFor();
-  await dialog.getByRole("button", { name: "Go back to this step" }).click();
+  await dialog.getByRole("button", { name: "Rewind to this step" }).click();
   await dialog.waitFor({ state: "detached" });
   await button("Attempt 2").waitFor();
   await page.locator("header .state", { hasText: "completed" }).waitFor();
 
-  await button("Go back").click();
-  await dialog.getByLabel("Back to").selectOption("send");
-  await dialog.getByText(/runs again +send\s/).waitFor();
+  await button("Rewind").click();
+  await dialog.getByLabel("Rewind to").selectOption("send");
+  await dialog.getByText(/Rerun +send\s/).waitFor();
   const path = `/v1/tasks/${id}/rewind`;
   const seen = await fetch(`${server.url}${path}?to=fetch`);
   const { digest } = (await seen.json()) as { digest: string };
   await server.post(path, { to: "fetch", digest });
   const state = async () => (await (await fetch(`${server.url}/v1/tasks/${id}`)).json()).state;
   await expect.poll(state).toBe("completed");
-  await dialog.getByRole("button", { name: "Go back" }).click();
-  await dialog.getByText("The task has moved on").waitFor();
-  await dialog.getByRole("button", { name: "Go back" }).click();
+  await dialog.getByRole("button", { name: "Rewind" }).click();
+  await dialog.getByText("The task has changed").waitFor();
+  await dialog.getByRole("button", { name: "Rewind" }).click();
   await dialog.waitFor({ state: "detached" });
   expect(complaints.splice(0)).toEqual([expect.stringContaining("409")]);
 });
@@ -264,14 +267,14 @@ test("a wrong output is put right, and what was sent for it is undone and sent a
   await page.goto(`/tasks/${id}?step=find`);
   await page.locator("header .state", { hasText: "completed" }).waitFor();
   const dialog = page.getByRole("dialog");
-  await button("Correct the output").click();
-  await dialog.getByLabel("Right value").fill('{"stdout": "12"}');
-  await dialog.getByText(/runs again +mail\s/).waitFor();
+  await button("Correct output").click();
+  await dialog.getByLabel("Corrected value").fill('{"stdout": "12"}');
+  await dialog.getByText(/Rerun +mail\s/).waitFor();
   await dialog.getByLabel("mail/main").check();
-  await dialog.getByText(/is undone +effect main of mail/).waitFor();
+  await dialog.getByText(/Undo +effect main of mail/).waitFor();
   const command = `standfast correct ${id} --output 'find={"stdout": "12"}' --undo=mail/main --digest`;
   await dialog.getByText(command).waitFor();
-  await dialog.getByRole("button", { name: "Correct the output" }).click();
+  await dialog.getByRole("button", { name: "Correct output" }).click();
   await dialog.waitFor({ state: "detached" });
   await page.locator(".step pre", { hasText: '"stdout": "12"' }).waitFor();
   await page.locator("header .state", { hasText: "completed" }).waitFor();
@@ -290,8 +293,8 @@ test("a task is forked after a step, and both name each other", async () => {
   await page.locator("header .state", { hasText: "completed" }).waitFor();
   await button("Fork").click();
   const dialog = page.getByRole("dialog");
-  await dialog.getByLabel("After").selectOption("find");
-  await dialog.getByText(/is kept +find\s+runs +tell/).waitFor();
+  await dialog.getByLabel("Fork after").selectOption("find");
+  await dialog.getByText(/Keep +find\s+Run +tell/).waitFor();
   await dialog.getByText(`standfast fork ${id} --from find`).waitFor();
   await dialog.getByRole("button", { name: "Fork" }).click();
   await page.getByText("forked from").waitFor();
@@ -304,21 +307,28 @@ test("failures of many tasks run again", async () => {
   for (const _ of [1, 2]) await server.submit({ kind: "broken", steps: [broken] });
   await page.goto("/?kind=broken&state=blocked");
   await expect.poll(() => page.locator(".tasks li").count()).toBe(2);
-  await button("Run failures again").click();
+  await button("Retry failed steps").click();
   const dialog = page.getByRole("dialog");
   await dialog.getByText("2 steps in 2 tasks").waitFor();
-  await dialog.getByRole("button", { name: "Run them again" }).click();
-  await dialog.getByText("2 of 2 are taken back").waitFor();
+  await dialog.getByRole("button", { name: "Retry" }).click();
+  await dialog.getByText("Retried 2 of 2 tasks").waitFor();
   await dialog.getByRole("button", { name: "Close" }).click();
 });
 
-test("a history is checked against the records", async () => {
+test("the overview omits empty sections", async () => {
+  const id = await server.submit({ kind: "plain", steps: [exec("only", "true")] });
+  await page.goto(`/tasks/${id}`);
+  await page.locator("header .state", { hasText: "completed" }).waitFor();
+  await expect.poll(() => page.locator(".overview dt").allTextContents()).toEqual(["Status"]);
+});
+
+test("a task's history can be verified", async () => {
   const id = await server.submit({ kind: "checked", steps: [exec("only", "true")] });
   await page.goto(`/tasks/${id}`);
   await page.locator("header .state", { hasText: "completed" }).waitFor();
   await page.getByText("History").click();
-  await button("Check it").click();
-  await page.getByText("the records follow from them").waitFor();
+  await button("Verify").click();
+  await page.getByText("The stored records match the history").waitFor();
 });
 
 test("each attempt has its end, its log and its place in time", async () => {
@@ -351,7 +361,7 @@ test("a task's page is told what happens, and does not wait while it is hidden",
   const waiting = page.waitForRequest(waits);
   await page.goto(`/tasks/${id}`);
   await waiting;
-  await page.getByRole("button", { name: "Approve" }).waitFor();
+  await button("Approve").waitFor();
   await page.clock.pauseAt(Date.now() + 60_000); // from here on no timer fires
   const brokenOff = page.waitForEvent("requestfailed", waits);
   await page.evaluate(hide, true);
@@ -360,7 +370,7 @@ test("a task's page is told what happens, and does not wait while it is hidden",
   await page.evaluate(hide, false);
   await again;
   await server.answer(id, "publish", "approve");
-  await page.getByRole("button", { name: "Approve" }).waitFor({ state: "detached" });
+  await button("Approve").waitFor({ state: "detached" });
 });
 
 test("a task's page says that the api is away, and goes on when it is back", async () => {
@@ -393,26 +403,26 @@ test("a task's page says what it may do and has spent, and people change that", 
   const steps = [costs({ usd: 0.12, tokens: 81_200 }), wait];
   const id = await server.submit({ kind: "mail", lease, steps });
   await page.goto(`/tasks/${id}?step=work`);
-  const may = page.getByRole("region", { name: "What it may do" });
+  const may = page.getByRole("region", { name: "Budget and permissions" });
   await may.getByText("81,200 of 200,000").waitFor();
-  await may.getByText("$0.12 of $2.00 · asks at $1.00").waitFor();
+  await may.getByText("$0.12 of $2.00 · approval required above $1.00").waitFor();
   await may.getByText("idempotent").waitFor();
   await page.locator(".attempts li").getByText("$0.12 · 81,200 tokens").waitFor();
 
   const dialog = page.getByRole("dialog");
-  await may.getByRole("button", { name: "Narrow" }).click();
+  await may.getByRole("button", { name: "Restrict" }).click();
   await dialog.getByLabel("Limits").fill("usd=1.5 tokens=200000");
   await dialog.getByText(`standfast lease narrow ${id} --limit usd=1.5`, { exact: true }).waitFor();
-  await dialog.getByRole("button", { name: "Narrow" }).click();
-  await may.getByText("$0.12 of $1.50 · asks at $1.00").waitFor();
+  await dialog.getByRole("button", { name: "Restrict" }).click();
+  await may.getByText("$0.12 of $1.50 · approval required above $1.00").waitFor();
 
   await may.getByRole("button", { name: "Revoke" }).click();
-  await dialog.getByLabel("Why").fill("it loops");
+  await dialog.getByLabel("Reason").fill("it loops");
   await dialog.getByRole("button", { name: "Revoke" }).click();
   const hold = page.getByRole("region", { name: "the task: lease expired" });
   await hold.getByText("it loops").waitFor();
   await hold.getByRole("button", { name: "Renew" }).click();
-  await dialog.getByLabel("How long").fill("24h");
+  await dialog.getByLabel("Duration").fill("24h");
   await dialog.getByRole("button", { name: "Renew" }).click();
   await hold.waitFor({ state: "detached" });
   await may.getByText(/ UTC, in 23 h/).waitFor();
@@ -421,9 +431,9 @@ test("a task's page says what it may do and has spent, and people change that", 
 test("a task without a lease gets one", async () => {
   const id = await server.submit(asks("no limits yet"));
   await page.goto(`/tasks/${id}`);
-  await button("Limit it").click();
-  await page.getByLabel("Limits").fill("attempts=5");
-  await page.getByRole("dialog").getByRole("button", { name: "Limit it" }).click();
+  await button("Set limits").click();
+  await page.getByRole("textbox", { name: "Limits" }).fill("attempts=5");
+  await page.getByRole("dialog").getByRole("button", { name: "Set limits" }).click();
   await page.getByText("0 of 5", { exact: true }).waitFor();
 });
 
@@ -434,10 +444,10 @@ test("a task at a limit goes on when somebody grants more in the inbox", async (
   const id = await server.submit({ kind: "calls", lease, steps: estimated });
   await page.goto("/inbox");
   const item = page.getByRole("article").filter({ has: page.getByText(id) });
-  await item.getByText("`grant` makes it 6").waitFor();
+  await item.getByText("`grant` raises the limit to 6").waitFor();
   await item.getByRole("button", { name: "Grant" }).click();
-  await item.getByText("raises the limit").waitFor();
-  await item.getByRole("button", { name: "Send: grant" }).click();
+  await item.getByText("raises the limit as described").waitFor();
+  await item.getByRole("button", { name: "Confirm: grant" }).click();
   await item.waitFor({ state: "detached" });
   await page.goto(`/tasks/${id}`);
   await page.locator("header .state", { hasText: "completed" }).waitFor();
@@ -456,9 +466,9 @@ test("the report sums up what tasks of a kind have come to, over a chosen time",
       await page.reload();
       return row.innerText();
     })
-    .toMatch(/^summed\s+1\s+1\s+0\s+0\s+\$0.50\s+\$0.50\s+50 %/);
+    .toMatch(/^summed\s+1\s+1\s+0\s+0\s+\$0.50\s+\$0.50\s+50%/);
   await page.getByLabel("Submitted until").fill("2001-02-03");
-  await page.getByText("No task was submitted in this time.").waitFor();
+  await page.getByText("No tasks were submitted in this period.").waitFor();
   expect(page.url()).toContain("to=2001-02-03");
 });
 
@@ -477,13 +487,13 @@ test("the list is filtered by its address", async () => {
   await page.goto("/?waiting=approval");
   await page.getByRole("link", { name: id }).waitFor();
   expect(await page.getByRole("link", { name: timer }).count()).toBe(0);
-  await page.getByLabel("Waits for").selectOption("timer");
+  await page.getByLabel("Hold reason").selectOption("timer");
   await page.waitForURL("**/?waiting=timer");
   await page.getByRole("link", { name: timer }).waitFor();
   expect(await page.getByRole("link", { name: id }).count()).toBe(0);
   await page.goto("/");
-  await page.getByLabel("Text, in id").fill("ONE that");
-  await page.getByLabel("Text, in id").press("Enter");
+  await page.getByLabel("Search ID").fill("ONE that");
+  await page.getByLabel("Search ID").press("Enter");
   await page.waitForURL("**/?text=ONE+that");
   await page.getByRole("link", { name: timer }).waitFor({ state: "detached" });
   await page.getByRole("link", { name: id }).waitFor();
@@ -501,8 +511,8 @@ test("a queue shows what waits in it, and how its attempts have ended", async ()
   const busy = await server.submit({ kind: "busy", steps });
   await page.goto("/workers");
   const queue = page.locator(".queues li", { has: page.getByRole("heading", { name: "default" }) });
-  await queue.getByText(/[1-9]\d* ready, the oldest for/).waitFor();
-  await queue.getByText(/[1-9]\d* attempts failed in the last hour/).waitFor();
+  await queue.getByText(/[1-9]\d* ready, longest wait/).waitFor();
+  await queue.getByText(/[1-9]\d* attempts? failed in the last hour/).waitFor();
   await queue.locator(".failed rect").first().waitFor({ state: "attached" });
   await server.post(`/v1/tasks/${busy}/stop`, {});
 });
@@ -526,7 +536,7 @@ test("no page has a serious fault of accessibility", async () => {
     for (const path of ["/", `/tasks/${id}?step=publish`, ...others]) {
       await page.goto(path);
       await page.getByRole("heading", { level: 1 }).waitFor();
-      await page.getByText("…", { exact: true }).waitFor({ state: "detached" });
+      await page.getByText(/^(Loading)?…$/).waitFor({ state: "detached" });
       const faults = await page.evaluate(`${axe}; axe.run({ runOnly: ["wcag2a", "wcag2aa"] }).then(
         ({ violations }) => violations.map(({ id, nodes }) => id + " " + nodes[0].html))`);
       expect(faults, `${path}, ${colorScheme}`).toEqual([]);

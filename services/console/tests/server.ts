@@ -1,4 +1,4 @@
-// A server of its own for each test file: the real program over an empty folder.
+// Runs the real server on an empty data directory for each test file.
 
 import { type ChildProcess, execFile, spawn } from "node:child_process";
 import { mkdtemp, rm } from "node:fs/promises";
@@ -36,7 +36,7 @@ export class Server {
       let said = "";
       const read = (bytes: Buffer) => {
         said += bytes;
-        const address = /api at (\S+)/.exec(said)?.[1];
+        const address = /(http:\/\/127\.0\.0\.1:\d+)\D/.exec(said)?.[1];
         if (address) found(address);
       };
       child.stdout.on("data", read);

@@ -1,4 +1,4 @@
-// A file that a step has made: an image or a text is shown, everything can be saved.
+// An artifact's download link, with a preview for images and text.
 
 import { useEffect, useState } from "preact/hooks";
 import type { Schemas } from "../lib/api";
@@ -17,7 +17,7 @@ export function Artifact({ artifact }: { artifact: Schemas["ArtifactView"] }) {
       <summary>
         {name} <small>{bytes(artifact.bytes)}</small>{" "}
         <a href={url} download={name.split("/").pop()}>
-          save
+          Download
         </a>
       </summary>
       {IMAGE.test(name) && <img src={url} alt={name} />}
@@ -32,7 +32,7 @@ function Text({ url, isMarkdown }: { url: string; isMarkdown: boolean }) {
   useEffect(() => {
     const load = async () => {
       const response = await fetch(url);
-      if (!response.ok) throw new Error(`The api answered ${response.status}`);
+      if (!response.ok) throw new Error(`The API responded with ${response.status}`);
       const text = await response.text();
       if (!isMarkdown) return <pre>{text}</pre>;
       const { Markdown } = await import("./markdown");

@@ -1,4 +1,4 @@
-// A form made from the JSON Schema of a flat object; anything else is typed as JSON.
+// A form generated from the JSON Schema of a flat object.
 
 import {
   isUnsafeInteger,
@@ -18,7 +18,7 @@ interface FieldSchema {
 
 const TYPES = new Set(["string", "integer", "number", "boolean"]);
 
-/** Gives the fields of a schema that a form can show. */
+/** Returns a schema's fields, or undefined if it is too complex for a form. */
 export function fieldsOf(schema: unknown): [string, FieldSchema][] | undefined {
   const { type, properties } = (schema ?? {}) as { type?: string; properties?: object };
   if (type !== "object" || !properties) return undefined;

@@ -1,4 +1,4 @@
-// The steps of a plan as a graph: each column needs something of the one before.
+// The dependency graph of a task's steps.
 
 import type { Schemas } from "../lib/api";
 import { words } from "../lib/text";
@@ -9,7 +9,7 @@ const WIDTH = 168;
 const HEIGHT = 44;
 const GAP_X = 44;
 const GAP_Y = 14;
-/** Larger graphs are a tangle; the list says more. */
+/** Larger graphs are unreadable, so only the list is shown. */
 const STEPS_MAX = 100;
 
 interface Place {
@@ -18,7 +18,7 @@ interface Place {
   y: number;
 }
 
-/** Puts each step in the column after the last one that it needs; closing steps come last. */
+/** Places each step in the column after its last dependency, with `finally` steps at the end. */
 export function layout(steps: Step[]): Map<string, Place> {
   const byId = new Map(steps.map((step) => [step.id, step]));
   const columns = new Map<string, number>();
@@ -63,9 +63,9 @@ export function Graph({ steps, selected, linkTo }: GraphProps) {
   );
   return (
     // biome-ignore lint/a11y/noNoninteractiveTabindex: a region that scrolls needs the keyboard
-    <section class="graph" aria-label="Steps and what they need" tabIndex={0}>
+    <section class="graph" aria-label="Step dependencies" tabIndex={0}>
       <svg width={width + 4} height={height + 4} viewBox={`-2 -2 ${width + 4} ${height + 4}`}>
-        <title>Steps and what they need</title>
+        <title>Step dependencies</title>
         {lines.map(({ key, from, to }) => (
           <path key={key} d={curve(from, to)} />
         ))}

@@ -1,14 +1,14 @@
-// What holds a task: the question with all that a person needs to decide, and the answers.
+// An open hold, with its approval details and answer buttons.
 
 import { useState } from "preact/hooks";
 import { escalate, renew } from "../lib/actions";
-import { answerOf, client, type Schemas } from "../lib/api";
+import { client, type Schemas, unwrap } from "../lib/api";
 import { json, option, parseJson, sentence, words } from "../lib/text";
 import { fieldsOf, SchemaForm } from "./form";
 import { LeaseButton } from "./lease";
 import { ActionButton, Ago, Command, Failure, useChange } from "./parts";
 
-/** Holds of a task that also end when it may do more. */
+/** Hold reasons that renewing the lease also resolves. */
 const RENEWED = new Set(["limit", "lease_expired"]);
 
 interface HoldProps {
@@ -39,9 +39,8 @@ export function Hold({ task, hold, question, onAnswered }: HoldProps) {
       </h3>
       {question ? <Card question={question} /> : <p class="text">{hold.message}</p>}
       <p class="quiet">
-        {hold.ends_by.length > 0 && `${hold.ends_by.join(", ")} can end it. `}
-        {hold.deadline &&
-          `Ends by itself at ${hold.deadline}${hold.then ? ` (${hold.then})` : ""}.`}
+        {hold.ends_by.length > 0 && `Can be resolved by ${hold.ends_by.join(", ")}. `}
+        {hold.deadline && `Expires at ${hold.deadline}${hold.then ? ` (${hold.then})` : ""}.`}
       </p>
       <div class="buttons">
         {hold.answers?.map((answer) => (
@@ -75,32 +74,32 @@ export function Hold({ task, hold, question, onAnswered }: HoldProps) {
   );
 }
 
-/** What is asked, in the words of the plan, and exactly what would run. */
+/** The approval context and the exact operation that would run. */
 function Card({ question }: { question: Schemas["Question"] }) {
   const { asked } = question;
   const card = record(asked.card);
   const effect = record(asked.effect);
   const rows: [string, unknown][] = [
-    ["What", card.says],
-    ["Touches", effect.target],
-    ["Effect", effect.class],
+    ["Action", card.says],
+    ["Target", effect.target],
+    ["Effect class", effect.class],
     ["Scope", card.scope],
     ["Evidence", card.evidence],
-    ["Uncertain", card.uncertain],
+    ["Uncertainties", card.uncertain],
     ["Consequences", card.consequences],
-    ["Undo", asked.effect && (question.undo ?? "the plan has none")],
+    ["Undo", asked.effect && (question.undo ?? "Not available")],
     ["Artifacts", card.artifacts],
-    ["Asked again", card.reason],
-    ["Changed by", card.modified_by],
+    ["Reapproval reason", card.reason],
+    ["Modified by", card.modified_by],
   ];
-  const quorum = `${question.quorum} approvals, so far ${question.approved_by?.join(", ") || "nobody"}`;
+  const quorum = `${question.quorum} required; received: ${question.approved_by?.join(", ") || "none"}`;
   return (
     <dl class="card">
       {rows.map(([name, value]) => value != null && <Row key={name} name={name} value={value} />)}
       {question.reason === "approval" && (
-        <Row name="Runs exactly" value={`${asked.handler} ${json(asked.input)}`} exact />
+        <Row name="Handler and input" value={`${asked.handler} ${json(asked.input)}`} exact />
       )}
-      {question.quorum > 1 && <Row name="Needs" value={quorum} />}
+      {question.quorum > 1 && <Row name="Approvals" value={quorum} />}
     </dl>
   );
 }
@@ -128,11 +127,11 @@ function record(value: unknown): Record<string, unknown> {
   return typeof value === "object" && value !== null ? (value as Record<string, unknown>) : {};
 }
 
-/** The names under which an answer takes data, and whether it must have some. */
+/** The data field of each answer that accepts one. */
 const DATA: Record<string, { name: "input" | "receipt"; label: string; required: boolean }> = {
-  modify: { name: "input", label: "Input, as JSON", required: true },
-  respond: { name: "input", label: "Output of the step, as JSON", required: true },
-  happened: { name: "receipt", label: "Receipt, as JSON, if there is one", required: false },
+  modify: { name: "input", label: "Input (JSON)", required: true },
+  respond: { name: "input", label: "Step output (JSON)", required: true },
+  happened: { name: "receipt", label: "Receipt (JSON, optional)", required: false },
 };
 
 interface AnswerProps extends HoldProps {
@@ -163,7 +162,7 @@ function Answer({ task, hold, question, answer, onAnswered, onCancel }: AnswerPr
   return (
     <form class="answer" onSubmit={submit}>
       <p>
-        <strong>{sentence(answer.answer)}</strong> {answer.effect}
+        <strong>{sentence(answer.answer)}:</strong> {answer.effect}
       </p>
       {data && fieldsOf(schema) ? (
         <SchemaForm schema={schema} text={text} onText={setText} />
@@ -182,14 +181,14 @@ function Answer({ task, hold, question, answer, onAnswered, onCancel }: AnswerPr
         )
       )}
       <label>
-        Note, for the history
+        Note
         <input value={note} onInput={(event) => setNote(event.currentTarget.value)} />
       </label>
       <Command text={commandOf(answer, text, data?.name)} />
       <Failure error={error} />
       <div class="buttons">
         <button type="submit" class="primary" disabled={busy}>
-          Send: {words(answer.answer)}
+          Confirm: {words(answer.answer)}
         </button>
         <button type="button" onClick={onCancel}>
           Cancel
@@ -199,7 +198,7 @@ function Answer({ task, hold, question, answer, onAnswered, onCancel }: AnswerPr
   );
 }
 
-/** Gives the CLI's command with what was typed instead of its placeholder. */
+/** Returns the CLI command with its placeholder replaced by the entered value. */
 function commandOf(answer: Schemas["AnswerView"], text: string, name: string | undefined): string {
   const [start = ""] = answer.command.split(` --${name} `);
   if (!name || text.trim() === "") return answer.command;
@@ -208,7 +207,7 @@ function commandOf(answer: Schemas["AnswerView"], text: string, name: string | u
 
 function send(id: string, step: string | null | undefined, body: Schemas["AnswerRequest"]) {
   if (!step)
-    return answerOf(client.POST("/v1/tasks/{id}/answers", { params: { path: { id } }, body }));
+    return unwrap(client.POST("/v1/tasks/{id}/answers", { params: { path: { id } }, body }));
   const path = { id, step };
-  return answerOf(client.POST("/v1/tasks/{id}/steps/{step}/answers", { params: { path }, body }));
+  return unwrap(client.POST("/v1/tasks/{id}/steps/{step}/answers", { params: { path }, body }));
 }

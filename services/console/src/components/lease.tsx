@@ -1,14 +1,14 @@
-// What a task may do, what it has spent of that, and how people change it.
+// A task's budget and permissions, with controls to change them.
 
 import { useState } from "preact/hooks";
 import { narrow, renew, revoke } from "../lib/actions";
-import { answerOf, client, type Schemas } from "../lib/api";
+import { client, type Schemas, unwrap } from "../lib/api";
 import { amount, costs, minute, span, words } from "../lib/text";
 import { ActionButton, ActionDialog, Failure, useChange } from "./parts";
 
 type View = Schemas["LeaseView"];
 
-/** What is counted and not spent: only a limit makes it worth a look. */
+/** Counters that are shown only when they have a limit. */
 const COUNTED = ["attempts", "failures", "repeats", "idle_steps"];
 
 interface LeaseProps {
@@ -27,26 +27,26 @@ export function Lease({ lease, isOpen, onChange }: LeaseProps) {
     if (!isOpen) return null;
     return (
       <div class="no-lease">
-        <span class="quiet">It may do all that its submitter may.</span>
-        <LeaseButton {...{ task, change: narrow }} title="Limit it" onDone={onChange} />
+        <span class="quiet">This task has no lease and runs with its submitter's permissions.</span>
+        <LeaseButton {...{ task, change: narrow }} title="Set limits" onDone={onChange} />
       </div>
     );
   }
   return (
-    <section class="lease" aria-label="What it may do">
-      <h2>What it may do</h2>
+    <section class="lease" aria-label="Budget and permissions">
+      <h2>Budget and permissions</h2>
       {isOpen && (
         <div class="buttons">
           <LeaseButton {...{ task, change: renew }} title="Renew" onDone={onChange} />
-          <LeaseButton {...{ task, change: narrow }} title="Narrow" onDone={onChange} />
+          <LeaseButton {...{ task, change: narrow }} title="Restrict" onDone={onChange} />
           {!lease.over && <ActionButton action={revoke(task)} onDone={onChange} />}
         </div>
       )}
       <dl class="terms">
-        <Term name={lease.over ? "Over since" : "Until"} value={end(lease)} />
-        <Term name="Tools" value={tools?.join(", ") || "any"} />
-        <Term name="Effects" value={effects ? effects.join(", ") || "none" : "any"} />
-        {more.length > 0 && <Term name="Spent besides" value={more.join(" · ")} />}
+        <Term name={lease.over ? "Expired" : "Expires"} value={end(lease)} />
+        <Term name="Allowed tools" value={tools?.join(", ") || "any"} />
+        <Term name="Allowed side effects" value={effects ? effects.join(", ") || "none" : "any"} />
+        {more.length > 0 && <Term name="Other usage" value={more.join(" · ")} />}
       </dl>
       <ul class="limits">
         {limits.map((limit) => (
@@ -58,7 +58,7 @@ export function Lease({ lease, isOpen, onChange }: LeaseProps) {
 }
 
 function end({ ends_at: at, over }: View): string {
-  if (!at) return "the end of the task";
+  if (!at) return "when the task ends";
   const left = Date.parse(at) - Date.now();
   return minute(at) + (over || left < 0 ? "" : `, in ${span(left)}`);
 }
@@ -72,7 +72,7 @@ function Term({ name, value }: { name: string; value: string }) {
   );
 }
 
-/** What was spent and reserved, as a part of what is allowed. */
+/** A bar of spent and reserved amounts relative to the limit. */
 function Limit({ limit }: { limit: Schemas["LimitView"] }) {
   const { meter, reserved_micros: reserved = 0, then } = limit;
   const spent = Number(limit.spent_micros); // a huge total is parsed as a bigint
@@ -93,8 +93,8 @@ function Limit({ limit }: { limit: Schemas["LimitView"] }) {
         {most != null && ` of ${shown(most)}`}
         <small>
           {reserved > 0 && ` · ${shown(reserved)} reserved`}
-          {ask != null && ` · asks at ${shown(ask)}`}
-          {then !== "pause" && ` · then: ${then}`}
+          {ask != null && ` · approval required above ${shown(ask)}`}
+          {then !== "pause" && ` · at the limit: ${then}`}
         </small>
       </span>
     </li>
@@ -108,13 +108,13 @@ interface LeaseButtonProps {
   onDone: () => void;
 }
 
-/** A button that reads what a task may do now, and lets a person change that. */
+/** A button that fetches the current lease and opens a dialog to change it. */
 export function LeaseButton({ task, title, change, onDone }: LeaseButtonProps) {
   const [lease, setLease] = useState<View>();
   const { busy, error, run } = useChange();
   const path = { params: { path: { id: task } } };
   const open = () =>
-    run(async () => setLease(await answerOf(client.GET("/v1/tasks/{id}/lease", path))));
+    run(async () => setLease(await unwrap(client.GET("/v1/tasks/{id}/lease", path))));
   return (
     <>
       <button type="button" disabled={busy} onClick={open}>

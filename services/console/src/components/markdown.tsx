@@ -1,4 +1,4 @@
-// Markdown as elements of the page. HTML in it stays text, and nothing is loaded from elsewhere.
+// Renders Markdown safely: HTML is shown as text, and no external resources are loaded.
 
 import { lexer, type Token, type Tokens } from "marked";
 import type { ComponentChild, ComponentChildren } from "preact";

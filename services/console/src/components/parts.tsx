@@ -1,9 +1,9 @@
-// Small pieces that several pages show.
+// Basic components and hooks shared by pages and dialogs.
 
 import type { ComponentChildren } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import type { Action, Field, Values } from "../lib/actions";
-import { Refusal } from "../lib/api";
+import { ApiError } from "../lib/api";
 import { span, words } from "../lib/text";
 
 /** A state as a word with a colour; the colour is never the only sign. */
@@ -25,10 +25,10 @@ export function Command({ text }: { text: string }) {
   return <code class="command">{text}</code>;
 }
 
-/** What went wrong, with the place of each fault. */
+/** An error message with its validation errors. */
 export function Failure({ error }: { error: Error | undefined }) {
   if (!error) return null;
-  const faults = error instanceof Refusal ? (error.problem.errors ?? []) : [];
+  const faults = error instanceof ApiError ? (error.problem.errors ?? []) : [];
   return (
     <div class="failure" role="alert">
       <p>{error.message}</p>
@@ -52,7 +52,7 @@ export function useTitle(title: string): void {
   }, [title]);
 }
 
-/** Runs a change once at a time and keeps its error. */
+/** Tracks a mutation's pending state and error. */
 export function useChange() {
   const [busy, setBusy] = useState(false);
   const [error, setError] = useState<Error>();
@@ -78,7 +78,7 @@ interface DialogProps {
   children: ComponentChildren;
 }
 
-/** A window over the page; Escape closes it, and the keyboard is back where it was. */
+/** A modal dialog that closes on Escape and restores focus. */
 export function Dialog({ title, onClose, children }: DialogProps) {
   const element = useRef<HTMLDialogElement>(null);
   useEffect(() => {
@@ -94,7 +94,7 @@ export function Dialog({ title, onClose, children }: DialogProps) {
   );
 }
 
-/** A button that says what an action does, and does it once that is confirmed. */
+/** A button that opens a confirmation dialog for an action. */
 export function ActionButton({ action, onDone }: { action: Action; onDone: () => void }) {
   const [open, setOpen] = useState(false);
   return (
@@ -114,7 +114,7 @@ interface ActionDialogProps {
 }
 
 export function ActionDialog({ action, onDone, onClose }: ActionDialogProps) {
-  // As it was opened: what is read meanwhile must not change what is typed.
+  // Captured when the dialog opens, so that polling cannot change the form.
   const [{ title, says, fields, command, run: act, isDanger }] = useState(action);
   const [typed, setTyped] = useState<Values>({});
   const { busy, error, run } = useChange();

@@ -1,8 +1,8 @@
-// The queues: what waits in each, who takes from it, and how its attempts went in the last hour.
+// Each queue's backlog, workers and throughput over the last hour.
 
-import { answerOf, client, type Schemas } from "../lib/api";
+import { client, type Schemas, unwrap } from "../lib/api";
 import { useLive } from "../lib/live";
-import { span } from "../lib/text";
+import { plural, span } from "../lib/text";
 import { Failure } from "./parts";
 
 type Minute = Schemas["QueueMinute"];
@@ -12,21 +12,21 @@ const MINUTES = 60;
 const HEIGHT = 24;
 
 export function Queues() {
-  const { value, error } = useLive("queues", () => answerOf(client.GET("/v1/queues")), 3000);
+  const { value, error } = useLive("queues", () => unwrap(client.GET("/v1/queues")), 3000);
   return (
     <>
       <h2>Queues</h2>
       <Failure error={error} />
-      {value?.queues.length === 0 && <p class="empty">No step was ever ready to run.</p>}
+      {value?.queues.length === 0 && <p class="empty">No queues have been used yet.</p>}
       <ol class="queues">
         {value?.queues.map((queue) => (
           <li key={queue.queue}>
             <h3>{queue.queue}</h3>
             <p>
               {queue.ready} ready
-              {queue.oldest_ready_ms != null && `, the oldest for ${span(queue.oldest_ready_ms)}`}
+              {queue.oldest_ready_ms != null && `, longest wait ${span(queue.oldest_ready_ms)}`}
               <br />
-              {queue.workers > 0 ? `workers: ${queue.workers}` : "no worker takes from it"}
+              {queue.workers > 0 ? plural(queue.workers, "worker") : "No workers online"}
             </p>
             <Plot
               kind="ended"
@@ -63,7 +63,7 @@ function Plot({ kind, minutes, count }: PlotProps) {
         })}
       </svg>
       <figcaption>
-        {total} attempts {kind} in the last hour, at most {most} in a minute
+        {plural(total, "attempt")} {kind} in the last hour (peak: {most} per minute)
       </figcaption>
     </figure>
   );

@@ -3,7 +3,7 @@
 import type { Schemas } from "../lib/api";
 import { json } from "../lib/text";
 
-/** Of a longer result, only the beginning is rendered. */
+/** Longer results are truncated. */
 const SHOWN_CHARS_MAX = 200_000;
 
 export function Result({ result }: { result: Schemas["TaskResult"] | undefined }) {

@@ -1,8 +1,8 @@
-// The steps of a task, in the order of its plan, beside the time that they took.
+// A task's steps in plan order, each with a timeline.
 
 import type { Schemas } from "../lib/api";
 import { type Span, withPresent } from "../lib/history";
-import { span } from "../lib/text";
+import { plural, span } from "../lib/text";
 import { State } from "./parts";
 
 type Step = Schemas["StepView"];
@@ -42,9 +42,10 @@ export function StepList({ task, steps, spans, selected, linkTo }: StepListProps
 function about(step: Step): string {
   if (step.failure && step.state !== "succeeded") return step.failure.message;
   if (step.hold) return step.hold.message;
-  if (step.waiting_for) return `waits for: ${step.waiting_for.replaceAll("_", " ")}`;
-  if (step.retry_at) return `next attempt ${step.retry_at}`;
-  if (step.children) return `${step.children.total} tasks, ${step.children.open ?? 0} open`;
+  if (step.waiting_for) return `waiting: ${step.waiting_for.replaceAll("_", " ")}`;
+  if (step.retry_at) return `next retry at ${step.retry_at}`;
+  if (step.children)
+    return `${plural(step.children.total, "child task")}, ${step.children.open ?? 0} unfinished`;
   if (step.attempt > 1) return `${step.attempt} attempts`;
   return step.summary ?? "";
 }

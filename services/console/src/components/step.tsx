@@ -4,7 +4,7 @@ import { useEffect, useRef, useState } from "preact/hooks";
 import { CorrectButton } from "../dialogs/correct";
 import { RewindButton, stepsBack } from "../dialogs/rewind";
 import { amendInput, settle, stopAttempt, take } from "../lib/actions";
-import { answerOf, client, type Schemas } from "../lib/api";
+import { client, type Schemas, unwrap } from "../lib/api";
 import { type Span, type StepCosts, sumOf, withPresent } from "../lib/history";
 import { follow, useLive } from "../lib/live";
 import { bytes, costs as costsIn, json, span } from "../lib/text";
@@ -12,34 +12,34 @@ import { Artifact } from "./artifact";
 import { ActionButton, Ago, Failure, State } from "./parts";
 import { Exception } from "./result";
 
-/** Of a longer log, the end is shown. */
+/** Longer logs are truncated from the start. */
 const LOG_MAX = 200_000;
 const ATTEMPTS_MAX = 50;
 const CHILDREN_AT_ONCE = 100;
-/** Holds of steps that workers will not do: a person can say what came of them. */
+/** Hold reasons for which an operator can supply the step's output. */
 const NOBODY_RUNS = new Set(["taken", "failures", "worker_died"]);
 const ENDED = new Set(["succeeded", "failed", "skipped", "cancelled"]);
 
 interface StepProps {
   task: string;
   id: string;
-  /** What it has done and waited for, as far as that is over. */
+  /** The step's finished attempts and waits. */
   past: Span[] | undefined;
   costs: StepCosts | undefined;
-  /** What the page shows of the task: whenever that is new, the step is read too. */
+  /** The task snapshot. The step is reloaded whenever it changes. */
   view: { task: Schemas["TaskView"] };
   onChange: () => void;
 }
 
 export function Step({ task, id, past, costs, view, onChange }: StepProps) {
   const path = { id: task, step: id };
-  const read = () => answerOf(client.GET("/v1/tasks/{id}/steps/{step}", { params: { path } }));
+  const read = () => unwrap(client.GET("/v1/tasks/{id}/steps/{step}", { params: { path } }));
   const { value: step, error, reload } = useLive(`${task}/${id}`, read, 30_000);
   const [picked, setPicked] = useState<number>();
   useEffect(() => {
     if (step || error) reload();
   }, [view]);
-  if (!step) return error ? <Failure error={error} /> : <p>…</p>;
+  if (!step) return error ? <Failure error={error} /> : <p>Loading…</p>;
   const attempt = picked ?? step.attempt;
   const changed = () => {
     reload();
@@ -69,7 +69,7 @@ export function Step({ task, id, past, costs, view, onChange }: StepProps) {
           !ENDED.has(step.state) && <ActionButton action={take(task, id)} onDone={changed} />
         )}
         {canGoBack && (
-          <RewindButton id={task} title="Go back to this step" steps={[id]} onDone={changed} />
+          <RewindButton id={task} title="Rewind to this step" steps={[id]} onDone={changed} />
         )}
       </div>
       <Attempts
@@ -154,7 +154,7 @@ function End({ attempt }: { attempt: Span | undefined }) {
   if (!to) {
     return (
       <>
-        runs for <Ago at={from} />
+        running for <Ago at={from} />
       </>
     );
   }
@@ -178,9 +178,9 @@ function Log({ task, id, attempt }: { task: string; id: string; attempt: number 
       const query = { attempt, offset, wait_ms: 20_000 };
       const params = { path: { id: task, step: id }, query };
       const call = client.GET("/v1/tasks/{id}/steps/{step}/log", { params, signal });
-      const page = await answerOf(call);
+      const page = await unwrap(call);
       offset = page.next_offset;
-      const gap = page.dropped_bytes ? `\n[${bytes(page.dropped_bytes)} were not kept]\n` : "";
+      const gap = page.dropped_bytes ? `\n[${bytes(page.dropped_bytes)} dropped]\n` : "";
       setText((before = "") => (before + gap + page.text).slice(-LOG_MAX));
       return !page.ended;
     };
@@ -188,10 +188,10 @@ function Log({ task, id, attempt }: { task: string; id: string; attempt: number 
     return () => over.abort();
   }, [task, id, attempt]);
   useEffect(() => end.current?.scrollTo(0, end.current.scrollHeight), [text]);
-  if (!text && !error) return text === "" ? <p class="quiet">It has written no log.</p> : null;
+  if (!text && !error) return text === "" ? <p class="quiet">No log output.</p> : null;
   return (
     <details open>
-      <summary>Log of attempt {attempt}</summary>
+      <summary>Log (attempt {attempt})</summary>
       <Failure error={error} />
       {/* biome-ignore lint/a11y/noNoninteractiveTabindex: a region that scrolls needs the keyboard */}
       <pre class="log" ref={end} tabIndex={0}>
@@ -203,13 +203,13 @@ function Log({ task, id, attempt }: { task: string; id: string; attempt: number 
 
 function Children({ task, id, total }: { task: string; id: string; total: number }) {
   const params = { path: { id: task, step: id }, query: { limit: CHILDREN_AT_ONCE } };
-  const read = () => answerOf(client.GET("/v1/tasks/{id}/steps/{step}/children", { params }));
+  const read = () => unwrap(client.GET("/v1/tasks/{id}/steps/{step}/children", { params }));
   const { value, error } = useLive(`${task}/${id} children`, read, 3000);
   const children = value?.children ?? [];
   return (
     <details open>
       <summary>
-        Tasks{children.length < total && `, the first ${children.length} of ${total}`}
+        Child tasks{children.length < total && ` (first ${children.length} of ${total})`}
       </summary>
       <Failure error={error} />
       <ol class="children">

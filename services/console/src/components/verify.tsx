@@ -1,7 +1,7 @@
-// Checking a task's history against its records, and putting right what follows from it.
+// Controls to verify and repair a task's history.
 
 import { useState } from "preact/hooks";
-import { answerOf, client, type Schemas } from "../lib/api";
+import { client, type Schemas, unwrap } from "../lib/api";
 import { Failure, useChange } from "./parts";
 
 type Report = Schemas["VerifyReport"];
@@ -11,17 +11,17 @@ export function Verify({ id, onRepaired }: { id: string; onRepaired: () => void 
   const { busy, error, run } = useChange();
   const params = { path: { id } };
   const check = async () => {
-    setReport(await answerOf(client.GET("/v1/tasks/{id}/verify", { params })));
+    setReport(await unwrap(client.GET("/v1/tasks/{id}/verify", { params })));
   };
   const repair = async () => {
-    const done = await answerOf(client.POST("/v1/tasks/{id}/repair", { params }));
+    const done = await unwrap(client.POST("/v1/tasks/{id}/repair", { params }));
     setReport(done.verified);
     onRepaired();
   };
   return (
     <div>
       <button type="button" disabled={busy} onClick={() => run(check)}>
-        Check it
+        Verify
       </button>{" "}
       {report && <span role="status">{textOf(report)}</span>}{" "}
       {report?.faults?.some((fault) => fault.repairable) && (
@@ -35,7 +35,7 @@ export function Verify({ id, onRepaired }: { id: string; onRepaired: () => void 
 }
 
 function textOf({ ok, events, faults = [] }: Report): string {
-  if (ok) return `${events} events are whole, and the records follow from them.`;
+  if (ok) return `Verified ${events} events. The stored records match the history.`;
   return faults
     .map(({ sequence, record, message }) => {
       const place = [sequence && `event ${sequence}`, record && `record ${record}`];

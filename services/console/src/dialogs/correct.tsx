@@ -1,16 +1,16 @@
-// Putting a wrong value right, so that what has used it runs again.
+// The dialog for correcting a task input or step output.
 
 import { useRef, useState } from "preact/hooks";
 import { Dialog } from "../components/parts";
 import { json, option, readValue } from "../lib/text";
 import { RewindPlanForm } from "./rewind-plan";
 
-/** How long nobody types before what is typed counts. */
+/** The debounce delay for previews. */
 const TYPING_MS = 400;
 
 interface CorrectProps {
   id: string;
-  /** The step whose output was wrong, with that output; without one, an input of the task was. */
+  /** The step whose output is corrected. If absent, a task input is corrected. */
   step?: string;
   output?: unknown;
   onDone: () => void;
@@ -19,7 +19,7 @@ interface CorrectProps {
 export function CorrectButton(props: CorrectProps) {
   const [isOpen, setOpen] = useState(false);
   const close = () => setOpen(false);
-  const title = props.step ? "Correct the output" : "Correct an input";
+  const title = props.step ? "Correct output" : "Correct input";
   const corrected = () => {
     close();
     props.onDone();
@@ -61,10 +61,10 @@ function CorrectForm(props: CorrectProps & { title: string; onCancel: () => void
       {...{ id, title, command, onDone, onCancel }}
       wanted={isWhole ? wanted : undefined}
     >
-      <p>Only what has used the value runs again, and what depends on that.</p>
+      <p>Reruns the steps that used this value, and their dependents.</p>
       {!step && (
         <label>
-          Input
+          Input field
           <input
             value={name}
             onInput={(event) => typed({ name: event.currentTarget.value, text })}
@@ -72,7 +72,7 @@ function CorrectForm(props: CorrectProps & { title: string; onCancel: () => void
         </label>
       )}
       <label>
-        Right value, as JSON or text
+        Corrected value (JSON or text)
         <textarea
           rows={6}
           value={text}

@@ -1,15 +1,15 @@
-// Starting a new task from where one stood.
+// The dialog for forking a task.
 
 import { useState } from "preact/hooks";
 import { useLocation } from "preact-iso";
 import { Command, Dialog, Failure, useChange } from "../components/parts";
-import { answerOf, client, type Schemas } from "../lib/api";
+import { client, type Schemas, unwrap } from "../lib/api";
 import { useLive } from "../lib/live";
 import { json, option, readValue } from "../lib/text";
 import { Checkpoints } from "./rewind";
 import { namesOf } from "./rewind-plan";
 
-/** Stands for all that has settled by now, where a step is chosen. */
+/** The option value for the latest checkpoint. */
 const NOW = "";
 
 interface ForkProps {
@@ -44,12 +44,12 @@ function ForkForm({ id, steps, onCancel }: ForkProps & { onCancel: () => void })
   const input = name && text ? { [name]: readValue(text) } : undefined;
   const body = { ...(from !== NOW && { from }), ...(input && { input }) };
   const params = { path: { id } };
-  const read = () => answerOf(client.POST("/v1/tasks/{id}/forks/plan", { params, body }));
+  const read = () => unwrap(client.POST("/v1/tasks/{id}/forks/plan", { params, body }));
   const plan = useLive(json([id, body]), read, 5000);
   const submit = (event: Event) => {
     event.preventDefault();
     void run(async () => {
-      const forked = await answerOf(client.POST("/v1/tasks/{id}/forks", { params, body }));
+      const forked = await unwrap(client.POST("/v1/tasks/{id}/forks", { params, body }));
       route(`/tasks/${forked.id}`);
     });
   };
@@ -60,14 +60,14 @@ function ForkForm({ id, steps, onCancel }: ForkProps & { onCancel: () => void })
   return (
     <form onSubmit={submit}>
       <p>
-        A new task goes on from where this one stood. What had settled by then does not run again.
-        This task stays as it is.
+        Creates a new task from a checkpoint, reusing the results of the steps finished by then.
+        This task is not changed.
       </p>
       <label>
-        After
+        Fork after
         <select value={from} onInput={(event) => setFrom(event.currentTarget.value)}>
-          <option value={NOW}>all that has settled by now</option>
-          <option value="0">nothing: from the beginning</option>
+          <option value={NOW}>All finished steps</option>
+          <option value="0">No steps (start from the beginning)</option>
           {steps.map((step) => (
             <option key={step} value={step}>
               {step}
@@ -77,14 +77,14 @@ function ForkForm({ id, steps, onCancel }: ForkProps & { onCancel: () => void })
         </select>
       </label>
       <label>
-        Another value for this input
+        Input field to override (optional)
         <input value={name} onInput={(event) => setName(event.currentTarget.value)} />
       </label>
       <label>
-        The value, as JSON or text
+        New value (JSON or text)
         <input value={text} onInput={(event) => setText(event.currentTarget.value)} />
       </label>
-      <h3>What the new task does</h3>
+      <h3>Preview</h3>
       <pre class="plan" aria-live="polite">
         {plan.value ? linesOf(plan.value).join("\n") : "…"}
       </pre>
@@ -102,16 +102,18 @@ function ForkForm({ id, steps, onCancel }: ForkProps & { onCancel: () => void })
   );
 }
 
-/** Says it in the words of the command line. */
+/** Formats the preview. */
 function linesOf({ kept, steps, effects, continues }: Schemas["ForkPlan"]): string[] {
   const known = effects.map(({ step, name, uncertain }) => {
-    const what = uncertain ? "nobody knows whether it has happened" : "it is not sent again";
-    return `is known    effect ${name} of ${step}: ${what}`;
+    const what = uncertain ? "outcome unknown" : "not sent again";
+    return `Inherit  effect ${name} of ${step} (${what})`;
   });
   return [
-    `is kept     ${namesOf(kept)}`,
-    `runs        ${namesOf(steps)}`,
+    `Keep     ${namesOf(kept)}`,
+    `Run      ${namesOf(steps)}`,
     ...known,
-    ...(continues ? ["goes on     this task too: both do what is still to come"] : []),
+    ...(continues
+      ? ["Warning  this task is still active, so both will run the remaining steps"]
+      : []),
   ];
 }

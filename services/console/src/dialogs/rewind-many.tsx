@@ -1,17 +1,18 @@
-// Taking back all tasks of a list in which something has failed.
+// The dialog for retrying the failed steps of all tasks that match a filter.
 
 import { useState } from "preact/hooks";
 import { Dialog, Failure, useChange } from "../components/parts";
-import { answerOf, client, type Schemas } from "../lib/api";
+import { client, type Schemas, unwrap } from "../lib/api";
 import { useLive } from "../lib/live";
+import { plural } from "../lib/text";
 
 type Filter = Schemas["StopFilter"];
 type Count = Omit<Schemas["CountRewindsResponse"], "next_cursor">;
 
-/** Tasks that one call takes back, so that what is done shows soon. */
+/** Tasks per request, small enough for frequent progress updates. */
 const AT_ONCE = 50;
 
-/** Makes the filter of many tasks from that of a list; nothing if it can mean none or all. */
+/** Converts list filters to a bulk filter. Returns undefined if they are empty or unsupported. */
 export function filterOfMany(list: Record<string, string>): Filter | undefined {
   const { text, label, ...filter } = list;
   if (text || Object.keys(list).length === 0) return undefined;
@@ -25,10 +26,10 @@ export function RewindManyButton({ filter }: { filter: Filter }) {
   return (
     <>
       <button type="button" onClick={() => setOpened(filter)}>
-        Run failures again
+        Retry failed steps
       </button>
       {opened && (
-        <Dialog title="Run failures again" onClose={close}>
+        <Dialog title="Retry failed steps" onClose={close}>
           <RewindManyForm filter={opened} onClose={close} />
         </Dialog>
       )}
@@ -51,7 +52,7 @@ function RewindManyForm({ filter, onClose }: { filter: Filter; onClose: () => vo
       };
       let sum = 0;
       for (let cursor: string | undefined; ; ) {
-        const page = await answerOf(
+        const page = await unwrap(
           client.POST("/v1/rewinds", { body: { ...body, ...(cursor && { cursor }) } }),
         );
         sum += page.rewound;
@@ -65,18 +66,18 @@ function RewindManyForm({ filter, onClose }: { filter: Filter; onClose: () => vo
   return (
     <form onSubmit={submit}>
       <p>
-        In each task of this list in which something has failed, that runs again, and all that
-        depends on it.
+        Reruns the failed steps, and their dependents, in every task that matches the current
+        filters.
       </p>
       <pre class="plan" aria-live="polite">
         {value ? linesOf(value).join("\n") : "…"}
-        {done !== undefined && value && `\n${done} of ${value.tasks} are taken back`}
+        {done !== undefined && value && `\nRetried ${done} of ${plural(value.tasks, "task")}`}
       </pre>
       <Failure error={error ?? unread} />
       <div class="buttons">
         {!isOver && (
           <button type="submit" class="primary" disabled={busy || !value?.tasks}>
-            Run them again
+            Retry
           </button>
         )}
         <button type="button" onClick={onClose}>
@@ -91,7 +92,7 @@ async function count(filter: Filter): Promise<Count> {
   const all: Count = { tasks: 0, ended: 0, steps: 0, effects: 0, refused: [], now: "" };
   for (let cursor: string | undefined; ; ) {
     const body = { filter, ...(cursor && { cursor }) };
-    const page = await answerOf(client.POST("/v1/rewinds/count", { body }));
+    const page = await unwrap(client.POST("/v1/rewinds/count", { body }));
     for (const name of ["tasks", "ended", "steps", "effects"] as const) all[name] += page[name];
     all.refused?.push(...(page.refused ?? []));
     all.now ||= page.now;
@@ -102,9 +103,9 @@ async function count(filter: Filter): Promise<Count> {
 
 function linesOf({ tasks, ended, steps, effects, refused = [] }: Count): string[] {
   return [
-    `runs again  ${steps} steps in ${tasks} tasks`,
-    ...(ended > 0 ? [`goes on     ${ended} tasks that have ended`] : []),
-    ...(effects > 0 ? [`stays       ${effects} effects: they are not sent again`] : []),
-    ...refused.slice(0, 5).map(({ id, why }) => `is left     ${id}: ${why}`),
+    `Rerun   ${plural(steps, "step")} in ${plural(tasks, "task")}`,
+    ...(ended > 0 ? [`Reopen  ${plural(ended, "finished task")}`] : []),
+    ...(effects > 0 ? [`Keep    ${plural(effects, "side effect")} (not sent again)`] : []),
+    ...refused.slice(0, 5).map(({ id, why }) => `Skip    ${id}: ${why}`),
   ];
 }

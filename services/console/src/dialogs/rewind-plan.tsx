@@ -1,13 +1,13 @@
-// Shows what taking a task back does, and then does just that.
+// The form that previews and confirms a rewind or correction.
 
 import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
 import { Command, Failure, useChange } from "../components/parts";
-import { answerOf, client, Refusal, type Schemas } from "../lib/api";
+import { ApiError, client, type Schemas, unwrap } from "../lib/api";
 import { useLive } from "../lib/live";
-import { json, option } from "../lib/text";
+import { json, option, plural } from "../lib/text";
 
-/** Steps that are named; of the others only their number is told. */
+/** The maximum number of steps listed by name. */
 const NAMED_MAX = 20;
 
 type RewindRequest = Schemas["RewindRequest"];
@@ -17,13 +17,13 @@ type TasksChoice = Schemas["TasksChoice"];
 interface RewindPlanFormProps {
   id: string;
   title: string;
-  /** What runs again; nothing while what is typed makes no sense. */
+  /** The request to preview, or undefined while the input is incomplete. */
   wanted: RewindRequest | undefined;
   /** The command that does the same, without its options. */
   command: string;
   onDone: () => void;
   onCancel: () => void;
-  /** What is chosen or typed above the plan. */
+  /** The controls above the preview. */
   children: ComponentChildren;
 }
 
@@ -37,7 +37,7 @@ export function RewindPlanForm(props: RewindPlanFormProps) {
   const params = { path: { id } };
   const request = { ...wanted, undo, ...(tasks !== "stop" && { all_tasks: tasks }) };
   const read = async () =>
-    wanted && answerOf(client.POST("/v1/tasks/{id}/rewind/plan", { params, body: request }));
+    wanted && unwrap(client.POST("/v1/tasks/{id}/rewind/plan", { params, body: request }));
   const plan = useLive(json([id, request]), read, 5000);
   const digest = plan.value?.digest ?? "";
   const isKnown = plan.value !== undefined && plan.value !== outdated;
@@ -46,14 +46,14 @@ export function RewindPlanForm(props: RewindPlanFormProps) {
     void run(async () => {
       const body = { ...request, digest, ...(reason && { reason }) };
       try {
-        await answerOf(client.POST("/v1/tasks/{id}/rewind", { params, body }));
+        await unwrap(client.POST("/v1/tasks/{id}/rewind", { params, body }));
       } catch (refused) {
-        if (!(refused instanceof Refusal && refused.problem.type.endsWith("/plan_moved"))) {
+        if (!(refused instanceof ApiError && refused.problem.type.endsWith("/plan_moved"))) {
           throw refused;
         }
         setOutdated(plan.value);
         plan.reload();
-        throw new Error("The task has moved on. Look again at what this does now.");
+        throw new Error("The task has changed. Review the updated preview and confirm again.");
       }
       onDone();
     });
@@ -67,14 +67,14 @@ export function RewindPlanForm(props: RewindPlanFormProps) {
   return (
     <form onSubmit={submit}>
       {children}
-      <h3>What this does now</h3>
+      <h3>Preview</h3>
       <pre class="plan" aria-live="polite">
         {plan.value ? linesOf(plan.value).join("\n") : "…"}
       </pre>
       <Undo effects={plan.value?.effects ?? []} chosen={undo} onChoose={setUndo} />
       <Tasks tasks={plan.value?.tasks ?? []} chosen={tasks} onChoose={setTasks} />
       <label>
-        Why, for the history
+        Reason
         <input value={reason} onInput={(event) => setReason(event.currentTarget.value)} />
       </label>
       {plan.value && <Command text={command + options.filter(Boolean).join("")} />}
@@ -97,13 +97,13 @@ interface UndoProps {
   onChoose: (effects: string[]) => void;
 }
 
-/** Lets people choose what is undone before it is sent anew. */
+/** Selects the side effects to undo. */
 function Undo({ effects, chosen, onChoose }: UndoProps) {
   const names = effects.filter((effect) => effect.can_undo).map((one) => `${one.step}/${one.name}`);
   if (names.length === 0) return null;
   return (
     <fieldset>
-      <legend>Undo first, and send anew</legend>
+      <legend>Side effects to undo before rerunning</legend>
       {names.map((name) => (
         <label key={name} class="choice">
           <input
@@ -121,7 +121,7 @@ function Undo({ effects, chosen, onChoose }: UndoProps) {
   );
 }
 
-/** Says it in the words of the command line. */
+/** Formats the preview. */
 function linesOf(plan: RewindPlan): string[] {
   const { steps, withdrawn = [], kept, effects, tasks = [], reopens } = plan;
   const [undone, stays] = [true, false].map((wanted) =>
@@ -130,26 +130,27 @@ function linesOf(plan: RewindPlan): string[] {
       .map(({ step, name }) => `effect ${name} of ${step}`),
   );
   return [
-    ...(undone ?? []).map((effect) => `is undone   ${effect}: it may be resent`),
-    `runs again  ${namesOf(steps)}`,
-    ...(withdrawn.length > 0 ? [`withdrawn   ${namesOf(withdrawn)}`] : []),
-    ...(kept > 0 ? [`stays       ${kept} of the plan's steps`] : []),
-    ...(stays ?? []).map((effect) => `stays       ${effect}: it is not sent again`),
+    ...(undone ?? []).map((effect) => `Undo      ${effect} (may be sent again)`),
+    `Rerun     ${namesOf(steps)}`,
+    ...(withdrawn.length > 0 ? [`Withdraw  ${namesOf(withdrawn)}`] : []),
+    ...(kept > 0 ? [`Keep      ${plural(kept, "step")}`] : []),
+    ...(stays ?? []).map((effect) => `Keep      ${effect} (not sent again)`),
     ...tasks.map(({ step, total, open, choice }) => {
-      if (choice === "adopt") return `is adopted  the ${total} tasks of ${step}`;
-      if (open === 0) return `runs again  the ${total} tasks of ${step}: their effects remain`;
+      const children = `${plural(total, "child task")} of ${step}`;
+      if (choice === "adopt") return `Reuse     ${children}`;
+      if (open === 0) return `Rerun     ${children} (side effects are kept)`;
       return choice === "keep"
-        ? `goes on     ${open} of the ${total} tasks of ${step}, alone; all run again`
-        : `is stopped  ${open} of the ${total} tasks of ${step}; then all run again`;
+        ? `Detach    ${open} of ${children}, then rerun all`
+        : `Cancel    ${open} of ${children}, then rerun all`;
     }),
-    ...(reopens ? ["goes on     the task, which has ended"] : []),
+    ...(reopens ? ["Reopen    the finished task"] : []),
   ];
 }
 
 /** Names steps, as many as fit. */
 export function namesOf(steps: string[]): string {
   const more = steps.length - NAMED_MAX;
-  const named = steps.slice(0, NAMED_MAX).join(", ") || "nothing";
+  const named = steps.slice(0, NAMED_MAX).join(", ") || "no steps";
   return more > 0 ? `${named} and ${more} more` : named;
 }
 
@@ -159,19 +160,19 @@ interface TasksProps {
   onChoose: (choice: TasksChoice) => void;
 }
 
-/** Lets people choose what becomes of the tasks that the steps have run. */
+/** Selects how child tasks are handled. */
 function Tasks({ tasks, chosen, onChoose }: TasksProps) {
   if (tasks.length === 0) return null;
   return (
     <label>
-      The tasks of these steps
+      Child tasks
       <select
         value={chosen}
         onInput={(event) => onChoose(event.currentTarget.value as TasksChoice)}
       >
-        <option value="stop">run again, once those that run are stopped</option>
-        <option value="keep">run again, and those that run go on alone</option>
-        <option value="adopt">count; only what did not complete runs again</option>
+        <option value="stop">Cancel unfinished tasks, then rerun all</option>
+        <option value="keep">Detach unfinished tasks, then rerun all</option>
+        <option value="adopt">Reuse, and rerun only those that did not complete</option>
       </select>
     </label>
   );

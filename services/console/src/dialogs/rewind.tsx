@@ -1,15 +1,15 @@
-// Going back to a step or a checkpoint.
+// The dialog for rewinding to a step or checkpoint.
 
 import { useState } from "preact/hooks";
 import { Dialog } from "../components/parts";
-import { answerOf, client, type Schemas } from "../lib/api";
+import { client, type Schemas, unwrap } from "../lib/api";
 import { useLive } from "../lib/live";
 import { RewindPlanForm } from "./rewind-plan";
 
-/** Stands for the steps that have failed, where a step is chosen. */
+/** The option value for all failed steps. */
 const FAILED = "";
 
-/** Gives the steps that a task can go back to. What has failed comes first, if anything has. */
+/** Returns the possible rewind targets, starting with the failed steps if there are any. */
 export function stepsBack(task: Schemas["TaskView"], steps: Schemas["StepView"][]): string[] {
   const isOver = task.state === "completed" || task.state === "failed";
   if (task.state === "cancelled" || (isOver && task.parent)) return [];
@@ -26,13 +26,13 @@ export function stepsBack(task: Schemas["TaskView"], steps: Schemas["StepView"][
 interface RewindProps {
   id: string;
   title: string;
-  /** Where it can go back to; the first is proposed. */
+  /** The rewind targets. The first is preselected. */
   steps: string[];
   onDone: () => void;
 }
 
 export function RewindButton({ id, title, steps, onDone }: RewindProps) {
-  // As it was opened: what happens meanwhile must not change what is chosen.
+  // Captured when the dialog opens, so that polling cannot change the form.
   const [opened, setOpened] = useState<string[]>();
   const close = () => setOpened(undefined);
   const rewound = () => {
@@ -71,16 +71,16 @@ function RewindForm({
     >
       <p>
         {isStep
-          ? "A step runs again, and all that depends on it. The others keep their results."
-          : "What has settled after the checkpoint runs again, and all that depends on it."}
+          ? "Reruns the selected steps and their dependents. Other steps keep their results."
+          : "Reruns the steps that finished after the checkpoint, and their dependents."}
       </p>
       {steps.length > 1 && (
         <label>
-          Back to
+          Rewind to
           <select value={chosen} onInput={(event) => setChosen(event.currentTarget.value)}>
             {steps.map((one) => (
               <option key={one} value={one}>
-                {one === FAILED ? "what has failed" : one}
+                {one === FAILED ? "All failed steps" : one}
               </option>
             ))}
             <Checkpoints id={id} />
@@ -94,7 +94,7 @@ function RewindForm({
 /** The first checkpoints that have a name. */
 export function Checkpoints({ id }: { id: string }) {
   const params = { path: { id }, query: { limit: 200 } };
-  const read = () => answerOf(client.GET("/v1/tasks/{id}/checkpoints", { params }));
+  const read = () => unwrap(client.GET("/v1/tasks/{id}/checkpoints", { params }));
   const { value } = useLive(`${id} checkpoints`, read, 60_000);
   const named = value?.checkpoints.filter(({ name }) => name) ?? [];
   if (named.length === 0) return null;

@@ -1,15 +1,15 @@
-// Stopping a task: first what a stop would do, then the stop of exactly that.
+// The dialog that previews and confirms a cancellation.
 
 import { useState } from "preact/hooks";
 import { Command, Dialog, Failure, useChange } from "../components/parts";
-import { answerOf, client, Refusal, type Schemas } from "../lib/api";
+import { ApiError, client, type Schemas, unwrap } from "../lib/api";
 import { useLive } from "../lib/live";
 import { option } from "../lib/text";
 
 const MODES: { mode: Schemas["StopMode"]; says: string }[] = [
-  { mode: "halt", says: "Nothing more starts or is sent. What runs is told to end." },
-  { mode: "drain", says: "What runs may end. Nothing new starts." },
-  { mode: "undo", says: "As halt. Then what has landed is undone where the plan says how." },
+  { mode: "halt", says: "Cancel running attempts. No new steps or side effects start." },
+  { mode: "drain", says: "Let running attempts finish. No new steps start." },
+  { mode: "undo", says: "Halt, then undo the side effects that define an undo step." },
 ];
 
 export function StopButton({ id, onDone }: { id: string; onDone: () => void }) {
@@ -22,10 +22,10 @@ export function StopButton({ id, onDone }: { id: string; onDone: () => void }) {
   return (
     <>
       <button type="button" class="danger" onClick={() => setOpen(true)}>
-        Stop…
+        Cancel task…
       </button>
       {open && (
-        <Dialog title="Stop this task" onClose={close}>
+        <Dialog title="Cancel task" onClose={close}>
           <StopForm id={id} onDone={stopped} onCancel={close} />
         </Dialog>
       )}
@@ -46,7 +46,7 @@ function StopForm({ id, onDone, onCancel }: StopFormProps) {
   const params = { path: { id }, query: { mode } };
   const plan = useLive(
     `${id} ${mode}`,
-    () => answerOf(client.GET("/v1/tasks/{id}/stop-plan", { params })),
+    () => unwrap(client.GET("/v1/tasks/{id}/stop-plan", { params })),
     5000,
   );
   const digest = plan.value?.digest ?? undefined;
@@ -55,10 +55,10 @@ function StopForm({ id, onDone, onCancel }: StopFormProps) {
     void run(async () => {
       const body = { mode, ...(digest && { digest }), ...(reason && { reason }) };
       try {
-        await answerOf(client.POST("/v1/tasks/{id}/stop", { params: { path: { id } }, body }));
+        await unwrap(client.POST("/v1/tasks/{id}/stop", { params: { path: { id } }, body }));
         onDone();
       } catch (refused) {
-        if (refused instanceof Refusal && refused.problem.stop_plan) plan.reload();
+        if (refused instanceof ApiError && refused.problem.stop_plan) plan.reload();
         throw refused;
       }
     });
@@ -67,7 +67,7 @@ function StopForm({ id, onDone, onCancel }: StopFormProps) {
   return (
     <form onSubmit={submit}>
       <fieldset>
-        <legend>How</legend>
+        <legend>Mode</legend>
         {MODES.map((one) => (
           <label class="choice" key={one.mode}>
             <input
@@ -82,22 +82,22 @@ function StopForm({ id, onDone, onCancel }: StopFormProps) {
           </label>
         ))}
       </fieldset>
-      <h3>What this stop does now</h3>
+      <h3>Preview</h3>
       <pre class="plan" aria-live="polite">
-        {plan.value ? plan.value.text.slice(1, -1).join("\n") || "Nothing is open." : "…"}
+        {plan.value ? plan.value.text.slice(1, -1).join("\n") || "No work is in progress." : "…"}
       </pre>
       <label>
-        Why, for the history
+        Reason
         <input value={reason} onInput={(event) => setReason(event.currentTarget.value)} />
       </label>
       <Command text={`standfast stop ${id} ${options}${reason && option("reason", reason)}`} />
       <Failure error={error ?? plan.error} />
       <div class="buttons">
         <button type="submit" class="danger" disabled={busy || !plan.value}>
-          Stop it
+          Cancel task
         </button>
         <button type="button" onClick={onCancel}>
-          Cancel
+          Close
         </button>
       </div>
     </form>

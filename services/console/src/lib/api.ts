@@ -1,4 +1,4 @@
-// Calls of the api, typed by its own description.
+// The API client, typed from the OpenAPI schema.
 
 import createClient from "openapi-fetch";
 import { parseExact, stringifyExact } from "../../../../shared/sdks/typescript/src/exact-json";
@@ -23,8 +23,8 @@ async function fetchExact(request: Request): Promise<Response> {
   return exact;
 }
 
-/** What the api refuses, with the place of each fault. */
-export class Refusal extends Error {
+/** An error response from the API. */
+export class ApiError extends Error {
   constructor(readonly problem: Schemas["Problem"]) {
     super(problem.detail);
   }
@@ -32,7 +32,7 @@ export class Refusal extends Error {
 
 const SIGNED_OUT = "standfast:signed-out";
 
-/** Calls back when a request finds that nobody is signed in; gives how to end that. */
+/** Subscribes to 401 responses. Returns a function that unsubscribes. */
 export function onSignedOut(hear: () => void): () => void {
   window.addEventListener(SIGNED_OUT, hear);
   return () => window.removeEventListener(SIGNED_OUT, hear);
@@ -44,22 +44,22 @@ interface Result<T> {
   response: Response;
 }
 
-/** Gives what a call answers, or throws why there is no answer. */
-export async function answerOf<T>(call: Promise<Result<T>>): Promise<T> {
+/** Returns the response body, or throws if the request failed. */
+export async function unwrap<T>(call: Promise<Result<T>>): Promise<T> {
   const { data, error, response } = await call.catch(() => {
-    throw new Error("The api does not answer. This page goes on when it does.");
+    throw new Error("Cannot reach the API. Check your connection and that the server is running.");
   });
   if (response.ok) return data as T;
   if (response.status === 401) window.dispatchEvent(new Event(SIGNED_OUT));
-  if (isProblem(error)) throw new Refusal(error);
-  throw new Error(`The api answered ${response.status} ${response.statusText}`);
+  if (isProblem(error)) throw new ApiError(error);
+  throw new Error(`The API responded with ${response.status} ${response.statusText}`);
 }
 
 function isProblem(error: unknown): error is Schemas["Problem"] {
   return typeof error === "object" && error !== null && "detail" in error;
 }
 
-/** How many pages are read at once: a filter that fits little must not hold a view up for long. */
+/** Bounds the pages read at once, so that a selective filter does not stall the view. */
 const PAGES_MAX = 20;
 
 export interface Entries<T> {
@@ -68,10 +68,7 @@ export interface Entries<T> {
   more: boolean;
 }
 
-/**
- * Reads pages until there is enough to show, or until `times` as many were read as are at once. A page
- * may be empty and still not be the last.
- */
+/** Reads until there are `enough` entries or `times * PAGES_MAX` pages. Pages may be empty. */
 export async function entriesOf<T>(
   enough: number,
   read: (cursor: { cursor?: string }) => Promise<{ entries: T[]; next: string | null | undefined }>,

@@ -1,7 +1,7 @@
-// What has happened to a task: read once from the start, then told as it happens.
+// Loads and follows a task's events, and derives step timelines and costs from them.
 
 import { useEffect, useMemo, useState } from "preact/hooks";
-import { answerOf, client, type Schemas } from "./api";
+import { client, type Schemas, unwrap } from "./api";
 import { follow, sleep } from "./live";
 import { words } from "./text";
 
@@ -9,24 +9,21 @@ export type Event = Schemas["EventView"];
 
 const PAGE = 200;
 const WAIT_MS = 30_000;
-/** Much can happen at once, or have happened: so long is gathered before the page is drawn anew. */
+/** How long events are batched between renders. */
 const GATHER_MS = 500;
 
 export interface History {
   /** Those read so far, the oldest first. */
   events: Event[];
-  /** What each step has done and waited for, as far as that is over. */
+  /** Each step's finished attempts and waits. */
   spans: Map<string, Span[]>;
   /** What each step has cost so far. */
   costs: Map<string, StepCosts>;
-  /** True if nothing is missing, so that news comes by itself. */
+  /** Whether the history has caught up and is receiving new events. */
   isLive: boolean;
 }
 
-/**
- * Reads a task's history, page by page, and from then on calls back whenever something happens. Another
- * callback starts anew, and so does another number of times that the task, once ended, went on.
- */
+/** Loads a task's history, then calls `onNews` for new events. Restarts if an argument changes. */
 export function useHistory(id: string | undefined, onNews: () => void, reopened: number): History {
   const [found, setFound] = useState<{ id: string; events: Event[]; isLive: boolean }>();
 
@@ -40,7 +37,7 @@ export function useHistory(id: string | undefined, onNews: () => void, reopened:
     const read = async (signal: AbortSignal) => {
       const query = { limit: PAGE, wait_ms: isLive ? WAIT_MS : 0, ...(after && { after }) };
       const call = client.GET("/v1/tasks/{id}/events", { params: { path: { id }, query }, signal });
-      const page = (await answerOf(call)) as Schemas["EventPage"]; // not the stream of the same path
+      const page = (await unwrap(call)) as Schemas["EventPage"]; // not the stream of the same path
       if (over.signal.aborted) return false;
       after = page.next;
       events.push(...page.events);
@@ -72,11 +69,11 @@ export function useHistory(id: string | undefined, onNews: () => void, reopened:
 
 const NOTHING: Omit<History, "spans" | "costs"> = { events: [], isLive: false };
 
-/** Something that a step did, or a time in which it waited. */
+/** An attempt or a wait on a step's timeline. */
 export interface Span {
   kind: "ran" | "failed" | "held" | "retrying";
   from: string;
-  /** Absent if it goes on. */
+  /** Absent while the span is ongoing. */
   to?: string | null | undefined;
   /** The attempt that ran or failed. */
   attempt?: number;
@@ -84,14 +81,14 @@ export interface Span {
   about?: string;
 }
 
-/** What the events of steps tell, by their types. */
+/** The data fields of step events. Each event type has a subset. */
 interface Told {
   attempt: number;
   started_at: string;
   class: string;
   message: string;
   hold: { reason: string };
-  /** Those that run again, each with how many needs it waits for. */
+  /** The rewound steps, each with its number of unfinished dependencies. */
   steps: [string, number][];
 }
 
@@ -132,7 +129,7 @@ export function spansOf(events: Event[]): Map<string, Span[]> {
   return spans;
 }
 
-/** Amounts in millionths by name: `usd`, and whatever else handlers tell. */
+/** Amounts in millionths, by meter. */
 export type Cost = Record<string, number>;
 
 /** The cost of each attempt by its number, and at 0 that of the tasks that the step ran. */
@@ -145,7 +142,7 @@ export function costsOf(events: Event[]): Map<string, StepCosts> {
     if (!step || !(told.cost_usd_micros || told.meters)) continue;
     const cost = { usd: told.cost_usd_micros ?? 0, ...told.meters };
     const known = costs.get(step) ?? new Map<number, Cost>();
-    // Tasks end one after another; of an attempt, the last word counts.
+    // Child task costs accumulate. For an attempt, the latest report wins.
     const { attempt = 0 } = told;
     known.set(attempt, attempt === 0 ? sumOf([known.get(0) ?? {}, cost]) : cost);
     costs.set(step, known);
@@ -161,7 +158,7 @@ export function sumOf(costs: Iterable<Cost>): Cost {
   return sum;
 }
 
-/** Adds what is going on with a step, and its latest attempt if the history is not read so far. */
+/** Adds a step's current wait, and its latest attempt if the history does not have it yet. */
 export function withPresent(step: Schemas["StepView"], past: Span[] = []): Span[] {
   const spans = [...past];
   const { attempt, started_at: from, attempt_ended_at: to, failure, hold, retry_at } = step;

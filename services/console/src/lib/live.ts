@@ -1,8 +1,8 @@
-// Values that are read again and again, and calls that wait for news, while somebody looks.
+// Polling and long polling that pause while the page is hidden.
 
 import { useCallback, useEffect, useRef, useState } from "preact/hooks";
 
-/** How soon a call that waits is made again while the api is away. */
+/** The retry delay while the API is unavailable. */
 const RETRY_MS = 3000;
 
 export interface Live<T> {
@@ -19,9 +19,9 @@ interface Found<T> {
 }
 
 /**
- * Reads a value, and again after `pauseMs`. `pauseAfter` can choose another pause for a value; without
- * one, only `reload` reads again. A hidden page does not ask. The last value stays while a later read
- * fails. `key` names what is read: another key starts anew. Another `pauseMs` reads at once.
+ * Polls `read` every `pauseMs`, keeping the last value if a read fails. `pauseAfter` can override
+ * the interval, or return undefined to wait for `reload`. Changing `key` discards the value, and
+ * changing `pauseMs` reloads it.
  */
 export function useLive<T>(
   key: string,
@@ -66,7 +66,7 @@ export function useLive<T>(
   return { ...(value !== undefined && { value }), ...(error && { error }), reload };
 }
 
-/** Ends a wait early. Rung before the wait, it ends that at once: nothing that was told is missed. */
+/** An interruptible sleep. Ringing before the wait ends it immediately, so no wakeup is lost. */
 class Alarm {
   private rung = false;
   private wake = () => {};
@@ -104,8 +104,8 @@ async function untilVisible(): Promise<void> {
 }
 
 /**
- * Makes a call that waits for news, again and again until it gives false. The api holds only so many
- * of them: a hidden page breaks its own off, and makes it again when it is seen.
+ * Repeats a long poll until it returns false. The API limits concurrent long polls, so the request
+ * is aborted while the page is hidden.
  */
 export async function follow(
   over: AbortSignal,

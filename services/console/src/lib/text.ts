@@ -1,4 +1,4 @@
-// Values as people read them.
+// Formatting and parsing of displayed values.
 
 import { parseExact, stringifyExact } from "../../../../shared/sdks/typescript/src/exact-json";
 
@@ -9,7 +9,7 @@ const DAY = 24 * HOUR;
 /** Amounts are whole millionths. */
 const MILLION = 1_000_000;
 
-/** A span in one or two units: `4.1 s`, `3 min`, `2 h 5 min`, `3 d 4 h`. */
+/** Formats a duration: `4.1 s`, `3 min`, `2 h 5 min`, `3 d 4 h`. */
 export function span(ms: number): string {
   if (ms < 10 * SECOND) return `${(Math.max(ms, 0) / SECOND).toFixed(1)} s`;
   if (ms < MINUTE) return `${Math.floor(ms / SECOND)} s`;
@@ -25,6 +25,11 @@ export function minute(at: string): string {
   return `${at.slice(0, 16).replace("T", " ")} UTC`;
 }
 
+/** Formats a count with a regular noun: `1 step`, `2 steps`. */
+export function plural(count: number, noun: string): string {
+  return `${count} ${noun}${count === 1 ? "" : "s"}`;
+}
+
 export function bytes(count: number): string {
   if (count < 1024) return `${count} B`;
   const units = ["KiB", "MiB", "GiB", "TiB"];
@@ -32,37 +37,37 @@ export function bytes(count: number): string {
   return `${(count / 1024 ** step).toFixed(1)} ${units[step - 1]}`;
 }
 
-/** Money as people write it; of a few cents, also their parts. */
+/** Formats dollars, with extra precision below ten cents. */
 export function dollars(micros: number): string {
   const parts = micros < MILLION / 10 ? 4 : 2;
   const digits = { minimumFractionDigits: 2, maximumFractionDigits: parts };
   return `$${(micros / MILLION).toLocaleString("en", digits)}`;
 }
 
-/** An amount as the api and the commands take it: `0.5`. */
+/** Formats an amount for the API or CLI: `0.5`. */
 export function plain(micros: number): string {
   return String(micros / MILLION);
 }
 
-/** So much of what a lease may limit: `$0.12`, `4 min`, `81,200`. */
+/** Formats a meter's amount: `$0.12`, `4 min`, `81,200`. */
 export function amount(meter: string, total: number | bigint): string {
   const micros = Number(total);
   if (meter === "usd") return dollars(micros);
   return meter === "seconds" ? span(micros / 1000) : (micros / MILLION).toLocaleString("en");
 }
 
-/** What something has cost, money first: `$0.12`, `81,200 tokens`. Nothing of what was not spent. */
+/** Formats nonzero costs, money first: `$0.12`, `81,200 tokens`. */
 export function costs(micros: Record<string, number>): string[] {
   const { usd = 0, ...others } = micros;
   const spent = Object.entries({ usd, ...others }).filter(([, much]) => much > 0);
   return spent.map(([meter, much]) => {
     const text = amount(meter, much);
     if (meter === "usd") return text;
-    return meter === "seconds" ? `${text} of work` : `${text} ${words(meter)}`;
+    return meter === "seconds" ? `${text} run time` : `${text} ${words(meter)}`;
   });
 }
 
-/** An option of a command, as a shell takes it; JSON over several lines becomes one. */
+/** Formats a shell-quoted CLI option on one line. */
 export function option(name: string, value: string): string {
   const text = value.trim().replace(/\s*\n\s*/g, " ");
   const word = /^[\w./:=@%+,-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
@@ -73,7 +78,7 @@ export function parseJson(text: string): unknown {
   try {
     return parseExact(text);
   } catch (error) {
-    throw new Error(`This is not JSON: ${error instanceof Error ? error.message : error}`);
+    throw new Error(`Invalid JSON: ${error instanceof Error ? error.message : error}`);
   }
 }
 
@@ -81,12 +86,12 @@ export function json(value: unknown): string {
   return stringifyExact(value, 2);
 }
 
-/** A word of the protocol for people: `uncertain_effect` as `uncertain effect`. */
+/** Formats a wire name: `uncertain_effect` becomes `uncertain effect`. */
 export function words(name: string): string {
   return name.replaceAll("_", " ");
 }
 
-/** The same as a button or a heading shows it. */
+/** Like `words`, in sentence case. */
 export function sentence(name: string): string {
   return name.charAt(0).toUpperCase() + words(name).slice(1);
 }

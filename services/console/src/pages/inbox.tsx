@@ -1,4 +1,4 @@
-// What waits for whoever looks, the longest wait first.
+// The inbox: holds that the signed-in user can answer, oldest first.
 
 import { createContext } from "preact";
 import { useContext } from "preact/hooks";
@@ -19,7 +19,7 @@ export function Inbox() {
     <>
       <h1>Inbox</h1>
       <Failure error={error} />
-      {value?.entries.length === 0 && !value.more && <p class="empty">Nothing waits for you.</p>}
+      {value?.entries.length === 0 && !value.more && <p class="empty">Your inbox is empty.</p>}
       {value?.entries.map(({ task, kind, goal, hold, question }) => (
         <article class="item" key={`${task} ${hold.step} ${hold.since}`}>
           <h2>
@@ -31,7 +31,7 @@ export function Inbox() {
           <Hold {...{ task, hold, question }} onAnswered={reload} />
         </article>
       ))}
-      {value?.more && <p class="quiet">More appears once these are answered.</p>}
+      {value?.more && <p class="quiet">Answer these items to see more.</p>}
     </>
   );
 }

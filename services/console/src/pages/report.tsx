@@ -1,30 +1,28 @@
-// What tasks have come to, by kind, over a chosen time.
+// Task outcomes and costs by kind, for a date range.
 
 import type { ComponentChildren } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { useLocation } from "preact-iso";
 import { Failure, useTitle } from "../components/parts";
-import { answerOf, client, type Schemas } from "../lib/api";
+import { client, type Schemas, unwrap } from "../lib/api";
 import { dollars, span } from "../lib/text";
 
-type Kind = Schemas["KindReport"];
-
-/** Below `/tasks`, where the server has a page for every name. */
+/** Under `/tasks`, where the server returns the console for any path. */
 export const REPORT = "/tasks/report";
 
 const DAY_MS = 24 * 60 * 60 * 1000;
-/** Unless another time is chosen. */
+/** The default date range. */
 const DAYS = 30;
 const COLUMNS = [
   "Kind",
   "Completed",
   "Failed",
-  "Stopped",
-  "Open",
+  "Cancelled",
+  "Unfinished",
   "Cost",
-  "Per completed task",
-  "Work lost",
-  "Waited for people",
+  "Cost per completed task",
+  "Attempts lost",
+  "Operator wait time",
 ];
 
 export function Report() {
@@ -32,11 +30,10 @@ export function Report() {
   const { query, route } = useLocation();
   const from = query.from ?? day(Date.now() - DAYS * DAY_MS);
   const to = query.to ?? "";
-  const { kinds, isWhole, error } = useReport(from, to);
+  const { report, error } = useReport(from, to);
   const choose = (choice: object) => {
     route(`${REPORT}?${new URLSearchParams({ from, to, ...choice })}`, true);
   };
-  const all = [...kinds.values()].sort((one, other) => one.kind.localeCompare(other.kind));
   return (
     <>
       <h1>Report</h1>
@@ -59,10 +56,10 @@ export function Report() {
         </label>
       </div>
       <Failure error={error} />
-      {isWhole && all.length === 0 && <p class="empty">No task was submitted in this time.</p>}
-      {all.length > 0 && (
+      {report?.kinds.length === 0 && <p class="empty">No tasks were submitted in this period.</p>}
+      {report && report.kinds.length > 0 && (
         // biome-ignore lint/a11y/noNoninteractiveTabindex: a region that scrolls needs the keyboard
-        <section class="scroll" aria-label="Tasks by kind" aria-busy={!isWhole} tabIndex={0}>
+        <section class="scroll" aria-label="Tasks by kind" tabIndex={0}>
           <table class="report">
             <thead>
               <tr>
@@ -72,28 +69,28 @@ export function Report() {
               </tr>
             </thead>
             <tbody>
-              {all.map((kind) => (
+              {report.kinds.map((kind) => (
                 <Row key={kind.kind} sum={kind}>
                   <a href={`/?kind=${encodeURIComponent(kind.kind)}`}>{kind.kind}</a>
                 </Row>
               ))}
             </tbody>
-            {all.length > 1 && (
+            {report.kinds.length > 1 && (
               <tfoot>
-                <Row sum={all.reduce(add)}>All</Row>
+                <Row sum={report.total}>Total</Row>
               </tfoot>
             )}
           </table>
         </section>
       )}
-      {!isWhole && !error && <p class="quiet">Still adding up, the newest tasks first …</p>}
+      {!report && !error && <p class="quiet">Loading…</p>}
     </>
   );
 }
 
-function Row({ sum, children }: { sum: Kind; children: ComponentChildren }) {
+function Row({ sum, children }: { sum: Schemas["ReportRow"]; children: ComponentChildren }) {
   const { completed, attempts, cost_usd_micros: cost } = sum;
-  const lost = Math.round((sum.attempts_lost / attempts) * 100);
+  const { cost_per_completed_usd_micros: unitCost, attempts_lost_percent: lost } = sum;
   return (
     <tr>
       <th scope="row">{children}</th>
@@ -101,60 +98,41 @@ function Row({ sum, children }: { sum: Kind; children: ComponentChildren }) {
         <td key={COLUMNS[at + 1]}>{count.toLocaleString("en")}</td>
       ))}
       <td>{dollars(cost)}</td>
-      <td>{completed > 0 ? dollars(cost / completed) : "–"}</td>
-      <td title={`${sum.attempts_lost} of ${attempts} attempts failed or were given back`}>
-        {attempts > 0 ? `${lost} %` : "–"}
+      <td>{unitCost != null ? dollars(unitCost) : "–"}</td>
+      <td title={`${sum.attempts_lost} of ${attempts} attempts failed or were handed back`}>
+        {lost != null ? `${lost}%` : "–"}
       </td>
       <td>{span(sum.waited_for_people_ms)}</td>
     </tr>
   );
 }
 
-interface Found {
-  kinds: Map<string, Kind>;
-  isWhole: boolean;
+interface ReportState {
+  report?: Schemas["ReportTotals"];
   error?: Error;
 }
 
-/** Reads the parts of a report, and gives what they come to so far. */
-function useReport(from: string, to: string): Found {
-  const [found, setFound] = useState<Found>({ kinds: new Map(), isWhole: false });
+/** Fetches the report, aborting the previous request when the range changes. */
+function useReport(from: string, to: string): ReportState {
+  const [state, setState] = useState<ReportState>({});
   useEffect(() => {
-    const over = new AbortController();
-    const kinds = new Map<string, Kind>();
-    setFound({ kinds, isWhole: false });
-    const read = async () => {
-      const filter = {
+    const controller = new AbortController();
+    const { signal } = controller;
+    const load = async () => {
+      const query = {
         ...(from && { created_after: `${from}T00:00:00Z` }),
         ...(to && { created_before: `${day(Date.parse(to) + DAY_MS)}T00:00:00Z` }),
       };
-      let cursor: string | null | undefined;
-      do {
-        const params = { query: { ...filter, ...(cursor && { cursor }) } };
-        const part = await answerOf(client.GET("/v1/report", { params, signal: over.signal }));
-        if (over.signal.aborted) return;
-        for (const kind of part.kinds) {
-          const sum = kinds.get(kind.kind);
-          kinds.set(kind.kind, sum ? add(sum, kind) : kind);
-        }
-        cursor = part.next_cursor;
-        setFound({ kinds, isWhole: !cursor });
-      } while (cursor);
+      return unwrap(client.GET("/v1/report/totals", { params: { query }, signal }));
     };
-    read().catch((error) => {
-      if (!over.signal.aborted) setFound({ kinds, isWhole: false, error });
-    });
-    return () => over.abort();
+    setState({});
+    load().then(
+      (report) => signal.aborted || setState({ report }),
+      (error) => signal.aborted || setState({ error }),
+    );
+    return () => controller.abort();
   }, [from, to]);
-  return found;
-}
-
-function add(one: Kind, other: Kind): Kind {
-  const sum = { ...one };
-  for (const [name, value] of Object.entries(other)) {
-    if (typeof value === "number") sum[name as "open"] += value;
-  }
-  return sum;
+  return state;
 }
 
 function day(ms: number): string {

@@ -1,8 +1,8 @@
-// Signing in by a token. The browser keeps it where no script can read it.
+// The sign-in page. The session is stored in an HttpOnly cookie.
 
 import { useState } from "preact/hooks";
 import { Failure, useChange } from "../components/parts";
-import { answerOf, client } from "../lib/api";
+import { client, unwrap } from "../lib/api";
 
 export function SignIn({ onSignedIn }: { onSignedIn: () => void }) {
   const [token, setToken] = useState("");
@@ -10,7 +10,7 @@ export function SignIn({ onSignedIn }: { onSignedIn: () => void }) {
   const submit = async (event: Event) => {
     event.preventDefault();
     const headers = { Authorization: `Bearer ${token.trim()}` };
-    if (await run(() => answerOf(client.POST("/v1/session", { headers })))) onSignedIn();
+    if (await run(() => unwrap(client.POST("/v1/session", { headers })))) onSignedIn();
   };
   return (
     <form class="sign-in" onSubmit={submit}>
@@ -26,7 +26,7 @@ export function SignIn({ onSignedIn }: { onSignedIn: () => void }) {
         />
       </label>
       <p class="quiet">
-        An admin makes one:{" "}
+        An administrator can create a token with{" "}
         <code>standfast token create --role publisher --principal user:ana</code>
       </p>
       <Failure error={error} />

@@ -1,9 +1,9 @@
-// Submitting a plan, typed or from a file, as JSON or YAML.
+// The page for submitting a JSON or YAML plan.
 
 import { useMemo, useState } from "preact/hooks";
 import { useLocation } from "preact-iso";
 import { Command, Failure, useChange, useTitle } from "../components/parts";
-import { answerOf, client } from "../lib/api";
+import { client, unwrap } from "../lib/api";
 import { parseJson } from "../lib/text";
 
 const EXAMPLE = `kind: hello
@@ -19,14 +19,14 @@ export function Submit() {
   const { route } = useLocation();
   const [text, setText] = useState(EXAMPLE);
   const { busy, error, run } = useChange();
-  // Sent again, the same text makes no second task.
+  // Resubmitting the same text returns the same task.
   const key = useMemo(randomKey, [text]);
   const submit = (event: Event) => {
     event.preventDefault();
     void run(async () => {
       const body = await planOf(text);
       const headers = { "Idempotency-Key": key };
-      const { id } = await answerOf(client.POST("/v1/tasks", { body, headers }));
+      const { id } = await unwrap(client.POST("/v1/tasks", { body, headers }));
       route(`/tasks/${id}`);
     });
   };
@@ -38,7 +38,7 @@ export function Submit() {
     <form onSubmit={submit}>
       <h1>Submit a plan</h1>
       <label>
-        From a file
+        Load from file
         <input
           type="file"
           accept=".json,.yaml,.yml"
@@ -46,7 +46,7 @@ export function Submit() {
         />
       </label>
       <label>
-        Plan, in YAML or JSON
+        Plan (YAML or JSON)
         <textarea
           rows={22}
           value={text}

@@ -1,4 +1,4 @@
-// One task: the six answers first, then its steps and its history.
+// The task page: overview, holds, result, steps and history.
 
 import { useState } from "preact/hooks";
 import { useLocation, useRoute } from "preact-iso";
@@ -15,16 +15,16 @@ import { ForkButton } from "../dialogs/fork";
 import { RewindButton, stepsBack } from "../dialogs/rewind";
 import { StopButton } from "../dialogs/stop";
 import { amend, handOver, pause, resume } from "../lib/actions";
-import { answerOf, client, entriesOf, type Schemas } from "../lib/api";
+import { client, entriesOf, type Schemas, unwrap } from "../lib/api";
 import { type Event, useHistory } from "../lib/history";
 import { useLive } from "../lib/live";
 
 const ENDED = new Set(["completed", "failed", "cancelled"]);
 const STEPS_AT_ONCE = 200;
 const EVENTS_AT_ONCE = 200;
-/** More than anybody answers in one go. */
+/** The maximum number of holds shown. */
 const HOLDS_MAX = 20;
-/** How often the task is read while its history does not tell what happens. */
+/** The poll interval while live events are unavailable. */
 const POLL_MS = 1500;
 
 export function Task() {
@@ -41,7 +41,7 @@ export function Task() {
   );
   const history = useHistory(value && id, reload, reopened);
   useTitle(value ? value.task.goal || value.task.kind : id);
-  if (!value) return error ? <Failure error={error} /> : <p>…</p>;
+  if (!value) return error ? <Failure error={error} /> : <p>Loading…</p>;
   const { task, explain, lease, steps, holds, questions, result } = value;
   const holdsLeft = (explain.why.holds?.length ?? 0) - holds.length;
   const isOpen = !ENDED.has(task.state);
@@ -74,7 +74,7 @@ export function Task() {
           {task.parent && (
             <>
               {" "}
-              · for{" "}
+              · child of{" "}
               <a href={`/tasks/${task.parent.id}?step=${task.parent.step}`}>{task.parent.id}</a>
             </>
           )}
@@ -89,7 +89,7 @@ export function Task() {
           )}
           {back.length > 0 && (
             <>
-              <RewindButton id={id} title="Go back" steps={back} onDone={changed} />
+              <RewindButton id={id} title="Rewind" steps={back} onDone={changed} />
               <CorrectButton id={id} onDone={changed} />
             </>
           )}
@@ -98,7 +98,7 @@ export function Task() {
         </div>
       </header>
       <Failure error={error} />
-      <Answers {...{ explain, holds }} />
+      <Overview {...{ explain, holds }} />
       {holds.map((hold) => (
         <Hold
           key={`${hold.step} ${hold.reason} ${hold.since}`}
@@ -107,7 +107,7 @@ export function Task() {
           onAnswered={reload}
         />
       ))}
-      {holdsLeft > 0 && <p class="quiet">{holdsLeft} more are held.</p>}
+      {holdsLeft > 0 && <p class="quiet">Additional holds not shown: {holdsLeft}</p>}
       <Result result={result} />
       <Lease lease={lease} isOpen={isOpen} onChange={reload} />
       <h2>Steps</h2>
@@ -117,7 +117,7 @@ export function Task() {
           <StepList {...{ task, steps: steps.entries, spans: history.spans, selected, linkTo }} />
           {steps.more && (
             <p class="quiet">
-              The first {steps.entries.length} of {task.steps.total}{" "}
+              Showing {steps.entries.length} of {task.steps.total}{" "}
               <button type="button" onClick={() => setPages(pages + 1)}>
                 Show more steps
               </button>
@@ -148,10 +148,7 @@ function settledSteps(steps: Schemas["StepView"][]): string[] {
   return settled.map(({ id }) => id);
 }
 
-/**
- * Gives how soon a task is read again although its history tells nothing new: that does not say when a
- * worker claims a step, nor how far it is.
- */
+/** Returns the poll interval. Polling is needed because claims and progress produce no events. */
 function pauseBeside(
   task: Schemas["TaskView"],
   isTold: boolean,
@@ -165,9 +162,9 @@ function pauseBeside(
 async function read(id: string, pages: number) {
   const path = { params: { path: { id } } };
   const [task, explain, lease, steps] = await Promise.all([
-    answerOf(client.GET("/v1/tasks/{id}", path)),
-    answerOf(client.GET("/v1/tasks/{id}/explain", path)),
-    answerOf(client.GET("/v1/tasks/{id}/lease", path)),
+    unwrap(client.GET("/v1/tasks/{id}", path)),
+    unwrap(client.GET("/v1/tasks/{id}/explain", path)),
+    unwrap(client.GET("/v1/tasks/{id}/lease", path)),
     entriesOf<Schemas["StepView"]>(pages * STEPS_AT_ONCE, (cursor) => readSteps(id, cursor), pages),
   ]);
   const all = explain.why.holds ?? [];
@@ -175,22 +172,22 @@ async function read(id: string, pages: number) {
   const asking = holds.filter(({ reason }) => /^(approval|input)$/.test(reason));
   const questions = await Promise.all(asking.map(({ step }) => questionOf(id, step ?? "")));
   const hasResult = ENDED.has(task.state) || task.state === "blocked";
-  const result = hasResult ? await answerOf(client.GET("/v1/tasks/{id}/result", path)) : undefined;
+  const result = hasResult ? await unwrap(client.GET("/v1/tasks/{id}/result", path)) : undefined;
   return { task, explain, lease, steps, holds, result, questions: new Map(questions) };
 }
 
 async function readSteps(id: string, cursor: { cursor?: string }) {
   const params = { path: { id }, query: { limit: STEPS_AT_ONCE, ...cursor } };
-  const page = await answerOf(client.GET("/v1/tasks/{id}/steps", { params }));
+  const page = await unwrap(client.GET("/v1/tasks/{id}/steps", { params }));
   return { entries: page.steps, next: page.next_cursor };
 }
 
-/** What ends without a person comes last. */
+/** Ranks holds that resolve automatically last. */
 function urgency({ reason }: Schemas["HoldView"]): number {
   return /^(timer|task)$/.test(reason) ? 0 : 1;
 }
 
-/** Gives what a step asks; nothing if somebody has answered meanwhile. */
+/** Returns a step's question, which is undefined if it has just been answered. */
 async function questionOf(id: string, step: string) {
   const call = client.GET("/v1/tasks/{id}/steps/{step}/question", {
     params: { path: { id, step } },
@@ -198,30 +195,32 @@ async function questionOf(id: string, step: string) {
   return [step, (await call).data] as const;
 }
 
-interface AnswersProps {
+interface OverviewProps {
   explain: Schemas["Explain"];
-  /** They follow below, with buttons where the text has commands. */
+  /** Only summarized here, because they are rendered below with answer buttons. */
   holds: Schemas["HoldView"][];
 }
 
-function Answers({ explain, holds }: AnswersProps) {
+function Overview({ explain, holds }: OverviewProps) {
   const why = holds.map(({ step, message }) => (step ? `${step}: ${message}` : message));
-  const answers: [string, string[]][] = [
-    ["Stands", explain.stands.text],
-    ["Why", holds.length > 0 ? why : explain.why.text],
+  const sections: [string, string[]][] = [
+    ["Status", explain.stands.text],
+    ["Waiting on", holds.length > 0 ? why : explain.why.text],
     ["Next", explain.next.text],
-    ["Landed", explain.landed.text],
-    ["Open", explain.open.text],
-    ["Stop now", explain.stop_now.text],
+    ["Side effects and artifacts", explain.landed.text],
+    ["Pending effects", explain.open.text],
+    ["On cancel", explain.stop_now.text],
   ];
   return (
-    <dl class="answers">
-      {answers.map(([name, lines]) => (
-        <div key={name}>
-          <dt>{name}</dt>
-          <dd>{lines.join("\n") || "nothing"}</dd>
-        </div>
-      ))}
+    <dl class="overview">
+      {sections
+        .filter(([, lines]) => lines.length > 0)
+        .map(([name, lines]) => (
+          <div key={name}>
+            <dt>{name}</dt>
+            <dd>{lines.join("\n")}</dd>
+          </div>
+        ))}
     </dl>
   );
 }

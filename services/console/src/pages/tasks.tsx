@@ -1,10 +1,10 @@
-// The list of tasks. Its filters are in the address, so that a link shows the same.
+// The task list. Filters are stored in the URL, so that views can be shared.
 
 import { useState } from "preact/hooks";
 import { useLocation } from "preact-iso";
 import { Ago, Failure, State, useTitle } from "../components/parts";
 import { filterOfMany, RewindManyButton } from "../dialogs/rewind-many";
-import { answerOf, client, entriesOf, type Schemas } from "../lib/api";
+import { client, entriesOf, type Schemas, unwrap } from "../lib/api";
 import { useLive } from "../lib/live";
 import { words } from "../lib/text";
 
@@ -43,10 +43,10 @@ const REASONS = [
   "paused",
 ];
 const TEXTS = [
-  { name: "text", label: "Text, in id, goal or labels" },
+  { name: "text", label: "Search ID, goal or labels" },
   { name: "kind", label: "Kind" },
   { name: "owner", label: "Owner" },
-  { name: "label", label: "Label, as key=value" },
+  { name: "label", label: "Label (key=value)" },
 ];
 
 export function Tasks() {
@@ -59,7 +59,7 @@ export function Tasks() {
   );
   const key = new URLSearchParams(filter).toString();
   const many = filterOfMany(filter);
-  // No index helps to find a text.
+  // Text search is not indexed, so poll less often.
   const pauseMs = (filter.text ? 10_000 : 2000) * pages;
   const { value, error } = useLive(key, () => read(filter, pages), pauseMs);
   const set = (name: string, choice: string) => {
@@ -81,7 +81,7 @@ export function Tasks() {
           onChoice={(s) => set("state", s)}
         />
         <Choice
-          label="Waits for"
+          label="Hold reason"
           value={query.waiting}
           choices={REASONS}
           onChoice={(reason) => set("waiting", reason)}
@@ -106,7 +106,7 @@ export function Tasks() {
       </ol>
       {value?.entries.length === 0 && !value.more && <Nothing filtered={key !== ""} />}
       {value?.entries.length === 0 && value.more && (
-        <p class="empty">None of the newest tasks matches.</p>
+        <p class="empty">No matches among the most recent tasks.</p>
       )}
       {value?.more && (
         <button type="button" onClick={() => setPages(pages + 1)}>
@@ -123,17 +123,17 @@ function read({ label, ...rest }: Record<string, string>, pages: number) {
   const filter = { ...rest, ...(label && { label: [label] }), limit };
   const readPage = async (cursor: { cursor?: string }) => {
     const query = { ...filter, ...cursor };
-    const page = await answerOf(client.GET("/v1/tasks", { params: { query } }));
+    const page = await unwrap(client.GET("/v1/tasks", { params: { query } }));
     return { entries: page.tasks, next: page.next_cursor };
   };
   return entriesOf<Task>(enough, readPage, pages);
 }
 
 function Nothing({ filtered }: { filtered: boolean }) {
-  if (filtered) return <p class="empty">No task matches.</p>;
+  if (filtered) return <p class="empty">No tasks match these filters.</p>;
   return (
     <p class="empty">
-      There is no task yet. <a href="/submit">Submit one</a>, or run{" "}
+      No tasks yet. <a href="/submit">Submit one</a>, or run{" "}
       <code>standfast submit examples/release-notes.yaml</code>.
     </p>
   );
@@ -191,5 +191,5 @@ function why(task: Task): string {
   if (hold) return `${hold.step ? `${hold.step}: ` : ""}${hold.message}`;
   if (task.pause) return "paused";
   if (task.failure) return task.failure.message;
-  return task.waiting_for ? `waits for: ${words(task.waiting_for)}` : "";
+  return task.waiting_for ? `waiting: ${words(task.waiting_for)}` : "";
 }

@@ -2,12 +2,12 @@
 
 import { Failure, useTitle } from "../components/parts";
 import { Queues } from "../components/queues";
-import { answerOf, client } from "../lib/api";
+import { client, unwrap } from "../lib/api";
 import { useLive } from "../lib/live";
 
 export function Workers() {
   useTitle("Queues and workers");
-  const { value, error } = useLive("workers", () => answerOf(client.GET("/v1/workers")), 3000);
+  const { value, error } = useLive("workers", () => unwrap(client.GET("/v1/workers")), 3000);
   return (
     <>
       <h1>Queues and workers</h1>
