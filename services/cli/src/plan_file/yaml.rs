@@ -46,7 +46,7 @@ pub fn read_all(text: &str, warnings: &mut Vec<Fault>) -> Result<Vec<Value>, Yam
     on_large_stack(|| {
         check_source(text)?;
         let read = serde_saphyr::from_str_multiple_with_options(text, options(text));
-        let nodes: Vec<_> = read.map_err(|error| YamlError::Syntax(sentence(&error)))?;
+        let nodes: Vec<_> = read.map_err(|error| syntax_error(text, &error))?;
         nodes.into_iter().map(|node| convert(text, node, warnings)).collect()
     })
 }
@@ -54,7 +54,7 @@ pub fn read_all(text: &str, warnings: &mut Vec<Fault>) -> Result<Vec<Value>, Yam
 fn read_document(text: &str, warnings: &mut Vec<Fault>) -> Result<Value, YamlError> {
     check_source(text)?;
     let read = serde_saphyr::from_str_with_options(text, options(text));
-    convert(text, read.map_err(|error| YamlError::Syntax(sentence(&error)))?, warnings)
+    convert(text, read.map_err(|error| syntax_error(text, &error))?, warnings)
 }
 
 fn options(text: &str) -> serde_saphyr::Options {
@@ -149,6 +149,17 @@ fn forbidden(text: &str) -> Option<String> {
     let column = text[..at].chars().rev().take_while(|&letter| letter != '\n').count() + 1;
     let code = u32::from(text[at..].chars().next()?);
     Some(format!("control character U+{code:04X} at line {line}, column {column}"))
+}
+
+/// Describes a syntax error. No-break spaces, common in text copied from the web, get a hint.
+fn syntax_error(text: &str, error: &serde_saphyr::Error) -> YamlError {
+    let is_suspect = |line: &str| {
+        line.contains(":\u{a0}") || line.trim_start_matches([' ', '-']).starts_with('\u{a0}')
+    };
+    let hint = text.lines().position(is_suspect).map(|index| {
+        format!("; replace the no-break space (U+00A0) on line {} with a space", index + 1)
+    });
+    YamlError::Syntax(sentence(error) + &hint.unwrap_or_default())
 }
 
 fn sentence(error: &serde_saphyr::Error) -> String {
@@ -403,6 +414,7 @@ mod tests {
             assert!(message.contains(line) && message.contains("column"), "{message}");
         }
         assert!(syntax("a: 1\n---\nb: 2\n").contains("document"));
+        assert!(syntax("a:\u{a0}1\nb: 2\n").contains("no-break space (U+00A0) on line 1"));
         assert!(syntax("a: *nowhere\n").contains("line 1"));
         assert_eq!(syntax("a: 1\nb: \0c: 2\n"), "control character U+0000 at line 2, column 4");
     }

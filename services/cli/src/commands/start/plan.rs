@@ -185,10 +185,11 @@ mod tests {
         let command = |argument: &str| json!({"with": {"command": ["echo", argument]}});
         step_has(&command("${{ input.nope }}"), &["/with/command/1"], &[]);
         step_has(&command("n=${{ input.nope }}"), &["/with/command/1"], &[]);
-        step_has(&json!({"with": {"command": ["echo", 5]}}), &["/with/command/1"], &[]);
+        step_has(&json!({"with": {"command": ["echo", [5]]}}), &["/with/command/1"], &[]);
+        step_has(&json!({"with": {"command": ["echo", 5, "${{ input.count }}"]}}), &[], &[]);
         step_has(
-            &json!({"needs": ["a"], "with": {"command": ["echo", "${{ size(steps.a.output) }}"]}}),
-            &["/with/command/1"],
+            &json!({"needs": ["a"], "with": {"command": "${{ size(steps.a.output) }}"}}),
+            &["/with/command"],
             &[],
         );
         step_has(&json!({"needs": ["a"], "if": "steps.a.status"}), &["/if"], &[]);
@@ -198,9 +199,9 @@ mod tests {
     #[test]
     fn a_possible_failure_is_a_warning() {
         let nope = json!({"command": ["echo", "${{ input.nope }}"]});
-        // Another `--input` may be a string.
-        let count = json!({"command": ["echo", "${{ input.count }}"]});
-        step_has(&json!({"with": count}), &[], &["/with/command/1"]);
+        // Another `--input` may be a list.
+        let count = json!({"command": "${{ input.count }}"});
+        step_has(&json!({"with": count}), &[], &["/with/command"]);
         step_has(&json!({"if": "input.count"}), &[], &["/if"]);
         // Nothing is lost if the step fails or is skipped.
         step_has(&json!({"with": nope, "on_failure": "continue"}), &[], &["/with/command/1"]);
