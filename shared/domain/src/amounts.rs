@@ -1,5 +1,5 @@
-//! Amounts of what is metered, such as money, tokens or attempts: whole millionths, so that adding
-//! many small ones up loses nothing.
+//! Metered amounts such as money, tokens and attempts, stored as integer millionths so that sums
+//! are exact.
 
 use std::collections::BTreeMap;
 

@@ -1,10 +1,8 @@
-//! The canonical form of JSON (RFC 8785) and its digest: what an approval and an idempotency
-//! key are bound to.
+//! Canonical JSON (RFC 8785) and its digest, used for approvals and idempotency keys.
 //!
-//! Two differences to what a double could say: integers are written in full digits up to 64
-//! bits, where RFC 8785 would round them; and a float that is whole is written without its
-//! point, so that `1.0` and `1` are one value here, as they are in JavaScript. The form is for
-//! digests and for showing: a float such as `1e20` reads back from it as an integer too large.
+//! Unlike in the RFC, integers of up to 64 bits are written exactly. Whole floats have no decimal
+//! point, so `1.0` and `1` are equal, as in JavaScript. The form is only for digests and display:
+//! `1e20` would parse back as an integer that is too large.
 //!
 //! A few floats lie exactly between two shortest decimals. [`canonical`] and [`approval_digest`]
 //! choose the even one, as the RFC requires. The other digests round away from zero, and must keep
@@ -15,6 +13,8 @@ mod serializer;
 use std::cmp::Ordering;
 use std::fmt::Write as _;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::Serialize;
 use serde_json::{Number, Value};
 use sha2::{Digest, Sha256};
@@ -37,7 +37,7 @@ pub fn canonical(value: &Value) -> Vec<u8> {
 
 /// Returns the SHA-256 of [`canonical`] in hex, which clients can recompute.
 pub fn approval_digest(question: &Value) -> String {
-    hex(&Sha256::digest(canonical(question)))
+    hex::encode(Sha256::digest(canonical(question)))
 }
 
 fn write(value: &Value, ties: Ties) -> Vec<u8> {
@@ -63,7 +63,7 @@ pub fn digest(value: &Value) -> [u8; 32] {
 
 /// Gives the SHA-256 of the canonical form in 64 lower-case hex digits.
 pub fn digest_hex(value: &Value) -> String {
-    hex(&digest(value))
+    hex::encode(digest(value))
 }
 
 /// Gives the SHA-256 of the canonical form of a value's JSON in 64 lower-case hex digits; that of
@@ -71,34 +71,14 @@ pub fn digest_hex(value: &Value) -> String {
 pub fn digest_of(value: &impl Serialize) -> String {
     let mut out = String::with_capacity(USUAL_BYTES);
     match serializer::write(&mut out, value) {
-        Ok(()) => hex(&Sha256::digest(out)),
+        Ok(()) => hex::encode(Sha256::digest(out)),
         Err(_) => digest_hex(&Value::Null),
     }
 }
 
-/// Writes bytes as lower-case hex digits.
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    let mut text = Vec::with_capacity(2 * bytes.len());
-    for byte in bytes {
-        text.push(DIGITS[usize::from(byte >> 4)]);
-        text.push(DIGITS[usize::from(byte & 15)]);
-    }
-    String::from_utf8(text).expect("hex digits")
-}
-
-/// Writes bytes in base64url without padding (RFC 4648, section 5).
+/// Encodes bytes as base64url without padding (RFC 4648, section 5).
 pub fn base64url(bytes: &[u8]) -> String {
-    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for part in bytes.chunks(3) {
-        let byte = |at: usize| usize::from(part.get(at).copied().unwrap_or(0));
-        let bits = byte(0) << 16 | byte(1) << 8 | byte(2);
-        for sixth in 0..=part.len() {
-            text.push(char::from(ALPHABET[bits >> (18 - 6 * sixth) & 63]));
-        }
-    }
-    text
+    URL_SAFE_NO_PAD.encode(bytes)
 }
 
 /// What is still to be written; a stack of these instead of recursion, so that no depth of a
@@ -296,8 +276,8 @@ mod tests {
     #[test]
     fn a_tie_follows_the_rfc_for_approvals_and_keeps_its_stored_digest() {
         let tie: Value = serde_json::from_str("1424953923781206.25").unwrap();
-        assert_eq!(approval_digest(&tie), hex(&Sha256::digest("1424953923781206.2")));
-        assert_eq!(digest_hex(&tie), hex(&Sha256::digest("1424953923781206.3")));
+        assert_eq!(approval_digest(&tie), hex::encode(Sha256::digest("1424953923781206.2")));
+        assert_eq!(digest_hex(&tie), hex::encode(Sha256::digest("1424953923781206.3")));
         assert_eq!(digest_of(&tie), digest_hex(&tie));
     }
 

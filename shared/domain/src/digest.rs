@@ -1,8 +1,8 @@
-//! One digest over many records that never change, so that an event can vouch for them.
+//! A combined digest of immutable records, stored in an event to verify them later.
 
 use sha2::{Digest, Sha256};
 
-use crate::canonical::{digest_of, hex};
+use crate::canonical::digest_of;
 use crate::state::record::{Key, Record};
 
 /// Takes records in, in an order that their reader can repeat, and gives one digest.
@@ -26,7 +26,7 @@ impl RecordsDigest {
 
     /// Gives the digest of all that was taken in, in hex.
     pub fn finish(self) -> String {
-        hex(&self.0.finalize())
+        hex::encode(self.0.finalize())
     }
 
     /// Gives the digest of a list.

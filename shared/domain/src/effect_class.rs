@@ -1,4 +1,4 @@
-//! What may be done about an effect whose fate is unknown.
+//! Side effect classes, which determine how to recover from an unknown outcome.
 
 use std::fmt;
 

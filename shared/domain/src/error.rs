@@ -1,4 +1,4 @@
-//! Why a command is not carried out. A refusal changes nothing and names what to do.
+//! Command rejections. A rejected command changes nothing. Messages read as "failed to …".
 
 use crate::ids::{Principal, StepId, TaskId};
 use crate::plan::Fault;
@@ -17,13 +17,13 @@ pub enum CommandRejection {
     #[error("find step `{0}` in the task")]
     StepNotFound(StepId),
     /// The body has faults.
-    #[error("accept the plan: {} fault(s)", .0.len())]
+    #[error("accept the plan: {} error(s)", .0.len())]
     InvalidPlan(Vec<Fault>),
     /// The key belongs to a task with another body.
-    #[error("accept the plan: its idempotency key already belongs to task {0} with another body")]
+    #[error("accept the plan: task {0} already uses this idempotency key with a different plan")]
     IdempotencyKeyReused(TaskId),
     /// The attempt is no longer the worker's: it was taken over, stopped or settled.
-    #[error("take the result: attempt {attempt} of step `{step}` is no longer this worker's")]
+    #[error("accept the result: this worker no longer holds attempt {attempt} of step `{step}`")]
     Fenced {
         /// The step.
         step: StepId,
@@ -67,7 +67,7 @@ pub enum CommandRejection {
         why: String,
     },
     /// Nothing waits for this answer.
-    #[error("take the answer `{answer}`: {why}")]
+    #[error("apply the answer `{answer}`: {why}")]
     AnswerNotApplicable {
         /// The answer given.
         answer: Answer,
@@ -75,43 +75,45 @@ pub enum CommandRejection {
         why: String,
     },
     /// The task has ended.
-    #[error("change the task: it is {0} and stays so")]
+    #[error("change the task: it has already ended ({0})")]
     TaskEnded(TaskState),
     /// A stop was asked for already.
-    #[error("plan a stop: one was asked for already")]
+    #[error("preview the cancellation: it was already requested")]
     AlreadyStopped,
     /// No stop was asked for.
-    #[error("say what a stop came to: none was asked for")]
+    #[error("report on the cancellation: the task was not cancelled")]
     NotStopped,
     /// What a stop plan was made on is not so any more.
-    #[error("stop the task: its state has moved since the plan with this digest was made")]
+    #[error(
+        "cancel the task: it has changed since the preview; preview again and pass the new digest"
+    )]
     StopPlanOutdated,
     /// The task is on its way to its end.
-    #[error("change the task: it is ending ({0}), and nothing of its plan starts")]
+    #[error("change the task: it is ending ({0})")]
     TaskEnding(TaskState),
     /// A task above it is ending, or held.
-    #[error("start the task: task {0} above it is {1}")]
+    #[error("start the task: its ancestor {0} is {1}")]
     ParentNotOpen(TaskId, &'static str),
     /// How the task ends is decided, and its `finally` steps run.
-    #[error("stop the task: its end is decided, it will be {0} once its `finally` steps are done")]
+    #[error("cancel the task: it will end as {0} after its `finally` steps")]
     OutcomeDecided(TaskOutcome),
     /// Somebody else owns the task by now.
-    #[error("hand over the task: {0} owns it now")]
+    #[error("hand over the task: its current owner is {0}")]
     OwnerChanged(Principal),
     /// The signal is not taken.
-    #[error("take the signal: {0}")]
+    #[error("deliver the signal: {0}")]
     SignalRefused(String),
     /// The task cannot be taken back like that.
-    #[error("take the task back: {0}")]
+    #[error("rewind the task: {0}")]
     RewindRefused(String),
     /// No other task can be forked from this one like that.
     #[error("fork the task: {0}")]
     ForkRefused(String),
     /// Only a task in which something has failed was meant.
-    #[error("take the task back: nothing in it has failed like that")]
+    #[error("rewind the task: no failed step matches")]
     NothingFailed,
     /// What a rewind does was not confirmed, or it would do something else by now.
-    #[error("take the task back: confirm what that does by its digest")]
+    #[error("rewind the task: preview the rewind and pass its digest to confirm")]
     RewindNotConfirmed(Box<RewindPlan>),
     /// The lease cannot be changed like that.
     #[error("change the lease: {0}")]
@@ -123,10 +125,10 @@ pub enum CommandRejection {
     #[error("change the task: {0}")]
     BeyondCeiling(String),
     /// The actor is none of those who were asked.
-    #[error("take the answer: {0}")]
+    #[error("accept the answer: {0}")]
     NotAsked(String),
     /// The actor lacks the right to a task that it may see.
-    #[error("do this: it needs to be {0}")]
+    #[error("authorize the request: the caller must be {0}")]
     Forbidden(&'static str),
 }
 
@@ -134,7 +136,7 @@ impl CommandRejection {
     /// Says which answers an open hold takes.
     pub fn answer_not_applicable(answer: Answer, reason: HoldReason) -> Self {
         let words: Vec<_> = reason.answers().iter().map(|a| format!("`{a}`")).collect();
-        let why = format!("the open hold `{reason}` takes {}", words.join(", "));
+        let why = format!("the `{reason}` hold accepts {}", words.join(", "));
         Self::AnswerNotApplicable { answer, why }
     }
 }

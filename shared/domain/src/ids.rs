@@ -1,4 +1,4 @@
-//! Names: tasks, steps, principals, workers, queues. Each is checked once, when it enters.
+//! Validated identifiers for tasks, steps, principals, workers and queues.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -8,6 +8,8 @@ use schemars::JsonSchema;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sha2::{Digest, Sha256};
+
+use crate::text::excerpt;
 
 /// Partitions of an installation, fixed at its first start: enough to share out among
 /// schedulers, few enough to walk all of them for one page of a list.
@@ -29,7 +31,8 @@ const ALPHABET: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
 pub struct NameError(pub String);
 
 /// The rule of user-chosen names, in the words of the error.
-pub const NAME_RULE: &str = "a letter or digit, then up to 63 letters, digits, `.`, `_` or `-`";
+pub const NAME_RULE: &str =
+    "an ASCII letter or digit, then up to 63 letters, digits, `.`, `_` or `-`";
 
 /// Checks a user-chosen name against [`NAME_RULE`].
 pub fn check_name(text: &str) -> Result<(), NameError> {
@@ -39,7 +42,7 @@ pub fn check_name(text: &str) -> Result<(), NameError> {
     if head && tail && text.len() <= NAME_BYTES_MAX {
         return Ok(());
     }
-    let shown: String = text.chars().take(40).flat_map(char::escape_default).collect();
+    let shown = excerpt(text);
     Err(NameError(format!("expected {NAME_RULE}, found `{shown}` ({} bytes)", text.len())))
 }
 
@@ -271,8 +274,8 @@ impl TaskId {
     /// Reads an id that came from outside.
     pub fn parse(text: &str) -> Result<Self, NameError> {
         let fault = || {
-            let shown: String = text.chars().take(40).flat_map(char::escape_default).collect();
-            NameError(format!("expected a task id such as `t07-4k9v2mq8r5x1c`, found `{shown}`"))
+            let shown = excerpt(text);
+            NameError(format!("expected a task ID such as `t07-4k9v2mq8r5x1c`, found `{shown}`"))
         };
         let (partition, rest) =
             text.strip_prefix('t').and_then(|t| t.split_once('-')).ok_or_else(fault)?;
@@ -311,7 +314,7 @@ impl Principal {
         if right && text.len() <= PRINCIPAL_BYTES_MAX {
             return Ok(Self(text.into()));
         }
-        let shown: String = text.chars().take(40).flat_map(char::escape_default).collect();
+        let shown = excerpt(text);
         Err(NameError(format!(
             "expected `user:`, `service:`, `worker:` or `group:` and a name, found `{shown}`"
         )))

@@ -1,7 +1,7 @@
-//! Strict JSON: what arrives is exactly what is kept, or it is refused by name.
+//! A strict JSON parser that rejects any input it cannot preserve.
 //!
-//! Other readers round large integers, keep one of two equal keys, or replace what they cannot
-//! hold. A digest or an approval of such a reading would not be one of what its author wrote.
+//! Other parsers round large integers, drop duplicate keys or replace invalid characters. A digest
+//! or an approval would then cover something other than the submitted value.
 
 mod diagnostics;
 
@@ -50,7 +50,7 @@ pub fn read(bytes: &[u8], limits: JsonLimits) -> Result<Value, Vec<Fault>> {
         return Err(whole(format!("expected at most {max} bytes, found {len}")));
     }
     let text = std::str::from_utf8(bytes).map_err(|error| {
-        whole(format!("expected UTF-8, found another byte at offset {}", error.valid_up_to()))
+        whole(format!("expected UTF-8, found an invalid byte at offset {}", error.valid_up_to()))
     })?;
     let mut reader = JsonReader {
         text,
@@ -93,7 +93,7 @@ pub fn check_value(value: &Value, depth_max: usize) -> Vec<Fault> {
 }
 
 fn too_deep(depth_max: usize) -> String {
-    format!("expected at most {depth_max} arrays and objects within one another, found more")
+    format!("arrays and objects are nested deeper than {depth_max} levels")
 }
 
 /// One step of the way from the whole body to a value.
@@ -119,7 +119,7 @@ impl JsonReader<'_> {
         let value = self.value()?;
         match self.next_token() {
             None => Ok(value),
-            Some(_) => Err(self.abort("the end")),
+            Some(_) => Err(self.abort("end of input")),
         }
     }
 
@@ -254,7 +254,7 @@ impl JsonReader<'_> {
     fn escape(&mut self, out: &mut String) -> Result<(), ReadAborted> {
         self.at += 1;
         let Some(letter) = self.text[self.at..].chars().next() else {
-            return Err(self.abort("an escape"));
+            return Err(self.abort("an escape sequence"));
         };
         self.at += letter.len_utf8();
         match letter {
@@ -265,7 +265,7 @@ impl JsonReader<'_> {
             'r' => out.push('\r'),
             't' => out.push('\t'),
             'u' => self.unicode_escape(out),
-            other => self.fault(format!("expected an escape of JSON, found `\\{other}`")),
+            other => self.fault(format!("invalid escape sequence `\\{other}`")),
         }
         Ok(())
     }
@@ -335,7 +335,7 @@ impl JsonReader<'_> {
         let column = before.chars().rev().take_while(|letter| *letter != '\n').count() + 1;
         let found = match self.text[before.len()..].chars().next() {
             Some(letter) => quoted(letter.encode_utf8(&mut [0; 4])),
-            None => "the end".to_owned(),
+            None => "end of input".to_owned(),
         };
         self.fault(format!("expected {expected}, found {found} at line {line}, column {column}"));
         ReadAborted
@@ -351,7 +351,7 @@ fn is_word(byte: u8) -> bool {
 fn number(word: &str) -> Result<Number, String> {
     let bare = word.trim_start_matches(['+', '-']).to_ascii_lowercase();
     if matches!(bare.as_str(), "nan" | "infinity" | "inf") {
-        return Err(format!("expected a finite number, found `{word}`: JSON cannot carry it"));
+        return Err(format!("expected a finite number, found `{word}`, which is not valid JSON"));
     }
     let Some(integer) = number_form(word) else {
         return Err(format!("expected a value, found {}", quoted(word)));
@@ -360,12 +360,12 @@ fn number(word: &str) -> Result<Number, String> {
         let unsigned = word.parse::<u64>().map(Number::from);
         return unsigned
             .or_else(|_| word.parse::<i64>().map(Number::from))
-            .map_err(|_| format!("integer {} does not fit 64 bits", shortened(word)));
+            .map_err(|_| format!("integer {} does not fit in 64 bits", shortened(word)));
     }
     word.parse::<f64>()
         .ok()
         .and_then(Number::from_f64)
-        .ok_or_else(|| format!("number {} does not fit a double", shortened(word)))
+        .ok_or_else(|| format!("number {} is out of range for a double", shortened(word)))
 }
 
 /// Checks the grammar of a number; tells whether it is an integer. `None`: not a number.

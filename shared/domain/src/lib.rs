@@ -1,10 +1,10 @@
-//! The rules of Standfast: what a task is and how it may change. A state machine without
-//! I/O, clock, randomness, async or logging: time, ids and seeds are arguments.
+//! Standfast's business rules, as a state machine without I/O, clocks, randomness, async or
+//! logging. Time, IDs and seeds are arguments.
 //!
-//! A [`rules::Command`] is decided on a [`state::view::View`] of the records that it touches; what
-//! happens is a list of [`state::event::Change`]s; [`state::evolve::evolve`] alone changes records; and
-//! [`commit::stage::stage`] turns a batch of changes into one [`commit::Commit`] for a store.
-//! [`commit::batch::decide_batch`] puts them together for all commands that wait for one task.
+//! A [`rules::Command`] is decided against a [`state::view::View`] of a task's records and produces
+//! [`state::event::Change`]s. [`state::evolve::evolve`] applies them, and [`commit::stage::stage`]
+//! turns them into a [`commit::Commit`]. [`commit::batch::decide_batch`] runs these stages for all
+//! pending commands of a task.
 
 pub mod amounts;
 pub mod canonical;
@@ -19,4 +19,5 @@ pub mod queries;
 pub mod retry;
 pub mod rules;
 pub mod state;
+pub mod text;
 pub mod time;

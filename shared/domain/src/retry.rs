@@ -1,8 +1,8 @@
-//! When a failed attempt is followed by another.
+//! Retry scheduling.
 //!
-//! The wait before attempt n + 1 is `backoff × factor^(n-1)`, at most `max_backoff`, plus up
-//! to a tenth of itself, drawn from the task, step and attempt: the same inputs give the same
-//! wait, and a thousand steps that failed together do not come back together.
+//! The delay before attempt n + 1 is `backoff × factor^(n-1)`, capped at `max_backoff`, plus up to
+//! 10% jitter. The jitter is derived from the task, step and attempt, so it is deterministic but
+//! still spreads out steps that failed together.
 
 use sha2::{Digest, Sha256};
 

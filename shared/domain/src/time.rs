@@ -1,4 +1,6 @@
-//! Points in time and spans, in whole milliseconds, with checked arithmetic.
+//! Timestamps and durations in milliseconds, with overflow-safe arithmetic.
+
+pub(crate) mod duration;
 
 use std::fmt;
 
@@ -47,6 +49,16 @@ impl Time {
         )
     }
 
+    /// Parses a time from user input: RFC 3339 with optional seconds, or a date, which means
+    /// midnight UTC. A time of day needs an offset, because the user's time zone is unknown.
+    pub fn parse(text: &str) -> Option<Self> {
+        match text.split_at_checked("2026-01-01T00:00".len()) {
+            None => Self::parse_rfc3339(&format!("{text}T00:00:00Z")),
+            Some((_, rest)) if rest.starts_with(':') => Self::parse_rfc3339(text),
+            Some((minute, offset)) => Self::parse_rfc3339(&format!("{minute}:00{offset}")),
+        }
+    }
+
     /// Reads RFC 3339 with any offset, such as `2026-11-29T16:20:00+01:00`.
     pub fn parse_rfc3339(text: &str) -> Option<Self> {
         let format = &time::format_description::well_known::Rfc3339;
@@ -77,27 +89,10 @@ impl Span {
         std::time::Duration::from_millis(self.0)
     }
 
-    /// Reads `250ms`, `30s`, `10m`, `48h`, `7d`, or several of them from large to small
-    /// such as `1h30m`. Whole numbers only; at most [`SPAN_MAX`].
+    /// Parses a duration such as `30s`, `1h 30m`, `1.5h`, `5 minutes`, `1w` or `PT5M`, of at most
+    /// [`SPAN_MAX`]. Units must be in descending order.
     pub fn parse(text: &str) -> Option<Self> {
-        let mut rest = text;
-        let mut sum: u64 = 0;
-        let mut last = u64::MAX;
-        while !rest.is_empty() {
-            let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-            let number: u64 = rest.get(..digits)?.parse().ok()?;
-            rest = &rest[digits..];
-            let letters = rest.bytes().take_while(u8::is_ascii_alphabetic).count();
-            let (unit, _) = UNITS.into_iter().find(|(_, name)| *name == &rest[..letters])?;
-            rest = &rest[letters..];
-            if unit >= last {
-                return None;
-            }
-            last = unit;
-            sum = sum.checked_add(number.checked_mul(unit)?)?;
-        }
-        let span = Self(sum);
-        (!text.is_empty() && span <= SPAN_MAX).then_some(span)
+        duration::parse(text).map(Self).filter(|span| *span <= SPAN_MAX)
     }
 }
 
@@ -132,9 +127,19 @@ mod tests {
             assert_eq!(Span(millis).to_string(), text);
         }
         for text in
-            ["", "10", "-1s", "1.5s", "s", "1x", "30m1h", "1s1s", "3661d", "18446744073709551615ms"]
+            ["", "10", "-1s", "1.s", "s", "1x", "30m1h", "1s1s", "3661d", "18446744073709551615ms"]
         {
             assert_eq!(Span::parse(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn seconds_and_the_time_of_day_are_optional() {
+        for text in ["2026-01-01", "2026-01-01T00:00Z", "2026-01-01 01:00+01:00"] {
+            assert_eq!(Time::parse(text), Some(Time(1_767_225_600_000)), "{text}");
+        }
+        for text in ["", "2026-01", "2026-02-30", "2026-01-01T00:00", "2026-01-01T00:0é"] {
+            assert_eq!(Time::parse(text), None, "{text}");
         }
     }
 

@@ -1,5 +1,5 @@
-//! The canonical form of anything that can be serialized, written without a tree in between:
-//! a submission digests each of its steps. It is the form of the tree, byte for byte.
+//! Serializes any value to canonical JSON without building a tree, because a submission digests
+//! every step. The output is identical to that of the tree.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
@@ -304,7 +304,7 @@ impl ser::SerializeMap for ObjectSerializer<'_> {
             Value::String(text) => self.key(text.into()),
             Value::Number(number) => self.key(number.to_string().into()),
             Value::Bool(flag) => self.key(flag.to_string().into()),
-            _ => return Err(Error::custom("expected text as the key of a member")),
+            _ => return Err(Error::custom("expected a string as the object key")),
         }
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! Decides all commands that wait for one task as one batch, on one view. What is missing is
-//! named; once it is loaded, the batch is decided anew.
+//! Decides a task's pending commands as one batch. If records are missing, the caller loads them
+//! and runs the batch again.
 
 mod prefetch;
 
@@ -181,7 +181,7 @@ impl DecidedBatch {
         ];
         let (name, number) = parts.into_iter().find(|(_, number)| *number > most)?;
         revert(view, self.start);
-        Some(format!("{number} {name} in one commit, at most {most} are taken"))
+        Some(format!("{number} {name} in one commit exceed the limit of {most}"))
     }
 }
 

@@ -1,5 +1,5 @@
-//! What a store is asked to do in one atomic write. Nothing here knows what a task is:
-//! records and events are bytes, indexes are ordered sets of texts.
+//! An atomic write to a store. Records and events are opaque bytes here, and indexes are sorted
+//! sets of strings.
 
 pub mod batch;
 pub mod stage;
@@ -18,13 +18,8 @@ impl CommitId {
 
     /// Gives the text form: 16 lower-case hex digits.
     pub fn text(self) -> [u8; Self::CHARS] {
-        const DIGITS: &[u8; 16] = b"0123456789abcdef";
-        let mut rest = self.0;
-        let mut text = [b'0'; Self::CHARS];
-        for digit in text.iter_mut().rev() {
-            *digit = DIGITS[(rest & 15) as usize];
-            rest >>= 4;
-        }
+        let mut text = [0; Self::CHARS];
+        hex::encode_to_slice(self.0.to_be_bytes(), &mut text).expect("two digits per byte");
         text
     }
 

@@ -1,5 +1,5 @@
-//! Turns what a batch of commands has changed into one commit: guards, writes, events behind
-//! the log's envelope, index differences, and the wakes that follow.
+//! Builds a commit from a batch's changes: guards, record writes, events, index updates and wake
+//! messages.
 
 use serde_json::json;
 

@@ -1,4 +1,4 @@
-//! Cases of reading JSON strictly.
+//! Tests of the strict JSON parser.
 
 use proptest::prelude::*;
 use serde_json::json;
@@ -42,7 +42,7 @@ fn duplicate_keys_are_refused_where_they_stand() {
     assert_eq!(found(r#"{"a":{"b/c":1,"b\/c":2}}"#), ["/a/b~1c: duplicate key `b/c`"]);
     assert_eq!(
         found(r#"{"~":1,"\u007e":2,"":3,"":4}"#),
-        ["/~0: duplicate key `~`", "/: duplicate key an empty text"]
+        ["/~0: duplicate key `~`", "/: duplicate key an empty string"]
     );
 }
 
@@ -51,14 +51,14 @@ fn numbers_beyond_64_bits_are_refused_by_name() {
     assert_eq!(
         found(r#"{"n":[18446744073709551616,-9223372036854775809,1e400,-1.5e999]}"#),
         [
-            "/n/0: integer 18446744073709551616 does not fit 64 bits",
-            "/n/1: integer -9223372036854775809 does not fit 64 bits",
-            "/n/2: number 1e400 does not fit a double",
-            "/n/3: number -1.5e999 does not fit a double",
+            "/n/0: integer 18446744073709551616 does not fit in 64 bits",
+            "/n/1: integer -9223372036854775809 does not fit in 64 bits",
+            "/n/2: number 1e400 is out of range for a double",
+            "/n/3: number -1.5e999 is out of range for a double",
         ]
     );
     let long = "9".repeat(500);
-    assert_eq!(found(&long), [format!(": integer {}… does not fit 64 bits", &long[..40])]);
+    assert_eq!(found(&long), [format!(": integer {}… does not fit in 64 bits", &long[..40])]);
 }
 
 #[test]
@@ -66,9 +66,9 @@ fn words_that_are_not_json_are_refused_by_name() {
     assert_eq!(
         found(r#"[{"a":[{"b":NaN}]},Infinity,-Infinity,undefined,True,01,1.,.5,+1,1e]"#),
         [
-            "/0/a/0/b: expected a finite number, found `NaN`: JSON cannot carry it",
-            "/1: expected a finite number, found `Infinity`: JSON cannot carry it",
-            "/2: expected a finite number, found `-Infinity`: JSON cannot carry it",
+            "/0/a/0/b: expected a finite number, found `NaN`, which is not valid JSON",
+            "/1: expected a finite number, found `Infinity`, which is not valid JSON",
+            "/2: expected a finite number, found `-Infinity`, which is not valid JSON",
             "/3: expected a value, found `undefined`",
             "/4: expected a value, found `True`",
             "/5: expected a value, found `01`",
@@ -88,7 +88,7 @@ fn strings_that_are_not_text_are_refused_by_name() {
             "/0: lone surrogate `\\ud83d`: not a character",
             "/1: lone surrogate `\\ude00`: not a character",
             "/2: lone surrogate `\\ud83d`: not a character",
-            "/3: expected an escape of JSON, found `\\x`",
+            "/3: invalid escape sequence `\\x`",
             "/4: expected four hex digits after `\\u`",
         ]
     );
@@ -100,19 +100,19 @@ fn a_broken_text_says_where_and_keeps_the_faults_before_it() {
     assert_eq!(
         found("{\"a\":NaN,\n  \"b\" 1}"),
         [
-            "/a: expected a finite number, found `NaN`: JSON cannot carry it",
+            "/a: expected a finite number, found `NaN`, which is not valid JSON",
             ": expected `:`, found `1` at line 2, column 7",
         ]
     );
     for (text, right) in [
-        ("", ": expected a value, found the end at line 1, column 1"),
+        ("", ": expected a value, found end of input at line 1, column 1"),
         ("[1,]", "/1: expected a value, found `]` at line 1, column 4"),
         ("[1 2]", ": expected `,` or `]`, found `2` at line 1, column 4"),
         ("{\"a\":1,}", ": expected a key in double quotes, found `}` at line 1, column 8"),
-        ("[1] x", ": expected the end, found `x` at line 1, column 5"),
-        ("[\"é", "/0: expected `\"`, found the end at line 1, column 4"),
-        ("\"\\", ": expected an escape, found the end at line 1, column 3"),
-        ("\u{feff}[]", ": expected a value, found `\u{feff}` at line 1, column 1"),
+        ("[1] x", ": expected end of input, found `x` at line 1, column 5"),
+        ("[\"é", "/0: expected `\"`, found end of input at line 1, column 4"),
+        ("\"\\", ": expected an escape sequence, found end of input at line 1, column 3"),
+        ("\u{feff}[]", ": expected a value, found `\\u{feff}` at line 1, column 1"),
     ] {
         assert_eq!(found(text), [right], "{text}");
     }
@@ -121,7 +121,7 @@ fn a_broken_text_says_where_and_keeps_the_faults_before_it() {
 #[test]
 fn bytes_that_are_not_utf8_are_refused() {
     let faults = read(b"[\"\xff\"]", JsonLimits::PLAN).expect_err("not UTF-8");
-    assert_eq!(faults[0].message, "expected UTF-8, found another byte at offset 2");
+    assert_eq!(faults[0].message, "expected UTF-8, found an invalid byte at offset 2");
 }
 
 #[test]
@@ -137,10 +137,8 @@ fn nesting_ends_at_its_limit_and_reading_goes_on_behind_it() {
     let nested = |depth: usize| format!("{}{}", "[".repeat(depth), "]".repeat(depth));
     assert!(read(nested(64).as_bytes(), JsonLimits::PLAN).is_ok());
     let text = format!("{{\"a\":{},\"b\":NaN}}", nested(64));
-    let right = format!(
-        "/a{}: expected at most 64 arrays and objects within one another, found more",
-        "/0".repeat(63)
-    );
+    let right =
+        format!("/a{}: arrays and objects are nested deeper than 64 levels", "/0".repeat(63));
     assert_eq!(found(&text)[0], right);
     assert!(found(&text)[1].starts_with("/b: "));
     let tricky = format!("{}{{\"]\\\"}}\":\"\\\\\"}}{}", "[".repeat(64), "]".repeat(64));

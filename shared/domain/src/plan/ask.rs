@@ -1,4 +1,4 @@
-//! Steps that ask people: for an approval before they run, for one of their own, or for input.
+//! Parses the settings of approvals, input requests and signal waits.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -120,13 +120,7 @@ pub(super) fn read(
     faults: &mut FaultCollector,
 ) -> AskPlan {
     let fields = ObjectFields::open(value, at, shape, faults);
-    let by = match fields.value("by") {
-        Some(Value::Array(_)) => {
-            let named = fields.list("by", "principals", faults, values::principal);
-            named.into_iter().map(|(_, one)| one).collect()
-        }
-        _ => fields.read("by", faults, values::principal).into_iter().collect(),
-    };
+    let by = fields.list("by", "principals", faults, values::principal);
     let quorum = fields.read("quorum", faults, |value| values::integer(value, 1..=QUORUM_MAX));
     let owner = fields.read("owner", faults, values::boolean);
     let unattended = fields.read("unattended", faults, values::boolean);
@@ -139,10 +133,10 @@ pub(super) fn read(
     let expires = fields.read("expires", faults, values::positive_span);
     let on_expiry = on_expiry(&fields, faults);
     if fields.has("on_expiry") && !fields.has("expires") {
-        faults.push(fields.field_pointer("on_expiry"), "expected `expires` beside it".to_owned());
+        faults.push(fields.field_pointer("on_expiry"), "`on_expiry` requires `expires`".to_owned());
     }
     AskPlan {
-        by,
+        by: by.into_iter().map(|(_, principal)| principal).collect(),
         quorum: quorum.unwrap_or(1),
         without_owner: owner == Some(false),
         is_signal: false,
@@ -177,9 +171,9 @@ fn card(fields: &ObjectFields<'_>, faults: &mut FaultCollector) -> Value {
         let text = fields.read(name, faults, values::card_text);
         card.extend(text.map(|text| (name.to_owned(), Value::String(text))));
     }
-    let evidence = fields.list("evidence", "texts", faults, values::card_text);
+    let evidence = fields.list("evidence", "strings", faults, values::card_text);
     if evidence.len() > EVIDENCE_MAX {
-        let message = format!("expected at most {EVIDENCE_MAX} texts, found {}", evidence.len());
+        let message = format!("expected at most {EVIDENCE_MAX} strings, found {}", evidence.len());
         faults.push(fields.field_pointer("evidence"), message);
     }
     if !evidence.is_empty() {

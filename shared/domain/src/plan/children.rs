@@ -1,4 +1,4 @@
-//! Steps that run tasks: one child, or one for each item of a list.
+//! Parses steps that start one child task, or one per list item.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -169,14 +169,15 @@ pub(super) fn read(step: &ObjectFields<'_>, faults: &mut FaultCollector) -> (Chi
     }
     let input = with.value("input");
     if let Some(input) = input.filter(|input| !input.is_object()) {
-        let message = format!("expected the input of each task, an object, found {}", found(input));
+        let message =
+            format!("expected an object as the child task's input, found {}", found(input));
         faults.push(with.field_pointer("input"), message);
     }
     if let (Join::Quorum(number), Some(Value::Array(items))) =
         (join, each.or_else(|| step.value("args")?.get("each")))
         && number as usize > items.len()
     {
-        let message = format!("expected at most {}, as many as there are tasks", items.len());
+        let message = format!("expected at most {}, the number of child tasks", items.len());
         faults.push(step.field_pointer("join"), format!("{message}, found {number}"));
     }
     let policy = step.read("on_child_failure", faults, |value| {
@@ -193,7 +194,7 @@ pub(super) fn read(step: &ObjectFields<'_>, faults: &mut FaultCollector) -> (Chi
     });
     if join == Join::None {
         for name in ["on_child_failure", "on_stop"].into_iter().filter(|name| step.has(name)) {
-            let message = "with `join: none` the tasks are on their own: nothing follows from them";
+            let message = "not allowed with `join: none`, which starts independent tasks";
             faults.push(step.field_pointer(name), message.to_owned());
         }
     }
@@ -216,12 +217,12 @@ fn has_template(value: &Value) -> bool {
 
 fn child_plan(value: &Value, at: String, join: Join, faults: &mut FaultCollector) -> Plan {
     let refused = [
-        ("idempotency_key", "it is started once without one", true),
-        ("retention", "it is kept as long as its parent", join != Join::None),
+        ("idempotency_key", "it is already started only once", true),
+        ("retention", "it is retained as long as its parent", join != Join::None),
     ];
     for (name, why, is_refused) in refused {
         if is_refused && value.get(name).is_some() {
-            let message = format!("a task that a step runs has no `{name}`: {why}");
+            let message = format!("a child task cannot have `{name}`: {why}");
             faults.push(super::faults::join(&at, name), message);
         }
     }

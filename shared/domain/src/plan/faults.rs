@@ -1,10 +1,11 @@
-//! Faults with their places: JSON Pointers, their order, and how much of them is kept.
+//! Collects, sorts and limits validation errors, each located by a JSON Pointer.
 
 use std::cmp::Ordering;
 
 use serde_json::Value;
 
 use super::Fault;
+use crate::text::excerpt;
 
 /// Bytes of all faults of one body together: as much as a plan may have itself, so that an
 /// answer never grows far beyond what was asked. What is left out is counted.
@@ -12,8 +13,6 @@ pub const FAULT_TEXT_BYTES_MAX: usize = 1024 * 1024;
 /// Names that one reading compares to find what was meant: enough for twenty unknown names in
 /// the largest plan, few enough that a hostile one costs nothing that is felt.
 const COMPARISONS_MAX: usize = 200_000;
-/// Characters of a found text that an error repeats.
-const SHOWN_CHARS: usize = 40;
 
 /// Gives the pointer of `token` within `pointer`, escaped by RFC 6901.
 pub fn join(pointer: &str, token: &str) -> String {
@@ -42,7 +41,7 @@ const ADDED_STEPS_PREFIX: &str = "`then` has ";
 /// a first line with their number. [`added_step_faults`] reads them back.
 pub fn added_steps_message(faults: &[Fault]) -> String {
     let (count, end) = (faults.len(), if faults.len() == 1 { "" } else { "s" });
-    let mut message = format!("{ADDED_STEPS_PREFIX}{count} fault{end}:");
+    let mut message = format!("{ADDED_STEPS_PREFIX}{count} error{end}:");
     for Fault { pointer, message: why } in faults {
         message.push_str(&format!("\n{pointer}: {why}"));
     }
@@ -100,7 +99,7 @@ impl FaultCollector {
     /// Gives the faults in the order in which they were found.
     pub(crate) fn into_unsorted(mut self) -> Vec<Fault> {
         if self.left_out > 0 {
-            let message = format!("{} more faults are not listed", self.left_out);
+            let message = format!("{} more errors are not listed", self.left_out);
             self.list.push(Fault { pointer: String::new(), message });
         }
         self.list
@@ -129,7 +128,7 @@ impl FaultCollector {
             if candidate.len().abs_diff(word.len()) > slips_max {
                 continue;
             }
-            let slips = edit_distance(word, candidate);
+            let slips = strsim::levenshtein(word, candidate);
             if slips <= slips_max && best.is_none_or(|(least, _)| slips < least) {
                 best = Some((slips, candidate));
             }
@@ -138,28 +137,16 @@ impl FaultCollector {
     }
 }
 
-/// Counts the letters to insert, remove or replace (Levenshtein), one row at a time.
-fn edit_distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, letter) in a.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, other) in b.iter().enumerate() {
-            let replaced = diagonal + usize::from(letter != *other);
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(diagonal + 1).min(row[j] + 1);
-        }
-    }
-    row[b.len()]
-}
-
 /// Says what a value is, as the end of "expected …, found …".
 pub(crate) fn found(value: &Value) -> String {
     match value {
         Value::Null => "null".to_owned(),
         Value::Bool(flag) => format!("`{flag}`"),
         Value::Number(number) => format!("the number {number}"),
+        // Otherwise `"3"` would look like the number that was expected.
+        Value::String(text) if text.parse::<f64>().is_ok() || text.parse::<bool>().is_ok() => {
+            format!("the string \"{}\"", excerpt(text))
+        }
         Value::String(text) => quoted(text),
         Value::Array(_) => "an array".to_owned(),
         Value::Object(_) => "an object".to_owned(),
@@ -169,21 +156,9 @@ pub(crate) fn found(value: &Value) -> String {
 /// Quotes a text, shortened and without control characters.
 pub(crate) fn quoted(text: &str) -> String {
     if text.is_empty() {
-        return "an empty text".to_owned();
+        return "an empty string".to_owned();
     }
-    let mut shown = String::from("`");
-    for letter in text.chars().take(SHOWN_CHARS) {
-        if letter.is_control() {
-            shown.extend(letter.escape_default());
-        } else {
-            shown.push(letter);
-        }
-    }
-    if text.chars().nth(SHOWN_CHARS).is_some() {
-        shown.push('…');
-    }
-    shown.push('`');
-    shown
+    format!("`{}`", excerpt(text))
 }
 
 #[cfg(test)]
@@ -208,7 +183,7 @@ mod tests {
         };
         let faults = [fault("/then/0/id", "expected: a name"), fault("/then/1", "unknown")];
         let message = added_steps_message(&faults);
-        assert!(message.starts_with("`then` has 2 faults:\n/then/0/id: expected"), "{message}");
+        assert!(message.starts_with("`then` has 2 errors:\n/then/0/id: expected"), "{message}");
         assert_eq!(added_step_faults(&message), faults);
         assert_eq!(added_step_faults("exit code 1\n/bin/sh: x: not found"), []);
     }
@@ -236,7 +211,7 @@ mod tests {
         }
         let list = faults.into_unsorted();
         assert_eq!(list.len(), 3);
-        assert_eq!(list[2].message, "3 more faults are not listed");
+        assert_eq!(list[2].message, "3 more errors are not listed");
     }
 
     #[test]

@@ -1,13 +1,15 @@
-//! Reads the fields of one object and notes every fault on the way.
+//! Reads the fields of an object and collects their errors.
 
 use serde_json::{Map, Value};
 
 use super::faults::{FaultCollector, found, join, quoted};
-use super::grammar::ObjectSpec;
+use super::grammar::{EXTENSION_PREFIX, ObjectSpec};
 
 /// An object that is being read; one without fields if there was none.
 pub(super) struct ObjectFields<'a> {
     map: Option<&'a Map<String, Value>>,
+    /// The field that a shorthand sets, and its value.
+    shorthand: Option<(&'static str, &'a Value)>,
     pointer: String,
 }
 
@@ -21,10 +23,10 @@ impl<'a> ObjectFields<'a> {
     ) -> Self {
         let map = value.as_object();
         if map.is_none() {
-            let message = format!("expected {}, an object, found {}", shape.what, found(value));
+            let message = format!("expected {} as an object, found {}", shape.what, found(value));
             faults.push(at.as_str(), message);
         }
-        let fields = Self { map, pointer: at };
+        let fields = Self { map, shorthand: None, pointer: at };
         for name in map.into_iter().flat_map(Map::keys) {
             if let Some(message) = unknown_field(name, shape, faults) {
                 faults.push(fields.field_pointer(name), message);
@@ -38,6 +40,20 @@ impl<'a> ObjectFields<'a> {
         fields
     }
 
+    /// Opens an object, or treats any other value as shorthand for `{field: value}`.
+    pub(super) fn open_or_shorthand(
+        value: &'a Value,
+        at: String,
+        shape: &ObjectSpec,
+        field: &'static str,
+        faults: &mut FaultCollector,
+    ) -> Self {
+        match value {
+            Value::Object(_) => Self::open(value, at, shape, faults),
+            _ => Self { map: None, shorthand: Some((field, value)), pointer: at },
+        }
+    }
+
     /// Tells whether there is an object at all.
     pub(super) fn is_object(&self) -> bool {
         self.map.is_some()
@@ -45,7 +61,10 @@ impl<'a> ObjectFields<'a> {
 
     /// Gives the pointer of one of the object's fields.
     pub(super) fn field_pointer(&self, name: &str) -> String {
-        join(&self.pointer, name)
+        match self.shorthand {
+            Some(_) => self.pointer.clone(),
+            None => join(&self.pointer, name),
+        }
     }
 
     /// Gives the pointer of the object itself.
@@ -55,7 +74,10 @@ impl<'a> ObjectFields<'a> {
 
     /// Gives a field's value.
     pub(super) fn value(&self, name: &str) -> Option<&'a Value> {
-        self.map?.get(name)
+        match self.shorthand {
+            Some((field, value)) => (field == name).then_some(value),
+            None => self.map?.get(name),
+        }
     }
 
     /// Tells whether a field is there, right or wrong.
@@ -75,7 +97,7 @@ impl<'a> ObjectFields<'a> {
             .ok()
     }
 
-    /// Reads the items of a list, each with its place in the list; faulty ones are left out.
+    /// Returns the valid items of a list with their indexes. A string is a list of one item.
     pub(super) fn list<T>(
         &self,
         name: &str,
@@ -86,6 +108,9 @@ impl<'a> ObjectFields<'a> {
         let Some(value) = self.value(name) else {
             return Vec::new();
         };
+        if value.is_string() {
+            return self.read(name, faults, read).map(|item| (0, item)).into_iter().collect();
+        }
         let Value::Array(list) = value else {
             faults.push(
                 self.field_pointer(name),
@@ -109,13 +134,14 @@ impl<'a> ObjectFields<'a> {
 /// Says why a name is not one of the shape's, if it is not.
 fn unknown_field(name: &str, shape: &ObjectSpec, faults: &mut FaultCollector) -> Option<String> {
     let known = || shape.fields.iter().map(|field| field.name);
-    if known().any(|field| field == name) {
+    if name.starts_with(EXTENSION_PREFIX) || known().any(|field| field == name) {
         return None;
     }
     if shape.later.contains(&name) {
         return Some(format!("`{name}` is not available in this version"));
     }
-    let list: Vec<String> = known().map(|field| format!("`{field}`")).collect();
+    let list: Vec<String> =
+        known().filter(|field| *field != "$schema").map(|field| format!("`{field}`")).collect();
     let meant = faults.suggest(name, known());
     Some(format!("unknown field {}; expected one of {}{meant}", quoted(name), list.join(", ")))
 }

@@ -1,5 +1,4 @@
-//! The names of the grammar, once: the reader accepts exactly these, and the schema describes
-//! exactly these.
+//! The fields of a plan, shared by the parser and the JSON Schema.
 
 use serde_json::Value;
 
@@ -31,6 +30,9 @@ const fn field(name: &'static str, says: &'static str, form: fn() -> Value) -> F
     FieldSpec { name, description: says, schema: form }
 }
 
+/// Fields with this prefix are ignored. They hold YAML anchors and data for other tools.
+pub(super) const EXTENSION_PREFIX: &str = "x-";
+
 /// What a step cannot have that only waits, as no worker runs it.
 pub(super) const NOT_OF_WAITS: &[&str] =
     &["queue", "timeout", "retry", "artifact", "effect", "undo", "approval", "cost"];
@@ -53,42 +55,48 @@ pub(super) fn args_of_wait(uses: &str) -> Option<&'static [&'static str]> {
 pub(super) const PLAN: ObjectSpec = ObjectSpec {
     what: "a plan",
     fields: &[
-        field("kind", "What the task is for, such as `release-notes`.", form::name),
-        field("goal", "The goal in the author's own words; at most 4 KiB.", form::text),
+        field("$schema", "The location of this schema, for editors. Ignored.", form::text),
+        field("kind", "The type of task, such as `release-notes`.", form::name),
+        field("goal", "A description of the task's goal, up to 4 KiB.", form::text),
         field("input", "Values that templates read as `input`.", form::any_object),
-        field("owner", "Who owns the task; by default who submits it.", form::principal),
-        field("viewers", "Who may see the task.", form::principals),
-        field("operators", "Who may act on the task besides its owner.", form::principals),
-        field("approvers", "Who decides the task's approvals.", form::principals),
-        field("labels", "Names and values to filter by; at most 32.", form::labels),
+        field("owner", "The task's owner. Defaults to the submitter.", form::principal),
+        field("viewers", "Principals who can view the task.", form::principals),
+        field(
+            "operators",
+            "Principals who can control the task, in addition to its owner.",
+            form::principals,
+        ),
+        field("approvers", "The default approvers for the task's steps.", form::principals),
+        field("labels", "Up to 32 key-value pairs for filtering tasks.", form::labels),
         field(
             "idempotency_key",
-            "The same key and plan, submitted again, give the same task.",
+            "Submitting the same key and plan again returns the existing task.",
             form::idempotency_key,
         ),
         field(
             "artifacts",
-            "Artifacts that must exist at the end, as `STEP/NAME`.",
+            "Artifacts required for the task to complete, as `STEP/NAME`.",
             form::artifact_list,
         ),
         field(
             "deadline",
-            "When its end must be decided, and what happens if not; `finally` is not bound.",
+            "The task's time limit, excluding `finally` steps. A string is shorthand for `in` or \
+             `at`.",
             form::deadline,
         ),
-        field("retention", "How long everything is kept after the end.", form::span),
+        field("retention", "How long the task's data is kept after it ends.", form::span),
         field(
             "complete_when",
-            "A CEL expression that must be true for the task to complete; without `${{ }}`.",
+            "A CEL expression that must be true for the task to complete.",
             form::expression,
         ),
+        field("steps", "The task's steps. Each runs after the steps in its `needs`.", form::steps),
         field(
-            "steps",
-            "The steps; each runs once the steps that it needs are settled.",
-            form::steps,
+            "finally",
+            "Cleanup steps that run when the task completes, fails or is cancelled.",
+            form::finally,
         ),
-        field("finally", "Steps that run at every end, a stop included.", form::finally),
-        field("lease", "What the task may do.", form::lease),
+        field("lease", "The task's budget and permissions.", form::lease),
         field(
             "output",
             "The task's result: any value, in which strings may contain templates.",
@@ -108,23 +116,19 @@ pub(super) const PLAN: ObjectSpec = ObjectSpec {
 pub(super) const LEASE: ObjectSpec = ObjectSpec {
     what: "a lease",
     fields: &[
-        field("for", "How long it holds, from the submission on.", form::span),
+        field("for", "How long the lease is valid after submission.", form::span),
         field(
             "tools",
-            "Handlers that steps may run, and `queue:NAME` for where they may wait; `*` stands for \
-             any ending.",
+            "Allowed handlers, and allowed queues as `queue:NAME`. A trailing `*` matches any \
+             suffix.",
             form::tools,
         ),
-        field("effects", "Classes of effects that steps may have.", form::effect_classes),
-        field(
-            "approve",
-            "Classes of effects that a person must approve, whatever their steps say.",
-            form::effect_classes,
-        ),
+        field("effects", "Allowed side effect classes.", form::effect_classes),
+        field("approve", "Side effect classes that always require approval.", form::effect_classes),
         field(
             "limits",
-            "How much the task may spend: `usd`, `tokens`, `calls` or whatever else handlers \
-             report, and `seconds`, `attempts`, `failures`, `repeats`, `idle_steps`.",
+            "Limits by meter. Handlers report meters such as `usd`, `tokens` and `calls`. The \
+             built-in meters are `seconds`, `attempts`, `failures`, `repeats` and `idle_steps`.",
             form::limits,
         ),
     ],
@@ -136,9 +140,13 @@ pub(super) const LEASE: ObjectSpec = ObjectSpec {
 pub(super) const LIMIT: ObjectSpec = ObjectSpec {
     what: "a limit",
     fields: &[
-        field("ask", "Beyond this much, a person is asked first.", form::amount),
-        field("limit", "So much, and no more.", form::amount),
-        field("then", "What happens at the limit; by default `pause`.", form::deadline_then),
+        field("ask", "A soft limit. Spending more requires confirmation.", form::amount),
+        field("limit", "The hard limit.", form::amount),
+        field(
+            "then",
+            "The action when the hard limit is reached. Defaults to `pause`.",
+            form::deadline_then,
+        ),
     ],
     required: &[],
     later: &[],
@@ -147,7 +155,11 @@ pub(super) const LIMIT: ObjectSpec = ObjectSpec {
 /// A step's `cost`.
 pub(super) const COST: ObjectSpec = ObjectSpec {
     what: "a cost",
-    fields: &[field("estimate", "What one attempt costs at most.", form::estimate)],
+    fields: &[field(
+        "estimate",
+        "The maximum expected cost of one attempt, by meter.",
+        form::estimate,
+    )],
     required: &["estimate"],
     later: &[],
 };
@@ -156,57 +168,79 @@ pub(super) const COST: ObjectSpec = ObjectSpec {
 pub(super) const STEP: ObjectSpec = ObjectSpec {
     what: "a step",
     fields: &[
-        field("id", "The step's name within its plan.", form::name),
+        field("id", "The step's ID, unique within the plan.", form::name),
+        field("name", "A title for readers of the plan. Not stored.", form::text),
+        field("description", "A note for readers of the plan. Not stored.", form::text),
         field(
             "uses",
-            "The handler that runs; or, without a worker: `timer`, `approval`, `input`, \
+            "A handler name, or a step type that needs no worker: `timer`, `approval`, `input`, \
              `signal` or `task`.",
             form::uses,
         ),
-        field("queue", "Where the step waits for a worker; by default `default`.", form::name),
-        field("needs", "Steps that must be settled first.", form::needs),
+        field("queue", "The queue that the step is sent to. Defaults to `default`.", form::name),
+        field("needs", "The steps that must finish before this one starts.", form::needs),
         field("if", "A CEL expression; the step is skipped unless it is true.", form::expression),
-        field("with", "The handler's input; texts may hold templates, `${{ }}`.", form::any_object),
+        field(
+            "with",
+            "The handler's input. Strings may contain `${{ }}` templates.",
+            form::any_object,
+        ),
         field(
             "args",
-            "Literal input, never evaluated. Beside `with`, an object that is merged with it.",
+            "Literal input, never evaluated. If `with` is also set, the two objects are merged.",
             form::anything,
         ),
-        field("timeout", "How long the step may take.", form::timeout),
-        field("retry", "How often and when a failed attempt is followed by another.", form::retry),
+        field(
+            "timeout",
+            "The step's timeouts. A duration is shorthand for `attempt`.",
+            form::timeout,
+        ),
+        field("retry", "The retry policy. A number is shorthand for `max_attempts`.", form::retry),
         field(
             "artifact",
-            "A file or directory in the attempt's directory that is kept.",
+            "A file or directory to store, relative to the attempt's directory.",
             form::artifact,
         ),
-        field("checkpoint", "The name of the checkpoint that its success makes.", form::name),
-        field("on_failure", "What follows when the step has failed for good.", form::on_failure),
+        field(
+            "checkpoint",
+            "A name for the checkpoint created when the step succeeds.",
+            form::name,
+        ),
+        field(
+            "on_failure",
+            "The action when the step fails and has no retries left.",
+            form::on_failure,
+        ),
         field(
             "join",
-            "Of a step that runs tasks: how many must complete, or `none` to go on once they are \
-             started; by default `all`.",
+            "How many child tasks must complete, or `none` to continue once they have started. \
+             Defaults to `all`.",
             form::join,
         ),
         field(
             "on_child_failure",
-            "What follows when one of its tasks does not complete; by default `fail` with `join: \
-             all`, else `continue`.",
+            "The action when a child task fails or is cancelled. Defaults to `fail` with `join: \
+             all`, otherwise `continue`.",
             form::on_child_failure,
         ),
         field(
             "on_stop",
-            "What becomes of its open tasks when the task that runs the step is stopped or fails; \
-             by default `stop`.",
+            "What happens to unfinished child tasks when the parent fails or is cancelled. \
+             Defaults to `stop`.",
             form::on_stop,
         ),
-        field("effect", "What the step changes outside, and what may be repeated.", form::effect),
+        field("effect", "The step's side effect. A string is shorthand for `class`.", form::effect),
         field(
             "undo",
-            "What undoes each of its effects that has landed, when a stop asks for that.",
+            "A compensating action, run for each confirmed side effect when an undo is requested.",
             form::undo,
         ),
-        field("approval", "Who must approve the step before it runs.", form::approval),
-        field("cost", "What an attempt of the step costs.", form::cost),
+        field(
+            "approval",
+            "Requires approval before the step runs. `true` uses the default settings.",
+            form::approval,
+        ),
+        field("cost", "The estimated cost, reserved before each attempt.", form::cost),
     ],
     required: &["id", "uses"],
     later: &["concurrency", "priority", "reads", "workspace"],
@@ -214,22 +248,23 @@ pub(super) const STEP: ObjectSpec = ObjectSpec {
 
 /// A step's `timeout`.
 pub(super) const TIMEOUT: ObjectSpec = ObjectSpec {
-    what: "time limits",
+    what: "timeouts",
     fields: &[
         field(
             "queue",
-            "The longest time from ready to started, each time anew; then the step fails for good.",
+            "The maximum wait for a worker before each attempt. Exceeding it fails the step \
+             without a retry.",
             form::span,
         ),
-        field("attempt", "The longest time of one attempt; by default `30m`.", form::span),
+        field("attempt", "The maximum duration of one attempt. Defaults to `30m`.", form::span),
         field(
             "heartbeat",
-            "The longest silence of the handler; then the attempt ends as a timeout.",
+            "The attempt times out if the handler reports no progress for this long.",
             form::span,
         ),
         field(
             "total",
-            "The longest time from first ready to settled, all attempts and waits included.",
+            "The maximum duration of the step, including all attempts and waits.",
             form::span,
         ),
     ],
@@ -239,7 +274,7 @@ pub(super) const TIMEOUT: ObjectSpec = ObjectSpec {
 
 /// A step's `retry`.
 pub(super) const RETRY: ObjectSpec = ObjectSpec {
-    what: "rules of retry",
+    what: "a retry policy",
     fields: &retry(form::attempts),
     required: &[],
     later: &[],
@@ -248,15 +283,27 @@ pub(super) const RETRY: ObjectSpec = ObjectSpec {
 /// The fields of `retry`; how many attempts there may be depends on whose it is.
 const fn retry(attempts: fn() -> Value) -> [FieldSpec; 5] {
     [
-        field("max_attempts", "Attempts, the first included; by default 3.", attempts),
-        field("backoff", "The wait after the first attempt; by default `1s`.", form::span),
-        field("factor", "What each further wait is multiplied by; by default 2.", form::factor),
+        field(
+            "max_attempts",
+            "The maximum number of attempts, including the first. Defaults to 3.",
+            attempts,
+        ),
+        field("backoff", "The delay before the first retry. Defaults to `1s`.", form::span),
+        field(
+            "factor",
+            "The multiplier applied to the delay after each retry. Defaults to 2.",
+            form::factor,
+        ),
         field(
             "max_backoff",
-            "The longest wait; by default `1m`, or `backoff` if that is longer.",
+            "The maximum delay. Defaults to `1m`, or to `backoff` if that is longer.",
             form::span,
         ),
-        field("max_elapsed", "No retry starts later than this after the first ready.", form::span),
+        field(
+            "max_elapsed",
+            "Retries stop this long after the step first became ready.",
+            form::span,
+        ),
     ]
 }
 
@@ -264,11 +311,15 @@ const fn retry(attempts: fn() -> Value) -> [FieldSpec; 5] {
 pub(super) const DEADLINE: ObjectSpec = ObjectSpec {
     what: "a deadline",
     fields: &[
-        field("in", "So long after the submission.", form::span),
-        field("at", "At this time (RFC 3339).", form::time),
-        field("then", "What happens if its end is not decided by then.", form::deadline_then),
+        field("in", "A duration, measured from submission.", form::span),
+        field("at", "An RFC 3339 time. Seconds are optional.", form::time),
+        field(
+            "then",
+            "The action when the deadline passes. Defaults to `pause`.",
+            form::deadline_then,
+        ),
     ],
-    required: &["then"],
+    required: &[],
     later: &[],
 };
 
@@ -276,8 +327,8 @@ pub(super) const DEADLINE: ObjectSpec = ObjectSpec {
 pub(super) const REDO: ObjectSpec = ObjectSpec {
     what: "a redo",
     fields: &[
-        field("redo", "The upstream step where the new round begins.", form::name),
-        field("max", "How many rounds may be opened.", form::attempts),
+        field("redo", "The upstream step to rerun from.", form::name),
+        field("max", "The maximum number of reruns.", form::attempts),
     ],
     required: &["redo", "max"],
     later: &[],
@@ -287,8 +338,12 @@ pub(super) const REDO: ObjectSpec = ObjectSpec {
 pub(super) const TIMER: ObjectSpec = ObjectSpec {
     what: "a timer's `with`",
     fields: &[
-        field("for", "Waits so long, from when the step is ready.", form::span_or_template),
-        field("until", "Waits until this time (RFC 3339).", form::time_or_template),
+        field("for", "How long to wait after the step becomes ready.", form::span_or_template),
+        field(
+            "until",
+            "An RFC 3339 time to wait for. Seconds are optional.",
+            form::time_or_template,
+        ),
     ],
     required: &[],
     later: &[],
@@ -296,18 +351,18 @@ pub(super) const TIMER: ObjectSpec = ObjectSpec {
 
 /// The `with` of a step that runs tasks.
 pub(super) const TASK: ObjectSpec = ObjectSpec {
-    what: "the `with` of tasks",
+    what: "a `task` step's `with`",
     fields: &[
-        field("plan", "What each task runs: a plan.", form::child_plan),
+        field("plan", "The plan of each child task.", form::child_plan),
         field(
             "each",
-            "A list: one task runs for each of its items, which its templates read as `each.value` \
-             and `each.index`. Without it, one task runs.",
+            "Starts one child task per item, available in its templates as `each.value` and \
+             `each.index`. If omitted, a single child task runs.",
             form::list_or_template,
         ),
         field(
             "input",
-            "What each task has as its `input`, besides what its plan gives; may hold templates.",
+            "Values merged into each child task's `input`. May contain templates.",
             form::any_object,
         ),
     ],
@@ -317,29 +372,31 @@ pub(super) const TASK: ObjectSpec = ObjectSpec {
 
 /// What all who are asked are told, and who that is.
 const BY: FieldSpec =
-    field("by", "Who may answer; by default the task's approvers.", form::principal_or_list);
-const OWNER: FieldSpec = field("owner", "False if the task's owner may not answer.", form::boolean);
+    field("by", "Principals who can answer. Defaults to the task's approvers.", form::principals);
+const OWNER: FieldSpec =
+    field("owner", "Set to `false` to prevent the task's owner from answering.", form::boolean);
 const UNATTENDED: FieldSpec =
-    field("unattended", "True if `standfast run --yes` may approve it.", form::boolean);
+    field("unattended", "Allows `standfast run --yes` to approve the step.", form::boolean);
 const REMIND: FieldSpec =
-    field("remind", "How often whoever is asked is reminded; by default never.", form::span);
+    field("remind", "The interval between reminders. By default none are sent.", form::span);
 const EXPIRES: FieldSpec =
-    field("expires", "How long it waits; by default until somebody answers.", form::span);
+    field("expires", "How long to wait for an answer. Unlimited by default.", form::span);
 const ON_EXPIRY: FieldSpec =
-    field("on_expiry", "What happens then; by default `fail`.", form::on_expiry);
+    field("on_expiry", "The action when the request expires. Defaults to `fail`.", form::on_expiry);
 const SAYS: FieldSpec = field(
     "says",
-    "What is asked, in plain words; by default what the effect says. All these texts may hold \
-     templates, `${{ }}`.",
+    "The request to display. Defaults to the effect's `says`. This and the other descriptive \
+     fields may contain `${{ }}` templates.",
     form::card_text,
 );
-const SCOPE: FieldSpec = field("scope", "What exactly it touches.", form::card_text);
+const SCOPE: FieldSpec = field("scope", "The resources that are affected.", form::card_text);
 const EVIDENCE: FieldSpec =
-    field("evidence", "What speaks for it: artifacts, links, texts.", form::card_texts);
-const UNCERTAIN: FieldSpec = field("uncertain", "What is not known.", form::card_text);
-const CONSEQUENCE: FieldSpec = field("consequences", "What may follow.", form::consequences);
+    field("evidence", "Supporting artifacts, links or notes.", form::card_texts);
+const UNCERTAIN: FieldSpec = field("uncertain", "Open questions and risks.", form::card_text);
+const CONSEQUENCE: FieldSpec =
+    field("consequences", "The possible consequences of approving.", form::consequences);
 const QUORUM_OF_PEOPLE: FieldSpec =
-    field("quorum", "How many must approve; by default 1.", form::quorum_of_people);
+    field("quorum", "The number of approvals required. Defaults to 1.", form::quorum_of_people);
 
 /// A step's `approval`.
 pub(super) const APPROVAL: ObjectSpec = ObjectSpec {
@@ -380,7 +437,8 @@ pub(super) const APPROVAL_STEP: ObjectSpec = ObjectSpec {
         CONSEQUENCE,
         field(
             "input",
-            "What is approved: an object. It is the step's output, as changed by who approved it.",
+            "The object to approve. It becomes the step's output, with any changes by the \
+             approver.",
             form::any_object,
         ),
     ],
@@ -390,7 +448,7 @@ pub(super) const APPROVAL_STEP: ObjectSpec = ObjectSpec {
 
 /// The `with` of a step that asks for input.
 pub(super) const INPUT_STEP: ObjectSpec = ObjectSpec {
-    what: "a question",
+    what: "an input request",
     fields: &[
         BY,
         OWNER,
@@ -402,8 +460,12 @@ pub(super) const INPUT_STEP: ObjectSpec = ObjectSpec {
         EVIDENCE,
         UNCERTAIN,
         CONSEQUENCE,
-        field("schema", "The JSON Schema of the answer; by default any JSON.", form::any_object),
-        field("suggested", "An answer that may be taken as it is.", form::anything),
+        field(
+            "schema",
+            "The JSON Schema of the answer. By default any JSON is accepted.",
+            form::any_object,
+        ),
+        field("suggested", "A suggested answer.", form::anything),
     ],
     required: &["says"],
     later: &[],
@@ -413,16 +475,16 @@ pub(super) const INPUT_STEP: ObjectSpec = ObjectSpec {
 pub(super) const SIGNAL_STEP: ObjectSpec = ObjectSpec {
     what: "a signal",
     fields: &[
-        field("name", "Its name.", form::name),
+        field("name", "The signal's name.", form::name),
         field(
             "key",
-            "What it is about, such as an order's number; may hold templates.",
+            "A correlation key, such as an order number. May contain templates.",
             form::text,
         ),
         field(
             "by",
-            "Who may send it; by default the task's owner and operators.",
-            form::principal_or_list,
+            "Principals who can send the signal. Defaults to the task's owner and operators.",
+            form::principals,
         ),
         REMIND,
         EXPIRES,
@@ -437,9 +499,9 @@ pub(super) const SIGNAL_STEP: ObjectSpec = ObjectSpec {
 pub(super) const CONSEQUENCES: ObjectSpec = ObjectSpec {
     what: "consequences",
     fields: &[
-        field("money", "What it costs, or may.", form::card_text),
-        field("data", "What becomes of data.", form::card_text),
-        field("reputation", "What others will think.", form::card_text),
+        field("money", "The financial impact.", form::card_text),
+        field("data", "The impact on data.", form::card_text),
+        field("reputation", "The impact on reputation.", form::card_text),
     ],
     required: &[],
     later: &[],
@@ -448,7 +510,11 @@ pub(super) const CONSEQUENCES: ObjectSpec = ObjectSpec {
 /// An `on_expiry` as an object.
 pub(super) const ESCALATION: ObjectSpec = ObjectSpec {
     what: "an escalation",
-    fields: &[field("escalate", "Who is asked next, for as long again.", form::principal)],
+    fields: &[field(
+        "escalate",
+        "The principal to ask next, with the same time limit.",
+        form::principal,
+    )],
     required: &["escalate"],
     later: &[],
 };
@@ -456,7 +522,7 @@ pub(super) const ESCALATION: ObjectSpec = ObjectSpec {
 /// A step's `join` as an object.
 pub(super) const QUORUM: ObjectSpec = ObjectSpec {
     what: "a join",
-    fields: &[field("quorum", "So many must complete.", form::children)],
+    fields: &[field("quorum", "The number of child tasks that must complete.", form::children)],
     required: &["quorum"],
     later: &[],
 };
@@ -467,14 +533,18 @@ pub(super) const EFFECT: ObjectSpec = ObjectSpec {
     fields: &[
         field(
             "class",
-            "What may be done when nobody knows whether it has happened: run again (`none`), send \
-             the same again (`idempotent`), ask (`checkable`), or nothing without a person \
+            "How to recover when the outcome is unknown: rerun the step (`none`), resend the same \
+             request (`idempotent`), run the check (`checkable`), or wait for an operator \
              (`irreversible`).",
             form::effect_class,
         ),
-        field("target", "Whom or what it touches.", form::short_text),
-        field("says", "What it does, in plain words.", form::short_text),
-        field("check", "How to find out whether it has happened.", form::check),
+        field(
+            "target",
+            "The system or resource that is changed. May contain templates.",
+            form::short_text,
+        ),
+        field("says", "A short summary of the change. May contain templates.", form::short_text),
+        field("check", "Determines whether the side effect happened.", form::check),
     ],
     required: &["class"],
     later: &[],
@@ -484,8 +554,12 @@ pub(super) const EFFECT: ObjectSpec = ObjectSpec {
 pub(super) const CHECK: ObjectSpec = ObjectSpec {
     what: "a check",
     fields: &[
-        field("uses", "The handler that asks, `exec` or `http`.", form::name),
-        field("with", "Its input; texts may hold templates, `${{ }}`.", form::any_object),
+        field("uses", "The handler that runs the check: `exec` or `http`.", form::name),
+        field(
+            "with",
+            "The check's input. Strings may contain `${{ }}` templates.",
+            form::any_object,
+        ),
     ],
     required: &["uses", "with"],
     later: &[],
@@ -496,20 +570,24 @@ pub(super) const UNDO: ObjectSpec = ObjectSpec {
     what: "an undo",
     fields: &[
         field("uses", "The handler that undoes an effect of the step.", form::handler),
-        field("queue", "Where it waits for a worker; by default where its step does.", form::name),
+        field(
+            "queue",
+            "The queue that the undo is sent to. Defaults to the step's queue.",
+            form::name,
+        ),
         field(
             "with",
-            "Its input; templates may name the step itself, those upstream of it, and `effect`: \
-             `effect.receipt`, `effect.key`, `effect.name`, `effect.generation`.",
+            "The handler's input. Templates can read this step, upstream steps, `effect.receipt`, \
+             `effect.key`, `effect.name` and `effect.generation`.",
             form::any_object,
         ),
-        field("timeout", "How long it may take, within the 10 minutes of a stop.", form::timeout),
         field(
-            "retry",
-            "How often and when it is tried again; at most 3 attempts.",
-            form::retry_undo,
+            "timeout",
+            "The undo's timeouts. A cancellation allows 10 minutes for all undos.",
+            form::timeout,
         ),
-        field("effect", "What it changes outside, and what may be repeated.", form::effect),
+        field("retry", "The undo's retry policy, with at most 3 attempts.", form::retry_undo),
+        field("effect", "The undo's own side effect.", form::effect),
     ],
     required: &["uses", "with"],
     later: &[],

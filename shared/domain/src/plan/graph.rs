@@ -1,7 +1,6 @@
-//! The graph that `needs` draws: who waits for whom, and what a redo runs again.
+//! The dependency graph of a plan's steps.
 //!
-//! Everything here takes time in proportion to steps and needs, and no recursion, so that a
-//! chain of 10,000 steps is as safe as a plan of three.
+//! The algorithms are iterative, so a chain of 10,000 steps cannot overflow the stack.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Reads what a task may do, and what a step says of its cost.
+//! Parses leases and cost estimates, and checks steps against a lease.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -63,7 +63,7 @@ fn classes(
     name: &str,
     faults: &mut FaultCollector,
 ) -> BTreeSet<EffectClass> {
-    let classes = fields.list(name, "classes of effects", faults, |value| {
+    let classes = fields.list(name, "effect classes", faults, |value| {
         let known = value.as_str().and_then(EffectClass::parse);
         known.filter(|class| *class != EffectClass::None).ok_or_else(|| {
             let words = "`idempotent`, `checkable` or `irreversible`";
@@ -83,7 +83,10 @@ fn meters<T>(
     let Some(value) = fields.value(name) else { return Vec::new() };
     let at = fields.field_pointer(name);
     let Value::Object(map) = value else {
-        faults.push(at, format!("expected an object of amounts by name, found {}", found(value)));
+        faults.push(
+            at,
+            format!("expected an object that maps meters to amounts, found {}", found(value)),
+        );
         return Vec::new();
     };
     if map.len() > METERS_MAX {
@@ -135,10 +138,10 @@ fn limit(meter: &str, value: &Value, at: String, faults: &mut FaultCollector) ->
     if let (Some(ask), Some(limit)) = (ask, limit)
         && ask > limit
     {
-        faults.push(fields.field_pointer("ask"), "expected no more than `limit`");
+        faults.push(fields.field_pointer("ask"), "`ask` must not exceed `limit`");
     }
     if fields.has("then") && !fields.has("limit") {
-        faults.push(fields.field_pointer("then"), "only a `limit` has a `then`");
+        faults.push(fields.field_pointer("then"), "`then` requires `limit`");
     }
     Some(Limit { ask, limit, then, grants: limit.unwrap_or(0) })
 }
@@ -146,8 +149,8 @@ fn limit(meter: &str, value: &Value, at: String, faults: &mut FaultCollector) ->
 fn amount(value: &Value, whole: bool) -> Result<u64, String> {
     let read = parse_amount(value);
     read.filter(|amount| !whole || amount % crate::amounts::ONE == 0).ok_or_else(|| {
-        let what = if whole { "a whole number" } else { "an amount such as 0.5" };
-        format!("expected {what}, from 0 to 1000000000, found {}", found(value))
+        let what = if whole { "an integer" } else { "an amount" };
+        format!("expected {what} from 0 to 1000000000, found {}", found(value))
     })
 }
 
@@ -160,7 +163,7 @@ pub(super) fn estimate(
     let fields = ObjectFields::open(value, step.field_pointer("cost"), &COST, faults);
     let amounts = meters(&fields, "estimate", faults, |meter, value, at, faults| {
         if is_counted(meter) {
-            faults.push(at, format!("`{meter}` is counted, not estimated"));
+            faults.push(at, format!("`{meter}` is counted automatically; remove its estimate"));
             return None;
         }
         amount(value, false).map_err(|message| faults.push(at, message)).ok()

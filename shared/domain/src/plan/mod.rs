@@ -1,11 +1,11 @@
-//! A plan as it is after reading: every name checked, every default filled in.
+//! A validated plan with its defaults filled in.
 //!
-//! The grammar is read in [`crate::plan::read`]; what expressions may say is checked by the
-//! engine, which alone evaluates them.
+//! [`crate::plan::read`] parses it. The engine validates and evaluates its expressions.
 
 mod args;
 mod ask;
 mod children;
+mod effect;
 pub mod faults;
 mod fields;
 mod grammar;
@@ -17,6 +17,7 @@ pub mod schema;
 mod steps;
 mod timer;
 mod values;
+mod warnings;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,6 +43,7 @@ pub use children::OnStop;
 pub use children::TREE_DEPTH_MAX;
 pub use children::nested_plans;
 pub use children::nested_steps;
+pub use effect::{CARD_EFFECT, EffectLabels};
 
 /// Handlers that run programs and send requests: what those cost, only their steps know.
 const FREE_HANDLERS: [&str; 2] = ["exec", "http"];
@@ -126,7 +128,7 @@ impl Plan {
             TimeSpec::At(at) if at <= now => Some(Fault {
                 pointer: "/deadline/at".to_owned(),
                 message: format!(
-                    "expected a time after now, {}, found {}",
+                    "expected a future time (it is now {}), found {}",
                     now.rfc3339(),
                     at.rfc3339()
                 ),
@@ -262,6 +264,9 @@ pub struct EffectPlan {
     /// How to find out whether it has happened; only with `checkable`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check: Option<CheckPlan>,
+    /// Whether `target` and `says` must be evaluated. In older stored plans they are literal.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub templated: bool,
 }
 
 /// What finds out whether an effect has happened.

@@ -1,7 +1,7 @@
-//! Reads a plan, and says everything that is wrong with it at once.
+//! Parses a plan and reports all of its errors at once.
 //!
-//! What can be read is read even from a faulty plan, so that later checks (expressions,
-//! handlers) can add their faults to the same answer.
+//! An invalid plan still yields a draft, so that the checks of expressions and handlers can add
+//! their errors to the same response.
 
 use std::collections::BTreeMap;
 
@@ -107,6 +107,7 @@ pub fn read_added_steps(value: &Value, pointer: &str) -> (Vec<StepPlan>, Vec<Fau
 }
 
 fn plan(fields: &ObjectFields<'_>, faults: &mut FaultCollector) -> Plan {
+    fields.read("$schema", faults, values::annotation);
     let steps = read_steps(fields, "steps", 0, faults);
     let finally = read_steps(fields, "finally", steps.len(), faults);
     let count = steps.len() + finally.len();
@@ -120,7 +121,8 @@ fn plan(fields: &ObjectFields<'_>, faults: &mut FaultCollector) -> Plan {
         faults.push(fields.field_pointer("finally"), message);
     }
     if count > STEPS_MAX {
-        let message = format!("expected at most {STEPS_MAX} steps with `finally`, found {count}");
+        let message =
+            format!("expected at most {STEPS_MAX} steps including `finally`, found {count}");
         faults.push(fields.field_pointer("steps"), message);
     } else {
         rules::check(&steps, &finally, faults);
@@ -182,7 +184,7 @@ fn input(value: &Value) -> Result<Value, String> {
     if value.is_object() {
         return Ok(value.clone());
     }
-    Err(format!("expected the task's input, an object, found {}", found(value)))
+    Err(format!("expected an object as the task's input, found {}", found(value)))
 }
 
 fn principals(
@@ -204,7 +206,8 @@ fn labels(fields: &ObjectFields<'_>, faults: &mut FaultCollector) -> BTreeMap<St
         return labels;
     };
     let Value::Object(map) = value else {
-        let message = format!("expected an object of names and texts, found {}", found(value));
+        let message =
+            format!("expected an object of label names and values, found {}", found(value));
         faults.push(fields.field_pointer("labels"), message);
         return labels;
     };
@@ -235,7 +238,9 @@ fn required_artifact(value: &Value) -> Result<String, String> {
 
 fn deadline(fields: &ObjectFields<'_>, faults: &mut FaultCollector) -> Option<Deadline> {
     let value = fields.value("deadline")?;
-    let fields = ObjectFields::open(value, fields.field_pointer("deadline"), &DEADLINE, faults);
+    let is_date = value.as_str().is_some_and(|text| text.get(4..5) == Some("-"));
+    let (at, field) = (fields.field_pointer("deadline"), if is_date { "at" } else { "in" });
+    let fields = ObjectFields::open_or_shorthand(value, at, &DEADLINE, field, faults);
     match (fields.has("in"), fields.has("at")) {
         (true, true) => faults.push(fields.pointer(), "expected one of `in` and `at`, found both"),
         (false, false) if fields.is_object() => {
@@ -255,7 +260,7 @@ fn deadline(fields: &ObjectFields<'_>, faults: &mut FaultCollector) -> Option<De
             ],
         )
     });
-    Some(Deadline { when: span.or(time)?, then: then? })
+    Some(Deadline { when: span.or(time)?, then: then.unwrap_or(DeadlineAction::Pause) })
 }
 
 #[cfg(test)]

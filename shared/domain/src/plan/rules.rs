@@ -1,4 +1,4 @@
-//! The rules between steps: names, needs, cycles, redos and required artifacts.
+//! Validation across steps: IDs, dependencies, cycles, redos and required artifacts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,23 +41,24 @@ pub(super) fn check(steps: &[ParsedStep], finally: &[ParsedStep], faults: &mut F
         check_ids(list, section, &mut names, faults);
     }
     for read in finally.iter().filter(|read| matches!(read.step.uses, Uses::Task(_))) {
-        let message = "a `finally` step runs no tasks: it cleans up after they have ended";
+        let message = "a `finally` step cannot start child tasks";
         faults.push(join(&read.pointer, "uses"), message);
     }
     let asked: BTreeSet<&Principal> =
         steps.iter().filter_map(|read| read.step.ask()).flat_map(|ask| ask.people()).collect();
     if asked.len() > PEOPLE_MAX {
         let found = asked.len();
-        let message = format!("expected at most {PEOPLE_MAX} principals to ask, found {found}");
-        faults.push("/steps", format!("{message}: name a group"));
+        let message =
+            format!("expected at most {PEOPLE_MAX} approvers across all steps, found {found}");
+        faults.push("/steps", format!("{message}; use a group"));
     }
     for read in finally.iter().filter(|read| read.step.ask().is_some()) {
-        let message = "a `finally` step asks nobody: it cleans up by itself";
+        let message = "a `finally` step cannot wait for approval, input or a signal";
         let place = if read.step.approval.is_some() { "approval" } else { "uses" };
         faults.push(join(&read.pointer, place), message);
     }
     for read in finally.iter().filter(|read| read.step.undo.is_some()) {
-        let message = "a `finally` step has no `undo`: it runs after what has landed is undone";
+        let message = "a `finally` step cannot have `undo`, because it runs after all undos";
         faults.push(join(&read.pointer, "undo"), message);
     }
     for (list, section) in [(StepList::Steps, steps), (StepList::Finally, finally)] {
@@ -103,7 +104,7 @@ fn check_ids<'a>(
     for (index, read) in section.iter().enumerate().filter(|(_, read)| read.named) {
         let id = read.step.id.as_str();
         if let Some((first_list, first)) = names.get(id) {
-            let place = format!("`{}`, number {}", first_list.name(), first + 1);
+            let place = format!("`{}` at position {}", first_list.name(), first + 1);
             let message = format!("duplicate step `{id}`: already in {place}");
             faults.push(join(&read.pointer, "id"), message);
         } else {
@@ -123,7 +124,7 @@ fn check_needs(
             let message = match names.get(need.as_str()) {
                 Some((found, _)) if *found == list => continue,
                 Some((found, _)) => format!(
-                    "`{need}` is a step of `{}`: a step of `{}` may need only steps of `{}`",
+                    "`{need}` is in `{}`, but a step in `{}` can only depend on steps in `{}`",
                     found.name(),
                     list.name(),
                     list.name()
@@ -185,7 +186,8 @@ fn check_graph(
                 };
                 if let Some(other) = (0..section.len()).find(runs_tasks) {
                     let name = &section[other].step.id;
-                    let message = format!("step `{name}` runs tasks, which a redo does not repeat");
+                    let message =
+                        format!("step `{name}` starts child tasks, which `redo` cannot repeat");
                     faults
                         .push(join(&join(&section[index].pointer, "on_failure"), "redo"), message);
                     continue;
@@ -221,7 +223,7 @@ fn report_cycle(section: &[ParsedStep], cycle: &[usize], faults: &mut FaultColle
     let place = place.and_then(|place| read.need_indexes.get(place)).copied().unwrap_or(0);
     faults.push(
         join(&join(&read.pointer, "needs"), &place.to_string()),
-        format!("steps need each other in a circle: {}", way.join(" → ")),
+        format!("dependency cycle: {}", way.join(" → ")),
     );
 }
 
@@ -245,7 +247,7 @@ pub(super) fn check_artifacts(
             _ if !seen.insert(entry) => format!("duplicate artifact {}", quoted(entry)),
             None => {
                 let meant = faults.suggest(id, by_id.keys().copied());
-                format!("unknown step {} of `steps`{meant}", quoted(id))
+                format!("unknown step {} in `steps`{meant}", quoted(id))
             }
             Some(read) => match &read.step.artifact {
                 Some(declared) if declared == name => continue,

@@ -1,16 +1,16 @@
-//! The JSON Schema (2020-12) of a plan, made from the grammar that the reader follows.
+//! Generates the JSON Schema (2020-12) of a plan from the parser's grammar.
 //!
-//! A schema cannot say everything: names that must exist, cycles, redos and limits in bytes
-//! are for the reader. What the schema refuses, the reader refuses too.
+//! The parser rejects everything that the schema rejects. It also checks references, cycles, redos
+//! and byte limits, which a schema cannot express.
 
 use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
 use super::ask::{EVIDENCE_MAX, QUORUM_MAX};
 use super::grammar::{
-    APPROVAL, APPROVAL_STEP, CHECK, CONSEQUENCES, COST, DEADLINE, EFFECT, ESCALATION, INPUT_STEP,
-    LEASE, LIMIT, NOT_OF_WAITS, OF_TASKS, ObjectSpec, PLAN, QUORUM, REDO, RETRY, RETRY_UNDO,
-    SIGNAL_STEP, STEP, TASK, TIMEOUT, TIMER, UNDO, args_of_wait,
+    APPROVAL, APPROVAL_STEP, CHECK, CONSEQUENCES, COST, DEADLINE, EFFECT, ESCALATION,
+    EXTENSION_PREFIX, INPUT_STEP, LEASE, LIMIT, NOT_OF_WAITS, OF_TASKS, ObjectSpec, PLAN, QUORUM,
+    REDO, RETRY, RETRY_UNDO, SIGNAL_STEP, STEP, TASK, TIMEOUT, TIMER, UNDO, args_of_wait,
 };
 use super::read::{
     ARTIFACT_BYTES_MAX, ATTEMPTS_MAX, EXPRESSION_BYTES_MAX, GOAL_BYTES_MAX,
@@ -20,6 +20,7 @@ use super::read::{
 use super::{CHILDREN_MAX, EffectClass};
 use crate::amounts::{AMOUNT_MAX, ONE};
 use crate::ids::StepId;
+use crate::time::duration;
 
 /// Where the schema is published.
 pub const PLAN_SCHEMA_ID: &str = "https://standfast.dev/schema/plan.json";
@@ -33,10 +34,13 @@ pub fn plan_schema() -> Value {
     let head = json!({
         "$schema": "https://json-schema.org/draft/2020-12/schema",
         "$id": PLAN_SCHEMA_ID,
-        "title": "A plan of Standfast",
-        "description": "What a task is for, its steps, and when it is done.",
+        "title": "Standfast plan",
+        "description": "Defines a task: its goal, steps and completion conditions.",
         "examples": [example()],
-        "$defs": { "step": step() },
+        "$defs": {
+            "step": step(),
+            "duration": { "type": "string", "pattern": duration::pattern() },
+        },
     });
     extend(&mut schema, head);
     schema
@@ -78,14 +82,27 @@ fn object(shape: &ObjectSpec) -> Value {
     json!({
         "type": "object",
         "additionalProperties": false,
+        "patternProperties": { format!("^{EXTENSION_PREFIX}"): {} },
         "required": shape.required,
         "properties": properties,
     })
 }
 
+/// Accepts `shorthand` in place of an object. Unlike `anyOf`, this keeps editors' errors specific.
+fn or_shorthand(mut object: Value, shorthand: Value) -> Value {
+    let types = json!(["object", shorthand["type"]]);
+    extend(&mut object, json!({ "type": types, "if": { "type": "object" }, "else": shorthand }));
+    object
+}
+
+/// Accepts a single item in place of a list.
+fn one_or_many(list: Value) -> Value {
+    json!({ "anyOf": [list["items"], list] })
+}
+
 fn step() -> Value {
     let mut wait = object(&TIMER);
-    extend(&mut wait, json!({ "minProperties": 1, "maxProperties": 1 }));
+    extend(&mut wait, json!({ "oneOf": [{ "required": ["for"] }, { "required": ["until"] }] }));
     let is =
         |word: &str| json!({ "properties": { "uses": { "const": word } }, "required": ["uses"] });
     let mut step = object(&STEP);
@@ -136,7 +153,7 @@ pub(super) fn principal() -> Value {
 }
 
 pub(super) fn principals() -> Value {
-    json!({ "type": "array", "items": principal(), "maxItems": PEOPLE_MAX })
+    one_or_many(json!({ "type": "array", "items": principal(), "maxItems": PEOPLE_MAX }))
 }
 
 pub(super) fn text() -> Value {
@@ -153,7 +170,7 @@ pub(super) fn labels() -> Value {
         "maxProperties": LABELS_MAX,
         "propertyNames": name(),
         "additionalProperties": {
-            "type": "string",
+            "type": ["string", "number", "boolean"],
             "maxLength": LABEL_BYTES_MAX,
             "pattern": "^[^\\u0000-\\u001f\\u007f-\\u009f]*$"
         },
@@ -170,47 +187,44 @@ pub(super) fn idempotency_key() -> Value {
 }
 
 pub(super) fn artifact_list() -> Value {
-    json!({
+    one_or_many(json!({
         "type": "array",
         "uniqueItems": true,
         "items": { "type": "string", "pattern": "^[A-Za-z0-9][A-Za-z0-9._-]{0,63}/." },
         "examples": [["draft/RELEASE_NOTES.md"]]
-    })
+    }))
 }
 
 pub(super) fn deadline() -> Value {
     let mut schema = object(&DEADLINE);
-    let rule = json!({ "oneOf": [{ "required": ["in"] }, { "required": ["at"] }] });
-    extend(&mut schema, rule);
-    schema
+    schema["then"] = json!({ "oneOf": [{ "required": ["in"] }, { "required": ["at"] }] });
+    or_shorthand(schema, json!({ "type": "string", "anyOf": [span(), time()] }))
 }
 
 pub(super) fn deadline_then() -> Value {
     json!({ "enum": ["pause", "fail", "stop"] })
 }
 
-const SPAN_PATTERN: &str = "^(?=.)([0-9]+d)?([0-9]+h)?([0-9]+m)?([0-9]+s)?([0-9]+ms)?$";
-
 pub(super) fn span() -> Value {
-    json!({ "type": "string", "pattern": SPAN_PATTERN, "examples": ["30s", "1h30m", "7d"] })
+    json!({ "type": "string", "$ref": "#/$defs/duration", "examples": ["30s", "1h 30m", "7d"] })
 }
 
 pub(super) fn time() -> Value {
     json!({
         "type": "string",
-        "format": "date-time",
         "pattern": TIME_PATTERN,
         "examples": ["2026-11-29T16:20:00+01:00"]
     })
 }
 
-const TIME_PATTERN: &str = "^[0-9]{4}-[0-9]{2}-[0-9]{2}[Tt ][0-9]{2}:[0-9]{2}:[0-9]{2}";
+const TIME_PATTERN: &str =
+    "^[0-9]{4}-[0-9]{2}-[0-9]{2}[Tt ][0-9]{2}:[0-9]{2}(:[0-9.]+)?([Zz]|[+-][0-9:]{5})$";
 const TEMPLATE_PATTERN: &str = "\\$\\{\\{";
 
 pub(super) fn span_or_template() -> Value {
     json!({
         "type": "string",
-        "anyOf": [{ "pattern": SPAN_PATTERN }, { "pattern": TEMPLATE_PATTERN }],
+        "anyOf": [span(), { "pattern": TEMPLATE_PATTERN }],
         "examples": ["30s", "${{ input.wait }}"]
     })
 }
@@ -225,7 +239,7 @@ pub(super) fn time_or_template() -> Value {
 
 pub(super) fn expression() -> Value {
     json!({
-        "type": "string",
+        "type": ["string", "boolean"],
         "maxLength": EXPRESSION_BYTES_MAX,
         "pattern": "\\S",
         "examples": ["steps.publish.status == \"succeeded\""]
@@ -279,7 +293,7 @@ pub(super) fn on_stop() -> Value {
 }
 
 pub(super) fn approval() -> Value {
-    object(&APPROVAL)
+    or_shorthand(object(&APPROVAL), boolean())
 }
 
 pub(super) fn lease() -> Value {
@@ -288,12 +302,12 @@ pub(super) fn lease() -> Value {
 
 pub(super) fn tools() -> Value {
     let pattern = "^(queue:)?([A-Za-z0-9][A-Za-z0-9._-]{0,63}\\*?|\\*)$";
-    json!({
+    one_or_many(json!({
         "type": "array",
         "maxItems": TOOLS_MAX,
         "items": { "type": "string", "pattern": pattern },
         "examples": [["exec", "search.*", "queue:gpu"]]
-    })
+    }))
 }
 
 pub(super) fn amount() -> Value {
@@ -333,11 +347,7 @@ pub(super) fn cost() -> Value {
 pub(super) fn effect_classes() -> Value {
     let classes = EffectClass::ALL.into_iter().filter(|class| *class != EffectClass::None);
     let classes: Vec<EffectClass> = classes.collect();
-    json!({ "type": "array", "items": { "enum": classes } })
-}
-
-pub(super) fn principal_or_list() -> Value {
-    json!({ "oneOf": [principal(), principals()] })
+    one_or_many(json!({ "type": "array", "items": { "enum": classes } }))
 }
 
 pub(super) fn boolean() -> Value {
@@ -357,7 +367,7 @@ pub(super) fn card_text() -> Value {
 }
 
 pub(super) fn card_texts() -> Value {
-    json!({ "type": "array", "maxItems": EVIDENCE_MAX, "items": card_text() })
+    one_or_many(json!({ "type": "array", "maxItems": EVIDENCE_MAX, "items": card_text() }))
 }
 
 pub(super) fn consequences() -> Value {
@@ -369,15 +379,15 @@ pub(super) fn quorum_of_people() -> Value {
 }
 
 pub(super) fn needs() -> Value {
-    json!({ "type": "array", "uniqueItems": true, "items": name() })
+    one_or_many(json!({ "type": "array", "uniqueItems": true, "items": name() }))
 }
 
 pub(super) fn timeout() -> Value {
-    object(&TIMEOUT)
+    or_shorthand(object(&TIMEOUT), span())
 }
 
 pub(super) fn retry() -> Value {
-    object(&RETRY)
+    or_shorthand(object(&RETRY), attempts())
 }
 
 pub(super) fn attempts() -> Value {
@@ -404,16 +414,13 @@ pub(super) fn on_failure() -> Value {
 
 pub(super) fn effect() -> Value {
     let mut schema = object(&EFFECT);
-    let rule = json!({
-        "if": { "required": ["check"] },
-        "then": { "properties": { "class": { "const": EffectClass::Checkable } } },
-    });
-    extend(&mut schema, rule);
-    schema
+    let checkable = json!({ "properties": { "class": { "const": EffectClass::Checkable } } });
+    schema["dependentSchemas"] = json!({ "check": checkable });
+    or_shorthand(schema, effect_class())
 }
 
 pub(super) fn effect_class() -> Value {
-    json!({ "enum": EffectClass::ALL })
+    json!({ "type": "string", "enum": EffectClass::ALL })
 }
 
 pub(super) fn short_text() -> Value {
@@ -437,7 +444,7 @@ pub(super) fn handler() -> Value {
 }
 
 pub(super) fn retry_undo() -> Value {
-    object(&RETRY_UNDO)
+    or_shorthand(object(&RETRY_UNDO), attempts_undo())
 }
 
 pub(super) fn attempts_undo() -> Value {

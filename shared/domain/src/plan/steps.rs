@@ -16,7 +16,6 @@ use super::{
     UNDO_ATTEMPTS_MAX, UndoPlan, Uses, args, ask, children, lease, timer,
 };
 use crate::ids::{HandlerName, Queue, StepId, check_name};
-use crate::time::Span;
 
 /// The queue of steps that name none.
 pub const QUEUE_DEFAULT: &str = "default";
@@ -52,6 +51,8 @@ pub(super) fn read_all(
 fn read(value: &Value, at: String, number: usize, faults: &mut FaultCollector) -> ParsedStep {
     let fields = ObjectFields::open(value, at, &STEP, faults);
     let id = fields.read("id", faults, |value| values::name(value, StepId::from_author));
+    fields.read("name", faults, values::annotation);
+    fields.read("description", faults, values::annotation);
     let uses = fields.read("uses", faults, uses_word);
     let queue = fields.read("queue", faults, |value| values::name(value, Queue::new));
     let needs = needs(&fields, id.as_ref(), faults);
@@ -76,9 +77,7 @@ fn read(value: &Value, at: String, number: usize, faults: &mut FaultCollector) -
         on_failure,
         effect: effect(&fields, faults),
         undo: undo(&fields, faults),
-        approval: fields.value("approval").map(|value| {
-            Box::new(ask::read(value, fields.field_pointer("approval"), &APPROVAL, faults))
-        }),
+        approval: approval(&fields, faults).map(Box::new),
         estimate: lease::estimate(&fields, faults),
     };
     let need_places = needs.into_iter().map(|(place, _)| place).collect();
@@ -89,6 +88,13 @@ fn read(value: &Value, at: String, number: usize, faults: &mut FaultCollector) -
         named,
         need_indexes: need_places,
         has_artifact,
+    }
+}
+
+fn approval(step: &ObjectFields<'_>, faults: &mut FaultCollector) -> Option<AskPlan> {
+    match step.value("approval")? {
+        Value::Bool(required) => required.then(AskPlan::default),
+        value => Some(ask::read(value, step.field_pointer("approval"), &APPROVAL, faults)),
     }
 }
 
@@ -129,13 +135,13 @@ fn needs(
     faults: &mut FaultCollector,
 ) -> Vec<(usize, StepId)> {
     let mut seen = BTreeSet::new();
-    let mut needs = fields
-        .list("needs", "step names", faults, |value| values::name(value, StepId::from_author));
+    let mut needs =
+        fields.list("needs", "step IDs", faults, |value| values::name(value, StepId::from_author));
     needs.retain(|(place, need)| {
         let message = if Some(need) == id {
             format!("step `{need}` needs itself")
         } else if !seen.insert(need.clone()) {
-            format!("duplicate need `{need}`")
+            format!("duplicate dependency `{need}`")
         } else {
             return true;
         };
@@ -153,24 +159,20 @@ fn uses_and_with(
 ) -> (Uses, Value) {
     let empty = Value::Object(Map::new());
     if !matches!(word, Some(UsesWord::Task) | None) {
-        refuse(
-            fields,
-            OF_TASKS,
-            |name| format!("only a step that runs tasks has `{name}`"),
-            faults,
-        );
+        refuse(fields, OF_TASKS, |name| format!("`{name}` requires `uses: task`"), faults);
     }
     let uses = match word {
         Some(UsesWord::Task) => {
             let message = |name: &str| {
-                format!("a step that runs tasks has no `{name}`: their own steps have it")
+                format!("a `task` step cannot have `{name}`; set it on the steps of the child plan")
             };
             refuse(fields, NOT_OF_WAITS, message, faults);
             let (children, with) = children::read(fields, faults);
             return (Uses::Task(Box::new(children)), with);
         }
         Some(UsesWord::Timer) => {
-            let message = |name: &str| format!("a timer has no `{name}`: no worker runs it");
+            let message =
+                |name: &str| format!("a timer cannot have `{name}`, because no worker runs it");
             refuse(fields, NOT_OF_WAITS, message, faults);
             let with = fields.value("with").unwrap_or(&empty);
             timer::check(with, fields.field_pointer("with"), faults);
@@ -204,8 +206,12 @@ fn asking(
     uses: fn(Box<AskPlan>) -> Uses,
     faults: &mut FaultCollector,
 ) -> (Uses, Value) {
-    let message =
-        |name: &str| format!("a step that asks people has no `{name}`: no worker runs it");
+    let message = |name: &str| {
+        format!(
+            "an `approval`, `input` or `signal` step cannot have `{name}`, because no worker runs \
+             it"
+        )
+    };
     refuse(step, NOT_OF_WAITS, message, faults);
     let none = Value::Object(Map::new());
     let with = step.value("with").unwrap_or(&none);
@@ -240,7 +246,7 @@ fn refuse(
 
 fn check_object(fields: &ObjectFields<'_>, faults: &mut FaultCollector) {
     if let Some(value) = fields.value("with").filter(|value| !value.is_object()) {
-        let message = format!("expected a handler's input, an object, found {}", found(value));
+        let message = format!("expected an object as the handler's input, found {}", found(value));
         faults.push(fields.field_pointer("with"), message);
     }
 }
@@ -249,7 +255,8 @@ fn timeouts(step: &ObjectFields<'_>, faults: &mut FaultCollector) -> Timeouts {
     let Some(value) = step.value("timeout") else {
         return Timeouts::default();
     };
-    let fields = ObjectFields::open(value, step.field_pointer("timeout"), &TIMEOUT, faults);
+    let at = step.field_pointer("timeout");
+    let fields = ObjectFields::open_or_shorthand(value, at, &TIMEOUT, "attempt", faults);
     let attempt = fields.read("attempt", faults, values::positive_span);
     Timeouts {
         queue: fields.read("queue", faults, values::positive_span),
@@ -271,7 +278,8 @@ fn retry(
     let Some(value) = step.value("retry") else {
         return usual;
     };
-    let fields = ObjectFields::open(value, step.field_pointer("retry"), shape, faults);
+    let at = step.field_pointer("retry");
+    let fields = ObjectFields::open_or_shorthand(value, at, shape, "max_attempts", faults);
     let attempts = |value: &Value| values::integer(value, 1..=most);
     let max_attempts = fields.read("max_attempts", faults, attempts);
     let factor = fields.read("factor", faults, values::factor);
@@ -281,10 +289,7 @@ fn retry(
         (Some(first), Some(longest)) if longest < first => {
             faults.push(
                 fields.field_pointer("max_backoff"),
-                format!(
-                    "expected a span no shorter than `backoff`, {}",
-                    too_long_message(first, longest)
-                ),
+                format!("expected at least the `backoff` of `{first}`, found `{longest}`"),
             );
             (first, first)
         }
@@ -301,13 +306,10 @@ fn retry(
     }
 }
 
-fn too_long_message(expected: Span, found: Span) -> String {
-    format!("`{}ms`, found `{}ms`", expected.0, found.0)
-}
-
 fn effect(step: &ObjectFields<'_>, faults: &mut FaultCollector) -> Option<EffectPlan> {
     let value = step.value("effect")?;
-    let fields = ObjectFields::open(value, step.field_pointer("effect"), &EFFECT, faults);
+    let at = step.field_pointer("effect");
+    let fields = ObjectFields::open_or_shorthand(value, at, &EFFECT, "class", faults);
     let class = fields.read("class", faults, |value| {
         let class = value.as_str().and_then(EffectClass::parse);
         class.ok_or_else(|| {
@@ -319,10 +321,11 @@ fn effect(step: &ObjectFields<'_>, faults: &mut FaultCollector) -> Option<Effect
     let says = fields.read("says", faults, values::short_text);
     let check = check(&fields, faults);
     if fields.has("check") && class.is_some_and(|class| class != EffectClass::Checkable) {
-        let message = "only a `checkable` effect has a check".to_owned();
+        let message = "`check` requires `class: checkable`".to_owned();
         faults.push(fields.field_pointer("check"), message);
     }
-    class.map(|class| EffectPlan { class, target, says, check })
+    let templated = target.iter().chain(&says).any(|text| text.contains("${{"));
+    class.map(|class| EffectPlan { class, target, says, check, templated })
 }
 
 fn check(effect: &ObjectFields<'_>, faults: &mut FaultCollector) -> Option<CheckPlan> {
@@ -336,7 +339,7 @@ fn check(effect: &ObjectFields<'_>, faults: &mut FaultCollector) -> Option<Check
 fn input(fields: &ObjectFields<'_>, faults: &mut FaultCollector) -> Value {
     let with = fields.read("with", faults, |value| match value.is_object() {
         true => Ok(value.clone()),
-        false => Err(format!("expected a handler's input, an object, found {}", found(value))),
+        false => Err(format!("expected an object as the handler's input, found {}", found(value))),
     });
     with.unwrap_or_else(|| Value::Object(Map::new()))
 }
@@ -348,13 +351,13 @@ fn undo(step: &ObjectFields<'_>, faults: &mut FaultCollector) -> Option<UndoPlan
     let handler = fields.read("uses", faults, |value| match uses_word(value)? {
         UsesWord::Handler(handler) => Ok(handler),
         UsesWord::Timer => {
-            Err("expected a handler, found `timer`: waiting undoes nothing".to_owned())
+            Err("expected a handler, found `timer`, which cannot undo an effect".to_owned())
         }
         UsesWord::Task | UsesWord::Approval | UsesWord::Input | UsesWord::Signal => {
             Err(format!("expected a handler, found {}", found(value)))
         }
     });
-    let class = step.value("effect").and_then(|effect| effect.get("class"));
+    let class = step.value("effect").map(|effect| effect.get("class").unwrap_or(effect));
     if class.and_then(Value::as_str) == Some(EffectClass::None.as_str()) {
         faults
             .push(fields.pointer(), "a step whose effect is `none` has nothing to undo".to_owned());

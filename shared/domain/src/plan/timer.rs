@@ -1,4 +1,4 @@
-//! When a timer is due.
+//! Validates timer steps and computes their due time.
 
 use serde_json::Value;
 
@@ -134,7 +134,7 @@ mod tests {
             json!("-1ms"),
             json!("-1s"),
             json!("NaN"),
-            json!("1.5s"),
+            json!("1,5s"),
             json!("10"),
             json!(""),
             json!("${{ input.wait }}"),
@@ -152,8 +152,8 @@ mod tests {
         }
         assert_eq!(
             fault(&json!({"for": 1.5})),
-            "/for: expected a span in whole units, such as `250ms`, `30s`, `1h30m` or `7d`, of at \
-             most `3660d`, found the number 1.5"
+            "/for: expected a duration such as `30s`, `1h 30m` or `7d`, up to `3660d`, found the \
+             number 1.5"
         );
     }
 
@@ -182,6 +182,6 @@ mod tests {
         assert_eq!(fault(&both), ": expected one of `for` and `until`, found both");
         assert_eq!(fault(&json!({})), ": expected one of `for` and `until`, found neither");
         assert!(fault(&json!({"fro": "1s"})).contains("neither"));
-        assert_eq!(fault(&json!([])), ": expected a timer's `with`, an object, found an array");
+        assert_eq!(fault(&json!([])), ": expected a timer's `with` as an object, found an array");
     }
 }

@@ -1,4 +1,4 @@
-//! Reads single values: each function gives the value, or "expected …, found …".
+//! Parses single values. Errors have the form "expected …, found …".
 
 use std::ops::RangeInclusive;
 
@@ -24,7 +24,7 @@ pub const ARTIFACT_BYTES_MAX: usize = 255;
 /// Reads a text of at most `bytes_max` bytes.
 pub(super) fn text(value: &Value, what: &str, bytes_max: usize) -> Result<String, String> {
     let Value::String(text) = value else {
-        return Err(format!("expected {what}, a text, found {}", found(value)));
+        return Err(format!("expected {what} as a string, found {}", found(value)));
     };
     if text.len() > bytes_max {
         return Err(format!("expected {what} of at most {bytes_max} bytes, found {}", text.len()));
@@ -34,21 +34,31 @@ pub(super) fn text(value: &Value, what: &str, bytes_max: usize) -> Result<String
 
 /// Reads a few plain words on an effect.
 pub(super) fn short_text(value: &Value) -> Result<String, String> {
-    text(value, "a few words", WORDS_BYTES_MAX)
+    text(value, "a summary", WORDS_BYTES_MAX)
 }
 
 /// Reads what a person is told who is asked: a sentence or two, with templates.
 pub(super) fn card_text(value: &Value) -> Result<String, String> {
-    text(value, "a text", EXPRESSION_BYTES_MAX)
+    text(value, "a description", EXPRESSION_BYTES_MAX)
 }
 
-/// Reads an expression's text; what it says is for the engine to check.
+/// Reads the source of a condition, which may be a boolean or be wrapped in `${{ }}`.
 pub(super) fn expression(value: &Value) -> Result<String, String> {
-    let text = text(value, "an expression", EXPRESSION_BYTES_MAX)?;
-    if text.trim().is_empty() {
-        return Err("expected an expression, found an empty text".to_owned());
+    if let Value::Bool(constant) = value {
+        return Ok(constant.to_string());
     }
-    Ok(text)
+    let text = text(value, "an expression", EXPRESSION_BYTES_MAX)?;
+    let inner = text.trim().strip_prefix("${{").and_then(|rest| rest.strip_suffix("}}"));
+    let source = inner.filter(|inner| !inner.contains("${{")).map_or(text.as_str(), str::trim);
+    if source.trim().is_empty() {
+        return Err("expected an expression, found an empty string".to_owned());
+    }
+    Ok(source.to_owned())
+}
+
+/// Validates a string that only documents the plan.
+pub(super) fn annotation(value: &Value) -> Result<(), String> {
+    text(value, "an annotation", GOAL_BYTES_MAX).map(drop)
 }
 
 /// Reads a name by the constructor of its type.
@@ -57,7 +67,7 @@ pub(super) fn name<T>(
     new: impl FnOnce(String) -> Result<T, NameError>,
 ) -> Result<T, String> {
     let Value::String(text) = value else {
-        return Err(format!("expected a name, a text, found {}", found(value)));
+        return Err(format!("expected a name as a string, found {}", found(value)));
     };
     new(text.clone()).map_err(|fault| fault.to_string())
 }
@@ -72,8 +82,7 @@ pub(super) fn span(value: &Value) -> Result<Span, String> {
     value.as_str().and_then(Span::parse).ok_or_else(|| {
         let days = SPAN_MAX.0 / 86_400_000;
         format!(
-            "expected a span in whole units, such as `250ms`, `30s`, `1h30m` or `7d`, of at most \
-             `{days}d`, found {}",
+            "expected a duration such as `30s`, `1h 30m` or `7d`, up to `{days}d`, found {}",
             found(value)
         )
     })
@@ -83,7 +92,7 @@ pub(super) fn span(value: &Value) -> Result<Span, String> {
 pub(super) fn positive_span(value: &Value) -> Result<Span, String> {
     let span = span(value)?;
     if span == Span::from_millis(0) {
-        return Err(format!("expected a span longer than 0, found {}", found(value)));
+        return Err(format!("expected a duration greater than 0, found {}", found(value)));
     }
     Ok(span)
 }
@@ -91,9 +100,9 @@ pub(super) fn positive_span(value: &Value) -> Result<Span, String> {
 /// Reads a point in time; between date and time stands `T` or a space, nothing else.
 pub(super) fn time(value: &Value) -> Result<Time, String> {
     let parted = |text: &&str| matches!(text.as_bytes().get(10), Some(b'T' | b't' | b' '));
-    value.as_str().filter(parted).and_then(Time::parse_rfc3339).ok_or_else(|| {
+    value.as_str().filter(parted).and_then(Time::parse).ok_or_else(|| {
         let example = "2026-11-29T16:20:00+01:00";
-        format!("expected a time by RFC 3339, such as `{example}`, found {}", found(value))
+        format!("expected a time with a UTC offset, such as `{example}`, found {}", found(value))
     })
 }
 
@@ -102,7 +111,7 @@ pub(super) fn integer(value: &Value, range: RangeInclusive<u32>) -> Result<u32, 
     let number = value.as_u64().and_then(|number| u32::try_from(number).ok());
     number.filter(|number| range.contains(number)).ok_or_else(|| {
         let (least, most) = (range.start(), range.end());
-        format!("expected a whole number from {least} to {most}, found {}", found(value))
+        format!("expected an integer from {least} to {most}, found {}", found(value))
     })
 }
 
@@ -116,7 +125,10 @@ pub(super) fn factor(value: &Value) -> Result<f64, String> {
 
 /// Reads the value of a label.
 pub(super) fn label(value: &Value) -> Result<String, String> {
-    let text = text(value, "a label's value", LABEL_BYTES_MAX)?;
+    if value.is_number() || value.is_boolean() {
+        return Ok(value.to_string());
+    }
+    let text = text(value, "a label value", LABEL_BYTES_MAX)?;
     if text.chars().any(char::is_control) {
         return Err(format!("expected no control characters, found {}", quoted(&text)));
     }

@@ -1,4 +1,4 @@
-//! What taking a task back does: shown first, and confirmed by its digest.
+//! The preview of a rewind, and the digest that confirms it.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,16 +1,12 @@
-//! What a stop would do, and what it came to: two functions of a task's records.
+//! The preview of a cancellation (*stop plan*) and its outcome (*settlement*).
 //!
-//! A *stop plan* lists, item by item, what a stop of some mode would find and do: what has
-//! confirmed, what runs, what is staged, what is uncertain, which holds lapse, what cleans up. A
-//! *settlement* lists the same items after the stop, and what became of each. Both come from one
-//! walk over the records (`walk`), which sees them as they are, or, for a settlement, as they
-//! were when the stop was asked for: what an attempt or effect came to later says so in its
-//! record. So the last plan before a stop and the settlement after it name the same items.
+//! A stop plan lists the affected steps, side effects, holds and cleanup. A settlement lists the
+//! same items with their outcomes. Both use one traversal of the records; a settlement reconstructs
+//! their state at the time of the request.
 //!
-//! A plan's *digest* covers every item with all that is said of it, and nothing else: neither
-//! the time nor a heartbeat changes it. Claims are not logged, so a stop that demands a digest
-//! is given the [`StopPlanBasis`] on which the plan was made: the header's version and who holds
-//! which step. The stop is decided only if all of that still stands, and its commit guards it.
+//! The digest covers only the items, so time and heartbeats do not change it. Claims are not
+//! logged, so a stop with a digest also carries a [`StopPlanBasis`]: the header version and the
+//! current claims. The stop applies only if that basis is unchanged, and its commit guards it.
 
 mod affected_steps;
 mod basis;

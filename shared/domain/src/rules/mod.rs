@@ -1,6 +1,6 @@
-//! Decisions: from what is known and what is asked, to what happens. One file a command.
+//! Commands, and the rules that turn them into changes.
 //!
-//! A decision reads the view, never changes it, and is the same whatever else the view knows.
+//! A decision never modifies the view, and does not depend on which other records are loaded.
 
 mod approvals;
 pub(crate) mod attempts;

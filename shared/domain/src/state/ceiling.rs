@@ -1,8 +1,7 @@
-//! What one principal may not go beyond: the handlers, queues, effects and limits of its plans,
-//! and whom they may name. What a ceiling does not speak of, it leaves open.
+//! A ceiling restricts the handlers, queues, effects, limits and principals in a principal's plans.
+//! Anything that it omits is unrestricted.
 //!
-//! It goes with the task: steps that an outcome adds later, and what an attempt changes outside,
-//! are held to the ceiling that their plan was submitted under.
+//! It is stored with the task, so it also applies to added steps and to effects recorded later.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -152,7 +151,8 @@ mod span_text {
     ) -> Result<Option<Span>, D::Error> {
         let Some(text) = Option::<String>::deserialize(from)? else { return Ok(None) };
         let wrong = || {
-            let message = format!("expected a span such as `30s`, `1h30m` or `7d`, found `{text}`");
+            let message =
+                format!("expected a duration such as `30s`, `1h30m` or `7d`, found `{text}`");
             serde::de::Error::custom(message)
         };
         Span::parse(&text).map(Some).ok_or_else(wrong)
@@ -241,12 +241,12 @@ impl Ceiling {
         let mut faults = Vec::new();
         if let Some(most) = self.lease.span.filter(|most| lease.span.is_none_or(|own| own > *most))
         {
-            faults.push(fault("/lease/for", format!("expected at most {most}, by your ceiling")));
+            faults.push(fault("/lease/for", format!("your ceiling allows at most {most}")));
         }
         for (meter, CeilingAmount(most)) in &self.lease.limits {
             let own = lease.limits.get(meter).and_then(|limit| limit.limit);
             if own.is_none_or(|own| own > *most) {
-                let message = format!("expected at most {}, by your ceiling", show_amount(*most));
+                let message = format!("your ceiling allows at most {}", show_amount(*most));
                 faults.push(fault(format!("/lease/limits/{meter}"), message));
             }
         }
@@ -295,7 +295,7 @@ impl Ceiling {
             let Some(allowed) = allowed else { continue };
             for (at, one) in named.iter().enumerate() {
                 if !allowed.iter().any(|naming| naming.matches(one)) {
-                    let message = format!("you may not name `{one}` as {part}; {}", list(allowed));
+                    let message = format!("you cannot set `{one}` as {part}; {}", list(allowed));
                     faults.push(fault(format!("{base}/{part}s/{at}"), message));
                 }
             }
@@ -303,7 +303,7 @@ impl Ceiling {
         if let (Some(found), Some(most)) = (plan.retention, self.limits.retention)
             && found > most
         {
-            let message = format!("{found} is beyond your {most}");
+            let message = format!("{found} exceeds your limit of {most}");
             faults.push(fault(format!("{base}/retention"), message));
         }
         faults.extend(self.of_steps(&plan.steps, &format!("{base}/steps")));
@@ -356,7 +356,7 @@ impl Ceiling {
         let Some(allowed) = &self.owners else { return Vec::new() };
         let check = |(at, plan): (String, &Plan)| {
             let owner = plan.owner.as_ref().filter(|owner| !people.contains(owner))?;
-            let message = format!("you may not name `{owner}` as owner; {}", list(allowed));
+            let message = format!("you cannot set `{owner}` as owner; {}", list(allowed));
             (!allowed.iter().any(|it| it.matches(owner))).then(|| fault(at + "/owner", message))
         };
         nested_plans(steps, base).into_iter().filter_map(check).collect()
@@ -393,7 +393,7 @@ impl Ceiling {
         let found = step.retry.max_attempts;
         if let Some(most) = self.limits.max_attempts.filter(|most| found > *most) {
             let place = format!("{place}/retry/max_attempts");
-            faults.push(fault(place, format!("{found} attempts are beyond your {most}")));
+            faults.push(fault(place, format!("{found} attempts exceed your limit of {most}")));
         }
         faults.extend(self.too_long(step.timeout.attempt, place));
         faults
@@ -404,7 +404,7 @@ impl Ceiling {
         let (Some(ask), Some(allowed)) = (step.ask(), &self.approvers) else { return Vec::new() };
         let place = if step.approval.is_some() { "approval" } else { "with" };
         let beyond = ask.people().filter(|one| !allowed.iter().any(|naming| naming.matches(one)));
-        let message = |one| format!("you may not name `{one}` as approver; {}", list(allowed));
+        let message = |one| format!("you cannot set `{one}` as approver; {}", list(allowed));
         beyond.map(|one| fault(format!("{at}/{place}"), message(one))).collect()
     }
 
@@ -432,7 +432,7 @@ impl Ceiling {
     fn too_long(&self, found: Span, place: &str) -> Option<Fault> {
         let most = self.limits.attempt_timeout.filter(|most| found > *most)?;
         let place = format!("{place}/timeout/attempt");
-        Some(fault(place, format!("{found} is beyond your {most}")))
+        Some(fault(place, format!("{found} exceeds your limit of {most}")))
     }
 }
 

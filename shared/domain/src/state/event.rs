@@ -1,4 +1,4 @@
-//! What has happened: the facts a task's log is made of, and three that are not logged.
+//! The events in a task's log, and the three changes that are not logged.
 
 mod change;
 mod codec;

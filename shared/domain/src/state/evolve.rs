@@ -1,7 +1,7 @@
-//! The only place where a task's records change: one match over what has happened.
+//! Applies a change to a task's records. No other code modifies them.
 //!
-//! Live running, recovery and `verify` all use it. It halts with `Need` where a record that
-//! the change touches is not known, so a decision and its evolution ask for the same records.
+//! Live execution, recovery and `verify` all use it. Like a decision, it returns `Need` when a
+//! required record is not loaded.
 
 mod added;
 mod amend;

@@ -1,4 +1,4 @@
-//! Holds: why a step or task does not move, and who or what ends that.
+//! Holds: the reasons why a step or task is waiting, and the answers that resolve them.
 
 use std::fmt;
 
@@ -128,10 +128,10 @@ hold_reasons! {
     Task => HoldFacts {
         word: "task",
         class: HoldClass::Waiting,
-        ended_by: Some("its tasks"),
+        ended_by: Some("its child tasks"),
         answers: &[Answer::Skip, Answer::Stop],
         suggests_first: false,
-        effects: &[(Answer::Skip, "leaves `{}` out, stops its tasks and goes on")],
+        effects: &[(Answer::Skip, "skips `{}`, cancels its child tasks and continues")],
     },
     /// People must approve what would run.
     Approval => HoldFacts {
@@ -162,14 +162,14 @@ hold_reasons! {
     Taken => HoldFacts {
         word: "taken",
         answers: &[Answer::Respond, Answer::Retry, Answer::Skip, Answer::Stop],
-        effects: &[(Answer::Retry, "gives `{}` back: a worker runs it")],
+        effects: &[(Answer::Retry, "returns `{}` to the workers")],
         ..BLOCKED_STEP
     },
     /// Nothing new starts: `on_failure: pause`, or a deadline under `then: pause`.
     Paused => HoldFacts {
         word: "paused",
         answers: &[Answer::Retry, Answer::Stop],
-        effects: &[(Answer::Retry, "lifts the pause; steps that are ready start")],
+        effects: &[(Answer::Retry, "resumes the task")],
         ..BLOCKED_STEP
     },
     /// A step has failed for good and the owner decides.
@@ -181,7 +181,7 @@ hold_reasons! {
         word: "verification",
         answers: &[Answer::Skip, Answer::Retry, Answer::Stop],
         effects: &[
-            (Answer::Skip, "completes the task although the check does not hold"),
+            (Answer::Skip, "completes the task despite the failed check"),
             (Answer::Retry, "checks again whether the task is complete"),
         ],
         ..BLOCKED_STEP
@@ -211,7 +211,7 @@ hold_reasons! {
         word: "limit",
         answers: &[Answer::Grant, Answer::Stop],
         suggests_first: false,
-        effects: &[(Answer::Grant, "raises the limit as the message says, and goes on")],
+        effects: &[(Answer::Grant, "raises the limit as described and continues")],
         ..BLOCKED_STEP
     },
     /// The lease has ended, or was revoked.
@@ -219,7 +219,7 @@ hold_reasons! {
         word: "lease_expired",
         answers: &[Answer::Grant, Answer::Stop],
         suggests_first: false,
-        effects: &[(Answer::Grant, "renews the lease for as long as it held at first")],
+        effects: &[(Answer::Grant, "renews the lease for its original duration")],
         ..BLOCKED_STEP
     },
     /// A stop could not undo a confirmed effect.
@@ -228,7 +228,7 @@ hold_reasons! {
         answers: &[Answer::Retry, Answer::Skip],
         effects: &[(
             Answer::Skip,
-            "leaves the effect as it is, settled by hand; what else has landed is undone",
+            "marks the effect as handled manually and undoes the remaining effects",
         )],
         ..BLOCKED_STEP
     },
@@ -311,20 +311,21 @@ impl Answer {
     /// Says what it does to most holds; `{}` stands for the name of the step.
     fn usual_effect(self) -> &'static str {
         match self {
-            Self::Retry => "runs `{}` again, with all its attempts",
-            Self::Skip => "leaves `{}` out and goes on with what needs it",
-            Self::Happened => "takes it as done; `{}` goes on without sending it again",
+            Self::Retry => "retries `{}` with its attempt limit reset",
+            Self::Skip => "skips `{}` and continues with its dependents",
+            Self::Happened => "confirms the effect; `{}` continues without resending it",
             Self::NotHappened => {
-                "takes it as not done; `{}` sends the stored request, under the same key"
+                "marks the effect as not applied; `{}` resends the stored request with the same \
+                 key"
             }
-            Self::Keep => "`{}` goes on with the receipt of what was sent before",
-            Self::SendAlso => "`{}` sends the changed request too, under a key of its own",
+            Self::Keep => "`{}` continues with the receipt of the earlier request",
+            Self::SendAlso => "`{}` also sends the changed request, with a new key",
             Self::Approve => "lets `{}` run exactly as shown",
-            Self::Modify => "lets `{}` run with another input; approvals so far are void",
-            Self::Reject => "fails `{}`; it does not run",
-            Self::Respond => "takes this as the output of `{}`, which succeeds with it",
-            Self::Grant => "allows just that, and lets `{}` go on",
-            Self::Stop => "stops the whole task: halt",
+            Self::Modify => "lets `{}` run with a different input and discards earlier approvals",
+            Self::Reject => "fails `{}` without running it",
+            Self::Respond => "completes `{}` with the output you provide",
+            Self::Grant => "grants only this permission and lets `{}` continue",
+            Self::Stop => "cancels the task in `halt` mode",
         }
     }
 

@@ -1,7 +1,6 @@
-//! Index entries: what the store keeps in order so that the system finds what is due, ready or
-//! asked for. Each entry follows from one record; a commit changes the difference.
+//! Derives index entries from records. A commit writes only the entries that changed.
 //!
-//! Entries are hints. Whoever reads one looks at the record before acting.
+//! Entries are hints: readers must check the record before acting.
 
 use crate::canonical::digest_hex;
 use crate::ids::{Principal, Queue, StepId, TaskId};

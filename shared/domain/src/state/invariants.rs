@@ -1,6 +1,5 @@
-//! What holds of every task after every commit, checked over all of its records at once. The
-//! product never does this, since it would cost as much as the task is large; tests do, after
-//! each commit, and so may whoever repairs a store.
+//! Invariants over all records of a task. The check is linear in the task's size, so it runs after
+//! each commit in tests but not in production.
 
 mod children;
 mod lease;
@@ -100,7 +99,7 @@ impl<'r> InvariantCheck<'r> {
         let is_approved = state.ask.as_ref().is_some_and(|ask| ask.is_approved());
         let asks = definition.plan.ask().is_some() || state.ask.is_some();
         if asks && !is_approved && (runs || self.claim(step).is_some()) {
-            faults.push(format!("`{step}` may run, and nobody has approved it"));
+            faults.push(format!("`{step}` can run without approval"));
         }
     }
 
@@ -147,12 +146,14 @@ impl<'r> InvariantCheck<'r> {
         ] {
             let counted = found.get(name).copied().unwrap_or(0);
             if counted != said {
-                faults.push(format!("the header says {name} is {said}, counted are {counted}"));
+                faults.push(format!(
+                    "the header has {name} = {said}, but the actual count is {counted}"
+                ));
             }
         }
         if header.state != header.shown() {
             let (state, right) = (header.state, header.shown());
-            faults.push(format!("the header shows {state}, from its fields follows {right}"));
+            faults.push(format!("the header has state {state}, but its fields imply {right}"));
         }
     }
 
@@ -161,7 +162,7 @@ impl<'r> InvariantCheck<'r> {
         let holds = self.gate().holds.len();
         if holds as u64 != u64::from(self.header.task_holds) {
             let said = self.header.task_holds;
-            faults.push(format!("the header says {said} holds of the task, the gate has {holds}"));
+            faults.push(format!("the header counts {said} task holds, but the gate has {holds}"));
         }
         if holds > 0 && !matches!(self.header.phase, Phase::Main) {
             faults.push("the task is ending and held".to_owned());
@@ -178,14 +179,14 @@ impl<'r> InvariantCheck<'r> {
             };
             if *number > said {
                 faults
-                    .push(format!("{said} timers are suspended, and there is one more: {number}"));
+                    .push(format!("suspended timer {number} exceeds the recorded count of {said}"));
             }
             named.extend(steps);
         }
         for (step, definition) in self.definitions() {
             let suspended = self.state(step, definition).timer_suspended;
             if suspended && self.is_wanted(definition) && !named.contains(step) {
-                faults.push(format!("nothing will set the timer of step `{step}` again"));
+                faults.push(format!("the timer of step `{step}` will never be rescheduled"));
             }
         }
     }
@@ -200,7 +201,9 @@ impl<'r> InvariantCheck<'r> {
             }
             if state.attempt != claim.attempt {
                 let (attempt, claimed) = (state.attempt, claim.attempt);
-                faults.push(format!("step `{step}` is at attempt {attempt}, claimed is {claimed}"));
+                faults.push(format!(
+                    "step `{step}` is at attempt {attempt}, but its claim is for {claimed}"
+                ));
             }
             if claim.epoch != self.gate().epoch {
                 faults.push(format!("step `{step}` has a claim of epoch {}", claim.epoch));
@@ -220,7 +223,7 @@ impl<'r> InvariantCheck<'r> {
             };
             let (state, counts) = (self.state(step, definition), EffectCounts::of(effects));
             if (state.effects, state.effects_unresolved) != (counts.all, counts.unresolved) {
-                faults.push(format!("step `{step}` counts its effects wrongly: {counts:?}"));
+                faults.push(format!("step `{step}` has incorrect effect counts: {counts:?}"));
             }
             all += counts.all;
             confirmed += counts.confirmed;
@@ -228,7 +231,9 @@ impl<'r> InvariantCheck<'r> {
             for (name, effect) in effects {
                 let claim = self.claim(step).filter(|claim| claim.attempt == effect.attempt);
                 if effect.status == EffectStatus::InFlight && claim.is_none() {
-                    faults.push(format!("effect `{name}` of step `{step}` flies without attempt"));
+                    faults.push(format!(
+                        "effect `{name}` of step `{step}` is in flight without an attempt"
+                    ));
                 }
             }
         }
@@ -238,12 +243,14 @@ impl<'r> InvariantCheck<'r> {
             (all, confirmed, owed),
         );
         if said != are {
-            faults.push(format!("the header counts effects {said:?}, there are {are:?}"));
+            faults.push(format!(
+                "the header has effect counts {said:?}, but the actual counts are {are:?}"
+            ));
         }
         let completed =
             matches!(self.header.phase, Phase::Ended { ending: TaskOutcome::Completed, .. });
         if completed && owed > 0 {
-            faults.push(format!("the task has completed with {owed} effects unknown"));
+            faults.push(format!("the task completed with {owed} uncertain effects"));
         }
     }
 
@@ -267,13 +274,18 @@ impl<'r> InvariantCheck<'r> {
         let last = confirmations.keys().last().copied().unwrap_or(0);
         let (said, found) = (self.header.confirmations, confirmations.len() as u64);
         if u64::from(said) != found || last != said || (due != said && self.header.revised == 0) {
-            faults.push(format!("{said} landings are said, {found} found up to {last}, {due} due"));
+            faults.push(format!(
+                "the header counts {said} confirmations; found {found} up to {last}, expected \
+                 {due}"
+            ));
         }
         let mut open: BTreeSet<u32> = confirmations.keys().copied().collect();
         for (step, definition) in self.definitions() {
             let Some(of) = &definition.undo_of else { continue };
             if !open.remove(&of.confirmation) {
-                faults.push(format!("`{step}` undoes what has not landed, or again"));
+                faults.push(format!(
+                    "`{step}` undoes an effect that is unconfirmed or already undone"
+                ));
             }
         }
         let mut next = self.header.undo_top;
@@ -283,7 +295,7 @@ impl<'r> InvariantCheck<'r> {
             let run = confirmation.step.undo_run(next);
             let by_rewind = is_undone && self.records.contains_key(&Key::Step(run));
             if (is_undone && !by_rewind) || confirmation.previous >= next {
-                faults.push(format!("landing {next} is on the pile out of its order"));
+                faults.push(format!("confirmation {next} is out of order on the undo stack"));
                 break;
             }
             let asked = self.gate().stop.is_some_and(|stop| stop.mode == StopMode::Undo);
@@ -292,12 +304,12 @@ impl<'r> InvariantCheck<'r> {
                 && !is_undone
                 && confirmation.at < at
             {
-                faults.push(format!("landing {next} was never undone"));
+                faults.push(format!("confirmation {next} was never undone"));
             }
             next = confirmation.previous;
         }
         if next != 0 || !open.is_empty() {
-            faults.push(format!("of the landings {open:?} nobody knows, after {next}"));
+            faults.push(format!("confirmations {open:?} are unaccounted for after {next}"));
         }
     }
 
@@ -352,10 +364,12 @@ impl<'r> InvariantCheck<'r> {
         let waits = waits + state.awaits.len() as u32;
         if waits != state.remaining {
             let said = state.remaining;
-            faults.push(format!("step `{step}` says {said} needs are left, there are {waits}"));
+            faults.push(format!(
+                "step `{step}` counts {said} unfinished dependencies, but has {waits}"
+            ));
         }
         if state.remaining > 0 && state.status != StepStatus::Pending {
-            faults.push(format!("step `{step}` moves while needs are left"));
+            faults.push(format!("step `{step}` was released with unfinished dependencies"));
         }
     }
 
@@ -394,12 +408,13 @@ impl<'r> InvariantCheck<'r> {
             }
         };
         if !moves {
-            faults.push(format!("nothing will move step `{step}` on"));
+            faults.push(format!("step `{step}` can never make progress"));
         }
         if open != state.added_open {
             let said = state.added_open;
-            faults
-                .push(format!("step `{step}` says {said} added steps are open, there are {open}"));
+            faults.push(format!(
+                "step `{step}` counts {said} unfinished added steps, but has {open}"
+            ));
         }
     }
 
@@ -411,32 +426,39 @@ impl<'r> InvariantCheck<'r> {
         match header.phase {
             Phase::Ended { .. } => {
                 for claim in claimed() {
-                    faults.push(format!("the task has ended, and `{}` is left", claim.field()));
+                    faults.push(format!("the task has ended, but `{}` remains", claim.field()));
                 }
                 if header.remove_at.is_none() {
-                    faults.push("the ended task has no time of removal".to_owned());
+                    faults.push("the task has ended, but its removal is not scheduled".to_owned());
                 }
             }
             Phase::Main if header.open + header.children_open == 0 => {
                 if header_follow_up(header).is_none() && header.task_holds == 0 {
-                    faults.push("no step is open, and nothing completes the task".to_owned());
+                    faults.push(
+                        "all steps have finished, but completion is not scheduled".to_owned(),
+                    );
                 }
             }
             Phase::Finally { .. } if header.finally_open == 0 => {
                 if header_follow_up(header).is_none() {
-                    faults.push("no `finally` step is open, and nothing ends the task".to_owned());
+                    faults.push(
+                        "all `finally` steps have finished, but the task's end is not scheduled"
+                            .to_owned(),
+                    );
                 }
             }
             Phase::Undoing { .. } if header.undo_open == 0 => {
                 if header_follow_up(header).is_none() {
-                    faults.push("nothing is being undone, and nothing goes on".to_owned());
+                    faults.push(
+                        "the task is undoing, but no undo is running or scheduled".to_owned(),
+                    );
                 }
             }
             Phase::Main | Phase::Closing { .. } | Phase::Undoing { .. } | Phase::Finally { .. } => {
             }
         }
         if header.deadline_at.is_some() && header.phase != Phase::Main {
-            faults.push("the task is ending, and its deadline may still strike".to_owned());
+            faults.push("the task is ending, but its deadline is still scheduled".to_owned());
         }
     }
 }

@@ -1,8 +1,7 @@
-//! What a task may do: until when, with which tools and effects, and how much of what. And how much
-//! of that it has spent.
+//! A task's lease: its expiry, allowed tools and effects, limits, and spending.
 //!
-//! An attempt reserves what it may spend before it starts, and settles it once, when it ends. So
-//! however many start at once, together they stay within the limits.
+//! An attempt reserves its maximum cost before it starts and settles it once when it ends, so
+//! concurrent attempts stay within the limits.
 //!
 //! ```text
 //!   limit ────────────────────────────────────────┐
@@ -424,15 +423,17 @@ impl Excess {
         let bound = show_amount(limit.bound().map_or(0, |(bound, _)| bound));
         let granted = limit.granted(self.needed);
         let next = match (asks, granted.limit) {
-            (true, Some(most)) => format!("`grant` lets it go on up to {}", show_amount(most)),
-            (true, None) => "`grant` lets it go on without a limit".to_owned(),
-            (false, most) => format!("`grant` makes it {}", show_amount(most.unwrap_or(0))),
+            (true, Some(most)) => format!("`grant` allows up to {}", show_amount(most)),
+            (true, None) => "`grant` removes the limit".to_owned(),
+            (false, most) => {
+                format!("`grant` raises the limit to {}", show_amount(most.unwrap_or(0)))
+            }
         };
-        let ends = if *asks { "its lease asks beyond" } else { "its lease allows" };
+        let ends = if *asks { "its lease requires confirmation above" } else { "its lease allows" };
         match is_counted(meter.as_str()) {
             true => format!("{what}: {spent} {meter}, and {ends} {bound}; {next}"),
             false => format!(
-                "{what}: it has spent {spent} {meter} and may need {needed} in all, and {ends} \
+                "{what}: it has spent {spent} {meter} and may need {needed} in total, but {ends} \
                  {bound}; {next}"
             ),
         }

@@ -1,5 +1,5 @@
-//! What other programs are told of a task without asking: a step or the task needs a person, still
-//! does, or the task has ended. Each comes from one event of the log and goes out by the outbox.
+//! Notifications that a task needs attention or has ended. Each is derived from one event and sent
+//! through the outbox.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! What a handler says at the end of an attempt. It proposes; the core decides.
+//! The outcome that a handler reports at the end of an attempt.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! The records of a task: what is stored, field by field, and under which name.
+//! The stored records of a task and their keys.
 //!
 //! Immutable records (meta, definitions, needs, dependents, resolutions, outputs) are written
 //! once. The header, the gate and the step states change; a claim changes without the header.

@@ -1,7 +1,8 @@
-//! What is known of one task at one header version: records that were loaded (missing means
-//! unknown, `None` means absent), changed in place while a batch of commands is decided.
+//! The loaded records of a task at one header version, modified in place during a batch. A missing
+//! entry is not loaded; `None` means that the record does not exist.
 
 mod ancestors;
+mod effect_labels;
 mod follow_up;
 mod inherited;
 mod slots;

@@ -82,8 +82,8 @@ fn a_step_that_no_worker_starts_in_its_queue_time_fails_for_good_and_says_why() 
     assert!(queue_over(&mut world, "a", "no live worker has handler `exec`"));
     let state = state(&mut world, "a");
     let StepStatus::Held { hold } = &state.status else { panic!("{state:?}") };
-    let right = "no worker started it within its queue time of 1m: \
-                 no live worker has handler `exec`";
+    let right = "no worker started the step within its queue timeout of 1m: no live worker \
+                 has handler `exec`";
     assert_eq!((hold.reason, hold.message.as_str()), (HoldReason::Failures, right));
     assert_eq!((state.charged, state.attempts), (0, 0), "no attempt was made");
     assert!(queue_timers(&world).is_empty());
@@ -215,7 +215,7 @@ fn a_claim_of_a_silent_handler_dies_though_its_worker_renews_it() {
     let state = state(&mut world, "a");
     let failure = state.failure.clone().expect("it failed");
     assert_eq!(failure.class, FailureClass::Timeout);
-    let right = "its handler gave no sign of life for 20s, and worker w1 did not end it";
+    let right = "the handler reported no progress for 20s, and worker w1 did not stop it";
     assert_eq!(failure.message, right);
     assert_eq!(
         (state.charged, world.status_name("a")),
@@ -249,7 +249,7 @@ fn an_attempt_whose_worker_does_not_end_it_at_its_time_is_a_timeout() {
     world.pass(15);
     assert!(expire(&mut world, "a"));
     let failure = state(&mut world, "a").failure.expect("it failed");
-    let right = "it was not done at the end of its time, and worker w1 did not end it";
+    let right = "the attempt timed out, and worker w1 did not stop it";
     assert_eq!((failure.class, failure.message.as_str()), (FailureClass::Timeout, right));
 }
 
@@ -392,7 +392,7 @@ fn a_stopped_attempt_is_not_charged_and_the_next_may_start_at_once() {
     assert!(late.is_ok(), "a late outcome is noted: {late:?}");
 
     assert_eq!(world.claim(0, "a", "w2"), Ok(true));
-    assert_eq!(rejection_reason(stop_attempt(&mut world, "a", 1)), "attempt 2 runs now");
+    assert_eq!(rejection_reason(stop_attempt(&mut world, "a", 1)), "the current attempt is 2");
     let at = world.attempt_of("a");
     assert_eq!(world.complete(0, at, success(Vec::new())), Ok(true));
     let settled = stop_attempt(&mut world, "a", 2);

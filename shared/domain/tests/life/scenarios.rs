@@ -231,9 +231,9 @@ fn another_step_under_a_name_that_is_taken_is_refused_by_name() {
     let mut other = step("x", &[]);
     other.with = serde_json::json!({ "other": 1 });
     let cases = [
-        (vec![other], "/then/0/id: step `x` exists already"),
-        (vec![step("x", &["z"])], "/then/0/id: step `x` exists already"),
-        (vec![step("b", &[])], "/then/0/id: step `b` exists already"),
+        (vec![other], "/then/0/id: step `x` already exists"),
+        (vec![step("x", &["z"])], "/then/0/id: step `x` already exists"),
+        (vec![step("b", &[])], "/then/0/id: step `b` already exists"),
         (
             vec![step("x", &[]), step("n", &["x"])],
             "/then/1/needs: `x` was added in an earlier round",

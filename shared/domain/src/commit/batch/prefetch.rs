@@ -1,5 +1,4 @@
-//! What a batch reads ahead of its need, so that the next command finds it in the view: each load
-//! is a round trip.
+//! Selects records to prefetch, which saves later commands a round trip to the store.
 
 use crate::error::DecideError;
 use crate::ids::StepId;

@@ -1,4 +1,4 @@
-//! Cases of reading plans: each fault by its place.
+//! Tests of plan parsing and error paths.
 
 mod asks;
 mod leases;
@@ -136,7 +136,7 @@ fn six_faults_are_six_faults() {
 
 #[test]
 fn what_is_no_object_is_refused_as_such() {
-    refused(json!([]), ": expected a plan, an object, found an array");
+    refused(json!([]), ": expected a plan as an object, found an array");
     refused(
         with_fields(json!({"steps": {}})),
         "/steps: expected an array of steps, found an object",
@@ -144,19 +144,19 @@ fn what_is_no_object_is_refused_as_such() {
     refused(with_fields(json!({"steps": []})), "/steps: expected at least one step, found none");
     refused(
         with_fields(json!({"steps": [7]})),
-        "/steps/0: expected a step, an object, found the number 7",
+        "/steps/0: expected a step as an object, found the number 7",
     );
     refused(
         with_fields(json!({"input": [1]})),
-        "/input: expected the task's input, an object, found an array",
+        "/input: expected an object as the task's input, found an array",
     );
     refused(
         with_step(json!({"with": "x"})),
-        "/steps/1/with: expected a handler's input, an object, found `x`",
+        "/steps/1/with: expected an object as the handler's input, found `x`",
     );
     refused(
-        with_step(json!({"needs": "a"})),
-        "/steps/1/needs: expected an array of step names, found `a`",
+        with_step(json!({"needs": 7})),
+        "/steps/1/needs: expected an array of step IDs, found the number 7",
     );
 }
 
@@ -192,7 +192,7 @@ fn an_effect_says_what_may_be_repeated() {
     let check = json!({"uses": "exec", "with": {"command": ["true"]}});
     refused(
         with_step(json!({"effect": {"class": "idempotent", "check": check}})),
-        "/steps/1/effect/check: only a `checkable` effect has a check",
+        "/steps/1/effect/check: `check` requires `class: checkable`",
     );
     refused(
         with_step(json!({"effect": {"class": "checkable", "check": {"uses": "exec"}}})),
@@ -216,7 +216,8 @@ fn all_four_time_limits_are_read() {
     };
     assert_eq!(read.steps[1].timeout, wanted);
     for name in ["queue", "attempt", "heartbeat", "total"] {
-        let right = format!("/steps/1/timeout/{name}: expected a span longer than 0, found `0s`");
+        let right =
+            format!("/steps/1/timeout/{name}: expected a duration greater than 0, found `0s`");
         refused(with_step(json!({"timeout": {name: "0s"}})), &right);
     }
 }
@@ -236,7 +237,7 @@ fn values_of_the_plan_are_checked() {
         "goal": "x".repeat(4097),
         "owner": "robot:ana",
         "viewers": ["user:ben", 7],
-        "labels": {"long": "x".repeat(129), "line": "a\nb", "number": 1},
+        "labels": {"long": "x".repeat(129), "line": "a\nb", "list": []},
         "idempotency_key": "é ",
         "artifacts": ["a", "b/x", "a/x"],
         "deadline": {"in": "1h", "at": "soon", "then": "explode"},
@@ -286,7 +287,7 @@ fn a_required_artifact_is_one_that_its_step_declares() {
 fn numbers_that_only_look_whole_are_refused() {
     for value in [json!(3.0), json!("3"), json!(1001), json!(u64::MAX), json!(-1), json!(null)] {
         let text = faults_of(&with_step(json!({"retry": {"max_attempts": value}})));
-        assert!(text.contains("expected a whole number from 1 to 1000, found"), "{text}");
+        assert!(text.contains("expected an integer from 1 to 1000, found"), "{text}");
     }
 }
 
@@ -294,7 +295,7 @@ fn numbers_that_only_look_whole_are_refused() {
 fn ids_are_unique_over_all_steps() {
     refused(
         with_fields(json!({"finally": [{"id": "a", "uses": "exec"}]})),
-        "/finally/0/id: duplicate step `a`: already in `steps`, number 1",
+        "/finally/0/id: duplicate step `a`: already in `steps` at position 1",
     );
 }
 
@@ -303,9 +304,10 @@ fn steps_and_finally_do_not_need_each_other() {
     let step = |id: &str, need: &str| json!({"id": id, "uses": "exec", "needs": [need]});
     refused(
         json!({"kind": "k", "steps": [step("a", "z")], "finally": [step("z", "a")]}),
-        "/finally/0/needs/0: `a` is a step of `steps`: a step of `finally` may need only steps of \
-         `finally`\n/steps/0/needs/0: `z` is a step of `finally`: a step of `steps` may need only \
-         steps of `steps`",
+        "/finally/0/needs/0: `a` is in `steps`, but a step in `finally` can only depend on steps \
+         in `finally`\n\
+         /steps/0/needs/0: `z` is in `finally`, but a step in `steps` can only depend on steps \
+         in `steps`",
     );
 }
 
@@ -317,15 +319,15 @@ fn every_cycle_is_named() {
             step("a", &["x", "b"]), step("b", &["c"]), step("c", &["a"]),
             step("x", &["y"]), step("y", &["x"]), step("free", &["a"])
         ]})),
-        "/steps/0/needs/1: steps need each other in a circle: `a` → `b` → `c` → `a`\n\
-         /steps/3/needs/0: steps need each other in a circle: `x` → `y` → `x`",
+        "/steps/0/needs/1: dependency cycle: `a` → `b` → `c` → `a`\n\
+         /steps/3/needs/0: dependency cycle: `x` → `y` → `x`",
     );
     let ring: Vec<Value> =
         (0..20).map(|i| step(&format!("s{i}"), &[&format!("s{}", (i + 1) % 20)])).collect();
     refused(
         with_fields(json!({"steps": ring})),
-        "/steps/0/needs/0: steps need each other in a circle: `s0` → `s1` → `s2` → `s3` → `s4` → \
-         `s5` → `s6` → `s7` → 12 more → `s0`",
+        "/steps/0/needs/0: dependency cycle: `s0` → `s1` → `s2` → `s3` → `s4` → `s5` → `s6` → \
+         `s7` → 12 more → `s0`",
     );
 }
 
@@ -367,7 +369,7 @@ fn ten_thousand_steps_are_read_and_one_more_is_not() {
     assert_eq!(accepted(chain(10_000, json!({}))).steps.len(), 10_000);
     refused(
         chain(10_001, json!({})),
-        "/steps: expected at most 10000 steps with `finally`, found 10001",
+        "/steps: expected at most 10000 steps including `finally`, found 10001",
     );
 }
 
@@ -438,8 +440,7 @@ fn a_deadline_may_be_a_time() {
     assert_eq!(plan.deadline, Some(right));
     refused(
         with_fields(json!({"deadline": {}})),
-        "/deadline: expected one of `in` and `at`, found \
-        neither\n/deadline/then: missing field `then`",
+        "/deadline: expected one of `in` and `at`, found neither",
     );
 }
 

@@ -1,11 +1,11 @@
-//! One walk over all of a task's records, for plans and settlements alike.
+//! The traversal of a task's records that stop plans and settlements share.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::item::{ItemState, PlanItem, PlannedAction, StopSubject};
 use crate::error::DecideError;
 use crate::ids::{HandlerName, StepId, WorkerId};
-use crate::plan::OnStop;
+use crate::plan::{EffectLabels, OnStop};
 use crate::state::record::{
     Claim, Definition, Effect, EffectClass, EffectStatus, Effects, Gate, Header, Key, LastAttempt,
     MAIN_EFFECT, Record, StepGroup, StepState, StepStatus, StopMode,
@@ -40,6 +40,7 @@ pub(super) struct StepRecords<'v> {
     pub state: Option<&'v StepState>,
     pub claim: Option<&'v Claim>,
     pub effects: Option<&'v Effects>,
+    labels: EffectLabels,
 }
 
 /// Reads what there is to read, asking for many records at a time.
@@ -62,6 +63,14 @@ pub(super) fn load_affected_steps(view: &View) -> Result<AffectedSteps<'_>, Deci
         }
     }
     view.require(touched.iter().flat_map(|(step, state)| keys_to_load(step, *state)))?;
+    let round = |state: Option<&StepState>| state.map_or(1, |state| state.round);
+    let mut cards = Vec::new();
+    for (step, state) in &touched {
+        if view.definition(step)?.plan.effect_templates().is_some() {
+            cards.push(Key::Card((*step).clone(), round(*state)));
+        }
+    }
+    view.require(cards)?;
     let mut steps = Vec::with_capacity(touched.len());
     for (step, state) in touched {
         let definition = view.definition(step)?;
@@ -74,7 +83,8 @@ pub(super) fn load_affected_steps(view: &View) -> Result<AffectedSteps<'_>, Deci
             Some(Record::Effects(effects)) => Some(effects),
             _ => None,
         };
-        steps.push(StepRecords { step, definition, state, claim, effects });
+        let labels = view.effect_labels(&definition.plan, round(state))?;
+        steps.push(StepRecords { step, definition, state, claim, effects, labels });
     }
     view.require((1..=header.confirmations).map(Key::Confirmation))?;
     let mut confirmations = BTreeMap::new();
@@ -281,12 +291,11 @@ impl StepRecords<'_> {
     /// Adds which effect the step declares.
     fn declared(&self, item: PlanItem) -> PlanItem {
         let class = self.definition.plan.effect_class();
-        let plan = self.definition.plan.effect.as_ref();
         PlanItem {
             class: (class != EffectClass::None).then_some(class),
             undo: self.undo(),
-            target: plan.and_then(|effect| effect.target.clone()),
-            says: plan.and_then(|effect| effect.says.clone()),
+            target: self.labels.target.clone(),
+            says: self.labels.says.clone(),
             ..item
         }
     }

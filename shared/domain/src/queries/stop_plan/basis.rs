@@ -1,4 +1,4 @@
-//! What a stop plan was made on, and whether that still stands.
+//! Records the state behind a stop plan and checks that it is unchanged.
 
 use super::affected_steps::{AffectedSteps, StepRecords};
 use crate::commit::CommitId;

@@ -1,10 +1,10 @@
-//! The name of a stop plan.
+//! Computes the digest of a stop plan.
 
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use super::item::{ItemState, PlanItem, StopSubject};
-use crate::canonical::{canonical, hex};
+use crate::canonical::canonical;
 use crate::ids::TaskId;
 use crate::state::record::{EffectClass, StopMode};
 
@@ -31,7 +31,7 @@ pub(super) fn digest(
     hash.update(r#","task":"#);
     hash.update(canonical(&json!(task)));
     hash.update("}");
-    hex(&hash.finalize())
+    hex::encode(hash.finalize())
 }
 
 fn named(item: &PlanItem) -> Value {

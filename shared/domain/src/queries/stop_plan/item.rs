@@ -1,4 +1,4 @@
-//! The items of a stop plan: what each is, what it is doing, and what the stop does with it.
+//! The items of a stop plan, each with its subject, state and planned action.
 
 use serde::Serialize;
 

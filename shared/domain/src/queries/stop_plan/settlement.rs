@@ -1,4 +1,4 @@
-//! What a stop came to, item by item.
+//! The outcome of a cancellation for each item.
 
 use super::affected_steps::{AffectedSteps, AsOf, StepRecords};
 use super::item::{ItemState, PlanItem, PlannedAction, StopSubject};

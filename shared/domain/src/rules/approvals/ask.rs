@@ -1,13 +1,13 @@
-//! Asks people about a step, and takes what they say.
+//! Handles answers to approval and input requests.
 //!
 //! ```text
-//!   released ──▶ held ──(enough approve)──▶ ready, or succeeded if the step is only the question
-//!                 │ └───(somebody says no)──▶ failed: `rejected`, never tried again by itself
-//!                 └─────(nobody answers)────▶ failed, skipped, or somebody else is asked
+//! released ──▶ held ──(quorum)────▶ ready, or succeeded for an approval step
+//!               │ └───(rejection)─▶ failed, without automatic retries
+//!               └─────(expiry)────▶ failed, skipped or escalated
 //! ```
 //!
-//! A vote is for a digest: that of the handler, its whole input, the effect and the card. Whatever
-//! changes one of them makes another question, with votes of its own.
+//! A vote applies to a digest of the handler, input, effect and card. Changing any of them creates
+//! a new request that needs new votes.
 
 mod request;
 
@@ -171,7 +171,7 @@ pub(crate) fn answer(
         Verdict::Modify(input) => modify(view, (definition, &state), ask, input, given)?,
         Verdict::Reject => {
             let why = said.note.as_ref().map_or_else(String::new, |note| format!(": {note}"));
-            let message = format!("{} has rejected it{why}", given.actor);
+            let message = format!("rejected by {}{why}", given.actor);
             let class = FailureClass::Rejected;
             end_attempt::fail_for_good(view, definition, &state, class, &message, given)?
         }
@@ -231,7 +231,7 @@ pub(crate) fn require_open(view: &View, definition: &Definition) -> Result<(), D
     if release::may_progress(&header.phase, definition) {
         return Ok(());
     }
-    let (step, why) = (definition.plan.id.clone(), "the task is ending, and the step with it");
+    let (step, why) = (definition.plan.id.clone(), "the task is ending");
     Err(CommandRejection::StepNotSteerable { step, why: why.to_owned() }.into())
 }
 
@@ -246,8 +246,8 @@ fn require_asked(
     }
     let names: Vec<String> = hold.asked.iter().map(ToString::to_string).collect();
     let why = match names.is_empty() {
-        true => "only the task's owner and operators are asked".to_owned(),
-        false => format!("only {} may give it", names.join(" or ")),
+        true => "only the task's owner and operators can answer".to_owned(),
+        false => format!("only {} can answer", names.join(" or ")),
     };
     Err(CommandRejection::NotAsked(why).into())
 }
@@ -265,7 +265,7 @@ fn require_other_than_owner(
     view.require([Key::Owner, Key::Meta])?;
     match view.owner()?.all_owners(view.meta()?).any(|owner| stands_for(owner, groups, given)) {
         true => {
-            let why = "current and former owners of the task may not give it".to_owned();
+            let why = "current and former owners of the task cannot answer".to_owned();
             Err(CommandRejection::NotAsked(why).into())
         }
         false => Ok(()),
@@ -301,10 +301,10 @@ fn require_digest(ask: &AskState, said: &AskAnswer, answer: Answer) -> Result<()
             return Ok(());
         }
         Some(seen) => format!(
-            "what would run is not what you were shown: its digest is {}, not {seen}",
+            "the request differs from the one you reviewed: its digest is {}, not {seen}",
             ask.digest
         ),
-        None => format!("name what you were shown: its digest is {}", ask.digest),
+        None => format!("review the request and pass its digest, {}", ask.digest),
     };
     Err(CommandRejection::AnswerNotApplicable { answer, why }.into())
 }
@@ -400,7 +400,7 @@ pub(crate) fn expired(
         }
         Some(OnExpiry::Fail) | None => {
             let span = plan.expires.map_or_else(String::new, |span| format!(" within {span}"));
-            let message = format!("nobody has answered{span}");
+            let message = format!("no answer was received{span}");
             let class = FailureClass::Rejected;
             end_attempt::fail_for_good(view, definition, state, class, &message, given)
         }

@@ -1,7 +1,6 @@
-//! Puts a question to somebody else too: one who was asked wants it so.
+//! Adds an approver to a pending request.
 //!
-//! As many must approve as before, and what has been approved stays. Only who could answer may do
-//! this, so that nobody else can choose who answers.
+//! The quorum and existing votes are unchanged. Only a current approver can add another.
 
 use super::ask;
 use crate::error::{CommandRejection, DecideError};
@@ -46,17 +45,17 @@ pub(crate) fn decide(
     };
     ask::require_open(view, definition)?;
     let (StepStatus::Held { hold }, Some(question)) = (&state.status, &state.ask) else {
-        return refuse("it asks nobody now");
+        return refuse("it has no pending request");
     };
     if !matches!(hold.reason, HoldReason::Approval | HoldReason::Input) {
-        return refuse("it asks nobody now; `hand-over` gives the whole task to somebody else");
+        return refuse("it has no pending request; use `hand-over` to change the task's owner");
     }
     let people = asked(view, hold)?;
     if people.contains(&wanted.to) {
         return Ok(Decision::unchanged());
     }
     if !wanted.is_admin && !ask::is_asked(hold, &wanted.groups, wanted.may_answer, given) {
-        let why = "only who was asked can ask somebody else".to_owned();
+        let why = "only an approver of this step can add another".to_owned();
         return Err(CommandRejection::NotAsked(why).into());
     }
     let asked: Vec<Principal> = people.into_iter().chain([wanted.to.clone()]).collect();

@@ -1,5 +1,5 @@
-//! Gives an attempt to a worker, and keeps the claim alive. Neither is logged, so that many
-//! steps of one task can start at once; both guard what they rely on.
+//! Claims attempts and renews claims. Neither writes an event, so many steps of a task can start
+//! concurrently. Both guard the records that they read.
 
 use std::collections::BTreeSet;
 
@@ -70,7 +70,7 @@ pub(crate) fn claim(
     }
     let give_up_at = state.total_deadline(&gate, given.now);
     if give_up_at.is_some_and(|at| at <= given.now) {
-        return refuse("has used up its total time");
+        return refuse("has exceeded its total timeout");
     }
     if let Some(request) =
         crate::rules::approvals::ask::check_at_claim(view, (definition, &state), given)?
@@ -123,7 +123,7 @@ fn unsuited(
         return Some("uses a handler that this worker does not have");
     }
     if ask.attempt.is_some_and(|attempt| attempt != state.attempt) {
-        return Some("has moved on since the message was sent");
+        return Some("has changed since the message was sent");
     }
     let is_own = state.ask.as_ref().is_some_and(|ask| ask.has_vote_of(&given.actor));
     is_own.then_some("was approved by this worker's own principal")

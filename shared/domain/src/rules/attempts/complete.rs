@@ -1,4 +1,4 @@
-//! Takes an attempt's outcome.
+//! Records an attempt's outcome.
 
 use super::end_attempt;
 use crate::amounts::Amounts;

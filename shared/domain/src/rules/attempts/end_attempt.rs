@@ -1,4 +1,4 @@
-//! What follows when an attempt ends without success: handed back, expired, failed.
+//! Handles attempts that failed, expired or were handed back.
 
 use crate::amounts::Amounts;
 use crate::error::{CommandRejection, DecideError};
@@ -132,16 +132,16 @@ fn expiry(claim: &Claim) -> Failure {
     }
     let silent = claim.heartbeat_deadline().is_some_and(|silent| silent <= claim.ends_at);
     let message = match claim.heartbeat.filter(|_| silent) {
-        Some(most) => format!("its handler gave no sign of life for {most}"),
-        None => "it was not done at the end of its time".to_owned(),
+        Some(most) => format!("the handler reported no progress for {most}"),
+        None => "the attempt timed out".to_owned(),
     };
-    let message = format!("{message}, and worker {} did not end it", claim.worker);
+    let message = format!("{message}, and worker {} did not stop it", claim.worker);
     Failure::new(FailureClass::Timeout, message)
 }
 
 fn silence(claim: &Claim) -> Failure {
     let message = format!(
-        "worker {} fell silent; it was last heard {}",
+        "worker {} stopped responding; its last heartbeat was at {}",
         claim.worker,
         crate::time::Time(claim.expires_at.0 - claim.length.0.cast_signed()).rfc3339()
     );
@@ -347,7 +347,7 @@ fn apply_failure_policy(
             Ok(vec![failed, Change::TaskFailing { reason }].into())
         }
         Some(OnFailure::Pause) => {
-            let message = format!("step `{step}` failed and its plan pauses the task");
+            let message = format!("step `{step}` failed with `on_failure: pause`");
             let by = Some(step);
             let pause = Hold { by, ..Hold::new(HoldReason::Paused, message, given.now) };
             Ok(vec![held, Change::TaskHeld { hold: pause }].into())

@@ -1,9 +1,8 @@
-//! Stops one attempt, so that another one starts: its worker hangs, or is the wrong one.
+//! Stops one attempt so that another can start, for example when its worker hangs.
 //!
-//! Not a stop of the task. The attempt is not charged: a person ended it, and that says nothing
-//! of the step. What it was sending is as uncertain as after a take-over. And as after one, nobody
-//! follows while its worker, who has not heard of this yet, may send what its claim alone lets it
-//! send; a task that is ending does not end before either, so there such an attempt is not stopped.
+//! The attempt does not count towards the retry limit, and its in-flight effects become uncertain.
+//! The next attempt waits while the old worker may still send under its claim. An ending task must
+//! wait for that too, so its attempts cannot be stopped during that window.
 
 use super::end_attempt;
 use crate::error::{CommandRejection, DecideError};
@@ -33,8 +32,8 @@ pub(crate) fn decide(
     };
     let claim = match view.claim(step)? {
         Some(claim) if claim.attempt == attempt => claim,
-        Some(claim) => return refuse(format!("attempt {} runs now", claim.attempt)),
-        None if state.is_settled() => return refuse("the step is settled".to_owned()),
+        Some(claim) => return refuse(format!("the current attempt is {}", claim.attempt)),
+        None if state.is_settled() => return refuse("the step has finished".to_owned()),
         None if attempt < state.attempt => return Ok(Decision::unchanged()), // it is over already
         None => return refuse("it has not started".to_owned()),
     };
@@ -47,8 +46,8 @@ pub(crate) fn decide(
     {
         let until = until.rfc3339();
         return refuse(format!(
-            "its worker may send its effect until {until}, and the task, which is ending, waits \
-             for that; a stop with `halt` tells it to end"
+            "the task is ending, and the worker may still send its side effect until {until}; use \
+             `stop --mode halt` to interrupt it"
         ));
     }
     let retry_after = sends_until.map(|until| until.since(given.now));

@@ -1,8 +1,8 @@
-//! Takes a step out of the workers' hands: a person does it, and says what came of it.
+//! Lets an operator take over a step and supply its output.
 //!
 //! ```text
-//!   ready, running, retrying, failed for good ──(take)──▶ held: `taken`
-//!                                 held: `taken`, or failed for good ──(respond)──▶ succeeded
+//! ready, running, retrying or out of retries ──(take)─────▶ held as `taken`
+//! held as `taken`, or out of retries ──────────(respond)──▶ succeeded
 //! ```
 
 use serde_json::Value;
@@ -39,7 +39,7 @@ pub(crate) fn decide(
     };
     let is_work = matches!(definition.plan.uses, Uses::Handler(_));
     if !is_work || definition.step_group() != StepGroup::Main {
-        return refuse("only a step of the plan that a worker runs can be taken");
+        return refuse("only a handler step in `steps` can be taken over");
     }
     match &state.status {
         StepStatus::Ready { .. } | StepStatus::Retrying { .. } => {}
@@ -48,11 +48,11 @@ pub(crate) fn decide(
                 return Ok(Decision::unchanged());
             }
             HoldReason::Taken | HoldReason::Failures | HoldReason::WorkerDied => {}
-            reason => return refuse(&format!("end its hold `{reason}` first")),
+            reason => return refuse(&format!("resolve its `{reason}` hold first")),
         },
-        StepStatus::Pending => return refuse("steps that it needs are not settled"),
+        StepStatus::Pending => return refuse("its dependencies have not finished"),
         StepStatus::Succeeded { .. } | StepStatus::Failed { .. } | StepStatus::Skipped { .. } => {
-            return refuse("it is settled");
+            return refuse("it has already finished");
         }
     }
     let why = reason.map_or_else(String::new, |reason| format!(": {reason}"));
@@ -98,8 +98,8 @@ pub(crate) fn settle(
     };
     if effects.values().any(Effect::is_open) {
         let why = format!(
-            "nobody knows yet whether an effect of step `{step}` has happened: say `happened` or \
-             `not_happened` first"
+            "a side effect of step `{step}` is uncertain; answer `happened` or `not_happened` \
+             first"
         );
         return Err(CommandRejection::AnswerNotApplicable { answer, why }.into());
     }

@@ -1,4 +1,4 @@
-//! Lets a task go on without the one whose step runs it. Twice is once.
+//! Detaches a child task from its parent. Idempotent.
 
 use crate::error::{CommandRejection, DecideError};
 use crate::rules::{Decision, leases};

@@ -1,5 +1,4 @@
-//! Tasks that a step runs: how many there are, that they exist, how they ended, and what that means
-//! for the step.
+//! Tracks a step's child tasks and derives the step's outcome from theirs.
 //!
 //! ```text
 //!   released ──▶ waiting ──(enough completed)──▶ reached ──(output written)──▶ succeeded
@@ -9,7 +8,7 @@
 //!
 //! With `join: none` the step waits until they are started.
 //!
-//! Each task has one place, and each place ends once: a second word of it changes nothing.
+//! Each child has an index, and only the first outcome reported for an index counts.
 
 pub(crate) mod detach;
 pub(crate) mod tree;
@@ -174,10 +173,10 @@ pub(super) fn release(
         return Ok(decision);
     }
     let message = match (plan.join, count) {
-        (Join::None, 1) => "starts a task".to_owned(),
-        (Join::None, _) => format!("starts {count} tasks"),
-        (_, 1) => "waits for the task that it runs".to_owned(),
-        (_, _) => format!("waits for the {count} tasks that it runs"),
+        (Join::None, 1) => "starts a child task".to_owned(),
+        (Join::None, _) => format!("starts {count} child tasks"),
+        (_, 1) => "waits for its child task".to_owned(),
+        (_, _) => format!("waits for {count} child tasks"),
     };
     let hold = Hold::new(HoldReason::Task, message, given.now);
     decision.changes.push(Change::StepHeld { step, hold });
@@ -187,8 +186,8 @@ pub(super) fn release(
 /// Holds a step that is to start its tasks anew until those of the course before have ended.
 fn wait_for_end(step: &StepId, before: &ChildrenState, given: &DecisionContext) -> Change {
     let message = match before.open() {
-        1 => "waits until the task that it ran before has ended".to_owned(),
-        open => format!("waits until {open} tasks that it ran before have ended"),
+        1 => "waits for its previous child task to end".to_owned(),
+        open => format!("waits for {open} previous child tasks to end"),
     };
     let hold = Hold::new(HoldReason::Task, message, given.now);
     Change::StepHeld { step: step.clone(), hold }
@@ -220,7 +219,9 @@ fn excess(
     let others = (view.header()?.children as usize).saturating_sub(own);
     if others + count > CHILDREN_MAX as usize {
         let found = others + count;
-        return Ok(Some(format!("expected at most {CHILDREN_MAX} tasks of a task, found {found}")));
+        return Ok(Some(format!(
+            "expected at most {CHILDREN_MAX} child tasks per task, found {found}"
+        )));
     }
     let parent = view.meta()?.parent.as_ref().filter(|_| view.header().is_ok_and(|it| it.is_child));
     let above = parent.map_or(0, |parent| parent.ancestors.len()) + 1;
@@ -435,7 +436,7 @@ fn failure_message(
     let (task, number) = (child.position.task(view.task()), index + 1);
     let how = match child.outcome {
         TaskOutcome::Failed => "failed",
-        TaskOutcome::Cancelled | TaskOutcome::Completed => "was stopped",
+        TaskOutcome::Cancelled | TaskOutcome::Completed => "was cancelled",
     };
     let why = child.message.as_ref().map_or_else(String::new, |why| format!(": {why}"));
     truncate(&format!("task {task}, {number} of {total}, {how}{why}"), MESSAGE_BYTES_MAX)

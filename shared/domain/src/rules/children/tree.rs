@@ -158,7 +158,7 @@ fn reopen_for_undo(view: &View) -> Result<Option<Change>, DecideError> {
     let is_due = header.state.is_final()
         && !undoes(Key::Gate)?
         && undoes(Key::AncestorGate(parent.clone()))?;
-    let reason = format!("its parent {parent} is stopped with `undo`");
+    let reason = format!("its parent {parent} was cancelled with `undo`");
     Ok(is_due.then_some(Change::TreeChanged(TreeChange::ReopenedForUndo { reason })))
 }
 

@@ -1,4 +1,4 @@
-//! What the end of an attempt means for its step's effects.
+//! Determines the state of a step's side effects when an attempt ends.
 
 use super::uncertain;
 use crate::error::DecideError;
@@ -158,7 +158,7 @@ fn claimed(
     state: &StepState,
     claim: &Claim,
 ) -> Result<IntentRecord, DecideError> {
-    let plan = definition.plan.effect.as_ref();
+    let labels = view.effect_labels(&definition.plan, state.round)?;
     Ok(IntentRecord {
         class: definition.plan.effect_class(),
         request_sha256: input_digest(view, definition, state)?,
@@ -166,8 +166,8 @@ fn claimed(
         attempt: claim.attempt,
         worker: claim.worker.clone(),
         principal: Some(claim.principal.clone()),
-        target: plan.and_then(|effect| effect.target.clone()),
-        says: plan.and_then(|effect| effect.says.clone()),
+        target: labels.target,
+        says: labels.says,
     })
 }
 
@@ -204,7 +204,9 @@ pub(crate) fn confirmed_with(
     };
     let open = effects.iter().find(|(name, effect)| *name != MAIN_EFFECT && effect.is_unresolved());
     if let Some((name, _)) = open {
-        return Ok(Err(format!("it ended while nobody knows whether effect `{name}` happened")));
+        return Ok(Err(format!(
+            "the attempt ended while the outcome of effect `{name}` was unknown"
+        )));
     }
     let main = effects.get(MAIN_EFFECT);
     let intent = match (class, main) {

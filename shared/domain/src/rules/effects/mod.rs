@@ -1,5 +1,4 @@
-//! What a step changes outside: the intent before it is sent, the receipt once it is answered,
-//! and what is done when neither is known.
+//! The lifecycle of a side effect: intent, receipt, and recovery from an unknown outcome.
 //!
 //! ```text
 //!            intend                 confirm
@@ -10,7 +9,7 @@
 //!                  uncertain ──(check, answer)─────┴──▶ confirmed
 //! ```
 //!
-//! A fence ends what the task does, not what has happened: receipts are taken in every phase.
+//! Receipts are accepted in every phase, because fencing an attempt cannot reverse its effects.
 
 mod assessment;
 pub(crate) mod superseded;
@@ -96,17 +95,17 @@ pub(super) fn intend(
     if intent.name == MAIN_EFFECT && intent.class < planned {
         // The author has said what may follow while nobody knows whether it has happened.
         let class = intent.class;
-        return refuse(format!("the plan declares it {planned}, and its worker {class}"));
+        return refuse(format!("the plan declares it as {planned}, but the worker as {class}"));
     }
     let definition = view.definition(&at.step)?;
     if definition.approve.contains(&intent.class) && definition.plan.approval.is_none() {
         let class = intent.class;
-        return refuse(format!("an effect that is {class} needs an approval of its step"));
+        return refuse(format!("{class} effects require the step to be approved"));
     }
     let allowed = &definition.effects_allowed;
     if allowed.as_ref().is_some_and(|allowed| !allowed.contains(&intent.class)) {
         let class = intent.class;
-        return refuse(format!("its submitter's ceiling does not allow effects that are {class}"));
+        return refuse(format!("the submitter's ceiling does not allow {class} effects"));
     }
     let leases = leases::leases_of_step(view, definition)?;
     if let Some(what) = leases.iter().find_map(|it| it.1.terms.effect_violation(intent.class)) {
@@ -140,7 +139,7 @@ fn record_intent(
     let effects = view.effects(&at.step)?;
     let Some(effect) = effects.get(&intent.name) else {
         if effects.len() >= EFFECTS_MAX {
-            return refuse(format!("a step has at most {EFFECTS_MAX} effects"));
+            return refuse(format!("a step can have at most {EFFECTS_MAX} effects"));
         }
         return intended(view, at, intent, 1, sha256);
     };
@@ -156,7 +155,7 @@ fn record_intent(
         EffectStatus::Confirmed { .. } => changed(view, at, intent, effect, sha256, given),
         // A request stands under its attempt's number, and what stands there is never changed.
         EffectStatus::NotApplied { .. } if effect.attempt == at.attempt && !same => {
-            refuse("this attempt has recorded another request under its name".to_owned())
+            refuse("this attempt already recorded a different request with this name".to_owned())
         }
         EffectStatus::NotApplied { .. } => {
             view.require([Key::Request(at.step.clone(), intent.name.clone(), at.attempt)])?;
@@ -165,7 +164,9 @@ fn record_intent(
         EffectStatus::InFlight | EffectStatus::Uncertain { .. } if effect.attempt == at.attempt => {
             match same {
                 true => Ok(Decision::unchanged()), // the answer was lost on its way
-                false => refuse("this attempt has sent another request under its name".to_owned()),
+                false => refuse(
+                    "this attempt already sent a different request with this name".to_owned(),
+                ),
             }
         }
         EffectStatus::InFlight | EffectStatus::Uncertain { .. } => {
@@ -188,13 +189,13 @@ fn end_before_sending(
     given: &DecisionContext,
 ) -> Result<Option<Decision>, DecideError> {
     if end_attempt::are_attempts_cancelled(view, &at.step)? {
-        let why = "the task is ending: nothing more may be sent";
+        let why = "the task is ending, so no more side effects can be sent";
         return end_uncharged(view, at, why, Vec::new()).map(Some);
     }
     let why = if is_of_plan && end_attempt::are_attempts_cancelled_above(view)? {
-        "a task above it is ending: nothing more may be sent"
+        "an ancestor task is ending, so no more side effects can be sent"
     } else if leases::is_over(view, view.definition(&at.step)?, given.now)? {
-        "the lease of the task is over: nothing more may be sent"
+        "the task's lease has ended, so no more side effects can be sent"
     } else {
         return Ok(None);
     };
@@ -221,7 +222,7 @@ fn resolve_repeat(
     }
     if given.now < effect.settled_by {
         let later = Change::RetryScheduled { step: at.step.clone(), due: effect.settled_by };
-        let why = "an earlier request may still be under way";
+        let why = "an earlier request may still be in flight";
         return end_uncharged(view, at, why, vec![later]);
     }
     match effect.class {
@@ -291,7 +292,7 @@ fn changed(
 ) -> Result<Decision, DecideError> {
     let hold = changed_hold(view, &at.step, (&intent.name, effect), sha256, given.now);
     let held = Change::StepHeld { step: at.step.clone(), hold };
-    end_uncharged(view, at, "its effect has happened with another request", vec![held])
+    end_uncharged(view, at, "its effect already happened with a different request", vec![held])
 }
 
 fn changed_hold(
@@ -302,7 +303,8 @@ fn changed_hold(
     now: Time,
 ) -> Hold {
     let message = format!(
-        "effect `{name}` was sent before with another request; it is not sent again by itself"
+        "effect `{name}` was already sent with a different request and will not be resent \
+         automatically"
     );
     let key = effect.key(view.task(), step, name);
     let effect = HeldEffect { name: name.to_owned(), key, request_sha256: Some(sha256) };
@@ -362,8 +364,8 @@ fn uncertain(view: &View, step: &StepId, name: &str, effect: &Effect, now: Time)
     let key = effect.key(view.task(), step, name);
     let what = effect.says.clone().unwrap_or_else(|| format!("effect `{name}`"));
     let message = format!(
-        "{what}: recorded {} by worker {}, no answer kept; whether it has happened cannot be \
-         known from here, and it is not sent again by itself. Look for key {key}",
+        "{what}: recorded at {} by worker {}, but no response was stored. It may have happened \
+         and will not be resent automatically. Check the target system for key {key}",
         effect.intended_at.rfc3339(),
         effect.worker,
     );
@@ -424,7 +426,7 @@ pub(super) fn retract(
     };
     if !knows {
         let (step, name) = (by.step.clone(), by.name.clone());
-        let why = "an earlier attempt may have sent it; only a check can tell".to_owned();
+        let why = "an earlier attempt may have sent it; run its check first".to_owned();
         return Err(CommandRejection::EffectRejected { step, name, why }.into());
     }
     let (step, name) = (by.step.clone(), by.name.clone());
@@ -444,7 +446,7 @@ fn reported_effect(view: &View, by: &EffectReporter) -> Result<Effect, DecideErr
     let unknown = || CommandRejection::EffectRejected {
         step: by.step.clone(),
         name: by.name.clone(),
-        why: "this attempt has recorded no such effect".to_owned(),
+        why: "this attempt has not recorded the effect".to_owned(),
     };
     let effect = view.effects(&by.step)?.remove(&by.name).ok_or_else(unknown)?;
     let holds = view.claim(&by.step)?.is_some_and(|claim| {

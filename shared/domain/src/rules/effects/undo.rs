@@ -1,10 +1,8 @@
-//! Undoes confirmed effects, after a stop with `undo`: one effect after the other, the last to
-//! land first.
+//! Undoes confirmed effects one at a time, most recent first.
 //!
-//! The run of an `undo` is a step of its own, added to the task when its turn comes: claims,
-//! retries, effects of its own, logs and holds are those of any step. Which confirmation is next is
-//! read from the header; each confirmation names the one below it. An effect of which it becomes
-//! known only now that it is confirmed lies on top, and so is next.
+//! Each undo is added as an ordinary step, with its own claims, retries, effects, logs and holds.
+//! Confirmations form a stack whose top is in the header. An effect that is confirmed late is
+//! pushed onto the stack and undone next.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -155,7 +153,8 @@ pub(crate) fn before_rewind(
         false => confirmations_of(view, effects)?,
     };
     if numbers.len() > REWIND_UNDOS_MAX {
-        let why = format!("more than {REWIND_UNDOS_MAX} effects would be undone; go back less far");
+        let why =
+            format!("more than {REWIND_UNDOS_MAX} effects would be undone; rewind to a later step");
         return Err(CommandRejection::RewindRefused(why).into());
     }
     let mut decision = Decision::default();
@@ -281,7 +280,7 @@ pub(crate) fn hold_failed_undo(
         return Change::StepHeld { step, hold };
     };
     let key = effect_key(view.task(), &of.step, &of.name, of.generation);
-    let message = format!("effect `{}` of step `{}` is not undone: {message}", of.name, of.step);
+    let message = format!("failed to undo effect `{}` of step `{}`: {message}", of.name, of.step);
     let effect = HeldEffect { name: of.name.clone(), key, request_sha256: None };
     let hold = Hold::new(HoldReason::UndoFailed, message, given.now);
     Change::StepHeld { step, hold: Hold { effect: Some(effect), ..hold } }

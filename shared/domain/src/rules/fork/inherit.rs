@@ -1,9 +1,7 @@
-//! Lets a step take over what it was in another task, when it is released for the first time.
+//! Applies inherited state when a step is first released.
 //!
-//! ```text
-//!   released ──▶ it had settled there ──▶ settles as it had; steps that it had added come with it
-//!          └───▶ it had only sent something ──▶ that is known here, and it is released once more
-//! ```
+//! A step that had finished keeps its outcome and the steps that it added. An unfinished step
+//! inherits its side effects and is released again.
 
 use crate::digest::RecordsDigest;
 use crate::error::DecideError;

@@ -1,9 +1,8 @@
-//! What a new task takes over from another one: the plan, how steps had settled, and what they have
-//! changed outside.
+//! Computes what a fork inherits: the plan, step outcomes and side effects.
 //!
-//! A fork begins where the other task stood at a checkpoint. What had settled by then settles again
-//! as it had, without running. The rest runs, but knows of all that was sent since, so that the
-//! same request is not sent twice. A task that takes another's place only has the latter.
+//! Steps that had finished at the checkpoint keep their outcomes without running. The others run,
+//! but inherit the effects sent since then, so that no request is sent twice. A replacement child
+//! task inherits only the effects.
 
 mod effects;
 mod eligibility;
@@ -231,7 +230,7 @@ impl Inheritance {
     /// added. What had not settled, or has failed the task, runs.
     pub fn add_results(&mut self, task: &View, plan: &Plan) -> Result<(), DecideError> {
         if task.header()?.rewinding > 0 {
-            let why = "the task is being taken back; try again soon".to_owned();
+            let why = "a rewind is in progress; try again soon".to_owned();
             return Err(CommandRejection::ForkRefused(why).into());
         }
         let planned: BTreeSet<&StepId> = plan.steps.iter().map(|step| &step.id).collect();
@@ -324,7 +323,7 @@ impl Inheritance {
     ) -> Result<(), DecideError> {
         if added.len() > ADDED_INHERITED_MAX {
             let why = format!(
-                "step `{by}` has added {} steps in all its rounds; a fork takes over at most \
+                "step `{by}` added {} steps across all rounds; a fork can inherit at most \
                  {ADDED_INHERITED_MAX}",
                 added.len()
             );

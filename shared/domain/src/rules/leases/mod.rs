@@ -1,7 +1,6 @@
-//! Holds the steps of a plan to its lease: whether an attempt may start, what happens instead, and
-//! how people change what the task may do. What undoes and cleans up is not held to it.
+//! Enforces and changes leases. Undo and `finally` steps are exempt.
 //!
-//! A step of a child task is held to the leases of its ancestors too, by the same rules.
+//! Steps of a child task are also subject to the leases of its ancestors.
 
 pub(crate) mod restricted;
 
@@ -134,7 +133,7 @@ fn refer_to_ancestor(
     if !is_ending || view.header()?.phase != Phase::Main {
         return Err(rejection.into());
     }
-    let reason = format!("the lease of task {ancestor} is used up, and that task is ending");
+    let reason = format!("the lease of task {ancestor} is exhausted, and that task is ending");
     Ok(Change::TaskFailing { reason }.into())
 }
 
@@ -247,7 +246,7 @@ pub(super) fn withdraw_question_of(
 }
 
 fn does_not_start(step: &StepId) -> String {
-    format!("step `{step}` does not start")
+    format!("step `{step}` cannot start")
 }
 
 /// Says what happens at a limit that is about one step: it is held, rather than the task.
@@ -291,7 +290,7 @@ fn at_limit(
 
 fn expired_hold(lease: &LeaseState, given: &DecisionContext) -> Hold {
     let at = lease.terms.ends_at.unwrap_or(given.now).rfc3339();
-    Hold::new(HoldReason::LeaseExpired, format!("its lease ended {at}"), given.now)
+    Hold::new(HoldReason::LeaseExpired, format!("its lease ended at {at}"), given.now)
 }
 
 /// The end of the lease has come.
@@ -391,13 +390,13 @@ pub(super) fn change(
     if wanted.action == LeaseAction::Narrow
         && let Some(what) = terms.beyond(&current)
     {
-        return refuse(format!("`{what}` would be wider than it is; renew the lease instead"));
+        return refuse(format!("this would widen `{what}`; renew the lease instead"));
     }
     if let Some(fault) = wanted.ceiling.lease_violations(&terms).into_iter().next() {
         return refuse(format!("{}: {}", fault.pointer, fault.message));
     }
     if is_over && terms.ends_at.is_some_and(|at| at <= given.now) {
-        return refuse("it has ended; say for how long it is renewed".to_owned());
+        return refuse("it has ended; specify a duration for the renewal".to_owned());
     }
     let holds = view.gate()?.holds.into_iter().filter(|hold| match hold.reason {
         HoldReason::LeaseExpired => wanted.action == LeaseAction::Renew,

@@ -1,8 +1,7 @@
-//! Who may do what: one function from who asks, with what, to what a task allows.
+//! Authorization.
 //!
-//! A token's roles say what it may do in the installation at all; a task's people say who may
-//! do what with that task. Both are needed: a role alone shows nobody's task (an admin's
-//! excepted), and a name in a plan gives nothing to a token that only works.
+//! A token's roles limit its actions in the installation, and a task lists the principals with
+//! access to it. Both must allow an action, except that admins can access every task.
 //!
 //! ```text
 //!             view  answer  operate  stop  hand over      (rights on one task)
@@ -270,8 +269,9 @@ impl Identity {
         let mut faults = Vec::new();
         for (at, plan) in plan.with_nested() {
             if let Some(owner) = plan.owner.as_ref().filter(|owner| !self.can_assign_owner(owner)) {
-                let message =
-                    format!("you may not name `{owner}` as owner; leave it out to own the task");
+                let message = format!(
+                    "you cannot set `{owner}` as owner; omit `owner` to own the task yourself"
+                );
                 faults.push(Fault { pointer: format!("{at}/owner"), message });
             }
         }

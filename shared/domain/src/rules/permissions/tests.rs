@@ -1,4 +1,4 @@
-//! The table of rights, cell by cell, and what holds of it whatever is drawn.
+//! Table and property tests of permissions.
 
 use std::collections::BTreeMap;
 

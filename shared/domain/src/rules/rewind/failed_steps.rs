@@ -1,4 +1,4 @@
-//! Steps that have failed, and which of them somebody means.
+//! Selects the failed steps that match a filter.
 
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::StepId;

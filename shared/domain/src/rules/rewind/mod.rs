@@ -1,11 +1,10 @@
-//! Takes a task back to a step: the step and all that depends on it run again, in a new round.
+//! Rewinds a task: a step and its dependents run again in a new round.
 //!
-//! Nobody can take back what has happened outside. Effects stay, with their receipts: a step that
-//! would send the same again gets the receipt, and one that would send something else asks a
-//! person. Those that are named are undone first, and then sent anew. So whoever takes a task back
-//! is told first what runs again and what has happened, and confirms it by the digest of just that.
+//! Side effects and receipts are kept. A step that repeats a request receives the stored receipt,
+//! and a step that changes it is held for a decision. Effects selected for undo are undone first
+//! and then sent again. The caller previews all of this and confirms it by digest.
 //!
-//! A task that has completed or failed goes on by this. One that was stopped stays so.
+//! Completed and failed tasks can be rewound; cancelled tasks cannot.
 
 pub(crate) mod failed_steps;
 pub(crate) mod redo;
@@ -149,13 +148,13 @@ fn check_phase(view: &View) -> Result<bool, DecideError> {
     match header.phase {
         Phase::Main => Ok(false),
         Phase::Ended { ending: TaskOutcome::Cancelled, .. } => {
-            refuse("the task was stopped, and stays so; submit it again")
+            refuse("a cancelled task cannot be rewound; submit it again")
         }
         Phase::Ended { .. } if header.is_child => {
-            refuse("the task that runs this one has gone on; take that one back")
+            refuse("its parent has already continued; rewind the parent instead")
         }
         Phase::Ended { .. } if header.has_stale_entries => {
-            refuse("its end is still being written; try again in a moment")
+            refuse("the task is still ending; try again soon")
         }
         Phase::Ended { .. } => Ok(true),
         Phase::Closing { .. } | Phase::Undoing { .. } | Phase::Finally { .. } => {
@@ -254,7 +253,7 @@ fn check_undo(wanted: &UndoSelection, effects: &[RewoundEffect]) -> Result<(), D
         if !effects.iter().any(is_named) {
             let name = name.as_ref().map_or_else(String::new, |name| format!("/{name}"));
             return refuse(format!(
-                "no effect `{step}{name}` of a step that runs again has landed"
+                "`{step}{name}` is not a confirmed effect of a step that would rerun"
             ));
         }
     }

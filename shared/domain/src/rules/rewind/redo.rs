@@ -1,8 +1,7 @@
-//! Opens a new round: `redo` runs a step, the one that failed, and all between once more.
+//! Starts a `redo` round, which reruns every step from the target to the failed step.
 //!
-//! Where two redos overlap, the second may come while steps of the first still run or wait.
-//! What waits for a step is told in the step's own round, so both become one round: whatever
-//! of the earlier one is not settled takes part in the new one, from its beginning.
+//! Dependents are notified within a round, so overlapping redos are merged: unfinished steps of the
+//! earlier round restart in the new one.
 
 use std::collections::BTreeSet;
 
@@ -38,7 +37,7 @@ pub(crate) fn open_round(
         confirmations: header.confirmations,
         ..RoundFailure::new(by.clone(), failure.class, message, round)
     };
-    let message = format!("step `{by}` failed, and round {round} runs this one anew");
+    let message = format!("step `{by}` failed, so this step reruns in round {round}");
     let mut changes = interrupt_attempts(view, &message, ids.clone().filter(|step| **step != by))?;
     if header.order_chunks > 1 && header.effects + header.children > 0 {
         changes.extend(superseded::list(view, &StepTree::read(view)?, ids)?);

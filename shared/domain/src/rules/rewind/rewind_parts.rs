@@ -1,8 +1,7 @@
 //! Carries out a rewind in commits of bounded size.
 //!
-//! The first commit opens the round and says which steps belong to it. Each further one lets some
-//! more of them run again. Until the last one, every other command on the task waits: whoever has
-//! one goes on with the rewind first. So nothing sees it half done, whoever began it.
+//! The first commit starts the round and lists its steps. Later commits reset them in batches. Any
+//! other command first finishes the rewind, so no command sees a partial one.
 
 use super::{redo, rewound_tasks};
 use crate::error::DecideError;

@@ -49,8 +49,10 @@ pub(crate) fn first_steps(
         add_unfinished(view, *target == RewindTarget::Failed, reopens, &mut first)?;
     }
     match (target, first.is_empty()) {
-        (RewindTarget::Failed, true) => refuse("no step has failed; say to which step: TASK/STEP"),
-        (RewindTarget::Steps(_), true) => refuse("no step has run since"),
+        (RewindTarget::Failed, true) => {
+            refuse("no step has failed; specify the target as TASK/STEP")
+        }
+        (RewindTarget::Steps(_), true) => refuse("no step has run since that point"),
         _ => Ok(first),
     }
 }
@@ -67,7 +69,7 @@ fn named_step(view: &View, step: &StepId) -> Result<BTreeSet<StepId>, DecideErro
         return Err(not_steerable(step, why));
     }
     if definition.step_group() != StepGroup::Main {
-        return Err(not_steerable(step, "it belongs to the end of the task, not to its plan"));
+        return Err(not_steerable(step, "`finally` and undo steps cannot be rewound"));
     }
     match has_run(&state) {
         true => Ok(BTreeSet::from([step.clone()])),
@@ -87,7 +89,7 @@ fn require_output(view: &View, step: &StepId) -> Result<(), DecideError> {
         matches!(state.status, StepStatus::Succeeded { .. }) && state.notifying_chunk.is_none();
     match is_done && definition.step_group() == StepGroup::Main {
         true => Ok(()),
-        false => Err(not_steerable(step, "it has no output yet that could be corrected")),
+        false => Err(not_steerable(step, "it has no output to correct yet")),
     }
 }
 
@@ -180,7 +182,7 @@ pub(crate) fn check_step(
     let (definition, state) = (view.definition(step)?, view.step(step)?);
     let refuse = |why: &str| Err(not_steerable(step, why));
     if state.effects_unresolved > 0 {
-        return refuse("nobody knows yet what became of its effect; answer that first");
+        return refuse("its side effect is uncertain; resolve that first");
     }
     if let Some(claim) = view.claim(step)?
         && let Some(until) = effects::send_deadline(view, definition, &state, claim)?

@@ -1,12 +1,10 @@
-//! What becomes of the tasks that steps have run when those steps run again.
+//! Handles existing child tasks when their step runs again.
 //!
-//! ```text
-//! stop ──▶ those that are open are stopped ──▶ all have ended ──▶ all are started anew
-//! keep ──▶ they go on as tasks of their own ─┘
-//! adopt ─▶ they count for the new course; only what did not complete is started anew
-//! ```
+//! - `stop` cancels unfinished children, waits for them, and restarts all children.
+//! - `keep` detaches them and restarts all children.
+//! - `adopt` reuses them and restarts only those that did not complete.
 //!
-//! A task that is started anew knows what the one before it has sent, and does not send it again.
+//! A restarted child inherits its predecessor's side effects and does not resend them.
 
 use std::collections::BTreeMap;
 
@@ -48,7 +46,7 @@ pub(crate) fn plan(
     match wanted.of.keys().find(|step| !found.iter().any(|tasks| tasks.step == **step)) {
         None => Ok(found),
         Some(step) => {
-            let why = format!("step `{step}` has run no tasks, or does not run again");
+            let why = format!("step `{step}` has no child tasks or would not rerun");
             Err(CommandRejection::RewindRefused(why).into())
         }
     }

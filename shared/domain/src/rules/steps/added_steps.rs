@@ -83,11 +83,11 @@ pub(crate) fn add_steps(
 
 fn validate(view: &View, by: &Definition, then: &[StepPlan]) -> Result<Vec<Fault>, DecideError> {
     if by.finally {
-        let message = "a `finally` step adds no steps: the plan has ended before it";
+        let message = "a `finally` step cannot add steps";
         return Ok(vec![fault("/then", message)]);
     }
     let too_many = || {
-        let (most, found) = (format!("{ADDED_MAX} at a time and {STEPS_MAX} in all"), then.len());
+        let (most, found) = (format!("{ADDED_MAX} at a time and {STEPS_MAX} in total"), then.len());
         Ok(vec![fault("/then", format!("expected at most {most}, found {found} more"))])
     };
     if then.len() > ADDED_MAX {
@@ -110,7 +110,7 @@ fn validate(view: &View, by: &Definition, then: &[StepPlan]) -> Result<Vec<Fault
         for (index, need) in step.needs.iter().enumerate() {
             let is_settled = view.step(need).is_ok_and(|it| it.is_settled() && !it.is_withdrawn());
             if !is_settled && !ids.contains(need) && *need != by.plan.id {
-                let message = format!("expected a new or a settled step, found `{need}`");
+                let message = format!("expected a new or finished step, found `{need}`");
                 errors.push(fault(format!("/then/{n}/needs/{index}"), message));
             }
         }

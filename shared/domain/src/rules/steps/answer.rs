@@ -1,4 +1,4 @@
-//! Takes a person's answer to a hold.
+//! Applies an operator's answer to a hold.
 
 use super::release;
 use super::release::ReadyReason;
@@ -55,7 +55,7 @@ pub(crate) fn decide(
         return Err(CommandRejection::answer_not_applicable(answer, hold.reason).into());
     }
     if answer == Answer::Stop && matches!(header.phase, Phase::Undoing { .. }) {
-        let why = "the task is being stopped already, and this undoes what has landed".to_owned();
+        let why = "this undo is already part of a cancellation".to_owned();
         return Err(CommandRejection::AnswerNotApplicable { answer, why }.into());
     }
     let mut changes =
@@ -88,7 +88,7 @@ pub(crate) fn decide(
         // No hold of a task takes them, and those of a step were settled above.
         (None, Answer::Keep | Answer::SendAlso) | (_, Answer::Happened | Answer::NotHappened) => {}
         (_, Answer::Approve | Answer::Modify | Answer::Reject | Answer::Respond) => {
-            let why = "it must say for what, and by whom".to_owned();
+            let why = "it requires a pending request and an approver".to_owned();
             return Err(CommandRejection::AnswerNotApplicable { answer, why }.into());
         }
         (None, Answer::Retry) => changes.push(released(hold)),
@@ -129,7 +129,9 @@ fn settle_effect(
         Err(DecideError::from(CommandRejection::AnswerNotApplicable { answer: said.answer, why }))
     };
     if view.claim(step)?.is_some() {
-        return refuse(format!("an attempt of step `{step}` runs and may still find out"));
+        return refuse(format!(
+            "an attempt of step `{step}` is running and may still determine the outcome"
+        ));
     }
     let mut effects = view.effects(step)?;
     effects.retain(|_, effect| effect.is_open());
@@ -139,7 +141,7 @@ fn settle_effect(
         (None, 0) => return refuse(format!("no effect of step `{step}` is uncertain")),
         (None, _) => {
             let names: Vec<String> = effects.keys().map(|name| format!("`{name}`")).collect();
-            return refuse(format!("name the effect: {} are uncertain", names.join(", ")));
+            return refuse(format!("specify which effect: {} are uncertain", names.join(", ")));
         }
     };
     let Some(effect) = effects.get(&name) else {
@@ -147,7 +149,7 @@ fn settle_effect(
     };
     if said.answer == Answer::NotHappened && given.now < effect.settled_by {
         let until = effect.settled_by.rfc3339();
-        return refuse(format!("the request may still be under way; say so again after {until}"));
+        return refuse(format!("the request may still be in flight; try again after {until}"));
     }
     let receipt = said.receipt.filter(|_| said.answer == Answer::Happened);
     let receipt = receipt.cloned().unwrap_or(Payload::Inline(serde_json::Value::Null));
@@ -244,7 +246,7 @@ fn open_hold(view: &View, step: Option<&StepId>, answer: Answer) -> Result<Hold,
         let own = holds.iter().filter(|hold| hold.by.is_none()).find(takes);
         let hold = own.or_else(|| holds.iter().find(takes)).or(holds.first());
         return hold.cloned().ok_or_else(|| {
-            let why = "the task itself is not held; name the step that is, as TASK/STEP";
+            let why = "the task itself is not held; specify the held step as TASK/STEP";
             CommandRejection::AnswerNotApplicable { answer, why: why.to_owned() }.into()
         });
     };
@@ -293,7 +295,7 @@ fn ending(view: &View, answer: Answer) -> Result<Decision, DecideError> {
     match answer {
         Answer::Stop => stop::decide(view, None, StopMode::Halt),
         _ => {
-            let why = "the task is ending, and the step with it".to_owned();
+            let why = "the task is ending".to_owned();
             Err(CommandRejection::AnswerNotApplicable { answer, why }.into())
         }
     }

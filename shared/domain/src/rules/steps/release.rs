@@ -1,5 +1,4 @@
-//! Lets steps go: opens those without needs, tells dependents, makes ready what has no open
-//! need left.
+//! Releases steps whose dependencies have finished, and notifies dependents.
 
 use serde_json::Value;
 
@@ -29,7 +28,7 @@ pub enum Resolution {
         with: Option<Value>,
         /// The resolved input of the effect's check.
         check: Option<Value>,
-        /// What people are told who must approve it, if templates were resolved.
+        /// The approval card and the effect's labels, if they contain templates.
         card: Option<Value>,
     },
     /// It is a timer step.
@@ -147,7 +146,7 @@ pub(crate) fn release(
                 view, definition, &state, class, message, given,
             )
         }
-        Resolution::Run { with, check, .. } => {
+        Resolution::Run { with, check, card } => {
             let sha256 = with.as_ref().map(digest);
             let sent = with.as_ref().unwrap_or(&definition.plan.with);
             let mut changes =
@@ -160,7 +159,8 @@ pub(crate) fn release(
             let round = state.round;
             let with = with.iter().map(|with| (Key::Resolution(step.clone(), round), with));
             let check = check.iter().map(|check| (Key::Check(step.clone(), round), check));
-            let records = with.chain(check);
+            let card = card.iter().map(|card| (Key::Card(step.clone(), round), card));
+            let records = with.chain(check).chain(card);
             let payloads = records.map(|(key, value)| (key, Record::Value(value.clone())));
             Ok(Decision { changes, payloads: payloads.collect() })
         }

@@ -25,26 +25,26 @@ pub(crate) fn conflicts(view: &View, steps: &[AddedStep]) -> Result<Vec<Fault>, 
     for step in steps {
         let (id, new) = (step.id(), &step.version);
         let mut reject = |field, problem: String| {
-            let message = format!("{problem}; give the new one another name");
+            let message = format!("{problem}; use a different ID for the new step");
             errors.push(fault(format!("/then/{}/{field}", step.index), message));
         };
         let starts_tasks = new.definition.plan.uses.children().is_some();
         if !is_taken(id) {
             if !starts_tasks && view.step(id).is_ok_and(|state| state.children.is_some()) {
-                reject("id", format!("step `{id}` has run its tasks already"));
+                reject("id", format!("step `{id}` has already run its child tasks"));
             }
             // The dependents of a step that is repeated unchanged cannot grow.
             let mut repeated = steps.iter().map(AddedStep::id).filter(|other| is_taken(other));
             if let Some(need) = repeated.find(|other| new.needs.contains(other)) {
-                let problem = "was added in an earlier round, and no new step may need it";
+                let problem = "was added in an earlier round, so new steps cannot depend on it";
                 reject("needs", format!("`{need}` {problem}"));
             }
         } else if !is_same_call(view.definition(id)?, &new.definition) {
-            reject("id", format!("step `{id}` exists already and is defined otherwise"));
+            reject("id", format!("step `{id}` already exists with a different definition"));
         } else if starts_tasks {
-            reject("id", format!("step `{id}` has run its tasks already"));
+            reject("id", format!("step `{id}` has already run its child tasks"));
         } else if !view.needs_of(view.definition(id)?)?.into_iter().eq(&new.needs) {
-            reject("needs", format!("step `{id}` exists already and needs other steps"));
+            reject("needs", format!("step `{id}` already exists with different dependencies"));
         }
     }
     Ok(errors)

@@ -1,5 +1,4 @@
-//! Takes signals: to the step that waits for one, or into the task's keeping until a step does. So
-//! none that was acknowledged is lost, whenever it comes.
+//! Delivers a signal to a waiting step, or buffers it so that an early signal is not lost.
 
 use serde_json::Value;
 
@@ -116,14 +115,15 @@ pub(crate) fn receive(
         return Err(CommandRejection::NotAsked(only_from(&hold)).into());
     }
     if !sent.keep {
-        return refuse("no step of the task waits for it".to_owned());
+        return refuse("no step is waiting for it".to_owned());
     }
     if signals.kept.len() >= SIGNALS_KEPT_MAX {
-        return refuse(format!("the task keeps {SIGNALS_KEPT_MAX} that no step waits for"));
+        return refuse(format!("the task already has {SIGNALS_KEPT_MAX} buffered signals"));
     }
     let from = names(view.meta()?, sent, given);
     if !sent.may_answer && from.is_empty() {
-        let who = "it is kept only for the task's owner, operators and those whom its steps name";
+        let who = "signals are only buffered from the task's owner, operators and senders listed \
+                   in `by`";
         return Err(CommandRejection::NotAsked(who.to_owned()).into());
     }
     let number = signals.last_number + 1;
@@ -144,8 +144,8 @@ pub(crate) fn receive(
 fn only_from(hold: &Hold) -> String {
     let names: Vec<String> = hold.asked.iter().map(ToString::to_string).collect();
     match names.is_empty() {
-        true => "it is taken from the task's owner and operators".to_owned(),
-        false => format!("it is taken from {}", names.join(" or ")),
+        true => "only the task's owner and operators can send it".to_owned(),
+        false => format!("only {} can send it", names.join(" or ")),
     }
 }
 

@@ -1,4 +1,4 @@
-//! What a due timer does. A timer that is early, late or spent does nothing.
+//! Fires due timers. Premature and obsolete timers have no effect.
 
 use super::release;
 use super::release::ReadyReason;
@@ -133,7 +133,7 @@ fn fire_step(
             if let Some(later) = postponed(step, due, &gate, given.now) {
                 return Ok(later.into());
             }
-            let message = "its total time is used up";
+            let message = "the step exceeded its total timeout";
             end_attempt::fail_timed_out(view, definition, &state, message, given)
         }
         (
@@ -200,7 +200,7 @@ fn queue_timed_out(
         return Ok(Change::StartPostponed { step: step.clone(), start_by }.into());
     }
     let why = why.map_or_else(String::new, |why| format!(": {why}"));
-    let message = format!("no worker started it within its queue time of {most}{why}");
+    let message = format!("no worker started the step within its queue timeout of {most}{why}");
     end_attempt::fail_timed_out(view, definition, &state, &message, given)
 }
 
@@ -223,7 +223,7 @@ fn fire_task(
     let mut changes = vec![Change::DeadlinePassed];
     match then {
         DeadlineAction::Pause => {
-            let message = "its deadline has passed and its plan pauses it".to_owned();
+            let message = "paused because its deadline has passed".to_owned();
             let hold = Hold::new(HoldReason::Paused, message, given.now);
             changes.push(Change::TaskHeld { hold });
         }

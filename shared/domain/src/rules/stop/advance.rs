@@ -1,5 +1,5 @@
-//! Goes on with ending a task: once no attempt runs, the epoch rises, what a stop undoes is
-//! undone, `finally` runs, and the end is written.
+//! Advances an ending task once no attempt is running: raises the epoch, runs undos and `finally`
+//! steps, and records the final state.
 
 use crate::error::DecideError;
 use crate::ids::StepId;

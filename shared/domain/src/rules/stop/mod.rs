@@ -1,9 +1,8 @@
-//! Stops a task: nothing of its plan starts any more. Attempts that run are told to end, or may
-//! finish (`drain`); confirmed effects stay, or are undone (`undo`).
+//! Cancels a task, so that no more planned steps start. Running attempts are interrupted unless the
+//! mode is `drain`. Confirmed effects are kept unless it is `undo`.
 //!
-//! A stop is write-once: asking again for the same or less changes nothing. Asking for more is
-//! heard while attempts still run; afterwards it is refused, since they have ended as they were
-//! told to.
+//! Repeating a request with the same or a weaker mode has no effect. A stronger mode is accepted
+//! only while attempts are still running.
 
 pub(crate) mod advance;
 pub(crate) mod pause;

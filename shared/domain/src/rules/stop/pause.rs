@@ -1,6 +1,7 @@
-//! Pauses a task and resumes it. While it is paused nothing new starts and its clocks stand
-//! still: the deadline if it was given as a span, the total times of steps, waits for a span.
-//! Attempts that run go on. Twice is once, either way.
+//! Pauses and resumes a task. Both are idempotent.
+//!
+//! Running attempts continue, but no new ones start. Relative deadlines, total timeouts and
+//! relative waits are suspended.
 
 use crate::error::{CommandRejection, DecideError};
 use crate::rules::{Decision, DecisionContext, stop};

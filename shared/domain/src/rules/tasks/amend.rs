@@ -1,8 +1,7 @@
-//! Changes what is still to come of a running task: its goal, its deadline, the input of steps that
-//! have not started.
+//! Changes a running task's goal or deadline, or the input of steps that have not started.
 //!
-//! An input that a person gives replaces the plan's with its templates, in every round from then
-//! on. Whoever must approve the step is asked about this one, and told who has given it.
+//! An amended input replaces the planned input and its templates in all later rounds. Approvers see
+//! the amended input and its author.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Gives a task to another owner. Twice is once.
+//! Transfers a task to another owner. Idempotent.
 
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::Principal;

@@ -1,4 +1,4 @@
-//! Accepts a task: its definitions, its header, its first steps.
+//! Creates a task's definitions and header, and releases its first steps.
 
 use std::collections::{BTreeMap, BTreeSet};
 

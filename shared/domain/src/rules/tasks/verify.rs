@@ -1,4 +1,4 @@
-//! Completes a task whose steps are all settled, if all its checks hold.
+//! Completes a task once all steps have finished and its completion checks pass.
 
 use serde_json::Value;
 
@@ -47,8 +47,8 @@ pub(crate) fn decide(
 /// Says that effects keep a task from completing, and what ends that.
 pub(crate) fn unresolved_message(count: u32) -> String {
     format!(
-        "of {count} effect(s) nobody knows whether they have happened: `standfast effects` names \
-         them; answer each with TASK/STEP happened or not_happened"
+        "{count} side effect(s) are uncertain; list them with `standfast effects`, then answer \
+         each TASK/STEP with `happened` or `not_happened`"
     )
 }
 

@@ -1,4 +1,4 @@
-//! Cases of plans at their submitter's ceiling.
+//! Tests of plans against their submitter's ceiling.
 
 use std::sync::Arc;
 
@@ -55,7 +55,7 @@ fn an_open_ceiling_bounds_the_owner_alone() {
     let told = under(Ceiling::default(), &plan());
     assert_eq!(
         told,
-        ["/owner: you may not name `user:boss` as owner; leave it out to own the task"]
+        ["/owner: you cannot set `user:boss` as owner; omit `owner` to own the task yourself"]
     );
 }
 
@@ -66,8 +66,8 @@ fn defaults_count_as_if_they_were_written() {
     assert_eq!(
         told,
         [
-            "/steps/0/retry/max_attempts: 3 attempts are beyond your 2",
-            "/steps/0/timeout/attempt: 30m is beyond your 10m",
+            "/steps/0/retry/max_attempts: 3 attempts exceed your limit of 2",
+            "/steps/0/timeout/attempt: 30m exceeds your limit of 10m",
         ]
     );
 }

@@ -1,4 +1,4 @@
-//! Each thing that can happen to a task.
+//! Every kind of change to a task.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! Events as bytes: commit id, hash, the format's number, a space, and JSON.
+//! The stored encoding of an event: commit ID, hash, format version, a space, and JSON.
 
 use std::io::Write;
 
@@ -142,7 +142,8 @@ fn malformed(number: u64, reason: &dyn std::fmt::Display) -> DecodeError {
 }
 
 fn split_event(number: u64, bytes: &[u8]) -> Result<(CommitId, &str, &[u8]), DecodeError> {
-    let fault = || malformed(number, &"it does not start with a commit id, a hash and a format");
+    let fault =
+        || malformed(number, &"it does not start with a commit ID, a hash and a format version");
     let (commit, rest) = CommitId::parse_prefix(bytes).ok_or_else(fault)?;
     let (hash, rest) = rest.split_at_checked(HASH_CHARS).ok_or_else(fault)?;
     let hash = std::str::from_utf8(hash).map_err(|_| fault())?;

@@ -1,4 +1,4 @@
-//! What several events are made of.
+//! Types shared by several events.
 
 use serde::{Deserialize, Serialize};
 

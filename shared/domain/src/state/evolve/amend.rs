@@ -1,4 +1,4 @@
-//! What a person has changed of a running task.
+//! Applies amendments to a running task.
 
 use crate::error::DecideError;
 use crate::state::event::{Amendment, Event};

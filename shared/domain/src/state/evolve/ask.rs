@@ -1,4 +1,4 @@
-//! What people were asked about a step, and what they have said.
+//! Applies approval and input requests and their answers.
 
 use super::{owner, settle};
 use crate::error::DecideError;

@@ -1,4 +1,4 @@
-//! Changes of a step by its attempts: from the moment it may be claimed to what came of it.
+//! Applies step changes from readiness to the outcome of an attempt.
 
 use super::lease::{AttemptResult, SpentAttempt};
 use super::{effects, enter_status, lease, leave_status, settle, superseded, timers};

@@ -1,4 +1,4 @@
-//! Tasks that a step runs, as their parent counts them.
+//! Updates a parent's records of its child tasks.
 
 use super::{lease, settle};
 use crate::amounts::Amounts;

@@ -1,4 +1,4 @@
-//! Changes of a step's effects, and of the counts that follow from them.
+//! Updates a step's side effects and their counts.
 
 use super::superseded;
 use crate::error::DecideError;

@@ -1,4 +1,4 @@
-//! Takes over what another task has done, and notes which tasks were forked from this one.
+//! Applies inherited state and records a task's forks.
 
 use super::{effects, settle};
 use crate::error::DecideError;

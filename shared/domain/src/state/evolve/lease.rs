@@ -1,4 +1,4 @@
-//! What a task has spent of its lease, and what people have changed of it.
+//! Applies spending and lease changes.
 
 use crate::amounts::{ATTEMPTS, Amounts, FAILURES, IDLE_STEPS, ONE, SECONDS, USD};
 use crate::canonical::digest_of;

@@ -1,4 +1,4 @@
-//! Changes of a task as a whole: its holds and pauses, and the road to its end.
+//! Applies task-level changes: holds, pauses and ending phases.
 
 use super::{children, count_wait, lease, open_step, results, rewind};
 use crate::error::DecideError;

@@ -1,4 +1,4 @@
-//! Who owns a task: set when it is created, changed by hand-overs. And who else has come to see it.
+//! Updates a task's owner and added approvers.
 
 use crate::error::DecideError;
 use crate::ids::Principal;

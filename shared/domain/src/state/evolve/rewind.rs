@@ -1,4 +1,4 @@
-//! Takes a task back: its steps run anew, and one that had ended goes on.
+//! Applies a rewind, reopening the task if it had ended.
 
 use super::{added, children, lease, reopen};
 use crate::error::DecideError;

@@ -1,4 +1,4 @@
-//! Which steps of a plan wait for no other.
+//! Opens the steps that have no dependencies.
 
 use crate::error::DecideError;
 use crate::ids::StepId;

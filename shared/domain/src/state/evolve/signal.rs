@@ -1,4 +1,4 @@
-//! Signals that a task keeps, and the steps that wait for some.
+//! Updates buffered signals and the steps waiting for signals.
 
 use crate::error::DecideError;
 use crate::ids::StepId;

@@ -1,8 +1,7 @@
-//! Timers of steps in and after pauses of their task.
+//! Suspends and resumes step timers when a task is paused.
 //!
-//! A timer that comes due in a pause cannot be set anew at once, since nobody knows when the pause
-//! ends. Its step is noted in a record of its own, and the end of the pause takes these records
-//! one by one: so a pause costs one commit a timer however long it is, and no timer is late.
+//! A timer that is due during a pause cannot be rescheduled, because the pause has no known end. It
+//! is recorded and rescheduled on resume, so the cost is independent of the pause's length.
 
 use crate::error::DecideError;
 use crate::ids::StepId;

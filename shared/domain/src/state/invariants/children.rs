@@ -1,4 +1,4 @@
-//! What holds of the tasks that a task's steps run, as far as the parent's records tell.
+//! Invariants of a parent's records of its child tasks.
 
 use super::Records;
 use crate::ids::StepId;
@@ -17,7 +17,9 @@ pub(super) fn check(records: &Records, header: &Header, faults: &mut Vec<String>
         open += children.open();
         let counted = recount(records, step, children);
         if counted != **children {
-            faults.push(format!("`{step}` says {children:?}, counted are {counted:?}"));
+            faults.push(format!(
+                "`{step}` records {children:?}, but the actual counts are {counted:?}"
+            ));
         }
         let waits = match children.join {
             JoinStatus::Waiting => children.open() > 0,
@@ -29,14 +31,15 @@ pub(super) fn check(records: &Records, header: &Header, faults: &mut Vec<String>
         };
         let is_held = matches!(state.status, StepStatus::Held { .. });
         if waits && !is_held && header.phase == Phase::Main {
-            faults.push(format!("`{step}` is {:?} and waits for its tasks", state.status));
+            faults.push(format!("`{step}` is {:?} while waiting for child tasks", state.status));
         }
     }
     for (name, said, counted) in
         [("children", header.children, total), ("children_open", header.children_open, open)]
     {
         if said != counted {
-            faults.push(format!("the header says {name} is {said}, counted are {counted}"));
+            faults
+                .push(format!("the header has {name} = {said}, but the actual count is {counted}"));
         }
     }
     if header.state.is_final() && header.children_open > 0 {

@@ -1,5 +1,5 @@
-//! What holds of a task's lease: what is reserved is what attempts and tasks that run have
-//! reserved, and nothing is left at the end.
+//! Lease invariants: reservations match running attempts and child tasks, and none outlive the
+//! task.
 
 use super::Records;
 use crate::amounts::Amounts;
@@ -24,14 +24,16 @@ pub(super) fn check(records: &Records, header: &Header, gate: &Gate, faults: &mu
         }
     }
     for (whose, said, counted) in
-        [("attempts", &lease.reserved, reserved), ("tasks below", &lease.reserved_below, below)]
+        [("attempts", &lease.reserved, reserved), ("child tasks", &lease.reserved_below, below)]
     {
         if *said != counted {
-            faults
-                .push(format!("the lease says {whose} reserve {said:?}, counted are {counted:?}"));
+            faults.push(format!(
+                "the lease records {said:?} reserved by {whose}, but the actual amount is \
+                 {counted:?}"
+            ));
         }
     }
     if header.state.is_final() && lease.strikes_at().is_some() {
-        faults.push("the task has ended, and the end of its lease may still strike".to_owned());
+        faults.push("the task has ended, but its lease expiry is still scheduled".to_owned());
     }
 }

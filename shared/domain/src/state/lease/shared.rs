@@ -67,7 +67,7 @@ impl Shortfall {
     pub fn message(&self) -> String {
         let Self { budget, task, step, excess, is_running } = self;
         let child = if task == budget { String::new() } else { format!(" of child task {task}") };
-        let verb = if *is_running { "cannot go on" } else { "does not start" };
+        let verb = if *is_running { "cannot continue" } else { "cannot start" };
         excess.message(&format!("step `{step}`{child} {verb}"))
     }
 }

@@ -1,4 +1,4 @@
-//! What fits into a lease, and what does not.
+//! Tests of lease limits.
 
 use serde_json::json;
 

@@ -1,4 +1,4 @@
-//! What a step has asked people, and what they have said.
+//! The state of an approval or input request, including its votes.
 
 use std::collections::BTreeMap;
 

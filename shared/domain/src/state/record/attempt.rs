@@ -1,4 +1,4 @@
-//! What an attempt holds, gives and leaves.
+//! Records of claims and finished attempts.
 
 use std::collections::BTreeMap;
 

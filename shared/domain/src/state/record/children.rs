@@ -1,5 +1,4 @@
-//! Tasks that steps of other tasks run: what a parent knows of its children, and each of them of
-//! what stands above it.
+//! Records that link parent and child tasks.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Records as bytes: the format's number, a space, and JSON.
+//! The stored encoding of a record: format version, a space, and JSON.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -89,7 +89,9 @@ pub enum Record {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// A later version of this program wrote it.
-    #[error("read record `{field}`: its format is {found}, this program knows up to {FORMAT}")]
+    #[error(
+        "read record `{field}`: it has format {found}, but this version supports up to {FORMAT}"
+    )]
     Newer {
         /// The record's field name.
         field: String,
@@ -332,7 +334,7 @@ impl Record {
             )));
         }
         let (found, json) = split_format(key, bytes)
-            .ok_or_else(|| malformed("it does not start with its format's number".to_owned()))?;
+            .ok_or_else(|| malformed("it does not start with a format version".to_owned()))?;
         if found > FORMAT {
             return Err(DecodeError::Newer { field: key.field(), found });
         }

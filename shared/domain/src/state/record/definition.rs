@@ -1,4 +1,4 @@
-//! What was submitted and never changes: the task, and each of its steps.
+//! The definitions of a task and its steps, and the task's ownership.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! What a step changes outside: each change's intent, and what became of it.
+//! Records of side effects: their intents and outcomes.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! A task as a whole: its state, its counts, its gate.
+//! A task's header and gate: its state, counts and task-level holds.
 
 use std::fmt;
 

@@ -1,5 +1,4 @@
-//! What a task takes over from another one: from the task that it was forked from, or from the one
-//! whose place among its parent's tasks it has taken.
+//! State inherited from the source of a fork or from a replaced child task.
 
 use serde::{Deserialize, Serialize};
 

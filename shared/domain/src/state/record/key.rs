@@ -1,4 +1,4 @@
-//! The names of records.
+//! Record keys.
 
 use crate::ids::{StepId, TaskId};
 

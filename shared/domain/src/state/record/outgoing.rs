@@ -1,4 +1,4 @@
-//! What leaves: a message that a commit promises to send.
+//! Outbox messages, stored with a commit and sent afterwards.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! Signals that have reached a task, and the steps that wait for one.
+//! Buffered signals and the steps waiting for signals.
 
 use serde::{Deserialize, Serialize};
 

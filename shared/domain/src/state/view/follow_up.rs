@@ -1,4 +1,4 @@
-//! Work that a change makes necessary.
+//! Follow-up work caused by a change.
 
 use crate::ids::StepId;
 

@@ -1,4 +1,4 @@
-//! What a view knows of other tasks: the one that was forked, and its forks.
+//! Reads the records of a task's fork source and forks.
 
 use super::View;
 use crate::error::DecideError;

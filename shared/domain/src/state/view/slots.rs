@@ -1,6 +1,5 @@
-//! Where a view keeps its records. Each command looks dozens of times at the same few: those of
-//! the task as a whole stand in a row, those of a step together, and only the rest is searched
-//! for by its whole key.
+//! Record storage for a view. Commands read a few records repeatedly, so task records have fixed
+//! slots and step records are grouped by step. Only the rest is looked up by full key.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

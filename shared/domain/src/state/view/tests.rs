@@ -1,4 +1,4 @@
-//! Cases of what a view knows, changes and takes back.
+//! Tests of loading, changing and rolling back a view.
 
 use super::*;
 use crate::ids::Principal;

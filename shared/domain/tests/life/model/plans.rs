@@ -46,7 +46,7 @@ pub fn step(name: &str, needs: &[&str]) -> StepPlan {
 
 /// The same step with one declared effect.
 pub fn effect(class: EffectClass, plan: StepPlan) -> StepPlan {
-    let effect = EffectPlan { class, target: None, says: None, check: None };
+    let effect = EffectPlan::new(class);
     StepPlan { effect: Some(effect), ..plan }
 }
 

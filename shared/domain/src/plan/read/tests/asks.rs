@@ -1,4 +1,4 @@
-//! Steps that ask people.
+//! Tests of approval and input steps.
 
 use super::*;
 use crate::plan::OnExpiry;
@@ -23,7 +23,7 @@ fn silence_may_ask_somebody_else() {
     assert!(ask.people().any(|one| *one == boss));
     refused(
         with_step(json!({"approval": {"on_expiry": "skip"}})),
-        "/steps/1/approval/on_expiry: expected `expires` beside it",
+        "/steps/1/approval/on_expiry: `on_expiry` requires `expires`",
     );
 }
 
@@ -34,7 +34,8 @@ fn a_question_must_say_what_it_asks_and_no_worker_runs_it() {
     let queued = json!({"uses": "input", "with": {"says": "Where?"}, "queue": "q"});
     refused(
         with_step(queued),
-        "/steps/1/queue: a step that asks people has no `queue`: no worker runs it",
+        "/steps/1/queue: an `approval`, `input` or `signal` step cannot have `queue`, because no \
+         worker runs it",
     );
 }
 
@@ -42,5 +43,8 @@ fn a_question_must_say_what_it_asks_and_no_worker_runs_it() {
 fn what_cleans_up_asks_nobody() {
     let mut plan = with_fields(json!({}));
     plan["finally"] = json!([{"id": "tidy", "uses": "exec", "approval": {}}]);
-    refused(plan, "/finally/0/approval: a `finally` step asks nobody: it cleans up by itself");
+    refused(
+        plan,
+        "/finally/0/approval: a `finally` step cannot wait for approval, input or a signal",
+    );
 }

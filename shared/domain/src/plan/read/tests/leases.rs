@@ -1,4 +1,4 @@
-//! What a plan says of its lease and its costs.
+//! Tests of leases and cost estimates.
 
 use serde_json::json;
 
@@ -19,9 +19,9 @@ fn a_lease_says_what_the_task_may_do() {
     let wrong = [
         (json!({"tools": ["a b"]}), "/lease/tools/0: expected a handler or a queue"),
         (json!({"limits": {"usd": -1}}), "/lease/limits/usd: expected an amount"),
-        (json!({"limits": {"attempts": 1.5}}), "/lease/limits/attempts: expected a whole number"),
+        (json!({"limits": {"attempts": 1.5}}), "/lease/limits/attempts: expected an integer"),
         (json!({"limits": {"usd": {}}}), "/lease/limits/usd: expected `ask`, `limit` or both"),
-        (json!({"limits": {"usd": {"ask": 2, "limit": 1}}}), "/lease/limits/usd/ask: expected no"),
+        (json!({"limits": {"usd": {"ask": 2, "limit": 1}}}), "/lease/limits/usd/ask: `ask` must"),
     ];
     for (lease, fault) in wrong {
         let faults = faults_of(&with_fields(json!({"lease": lease})));
@@ -31,6 +31,6 @@ fn a_lease_says_what_the_task_may_do() {
     assert_eq!(estimated.steps[1].estimate.len(), 2, "zero is an estimate too");
     refused(
         with_step(json!({"cost": {"estimate": {"attempts": 1}}})),
-        "/steps/1/cost/estimate/attempts: `attempts` is counted, not estimated",
+        "/steps/1/cost/estimate/attempts: `attempts` is counted automatically; remove its estimate",
     );
 }

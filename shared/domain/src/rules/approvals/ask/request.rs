@@ -6,7 +6,7 @@ use super::{card, current_input, hold, is_unapproved, people};
 use crate::canonical::approval_digest;
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::Principal;
-use crate::plan::{AskPlan, EffectClass, Uses};
+use crate::plan::{AskPlan, CARD_EFFECT, EffectClass, Uses};
 use crate::rules::steps::signal;
 use crate::rules::{Decision, DecisionContext, approvals, digest};
 use crate::state::event::Change;
@@ -33,16 +33,18 @@ pub fn question(
 ) -> Value {
     let plan = &definition.plan;
     let mut shown = card.as_object().cloned().unwrap_or_default();
+    shown.remove(CARD_EFFECT);
     let input = match plan.uses {
         Uses::Approval(_) => input.get("input").cloned().unwrap_or_else(|| json!({})),
         _ => input.clone(),
     };
     let mut asked = json!({ "handler": plan.uses.as_str(), "input": input });
     if let Some(effect) = plan.effect.as_ref().filter(|it| it.class != EffectClass::None) {
+        let labels = effect.labels(card);
         let mut outside = Map::from_iter([("class".to_owned(), json!(effect.class))]);
-        outside.extend(effect.target.iter().map(|target| ("target".to_owned(), json!(target))));
+        outside.extend(labels.target.iter().map(|target| ("target".to_owned(), json!(target))));
         asked["effect"] = Value::Object(outside);
-        if let Some(says) = effect.says.as_ref().filter(|_| !shown.contains_key("says")) {
+        if let Some(says) = labels.says.as_ref().filter(|_| !shown.contains_key("says")) {
             shown.insert("says".to_owned(), json!(says));
         }
     }
@@ -108,7 +110,8 @@ pub(crate) fn request(
     let (ask, mut hold) = address(view, definition, ask, 0, given)?;
     if hold.reason == HoldReason::Signal {
         let awaited = signal::awaited(input);
-        let about = awaited.key.as_ref().map_or_else(String::new, |key| format!(" about `{key}`"));
+        let about =
+            awaited.key.as_ref().map_or_else(String::new, |key| format!(" with key `{key}`"));
         hold.message = format!("waits for the signal `{}`{about}", awaited.name);
         hold.signal = Some(awaited);
     }
@@ -124,7 +127,9 @@ pub(crate) fn renew(
     given: &DecisionContext,
 ) -> Result<Vec<Change>, DecideError> {
     let input = current_input(view, definition, state)?;
-    let stored = ResolvedAsk { with: state.resolved.then_some(&input), check: None, card: None };
+    let card = card(view, definition, state)?;
+    let stored =
+        ResolvedAsk { with: state.resolved.then_some(&input), check: None, card: Some(&card) };
     Ok(request(view, (definition, state), Some(renewal), &stored, given)?.changes)
 }
 

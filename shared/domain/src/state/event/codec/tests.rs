@@ -1,4 +1,4 @@
-//! Cases of stored events and their chain.
+//! Tests of event encoding and the hash chain.
 
 use super::*;
 use crate::ids::Principal;
