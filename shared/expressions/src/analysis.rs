@@ -179,7 +179,7 @@ impl<'a> Inference<'a, '_> {
             ExprNode::Not(operand) => self.not(operand),
             ExprNode::Negate(operand) => self.negate(operand),
             ExprNode::Logic(logic, terms) => self.logic(*logic, terms),
-            ExprNode::Binary(operator, operands) => self.binary(*operator, operands),
+            ExprNode::Chain(first, links) => self.chain(first, links),
             ExprNode::Conditional(branches) => self.conditional(branches),
             ExprNode::Call(function, arguments) => self.call(*function, arguments),
             ExprNode::Matches(operand, pattern) => self.matches(operand, pattern),
@@ -341,12 +341,27 @@ impl<'a> Inference<'a, '_> {
         Err(first)
     }
 
+    fn chain(
+        &mut self,
+        first: &'a ExprNode,
+        links: &'a [(BinaryOperator, ExprNode)],
+    ) -> Result<Inferred<'a>, ExpressionError> {
+        // The node itself has paid for one operator.
+        self.meter.charge(links.len() as u64 - 1)?;
+        let mut left = self.node(first)?;
+        for (operator, right) in links {
+            let right = self.node(right)?;
+            left = self.binary(*operator, left, right)?;
+        }
+        Ok(left)
+    }
+
     fn binary(
         &mut self,
         operator: BinaryOperator,
-        [left, right]: &'a [ExprNode; 2],
+        left: Inferred<'a>,
+        right: Inferred<'a>,
     ) -> Result<Inferred<'a>, ExpressionError> {
-        let (left, right) = (self.node(left)?, self.node(right)?);
         if let Some(answer) = self.status(operator, &left, &right) {
             return Ok(answer);
         }
@@ -401,7 +416,7 @@ impl<'a> Inference<'a, '_> {
             match word {
                 ExprValue::Text(word) if !self.known.statuses.contains(&&*word) => {
                     self.warnings.push(ExpressionError::new(format!(
-                        "no step has the status `{}`, expected one of {}",
+                        "unknown step status `{}`, expected one of {}",
                         shorten(&word),
                         self.known.statuses.join(", ")
                     )));

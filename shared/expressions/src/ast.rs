@@ -25,7 +25,8 @@ pub(crate) enum ExprNode {
     Negate(Box<ExprNode>),
     /// All terms of a run of `&&`, or of `||`.
     Logic(LogicOperator, Vec<ExprNode>),
-    Binary(BinaryOperator, Box<[ExprNode; 2]>),
+    /// Binary operators applied from left to right. Flat, so that its length costs no stack.
+    Chain(Box<ExprNode>, Vec<(BinaryOperator, ExprNode)>),
     Conditional(Box<[ExprNode; 3]>),
     Call(BuiltinFunction, Vec<ExprNode>),
     Matches(Box<ExprNode>, crate::patterns::Pattern),

@@ -47,7 +47,7 @@ impl<'a> Evaluator<'a, '_> {
             ExprNode::Not(operand) => Ok(ExprValue::Bool(!self.bool(operand, "!")?)),
             ExprNode::Negate(operand) => negate(self.node(operand)?),
             ExprNode::Logic(logic, terms) => self.logic(*logic, terms),
-            ExprNode::Binary(operator, operands) => self.binary(*operator, operands),
+            ExprNode::Chain(first, links) => self.chain(first, links),
             ExprNode::Conditional(branches) => self.conditional(branches),
             ExprNode::Call(function, arguments) => {
                 let arguments = self.nodes(arguments)?;
@@ -121,10 +121,7 @@ impl<'a> Evaluator<'a, '_> {
             };
             self.meter.charge_bytes(key.len())?;
             if fields.insert(Rc::from(&*key), self.node(value)?).is_some() {
-                return Err(ExpressionError::new(format!(
-                    "map has the key `{}` twice",
-                    shorten(&key)
-                )));
+                return Err(ExpressionError::new(format!("duplicate map key `{}`", shorten(&key))));
             }
         }
         Ok(ExprValue::Map(ExprMap::Shared(Rc::new(fields))))
@@ -149,14 +146,19 @@ impl<'a> Evaluator<'a, '_> {
         decision.end().map(ExprValue::Bool)
     }
 
-    fn binary(
+    fn chain(
         &mut self,
-        operator: BinaryOperator,
-        operands: &'a [ExprNode; 2],
+        first: &'a ExprNode,
+        links: &'a [(BinaryOperator, ExprNode)],
     ) -> Result<ExprValue<'a>, ExpressionError> {
-        let left = self.node(&operands[0])?;
-        let right = self.node(&operands[1])?;
-        binary(operator, left, right, self.meter)
+        // The node itself has paid for one operator.
+        self.meter.charge(links.len() as u64 - 1)?;
+        let mut left = self.node(first)?;
+        for (operator, right) in links {
+            let right = self.node(right)?;
+            left = binary(*operator, left, right, self.meter)?;
+        }
+        Ok(left)
     }
 
     fn conditional(

@@ -157,7 +157,7 @@ fn split<'a>(
 ) -> Result<ExprValue<'a>, ExpressionError> {
     let (text, separator) = two_texts("split()", text, separator)?;
     if separator.is_empty() {
-        return Err(ExpressionError::new("split() expects a separator that is not empty"));
+        return Err(ExpressionError::new("split() expects a non-empty separator"));
     }
     meter.charge_bytes(text.len())?;
     let mut parts = Vec::new();
@@ -224,9 +224,9 @@ fn unexpected(of: &str, expected: &str, found: &ExprValue<'_>) -> ExpressionErro
 fn not_converted(to: &str, item: &ExprValue<'_>) -> ExpressionError {
     match item {
         // The text is a value of the task's and may be long or private, so it is not repeated.
-        ExprValue::Text(_) => {
-            ExpressionError::new(format!("{to}() expects digits within its range in the string"))
-        }
+        ExprValue::Text(_) => ExpressionError::new(format!(
+            "{to}() expects a string that contains a number within its range"
+        )),
         _ => ExpressionError::new(format!("{to}() expects a number within its range")),
     }
 }

@@ -14,7 +14,7 @@ pub const LINKS_MAX: usize = 200;
 
 /// Deepest tree after parsing, counted in nodes. The evaluator recurses once a node on the
 /// caller's stack, so this keeps it to about a quarter of a 2 MiB thread in a debug build. A run
-/// of `&&` or of `||` counts as one node.
+/// of binary operators counts as one node.
 pub const TREE_DEPTH_MAX: usize = 80;
 
 /// Stack of the thread that parses, in bytes: sixteen times what the deepest and longest texts of

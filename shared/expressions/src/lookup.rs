@@ -25,17 +25,17 @@ pub(crate) fn read<'a>(
         ContextPath::Failure => {
             Ok(context.failure.as_ref().map_or(ExprValue::Null, ExprValue::from_json))
         }
-        ContextPath::Effect => context.effect.as_ref().map(ExprValue::from_json).ok_or_else(|| {
-            ExpressionError::new("effect is not known here: only an `undo` has one, what it undoes")
-        }),
+        ContextPath::Effect => context
+            .effect
+            .as_ref()
+            .map(ExprValue::from_json)
+            .ok_or_else(|| ExpressionError::new("`effect` is only available in an `undo`")),
         ContextPath::Each => context.each.as_ref().map(ExprValue::from_json).ok_or_else(|| {
-            ExpressionError::new(
-                "each is not known here: only a task has one that runs for an item",
-            )
+            ExpressionError::new("`each` is only available in child tasks started with `each`")
         }),
         ContextPath::PlanDir => context.plan_dir.as_deref().map(borrowed).ok_or_else(|| {
             ExpressionError::new(
-                "plan.dir is not known here: it is for `run`, and for `submit` to an api on this \
+                "`plan.dir` is only available with `run`, or with `submit` to an API on the same \
                  machine",
             )
         }),
@@ -74,7 +74,7 @@ fn step<'a>(context: &'a EvaluationContext, id: &str) -> Result<&'a StepValues, 
     context
         .steps
         .get(id)
-        .ok_or_else(|| ExpressionError::new(format!("step {id} is not known here")))
+        .ok_or_else(|| ExpressionError::new(format!("step {id} is not available here")))
 }
 
 fn output<'a>(context: &'a EvaluationContext, id: &str) -> Result<ExprValue<'a>, ExpressionError> {
@@ -97,7 +97,7 @@ fn artifact<'a>(
     key: &str,
 ) -> Result<&'a crate::ArtifactValues, ExpressionError> {
     context.artifacts.get(key).ok_or_else(|| {
-        ExpressionError::new(format!("artifact {key} does not exist (has() asks whether it does)"))
+        ExpressionError::new(format!("artifact {key} does not exist; test for it with has()"))
     })
 }
 
@@ -154,10 +154,10 @@ fn no_element(
     let length = list.len();
     match position {
         ExprValue::Int(position) => ExpressionError::new(format!(
-            "{path} has no element {position}, it has {length} counted from 0"
+            "index {position} is out of range for {path}, which has length {length}"
         )),
         ExprValue::UInt(position) => ExpressionError::new(format!(
-            "{path} has no element {position}, it has {length} counted from 0"
+            "index {position} is out of range for {path}, which has length {length}"
         )),
         other => ExpressionError::new(format!(
             "{path} is a list and is indexed by int, found {}",

@@ -4,7 +4,9 @@
 use cel::IdedExpr;
 use cel::common::ast::{CallExpr, EntryExpr, Expr, LiteralValue, MapExpr, operators};
 
-use crate::ast::{ContextPath, ExprNode, Literal, LogicOperator, LoopKind, LoopNode, Program};
+use crate::ast::{
+    BinaryOperator, ContextPath, ExprNode, Literal, LogicOperator, LoopKind, LoopNode, Program,
+};
 use crate::limits::{LOOPS_DEEP_MAX, TREE_DEPTH_MAX};
 use crate::names::{binary, expect_arguments, global_function, loop_kind, member_function};
 use crate::patterns::Pattern;
@@ -32,7 +34,7 @@ impl Lowering {
         self.depth += 1;
         if self.depth > TREE_DEPTH_MAX {
             return Err(ExpressionError::new(format!(
-                "expression chains or nests more than {TREE_DEPTH_MAX} operations, split it up"
+                "expression nests more than {TREE_DEPTH_MAX} operations; split it up"
             )));
         }
         let node = self.node_within_depth(expr)?;
@@ -70,15 +72,15 @@ impl Lowering {
         match name {
             "input" | "failure" | "effect" | "each" => Ok(ExprNode::Read(self.bare_root(name))),
             "steps" => Err(ExpressionError::new(
-                "steps are named one by one and by literal id, as steps.ID or steps[\"ID\"]",
+                "refer to one step by its literal ID, as steps.ID or steps[\"ID\"]",
             )),
             "artifacts" => Err(ExpressionError::new(
-                "artifacts are named one by one and literally, as artifacts[\"STEP/NAME\"]",
+                "refer to one artifact by its literal name, as artifacts[\"STEP/NAME\"]",
             )),
-            "plan" => Err(ExpressionError::new("plan has nothing but plan.dir")),
+            "plan" => Err(ExpressionError::new("`plan` is not a value; use plan.dir")),
             "secrets" => Err(secret_fault("a secret")),
             _ => Err(ExpressionError::new(format!(
-                "unknown name `{name}`, expected one of {} (ids with `-` or `.` are written \
+                "unknown name `{name}`, expected one of {} (write an ID with `-` or `.` as \
                  steps[\"ID\"])",
                 ROOTS.join(", ")
             ))),
@@ -138,15 +140,15 @@ impl Lowering {
                     Ok(Some(ContextPath::PlanDir))
                 }
                 ("plan", _) => {
-                    Err(ExpressionError::new(format!("plan has only plan.dir, no `{field}`")))
+                    Err(ExpressionError::new(format!("unknown field `{field}`, expected plan.dir")))
                 }
                 ("steps", _) => Err(ExpressionError::new(format!(
-                    "step {field} is no value, expected its .status or its .output (an id with `-` \
-                     or `.` is written steps[\"ID\"])"
+                    "step {field} is not a value; use its .status or .output (write an ID with \
+                     `-` or `.` as steps[\"ID\"])"
                 ))),
                 ("artifacts", _) => Err(ExpressionError::new(format!(
-                    "artifact {field} is no value, expected artifacts[\"STEP/NAME\"] with its \
-                     .bytes or its .sha256"
+                    "artifact {field} is not a value; use artifacts[\"STEP/NAME\"].bytes or \
+                     .sha256"
                 ))),
                 ("secrets", name) => Err(secret_fault(&format!("secret {name}"))),
                 _ => Ok(None),
@@ -169,15 +171,16 @@ impl Lowering {
                 Ok(ContextPath::StepOutput(id.to_owned()))
             }
             _ => Err(ExpressionError::new(format!(
-                "step {id} has a .status and an .output, no `{field}` (an id with a dot is \
-                 written steps[\"{id}.{field}\"])"
+                "step {id} has no field `{field}`, expected .status or .output (write an ID with \
+                 a dot as steps[\"{id}.{field}\"])"
             ))),
         }
     }
 
     fn artifact(&mut self, key: &str, field: &str) -> Result<ContextPath, ExpressionError> {
         if !key.split_once('/').is_some_and(|(step, name)| !step.is_empty() && !name.is_empty()) {
-            let rule = format!("artifact `{key}` is not named as \"STEP/NAME\"");
+            let rule =
+                format!("expected an artifact name of the form \"STEP/NAME\", found `{key}`");
             return Err(ExpressionError::new(rule));
         }
         self.references.artifacts.insert(key.to_owned());
@@ -185,7 +188,7 @@ impl Lowering {
             "bytes" => Ok(ContextPath::ArtifactBytes(key.to_owned())),
             "sha256" => Ok(ContextPath::ArtifactSha256(key.to_owned())),
             _ => Err(ExpressionError::new(format!(
-                "artifact {key} has .bytes and .sha256, no `{field}`"
+                "artifact {key} has no field `{field}`, expected .bytes or .sha256"
             ))),
         }
     }
@@ -213,6 +216,25 @@ impl Lowering {
         Ok(ExprNode::Map(entries))
     }
 
+    /// Flattens a left-associative tree such as `a + b - c`.
+    fn chain(
+        &mut self,
+        mut first: &Expr,
+        operator: BinaryOperator,
+        last: &Expr,
+    ) -> Result<ExprNode, ExpressionError> {
+        let mut links = vec![(operator, last)];
+        while let Expr::Call(call) = first
+            && let (Some(operator), [left, right]) = (binary(&call.func_name), call.args.as_slice())
+        {
+            links.push((operator, &right.expr));
+            first = &left.expr;
+        }
+        let first = Box::new(self.node(first)?);
+        let links = links.into_iter().rev().map(|(operator, it)| Ok((operator, self.node(it)?)));
+        Ok(ExprNode::Chain(first, links.collect::<Result<_, ExpressionError>>()?))
+    }
+
     fn call(&mut self, call: &CallExpr) -> Result<ExprNode, ExpressionError> {
         if let Some(target) = &call.target {
             return self.member_call(&call.func_name, target, &call.args);
@@ -228,10 +250,8 @@ impl Lowering {
             (operators::NEGATE, [operand]) => Ok(ExprNode::Negate(self.boxed(operand)?)),
             (operators::INDEX, [operand, index]) => self.index(&operand.expr, &index.expr),
             (operators::HAS, [argument]) => self.has(&argument.expr),
-            (name, [left, right]) if binary(name).is_some() => {
-                let operator = binary(name).ok_or_else(|| unsupported(name))?;
-                let left = self.node(&left.expr)?;
-                Ok(ExprNode::Binary(operator, Box::new([left, self.node(&right.expr)?])))
+            (name, [left, right]) if let Some(operator) = binary(name) => {
+                self.chain(&left.expr, operator, &right.expr)
             }
             (name, arguments) => {
                 let function = global_function(name, arguments.len())?;
@@ -273,11 +293,11 @@ impl Lowering {
         }
         match self.root(operand) {
             Some("steps") => Err(ExpressionError::new(
-                "steps are named by literal id, as steps[\"ID\"], not by a computed name",
+                "a step ID cannot be computed; use a literal, as in steps[\"ID\"]",
             )),
             Some("artifacts") => Err(ExpressionError::new(
-                "artifacts are named literally, as artifacts[\"STEP/NAME\"], \
-                 not by a computed name",
+                "an artifact name cannot be computed; use a literal, as in \
+                 artifacts[\"STEP/NAME\"]",
             )),
             _ => {
                 let operand = Box::new(self.node(operand)?);
@@ -288,7 +308,7 @@ impl Lowering {
 
     fn has(&mut self, argument: &Expr) -> Result<ExprNode, ExpressionError> {
         let Expr::Select(select) = argument else {
-            return Err(ExpressionError::new("has() expects a field, as has(input.name)"));
+            return Err(ExpressionError::new("has() expects a field, as in has(input.name)"));
         };
         match self.context_path(&select.operand.expr, &select.field)? {
             Some(place) => Ok(ExprNode::HasPath(place)),
@@ -335,11 +355,12 @@ impl Lowering {
         expect_arguments(name, arguments.len(), accepted)?;
         let Some(Expr::Ident(variable)) = arguments.first().map(|first| &first.expr) else {
             return Err(ExpressionError::new(format!(
-                "{name}() expects the name of its variable first"
+                "{name}() expects a variable name as its first argument"
             )));
         };
         if ROOTS.contains(&variable.as_str()) {
-            let rule = format!("variable `{variable}` of {name}() hides {variable}, rename it");
+            let rule =
+                format!("variable `{variable}` of {name}() shadows an existing name; rename it");
             return Err(ExpressionError::new(rule));
         }
         let range = self.node(&target.expr)?;
@@ -392,12 +413,12 @@ fn literal(value: &LiteralValue) -> Result<Literal, ExpressionError> {
 }
 
 fn unsupported(what: &str) -> ExpressionError {
-    ExpressionError::new(format!("{what} is not supported, values are those of JSON"))
+    ExpressionError::new(format!("{what} is not supported; use JSON values"))
 }
 
 fn secret_fault(which: &str) -> ExpressionError {
     ExpressionError::new(format!(
-        "{which} can only stand alone, as ${{{{ secrets.NAME }}}}: the worker fills it in, and no \
-         expression sees it"
+        "{which} can only stand alone, as ${{{{ secrets.NAME }}}}, because the worker substitutes \
+         it after expressions are evaluated"
     ))
 }

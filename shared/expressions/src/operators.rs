@@ -52,7 +52,7 @@ pub(crate) fn finite<'a>(value: f64, of: &str) -> Result<ExprValue<'a>, Expressi
     if value.is_finite() {
         return Ok(ExprValue::Double(value));
     }
-    Err(ExpressionError::new(format!("{of} gives no finite number")))
+    Err(ExpressionError::new(format!("the result of {of} is not a finite number")))
 }
 
 fn add<'a>(
@@ -98,7 +98,7 @@ fn arithmetic<'a>(
         (ExprValue::Double(left), ExprValue::Double(right)) => {
             match double(operator, *left, *right) {
                 Some(value) => finite(value, sign),
-                None => Err(ExpressionError::new(format!("{sign} is not for double"))),
+                None => Err(ExpressionError::new(format!("{sign} is not defined for double"))),
             }
         }
         _ => Err(mismatch(operator, left, right)),

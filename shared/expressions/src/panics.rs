@@ -15,7 +15,7 @@ pub(crate) fn without_panic<T>(
 fn panic_fault(panic: &(dyn Any + Send)) -> ExpressionError {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     let text = text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default();
-    ExpressionError::new(format!("the cel library failed over this expression: {text}"))
+    ExpressionError::new(format!("the cel library failed on this expression: {text}"))
 }
 
 #[cfg(test)]
@@ -26,6 +26,6 @@ mod tests {
     fn a_panic_becomes_a_fault() {
         let result: Result<(), ExpressionError> = without_panic(|| panic!("index {}", 3));
         let message = result.expect_err("it panicked").message;
-        assert_eq!(message, "the cel library failed over this expression: index 3");
+        assert_eq!(message, "the cel library failed on this expression: index 3");
     }
 }

@@ -72,7 +72,7 @@ struct ParseRequest {
 }
 
 fn on_parser_thread(text: &str) -> Result<Program, ExpressionError> {
-    let gone = || ExpressionError::new("the parser's thread is gone, try again");
+    let gone = || ExpressionError::new("the parser thread exited; try again");
     let (answer, result) = sync_channel(1);
     let mut job = ParseRequest { text: text.to_owned(), answer };
     let mut parser = lock(&PARSER);
@@ -105,7 +105,7 @@ fn start_parser() -> Result<Sender<ParseRequest>, ExpressionError> {
             }
         })
         .map_err(|error| {
-            ExpressionError::new(format!("the parser's thread does not start: {error}"))
+            ExpressionError::new(format!("failed to start the parser thread: {error}"))
         })?;
     Ok(jobs)
 }
@@ -128,9 +128,7 @@ fn syntax_fault(errors: &cel::ParseErrors) -> ExpressionError {
     let message = message.split(" expecting {").next().unwrap_or(message);
     let cut: String = message.chars().take(MESSAGE_CHARS_MAX).collect();
     let (line, column) = first.pos;
-    ExpressionError::new(format!(
-        "expected an expression, found at line {line}, column {column}: {cut}"
-    ))
+    ExpressionError::new(format!("syntax error at line {line}, column {column}: {cut}"))
 }
 
 /// A panic while the lock was held leaves a whole cache or sender behind, so poison is ignored.

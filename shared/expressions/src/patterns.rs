@@ -50,7 +50,7 @@ impl Pattern {
         let weight = pattern_weight(text);
         if weight > PATTERN_WEIGHT_MAX {
             return Err(ExpressionError::new(
-                "pattern of matches() is too large once its counted repetitions are written out",
+                "pattern of matches() is too large after expanding its repetitions",
             ));
         }
         let pattern = Self { text: text.to_owned(), weight };
@@ -157,10 +157,10 @@ mod tests {
     fn heavy_and_broken_patterns_are_refused_when_parsed() {
         for (pattern, part) in [
             ("(a", "not a regular expression"),
-            ("(a{1000}){1000}", "counted repetitions"),
-            (r"\w{100}", "counted repetitions"),
-            (r"([\pL\pN]x){9}", "counted repetitions"),
-            (r"(\w\w){3}\w{6}", "counted repetitions"),
+            ("(a{1000}){1000}", "its repetitions"),
+            (r"\w{100}", "its repetitions"),
+            (r"([\pL\pN]x){9}", "its repetitions"),
+            (r"(\w\w){3}\w{6}", "its repetitions"),
             (&"(".repeat(13), "groups"),
             (&"a".repeat(257), "257 bytes"),
         ] {

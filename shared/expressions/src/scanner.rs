@@ -138,12 +138,12 @@ impl SyntaxScanner {
             }
             b'/' if next == b'/' => {
                 return Err(ExpressionError::new(
-                    "comments are not part of expressions, remove `//`",
+                    "comments are not supported in expressions; remove `//`",
                 ));
             }
             b'$' => {
                 return Err(ExpressionError::new(
-                    "expected a bare expression, found `$` outside a string",
+                    "unexpected `$`; write a bare expression, or put one `${{ }}` around all of it",
                 ));
             }
             b'-' if !self.after_operand => self.unary()?,
@@ -213,7 +213,7 @@ fn unexpected(bytes: &[u8], at: usize) -> ExpressionError {
 }
 
 fn unopened(byte: u8, at: usize) -> ExpressionError {
-    ExpressionError::new(format!("`{}` at byte {at} closes nothing", char::from(byte)))
+    ExpressionError::new(format!("unmatched `{}` at byte {at}", char::from(byte)))
 }
 
 #[cfg(test)]
@@ -262,7 +262,7 @@ mod tests {
         assert!(fault("").contains("found nothing"));
         assert!(fault("'a").contains("no closing quote"));
         assert!(fault("'a\\").contains("unknown escape"));
-        assert!(fault("1)").contains("closes nothing"));
+        assert!(fault("1)").contains("unmatched `)`"));
         assert!(fault("'a\n'").contains("no closing quote"));
         assert!(fault(r"'\q'").contains("unknown escape"));
         assert!(fault(r#"1r"\"(((("#).contains("between a number and a string"));

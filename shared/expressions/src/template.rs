@@ -174,7 +174,7 @@ fn part(inner: &str, references: &mut References) -> Result<TemplatePart, Expres
         }
         if name.chars().all(|character| character.is_ascii_alphanumeric() || character == '_') {
             return Err(ExpressionError::new(format!(
-                "secret name `{name}` does not fit [A-Za-z_][A-Za-z0-9_]{{0,63}}"
+                "secret name `{name}` must match [A-Za-z_][A-Za-z0-9_]{{0,63}}"
             )));
         }
     }
@@ -217,8 +217,7 @@ fn append(
 ) -> Result<(), ExpressionError> {
     match item {
         ExprValue::Null => Err(ExpressionError::new(
-            "null cannot be part of a text, expected a value there (x == null ? \"\" : x gives \
-             an empty one)",
+            "null cannot be part of a string; provide a default, as in x == null ? \"\" : x",
         )),
         item @ (ExprValue::List(_) | ExprValue::Map(_)) => {
             let json = item.into_json()?.to_string();

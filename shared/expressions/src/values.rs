@@ -242,7 +242,7 @@ fn descend(pointer: &mut String, token: &str) -> usize {
 
 fn check_key(key: &str) -> Result<(), ExpressionError> {
     if key.contains(OPENING) {
-        return Err(ExpressionError::new("keys are not templated, expected a key without `${{`"));
+        return Err(ExpressionError::new("object keys cannot contain templates; remove `${{`"));
     }
     Ok(())
 }

@@ -66,7 +66,7 @@ fn a_condition_that_can_only_fail_says_why() {
         ("steps.a.output.ok ? 1 : 2", "a condition expects a bool, found int"),
         ("input.nope == 1", "input has no field `nope`, it has count, list,"),
         ("input.map.b", "input.map has no field `b`, it has a"),
-        ("input.list[2] == 1", "input.list has no element 2"),
+        ("input.list[2] == 1", "index 2 is out of range for input.list"),
         ("!input.name", "! expects a bool, found string"),
         ("'n = ' + input.count == steps.a.output", "string + int is not defined"),
         ("steps.a.status > 3", "string > int is not defined"),
@@ -106,8 +106,7 @@ fn a_status_that_no_step_has_is_named() {
     ] {
         let analysis = condition(text);
         let told: Vec<&str> = analysis.warnings.iter().map(|warning| &*warning.message).collect();
-        let expected =
-            "no step has the status `sucess`, expected one of succeeded, failed, skipped";
+        let expected = "unknown step status `sucess`, expected one of succeeded, failed, skipped";
         assert_eq!((told, analysis.is_never_true), (vec![expected], is_never_true), "{text}");
     }
 }

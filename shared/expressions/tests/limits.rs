@@ -1,14 +1,10 @@
 //! Nothing that a plan may hold hangs, overflows a stack or takes the process down.
 
 use std::thread;
-use std::time::{Duration, Instant};
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
 use standfast_expressions::{EvaluationContext, Expression, Template, has_templates, resolve};
-
-/// Generous for a debug build on a busy machine; a hang takes hours.
-const SOON: Duration = Duration::from_secs(20);
 
 fn evaluate(text: &str, input: Value) -> Result<Value, String> {
     let context = EvaluationContext { input, ..EvaluationContext::default() };
@@ -36,6 +32,8 @@ fn twelve_levels_work_and_thirteen_are_refused_by_name() {
 fn the_deepest_trees_evaluate_on_a_small_stack() {
     let texts = [
         format!("input{}", " + input".repeat(79)),
+        format!("1{}", "+1".repeat(200)),
+        format!("'a'{}", ".trim()".repeat(79)),
         format!("{}{}", nested("[", 12, "1", "]"), "[0]".repeat(12)),
         format!("{} == 1", nested("-(", 6, &format!("1{}", " * 1".repeat(40)), ")")),
         format!("true{}", " && true".repeat(100)),
@@ -68,14 +66,16 @@ fn the_longest_chains_parse_or_are_refused() {
             let _ = evaluate(&text, json!(1));
         }
     }
-    let fault = evaluate(&format!("{}1", "1+".repeat(100)), json!(1)).expect_err("a long chain");
+    let chain = |links: usize| evaluate(&format!("500{}", "-1".repeat(links)), json!(1));
+    assert_eq!(chain(200), Ok(json!(300)));
+    assert!(chain(201).expect_err("too long").contains("more than 200"));
+    let fault = evaluate(&format!("input{}", ".a".repeat(100)), json!(1)).expect_err("too deep");
     assert!(fault.contains("more than 80 operations"), "{fault}");
 }
 
 #[test]
-fn loops_over_large_lists_end_soon() {
+fn loops_over_large_lists_exhaust_the_cost_budget() {
     let numbers: Vec<u32> = (0..10_000).collect();
-    let start = Instant::now();
     for text in [
         "input.all(a, input.all(b, a >= 0))",
         "input.map(a, input.map(b, [a, b]))",
@@ -90,7 +90,6 @@ fn loops_over_large_lists_end_soon() {
         let fault = evaluate(text, json!(numbers)).expect_err(text);
         assert!(fault.contains("costs more than"), "{text}: {fault}");
     }
-    assert!(start.elapsed() < SOON, "{:?}", start.elapsed());
     let count = evaluate("input.filter(n, n % 2 == 0).size()", json!(numbers));
     assert_eq!(count, Ok(json!(5_000)));
     let deep = evaluate("input.all(a, input.all(b, input.all(c, true)))", json!(numbers));

@@ -118,9 +118,9 @@ fn integers_keep_all_their_digits() {
 
 #[test]
 fn numbers_that_are_not_finite_are_refused() {
-    faults("1.0 / 0.0", "no finite number");
-    faults("1e308 * 10.0", "no finite number");
-    faults("double('NaN')", "no finite number");
+    faults("1.0 / 0.0", "not a finite number");
+    faults("1e308 * 10.0", "not a finite number");
+    faults("double('NaN')", "not a finite number");
     faults("1 / 0", "/ by zero");
     faults("1 % 0", "% by zero");
     faults("input.count * input.ratio", "int * double is not defined");
@@ -134,7 +134,7 @@ fn maps_are_in_key_order_however_they_are_used() {
     let text = Expression::parse("{'z': 1, 'm': {'b': 1, 'a': 2}}").expect("it parses");
     let value = text.evaluate(&context()).expect("it evaluates");
     assert_eq!(value.to_string(), r#"{"m":{"a":2,"b":1},"z":1}"#);
-    faults("{'a': 1, 'a': 2}", "key `a` twice");
+    faults("{'a': 1, 'a': 2}", "duplicate map key `a`");
     faults("{1: 2}", "map key expects a string, found int");
 }
 
@@ -161,17 +161,17 @@ fn functions_and_macros() {
     gives("true ? 1 : input.nothing", json!(1));
     gives("[1] + ['a']", json!([1, "a"]));
     gives("-(-3) == 3 && !!true", json!(true));
-    faults("int('x')", "expects digits");
+    faults("int('x')", "contains a number");
     faults("input.name.matches(input.name)", "one literal string");
     faults("input.name.matches('(')", "not a regular expression");
     faults("size(1)", "size() expects a string, list or map, found int");
     faults("size(1, 2)", "size() has 2 arguments, expected 1");
     faults("input.list.map(x)", "map() has 1 arguments, expected 2 or 3");
-    faults("input.list.map(input, 1)", "hides input, rename it");
+    faults("input.list.map(input, 1)", "`input` of map() shadows");
     faults("frobnicate(1)", "unknown function `frobnicate`");
     faults("timestamp('2020-01-01T00:00:00Z')", "unknown function `timestamp`");
     faults("b'abc'", "bytes literal is not supported");
-    faults("input.?a", "expected an expression");
+    faults("input.?a", "syntax error");
 }
 
 #[test]
@@ -188,10 +188,10 @@ fn missing_things_are_named() {
     faults("input.nmae", "input has no field `nmae`, it has");
     faults("input.map.x", "input.map has no field `x`, it has a, b, c");
     faults("input.count.x", "input.count is an int and has no field `x`");
-    faults("input.list[3]", "input.list has no element 3, it has 3 counted from 0");
-    faults("input.list[-1]", "no element -1");
+    faults("input.list[3]", "index 3 is out of range for input.list, which has length 3");
+    faults("input.list[-1]", "index -1 is out of range");
     faults("failure.message", "failure is null and has no field `message`");
-    faults("steps.nope.status", "step nope is not known here");
+    faults("steps.nope.status", "step nope is not available here");
     faults("steps.skip.output", "step skip has no output, its status is skipped");
     faults("steps.large.output.x", "the blob with the output of step large is missing");
     faults("artifacts['draft/x'].bytes", "artifact draft/x does not exist");
@@ -201,26 +201,26 @@ fn missing_things_are_named() {
     let without = EvaluationContext::default();
     let plan_dir = Expression::parse("plan.dir").expect("it parses");
     let fault = plan_dir.evaluate(&without).expect_err("there is no folder");
-    assert!(fault.message.contains("plan.dir is not known here"));
+    assert!(fault.message.contains("`plan.dir` is only available"));
 }
 
 #[test]
 fn names_must_be_literal_and_known() {
     gives("steps['a-b.c'].output", json!(7));
     gives("steps['log']['output'].exit", json!(0));
-    faults("steps", "named one by one");
-    faults("steps[input.name].output", "not by a computed name");
-    faults("steps['a' + 'b'].output", "not by a computed name");
-    faults("steps.log", "step log is no value");
-    faults("steps.log == 1", "step log is no value");
-    faults("steps.a.b.output", "no `b` (an id with a dot is written steps[\"a.b\"])");
-    faults("steps.map(s, s)", "named one by one");
-    faults("artifacts[input.name].bytes", "not by a computed name");
-    faults("artifacts['draft']", "artifact draft is no value");
-    faults("artifacts['draft'].bytes", "not named as \"STEP/NAME\"");
-    faults("artifacts.draft.bytes", "not named as");
-    faults("plan", "nothing but plan.dir");
-    faults("plan.name", "no `name`");
+    faults("steps", "by its literal");
+    faults("steps[input.name].output", "cannot be computed");
+    faults("steps['a' + 'b'].output", "cannot be computed");
+    faults("steps.log", "step log is not a value");
+    faults("steps.log == 1", "step log is not a value");
+    faults("steps.a.b.output", "(write an ID with a dot as steps[\"a.b\"])");
+    faults("steps.map(s, s)", "by its literal");
+    faults("artifacts[input.name].bytes", "cannot be computed");
+    faults("artifacts['draft']", "artifact draft is not a value");
+    faults("artifacts['draft'].bytes", "name of the form \"STEP/NAME\"");
+    faults("artifacts.draft.bytes", "name of the form");
+    faults("plan", "use plan.dir");
+    faults("plan.name", "unknown field `name`");
     faults("env.HOME", "unknown name `env`, expected one of input, steps, artifacts, plan");
     faults("secrets.TOKEN", "secret TOKEN can only stand alone");
     faults("secrets['TOKEN'] + 'x'", "secret TOKEN can only stand alone");
@@ -237,7 +237,7 @@ fn conditions_must_be_bools() {
 
 #[test]
 fn an_effect_is_read_only_where_there_is_one() {
-    faults("effect.receipt", "effect is not known here");
+    faults("effect.receipt", "`effect` is only available");
     let effect =
         json!({"name": "main", "generation": 1, "key": "t/pay/main/1", "receipt": {"id": "h_55"}});
     let context = EvaluationContext { effect: Some(effect), ..context() };

@@ -28,7 +28,7 @@ fn a_secret_is_not_part_of_an_expression() {
         assert!(fault.contains("secret A can only stand alone"), "{fault}");
     }
     let long = format!("${{{{ secrets.{} }}}}", "a".repeat(65));
-    assert!(resolved(&long, json!(1)).expect_err("too long").contains("does not fit"));
+    assert!(resolved(&long, json!(1)).expect_err("too long").contains("must match"));
     assert!(resolved("${{ secrets.1a }}", json!(1)).is_err());
     assert!(resolved("${{ secrets }}", json!(1)).is_err());
 }
