@@ -258,7 +258,7 @@ impl RunningAttempt<'_> {
             biased;
             report = log_storage::store_while(claims, task, at, &log, running.as_mut()) => report,
             () = self.claim.driver.handler_abandoned() => {
-                let why = "it did not end when told to";
+                let why = "the handler did not stop after cancellation";
                 HandlerFailure::new(HandlerFailureClass::Cancelled, why).into()
             }
         }

@@ -105,7 +105,7 @@ impl AttemptDirectories for LocalDirectories {
         let _ = tokio::fs::remove_file(log_spool_path(directory)).await;
         match tokio::fs::remove_dir_all(directory).await {
             Err(error) if error.kind() != ErrorKind::NotFound => {
-                tracing::debug!(directory = %directory.display(), %error, "directory not removed");
+                tracing::debug!(directory = %directory.display(), %error, "cleanup failed");
             }
             Ok(()) | Err(_) => {}
         }

@@ -20,7 +20,7 @@ pub enum FilesError {
     #[error("use the attempt's directory: {0}")]
     Io(#[from] io::Error),
     /// The handler did not leave what it had to, or left what may not be kept.
-    #[error("keep artifact `{name}`: {why}")]
+    #[error("store artifact `{name}`: {why}")]
     Artifact {
         /// Its name.
         name: String,
@@ -111,14 +111,14 @@ fn resolve_artifact(directory: &Path, name: &str) -> Result<PathBuf, FilesError>
     let fault = |why: &str| FilesError::Artifact { name: name.to_owned(), why: why.to_owned() };
     let path = directory.join(relative(name)?);
     let real = path.canonicalize().map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => fault("the attempt did not leave it in its directory"),
+        io::ErrorKind::NotFound => fault("it was not found in the attempt's directory"),
         _ => fault(&error.to_string()),
     })?;
     let root = directory.canonicalize()?;
     if real.starts_with(&root) && real != root {
         return Ok(real);
     }
-    Err(fault("it lies outside of the attempt's directory"))
+    Err(fault("it is outside the attempt's directory"))
 }
 
 /// Packs a directory with sorted names and without times, so that the same content gives the

@@ -53,7 +53,7 @@ impl WorkerGauges {
     /// for `silent`, a queue without its consumer, a store that does not answer.
     pub fn fault(&self, silent: Duration) -> Option<String> {
         if self.deliveries.held.load(Ordering::Relaxed) != 0 {
-            return Some("the store does not answer; deliveries are held".to_owned());
+            return Some("the store is unavailable; deliveries are paused".to_owned());
         }
         let queues = self.lock();
         if queues.is_empty() {
@@ -62,7 +62,9 @@ impl WorkerGauges {
         queues.iter().find_map(|(queue, counts)| {
             match counts.checked_at {
                 Some(at) if at.elapsed() <= silent => {}
-                Some(_) | None => return Some(format!("the loop of queue `{queue}` stands still")),
+                Some(_) | None => {
+                    return Some(format!("the consumer of queue `{queue}` has stalled"));
+                }
             }
             (!counts.subscribed).then(|| format!("not subscribed to queue `{queue}`"))
         })
@@ -140,6 +142,6 @@ mod tests {
         assert_eq!(fault(LONG), "");
         let stale = Instant::now().checked_sub(Duration::from_secs(2)).unwrap();
         gauges.lock().get_mut(&queue("a")).unwrap().checked_at = Some(stale);
-        assert!(fault(Duration::from_secs(1)).contains("stands still"));
+        assert!(fault(Duration::from_secs(1)).contains("has stalled"));
     }
 }

@@ -56,7 +56,7 @@ async fn store_changes(
             Ok(_) => {}
             Err(EngineError::Refused(_)) => return,
             Err(EngineError::Store(error)) => {
-                tracing::debug!(%task, step = %at.step, %error, "log not stored");
+                tracing::debug!(%task, step = %at.step, %error, "failed to store the log");
             }
         }
         if grown.changed().await.is_err() {
@@ -75,7 +75,9 @@ pub(crate) async fn store_final(claims: &ClaimService, task: &TaskId, at: &Attem
     {
         match claims.blobs().put_file(task, spool).await {
             Ok(kept) => blob = Some(kept.name),
-            Err(error) => tracing::warn!(%task, step = %at.step, %error, "whole log not kept"),
+            Err(error) => {
+                tracing::warn!(%task, step = %at.step, %error, "failed to store the full log")
+            }
         }
     }
     for _ in 0..FINAL_WRITE_ATTEMPTS {
@@ -84,7 +86,7 @@ pub(crate) async fn store_final(claims: &ClaimService, task: &TaskId, at: &Attem
             Ok(true) | Err(EngineError::Refused(_)) => return,
             Ok(false) => {}
             Err(EngineError::Store(error)) => {
-                tracing::debug!(%task, step = %at.step, %error, "log not stored");
+                tracing::debug!(%task, step = %at.step, %error, "failed to store the log");
                 return;
             }
         }

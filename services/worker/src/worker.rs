@@ -40,7 +40,7 @@ pub enum WorkerStartError {
     #[error(transparent)]
     Broker(#[from] BrokerError),
     /// The folder for attempts could not be made.
-    #[error("make a folder for attempts in {}: {error}", root.display())]
+    #[error("create a directory for attempts in {}: {error}", root.display())]
     Attempts {
         /// Where it was to be.
         root: PathBuf,
@@ -171,7 +171,7 @@ impl WorkerService {
         feed.close().await;
         announcing.abort();
         if let Err(error) = worker.registry.withdraw(&worker.settings.worker, None).await {
-            tracing::debug!(%error, "announcement not withdrawn; it expires");
+            tracing::debug!(%error, "failed to unregister the worker; its entry will expire");
         }
         Ok(())
     }

@@ -74,7 +74,7 @@ fn remove_leftovers(root: &Path) {
             Ok(()) => remove(&path.with_extension("")),
             Err(TryLockError::WouldBlock) => {} // its worker lives
             Err(TryLockError::Error(error)) => {
-                tracing::debug!(path = %path.display(), %error, "lock not tried");
+                tracing::debug!(path = %path.display(), %error, "failed to check a directory lock");
             }
         }
     }
@@ -87,7 +87,7 @@ fn remove(folder: &Path) {
         Ok(()) | Err(_) => std::fs::remove_file(lock_of(folder)),
     };
     if let Err(error) = gone {
-        tracing::warn!(folder = %folder.display(), %error, "attempts' folder not removed");
+        tracing::warn!(folder = %folder.display(), %error, "failed to remove a directory");
     }
 }
 

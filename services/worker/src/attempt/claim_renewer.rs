@@ -75,7 +75,7 @@ impl ClaimRenewer<'_> {
                 HeartbeatAnswer::Refused
             }
             Err(EngineError::Store(error)) => {
-                tracing::debug!(%task, step = %at.step, %error, "heartbeat not stored");
+                tracing::debug!(%task, step = %at.step, %error, "failed to store a heartbeat");
                 HeartbeatAnswer::Unreachable
             }
         }

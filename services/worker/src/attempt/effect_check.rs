@@ -54,7 +54,7 @@ impl EffectChecker {
             Err(error) => {
                 return EffectCheckResult::Unknown(unsent(
                     HandlerFailureClass::Retryable,
-                    &format!("its check: {error}"),
+                    &format!("effect check: {error}"),
                 ));
             }
         };

@@ -152,7 +152,7 @@ impl ClaimIntentRecorder {
             }
             Err(EngineError::Store(error)) => {
                 tracing::debug!(%task, step = %at.step, %error,
-                    "an effect waits until the store answers");
+                    "waiting for the store to record an effect");
                 IntentAnswer::Unreachable
             }
         }
@@ -164,7 +164,7 @@ impl ClaimIntentRecorder {
             Some(checker) => checker.run(task, request_timeout, driver.cancellation()).await,
             None => EffectCheckResult::Unknown(unsent(
                 HandlerFailureClass::Permanent,
-                "its effect has no check here",
+                "this worker has no check for the effect",
             )),
         };
         match found {
@@ -198,12 +198,12 @@ impl ClaimIntentRecorder {
             Ok(()) => ReportAnswer::Accepted,
             Err(EngineError::Refused(refusal)) => {
                 tracing::info!(%task, step = %at.step, %refusal,
-                    "what became of an effect was not taken");
+                    "an effect report was rejected");
                 ReportAnswer::Refused
             }
             Err(EngineError::Store(error)) => {
                 tracing::debug!(%task, step = %at.step, %error,
-                    "a receipt waits until the store answers");
+                    "waiting for the store to record a receipt");
                 ReportAnswer::Unreachable
             }
         }
@@ -222,11 +222,12 @@ fn ended(end: EffectEnd, learned: Learned) -> SendPermission {
         }
         (_, Learned { failure: Some(failure), .. }) => return SendPermission::Ended(failure),
         (EffectEnd::Cancelled, _) => {
-            (HandlerFailureClass::Cancelled, "told to end before it sent anything")
+            (HandlerFailureClass::Cancelled, "cancelled before anything was sent")
         }
-        (EffectEnd::TooLate, _) => {
-            (HandlerFailureClass::Retryable, "not sent: the store answered too late each time")
-        }
+        (EffectEnd::TooLate, _) => (
+            HandlerFailureClass::Retryable,
+            "not sent: the store repeatedly responded after the send window",
+        ),
         (
             EffectEnd::Reported
             | EffectEnd::ReportRefused
@@ -234,7 +235,7 @@ fn ended(end: EffectEnd, learned: Learned) -> SendPermission {
             | EffectEnd::Unknown
             | EffectEnd::IntentRefused,
             _,
-        ) => (HandlerFailureClass::Retryable, "not sent: what is known of it was not taken"),
+        ) => (HandlerFailureClass::Retryable, "not sent: the effect report was rejected"),
     };
     SendPermission::Ended(unsent(class, why))
 }

@@ -99,9 +99,9 @@ pub(super) fn ended_for(
     };
     let Some(own) = own else {
         let why = match failure.cause {
-            FailureCause::Deadline => "its time was over before it began",
+            FailureCause::Deadline => "the attempt timed out before it started",
             FailureCause::Silence | FailureCause::Cancelled | FailureCause::OutcomeRefused => {
-                "it was told to end before it began"
+                "the attempt was cancelled before it started"
             }
         };
         let effect = ReportedEffect::NotApplied(NotAppliedReason::NotSent);
@@ -113,9 +113,9 @@ pub(super) fn ended_for(
     };
     let message = match (failure.cause, silence) {
         (FailureCause::Silence, Some(most)) => {
-            format!("its handler gave no sign of life for {most}")
+            format!("the handler reported no progress for {most}")
         }
-        (FailureCause::Deadline, _) => format!("its time was over: {message}"),
+        (FailureCause::Deadline, _) => format!("the attempt timed out: {message}"),
         (FailureCause::Silence | FailureCause::Cancelled | FailureCause::OutcomeRefused, _) => {
             message
         }

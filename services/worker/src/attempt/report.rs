@@ -75,7 +75,7 @@ impl<'a> AttemptReporter<'a> {
             Err(EngineError::Refused(refusal)) => {
                 let ClaimedAttempt { task, step, attempt, .. } = self.claimed;
                 let result = outcome::label(report);
-                tracing::info!(%task, %step, attempt, result, %refusal, "result not taken");
+                tracing::info!(%task, %step, attempt, result, %refusal, "result rejected");
                 // What became of its effect is true all the same.
                 Box::pin(self.report_effect(report)).await;
                 ReportAnswer::Fenced
@@ -95,7 +95,7 @@ impl<'a> AttemptReporter<'a> {
             Ok(()) => ReportAnswer::Accepted,
             Err(EngineError::Refused(refusal)) => {
                 let ClaimedAttempt { task, step, attempt, .. } = self.claimed;
-                tracing::info!(%task, %step, attempt, %refusal, "attempt not handed back");
+                tracing::info!(%task, %step, attempt, %refusal, "failed to hand back the attempt");
                 ReportAnswer::Fenced
             }
             Err(EngineError::Store(error)) => self.held(error),
@@ -110,8 +110,8 @@ impl<'a> AttemptReporter<'a> {
             let ClaimedAttempt { task, step, attempt, .. } = self.claimed;
             let result = outcome::label(&unheard);
             let why = match acknowledge {
-                true => "its attempt had been ended",
-                false => "the store did not answer until the worker had to go",
+                true => "the attempt had already ended",
+                false => "the store was still unavailable at shutdown",
             };
             tracing::info!(%task, %step, attempt, result, why, "result dropped");
         }
@@ -123,7 +123,7 @@ impl<'a> AttemptReporter<'a> {
         let outage = EngineError::Store(error.clone()).is_outage(); // said once for all
         if !outage && !self.is_logged {
             let ClaimedAttempt { task, step, .. } = self.claimed;
-            tracing::warn!(%task, %step, %error, "result held");
+            tracing::warn!(%task, %step, %error, "failed to store the result; retrying");
             self.is_logged = true;
         }
         ReportAnswer::Unreachable

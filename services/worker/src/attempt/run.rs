@@ -56,7 +56,7 @@ async fn run_to_report(
                 return HandlerFailure::new(HandlerFailureClass::Retryable, text).into();
             }
             let Ok(ran) = report.await else {
-                let text = "the handler ended without a report";
+                let text = "the handler exited without a result";
                 return HandlerFailure::new(HandlerFailureClass::Retryable, text).into();
             };
             ran

@@ -99,7 +99,7 @@ pub(super) async fn request_permission(
     match effect.may_send(request_timeout).await {
         SendPermission::Before(moment) if effect.can_still_send(moment) => None,
         SendPermission::Before(_) => {
-            let message = "recording the effect took so long that it may not be sent any more";
+            let message = "the send window expired while the effect was being recorded";
             let failure = HandlerFailure::new(super::HandlerFailureClass::Retryable, message);
             Some(HandlerFailure { send_outcome: SendOutcome::NotSent, ..failure }.into())
         }

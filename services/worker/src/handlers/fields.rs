@@ -19,7 +19,7 @@ impl<'a> InputFields<'a> {
             return fields;
         };
         for name in object.keys().filter(|name| !known.contains(&name.as_str())) {
-            let message = format!("unknown field `{name}`; known are {}", known.join(", "));
+            let message = format!("unknown field `{name}`; expected one of {}", known.join(", "));
             fields.fault(&format!("/{}", escape(name)), message);
         }
         fields
@@ -51,10 +51,10 @@ impl<'a> InputFields<'a> {
         };
         let mut texts = Vec::with_capacity(object.len());
         for (key, value) in object {
-            match value {
-                Value::String(text) => texts.push((key.clone(), text.clone())),
-                other => {
-                    let message = format!("expected a string, found {}", type_name(other));
+            match scalar_text(value) {
+                Some(text) => texts.push((key.clone(), text)),
+                None => {
+                    let message = format!("expected a string, found {}", type_name(value));
                     self.fault(&format!("/{name}/{}", escape(key)), message);
                 }
             }
@@ -67,10 +67,8 @@ impl<'a> InputFields<'a> {
         let value = self.get(name).filter(|value| !is_template(value))?;
         let number = value.as_u64().filter(|number| (from..=to).contains(number));
         if number.is_none() {
-            let message = format!(
-                "expected a whole number from {from} to {to}, found {}",
-                display_value(value)
-            );
+            let message =
+                format!("expected an integer from {from} to {to}, found {}", display_value(value));
             self.fault(&format!("/{name}"), message);
         }
         number
@@ -90,6 +88,21 @@ impl<'a> InputFields<'a> {
 /// Says whether a value is a text that a template may still replace, whatever its type.
 pub(super) fn is_template(value: &Value) -> bool {
     value.as_str().is_some_and(|text| text.contains("${{"))
+}
+
+/// Converts a string, number or boolean to a string.
+fn scalar_text(value: &Value) -> Option<String> {
+    match value {
+        Value::String(text) => Some(text.clone()),
+        Value::Number(_) | Value::Bool(_) => Some(value.to_string()),
+        Value::Null | Value::Array(_) | Value::Object(_) => None,
+    }
+}
+
+/// Returns the items of a non-empty list. Any other type is a list of one item.
+pub(super) fn one_or_more(value: &Value) -> Option<&[Value]> {
+    let items = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+    (!items.is_empty()).then_some(items)
 }
 
 /// Names the type of a value, as messages use it.

@@ -33,10 +33,10 @@ pub trait Secrets: Send + Sync {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SecretError {
     /// The worker has no secret of that name.
-    #[error("secret `{0}` is not known to this worker")]
+    #[error("secret `{0}` is not set on this worker")]
     Unknown(String),
     /// The step's definition does not mention the name.
-    #[error("secret `{0}` is not named in this step's `with`, so data may not ask for it")]
+    #[error("secret `{0}` is not referenced in this step's `with`, so it cannot be used")]
     NotNamed(String),
     /// The secret is there, but cannot be read.
     #[error("secret `{name}` cannot be read: {why}")]

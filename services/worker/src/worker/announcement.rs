@@ -42,7 +42,7 @@ impl WorkerRuntime {
                 process: &process,
             };
             if let Err(error) = worker.registry.announce(announced).await {
-                tracing::debug!(%error, "worker not announced");
+                tracing::debug!(%error, "failed to register the worker");
             }
             let loaded = async {
                 self.load_changed.notified().await;

@@ -92,7 +92,7 @@ use standfast_domain::state::record::EffectClass;
 
 pub use process_tree::reap_orphans;
 
-use super::fields::{InputFields, display_value, is_template, type_name};
+use super::fields::{InputFields, display_value, is_template, one_or_more, type_name};
 use super::{
     Handler, HandlerFailure, HandlerJob, HandlerReport, InputFault, OUTPUT_BYTES_MAX,
     faults_failure,
@@ -221,14 +221,10 @@ fn read_command(fields: &mut InputFields<'_>) -> Option<Vec<String>> {
                 fields.fault(&pointer, "the program is an empty string");
             }
             Value::String(text) if text.contains('\0') => {
-                fields.fault(&pointer, "an argument cannot hold a NUL character");
+                fields.fault(&pointer, "an argument cannot contain a NUL character");
             }
             Value::String(text) => command.push(text.clone()),
-            other @ (Value::Number(_) | Value::Bool(_)) => {
-                let cure = "quote it, or in a template write `string(…)` around it";
-                let found = type_name(other);
-                fields.fault(&pointer, format!("expected a string, found {found}: {cure}"));
-            }
+            Value::Number(_) | Value::Bool(_) => command.push(item.to_string()),
             other => {
                 fields.fault(&pointer, format!("expected a string, found {}", type_name(other)))
             }
@@ -243,13 +239,16 @@ fn read_env(fields: &mut InputFields<'_>) -> Vec<(String, String)> {
         let pointer = format!("/env/{}", super::fields::escape(name));
         let head = name.bytes().next().is_some_and(|b| b.is_ascii_alphabetic() || b == b'_');
         if !head || !name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_') {
-            fields.fault(&pointer, "a name is a letter or `_`, then letters, digits or `_`");
+            fields.fault(
+                &pointer,
+                "expected a name of letters, digits and `_` that does not start with a digit",
+            );
         }
         if name.starts_with(RESERVED_PREFIX) {
-            fields.fault(&pointer, format!("names with {RESERVED_PREFIX} are reserved"));
+            fields.fault(&pointer, format!("names that start with {RESERVED_PREFIX} are reserved"));
         }
         if value.contains('\0') {
-            fields.fault(&pointer, "a value cannot hold a NUL character");
+            fields.fault(&pointer, "a value cannot contain a NUL character");
         }
     }
     env
@@ -260,15 +259,15 @@ fn read_expect_exit(fields: &mut InputFields<'_>) -> Vec<i32> {
         return vec![0];
     };
     let code = |item: &Value| item.as_u64().and_then(|n| u8::try_from(n).ok()).map(i32::from);
-    let codes: Option<Vec<i32>> = value.as_array().and_then(|items| {
+    let codes: Option<Vec<i32>> = one_or_more(value).and_then(|items| {
         let wanted = items.iter().filter(|item| !is_template(item));
         wanted.map(code).collect()
     });
     match codes {
-        Some(codes) if value.as_array().is_some_and(|items| !items.is_empty()) => codes,
-        Some(_) | None => {
+        Some(codes) => codes,
+        None => {
             let message = format!(
-                "expected a list of exit codes from 0 to 255, found {}",
+                "expected one or more exit codes from 0 to 255, found {}",
                 display_value(value)
             );
             fields.fault("/expect_exit", message);

@@ -10,6 +10,7 @@ use standfast_domain::amounts::{Amounts, is_counted, parse_amount};
 use standfast_domain::ids::Meter;
 use standfast_domain::ids::check_name;
 use standfast_domain::state::outcome::ARTIFACTS_MAX;
+use standfast_domain::time::Span;
 
 use super::super::fields::{display_value, type_name};
 use super::super::{
@@ -58,7 +59,7 @@ pub(super) fn read(path: &Path, masker: &SecretMasker) -> Result<Option<OutcomeF
 }
 
 fn parse(bytes: &[u8], masker: &SecretMasker) -> Result<OutcomeFile, String> {
-    let value = masker.value(strict_json::parse(bytes)?);
+    let value = strict_json::parse_masked(bytes, masker)?;
     let object = object(&value, "the outcome")?;
     let known = ["output", "artifacts", "cost", "checkpoint", "then", "task_result", "error"];
     check_field_names(object, &known, "")?;
@@ -69,7 +70,7 @@ fn parse(bytes: &[u8], masker: &SecretMasker) -> Result<OutcomeFile, String> {
     if let Some(error) = object.get("error") {
         let others = ["output", "artifacts", "checkpoint", "then", "task_result"];
         if let Some(other) = others.into_iter().find(|name| object.contains_key(*name)) {
-            return Err(format!("`error` and `{other}` exclude each other"));
+            return Err(format!("`error` and `{other}` are mutually exclusive"));
         }
         let failure = read_error(error)?;
         let cost = outcome.cost.clone();
@@ -94,7 +95,9 @@ fn check_field_names(
     within: &str,
 ) -> Result<(), String> {
     match object.keys().find(|key| !names.contains(&key.as_str())) {
-        Some(key) => Err(format!("unknown field `{within}{key}`; known are {}", names.join(", "))),
+        Some(key) => {
+            Err(format!("unknown field `{within}{key}`; expected one of {}", names.join(", ")))
+        }
         None => Ok(()),
     }
 }
@@ -110,7 +113,10 @@ fn list<'a>(value: &'a Value, name: &str) -> Result<&'a Vec<Value>, String> {
 fn read_artifacts(value: &Value) -> Result<Vec<String>, String> {
     let items = list(value, "artifacts")?;
     if items.len() > ARTIFACTS_MAX {
-        return Err(format!("`artifacts` names {}, the limit is {ARTIFACTS_MAX}", items.len()));
+        return Err(format!(
+            "`artifacts` has {} entries, and the limit is {ARTIFACTS_MAX}",
+            items.len()
+        ));
     }
     items.iter().map(read_artifact).collect()
 }
@@ -176,27 +182,15 @@ fn read_send_outcome(value: &Value) -> Result<SendOutcome, String> {
     }
 }
 
-/// Reads a span: seconds as a number, or a text such as `30s`, `5m`, `2h`, `250ms`, `1d`.
+/// Reads a number of seconds, or a duration such as `30s`.
 fn read_duration(value: &Value) -> Result<Duration, String> {
     let fault = || {
         let shown = display_value(value);
-        format!("`error/retry_after` must be seconds or a span such as `30s`, found {shown}")
+        format!("`error/retry_after` must be seconds or a duration such as `30s`, found {shown}")
     };
     let seconds = match value {
         Value::Number(number) => number.as_f64().ok_or_else(fault)?,
-        Value::String(text) => {
-            let unit_at = text.find(|c: char| c.is_ascii_alphabetic()).ok_or_else(fault)?;
-            let (number, unit) = text.split_at(unit_at);
-            let factor = match unit {
-                "ms" => 0.001,
-                "s" => 1.0,
-                "m" => 60.0,
-                "h" => 3_600.0,
-                "d" => 86_400.0,
-                _ => return Err(fault()),
-            };
-            f64::from(number.parse::<u32>().map_err(|_| fault())?) * factor
-        }
+        Value::String(text) => return Span::parse(text).map(Span::to_std).ok_or_else(fault),
         Value::Null | Value::Bool(_) | Value::Array(_) | Value::Object(_) => return Err(fault()),
     };
     if !(0.0..=RETRY_AFTER_SECONDS_MAX).contains(&seconds) {
@@ -210,15 +204,15 @@ fn read_cost(value: &Value) -> Result<Amounts, String> {
     let mut cost = Amounts::default();
     for (name, value) in object(value, "`cost`")? {
         if is_counted(name) {
-            return Err(format!("`cost/{name}` is counted by itself"));
+            return Err(format!("`cost/{name}` is counted automatically; remove it"));
         }
         if let Err(fault) = Meter::new(name) {
-            return Err(format!("`cost` has a name that is not accepted: {fault}"));
+            return Err(format!("invalid meter name in `cost`: {fault}"));
         }
         let amount = parse_amount(value).ok_or_else(|| {
             let found = display_value(value);
             format!(
-                "`cost/{name}` must be an amount such as \"0.12\", not below zero, found {found}"
+                "`cost/{name}` must be an amount of zero or more, such as \"0.12\", found {found}"
             )
         })?;
         cost.set(name, amount);
@@ -280,7 +274,7 @@ mod tests {
         assert_eq!(read_duration(&json!(1.5)), Ok(Duration::from_millis(1500)));
         assert_eq!(read_duration(&json!("250ms")), Ok(Duration::from_millis(250)));
         assert_eq!(read_duration(&json!("1d")), Ok(Duration::from_secs(86_400)));
-        for wrong in [json!(-1), json!("5"), json!("5 s"), json!("s"), json!(null), json!(1e300)] {
+        for wrong in [json!(-1), json!("5"), json!("5 x"), json!("s"), json!(null), json!(1e300)] {
             assert!(read_duration(&wrong).is_err(), "{wrong}");
         }
     }
@@ -299,7 +293,7 @@ mod tests {
             (json!({ "error": { "class": "lost", "message": "" } }), "`error/class` must be"),
             (json!({ "error": { "class": "retryable" } }), "`error/message` is missing"),
             (json!({ "error": { "class": "permanent", "message": "m", "x": 1 } }), "`error/x`"),
-            (json!({ "error": {}, "output": 1 }), "`error` and `output` exclude each other"),
+            (json!({ "error": {}, "output": 1 }), "`error` and `output` are mutually exclusive"),
         ];
         for (value, fault) in cases {
             let found = outcome(&value).unwrap_err();

@@ -184,7 +184,11 @@ fn kill_all(ident: &AttemptProcessId) -> bool {
             break true;
         }
         if started.elapsed() > END_WAIT_MAX {
-            tracing::error!(mark = ident.mark, left = members.len(), "failed to end processes");
+            tracing::error!(
+                mark = ident.mark,
+                left = members.len(),
+                "failed to terminate processes"
+            );
             break false;
         }
         for process in &members {

@@ -87,14 +87,14 @@ pub(super) fn report(
             let time = job.deadline;
             HandlerFailure::new(
                 HandlerFailureClass::Timeout,
-                format!("exec: not done after its time of {time:?}"),
+                format!("exec: timed out after {time:?}"),
             )
         }
         ExitCause::OutputTooLarge => {
             let limit = settings.output_bytes_max;
             let message = format!(
-                "exec: standard output has more than {limit} bytes, the limit; \
-                 write large results to a file and name it as artifact"
+                "exec: standard output exceeds the limit of {limit} bytes; write large results to \
+                 a file and declare it as an `artifact`"
             );
             HandlerFailure::new(HandlerFailureClass::Permanent, message)
         }
@@ -137,7 +137,7 @@ fn succeeded(form: StdoutFormat, seen: &ProgramResult, outcome: OutcomeFile) -> 
         None => match read_stdout(form, seen) {
             Ok(output) => output,
             Err(fault) => {
-                let message = format!("standard output is not the JSON asked for: {fault}");
+                let message = format!("standard output is not valid JSON: {fault}");
                 return permanent(seen, &message).into();
             }
         },
@@ -159,7 +159,7 @@ fn read_stdout(form: StdoutFormat, seen: &ProgramResult) -> Result<Value, String
     let stdout = match form {
         StdoutFormat::Absent => return Ok(Value::Object(output)),
         StdoutFormat::Text => seen.stdout_text().into(),
-        StdoutFormat::Json => seen.masker.value(strict_json::parse(&seen.stdout)?),
+        StdoutFormat::Json => strict_json::parse_masked(&seen.stdout, &seen.masker)?,
     };
     output.insert("stdout".to_owned(), stdout);
     output.insert("stderr".to_owned(), seen.stderr_text().into());
@@ -179,7 +179,7 @@ fn unexpected(input: &ExecInput, seen: &ProgramResult, addition: &str) -> Handle
     let how = match (seen.code(), seen.status.and_then(|status| status.signal())) {
         (Some(code), _) => format!("ended with exit code {code}"),
         (None, Some(signal)) => format!("was killed by signal {signal}"),
-        (None, None) => "ended in an unknown way".to_owned(),
+        (None, None) => "ended with an unknown status".to_owned(),
     };
     let stderr = seen.stderr_text();
     let last = stderr.lines().rev().find(|line| !line.trim().is_empty()).map(str::trim);

@@ -59,7 +59,7 @@ pub(super) async fn run(
     if job.cancel.is_cancelled() {
         return HandlerFailure::new(
             HandlerFailureClass::Cancelled,
-            "exec: cancelled before the start",
+            "exec: cancelled before starting",
         )
         .into();
     }
@@ -88,7 +88,7 @@ pub(super) async fn run(
     let (ending, status) = wait(&mut child, job, left, &pipes.output_exceeded).await;
     let ended = stop(settings, ending, &mut child, family).await;
     if !ended {
-        job.log.note("some processes of this attempt could not be ended");
+        job.log.note("some processes of this attempt could not be terminated");
     }
     let (stdout, stderr) = pipes.finish().await;
     drop(following);
@@ -200,7 +200,7 @@ pub(super) fn start_fault(
     if !directory.is_dir() {
         return (
             HandlerFailureClass::Retryable,
-            format!("the attempt's directory is gone: {error}"),
+            format!("the attempt's directory no longer exists: {error}"),
         );
     }
     let class = start_class(error);
@@ -209,9 +209,11 @@ pub(super) fn start_fault(
     let why = match folder {
         _ if !missing => error.to_string(),
         None => "it is not in the worker's `PATH`".to_owned(),
-        Some(folder) if !folder.is_dir() => format!("there is no folder {}", folder.display()),
+        Some(folder) if !folder.is_dir() => {
+            format!("directory {} does not exist", folder.display())
+        }
         Some(_) if program.exists() => {
-            "the file is there; the interpreter that it names is not".to_owned()
+            "the file exists, but its interpreter was not found".to_owned()
         }
         Some(folder) => format!("there is no such file in {}", folder.display()),
     };

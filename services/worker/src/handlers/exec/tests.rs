@@ -1,5 +1,6 @@
 //! `exec` with real processes: `sh` and what every system has beside it.
 
+mod formats;
 mod progress;
 
 use std::path::{Path, PathBuf};
@@ -157,9 +158,9 @@ async fn the_form_of_the_output_is_chosen() {
     failed(
         run("json", "{\"a\":1,\"a\":2}").await,
         HandlerFailureClass::Permanent,
-        "key `a` occurs twice",
+        "duplicate key `a`",
     );
-    failed(run("json", "").await, HandlerFailureClass::Permanent, "not the JSON asked for");
+    failed(run("json", "").await, HandlerFailureClass::Permanent, "not valid JSON");
 }
 
 #[tokio::test]
@@ -220,10 +221,10 @@ async fn what_is_missing_is_named() {
     let here = directory.path().display().to_string();
     for (program, said) in [
         ("no-such-program-anywhere", "it is not in the worker's `PATH`".to_owned()),
-        ("/gone/plan/script", "there is no folder /gone/plan".to_owned()),
-        ("./script/x", "there is no folder".to_owned()),
+        ("/gone/plan/script", "directory /gone/plan does not exist".to_owned()),
+        ("./script/x", "does not exist".to_owned()),
         ("./nothing", format!("there is no such file in {here}")),
-        ("./script", "the interpreter that it names is not".to_owned()),
+        ("./script", "its interpreter was not found".to_owned()),
     ] {
         let report = exec().run(job(directory.path(), json!({ "command": [program] }))).await;
         failed(report, HandlerFailureClass::Permanent, &said);
@@ -249,7 +250,7 @@ fn a_lack_that_passes_is_retryable_and_what_stays_is_not() {
     }
     let gone = class(Errno::NOENT, &directory.path().join("gone"));
     assert_eq!(gone.0, HandlerFailureClass::Retryable);
-    assert!(gone.1.starts_with("the attempt's directory is gone"), "{}", gone.1);
+    assert!(gone.1.starts_with("the attempt's directory no longer exists"), "{}", gone.1);
 }
 
 #[tokio::test]
@@ -290,7 +291,7 @@ async fn an_unknown_secret_starts_nothing() {
     let directory = directory();
     let input = json!({ "command": ["touch", "f"], "env": { "A": "${{ secrets.NOPE }}" } });
     let report = exec().run(job(directory.path(), input)).await;
-    failed(report, HandlerFailureClass::Permanent, "secret `NOPE` is not known");
+    failed(report, HandlerFailureClass::Permanent, "secret `NOPE` is not set");
     assert!(!directory.path().join("f").exists());
 }
 
@@ -324,7 +325,7 @@ async fn too_much_output_ends_the_attempt_and_names_the_limit() {
         ExecHandler::new(ExecSettings { output_bytes_max: 100_000, ..ExecSettings::new("tests") });
     let input = json!({ "command": ["sh", "-c", "while :; do echo xxxxxxxxxxxxxxxx; done"] });
     let report = exec.run(job(directory.path(), input)).await;
-    failed(report, HandlerFailureClass::Permanent, "more than 100000 bytes");
+    failed(report, HandlerFailureClass::Permanent, "limit of 100000 bytes");
     let input = json!({ "command": ["head", "-c", "100000", "/dev/zero"] });
     let output = succeeded(exec.run(job(directory.path(), input)).await).output;
     assert_eq!(output["stdout"].as_str().unwrap().len(), 100_000);
@@ -384,9 +385,9 @@ async fn an_outcome_without_error_does_not_excuse_an_exit_code() {
 async fn faulty_outcome_files_are_permanent_unless_the_program_failed() {
     let deep = format!("{{\"output\":{}{}}}", "[".repeat(70), "]".repeat(70));
     for (text, fault) in [
-        ("{", "EOF"),
+        ("{", "end of input"),
         ("{\"output\":NaN}", "`NaN`"),
-        ("{\"output\":1,\"output\":2}", "occurs twice"),
+        ("{\"output\":1,\"output\":2}", "duplicate key"),
         ("{\"result\":1}", "unknown field `result`"),
         (deep.as_str(), "deeper than 64"),
     ] {
@@ -396,7 +397,7 @@ async fn faulty_outcome_files_are_permanent_unless_the_program_failed() {
     let pipe = script("mkfifo \"$STANDFAST_OUTCOME\"").await;
     failed(pipe, HandlerFailureClass::Permanent, "not a regular file");
     let hole = "dd if=/dev/zero of=\"$STANDFAST_OUTCOME\" bs=1 count=0 seek=67108865 2>&1";
-    failed(script(hole).await, HandlerFailureClass::Permanent, "more than 67108864 bytes");
+    failed(script(hole).await, HandlerFailureClass::Permanent, "limit of 67108864 bytes");
 }
 
 #[tokio::test]
@@ -405,7 +406,8 @@ async fn the_time_is_kept_and_the_cost_is_not_lost() {
     let write = "echo '{\"cost\":{\"usd\":3}}' > \"$STANDFAST_OUTCOME\"; echo go; sleep 600";
     let mut job = job(directory.path(), json!({ "command": ["sh", "-c", write] }));
     job.deadline = Duration::from_millis(500);
-    let failure = failed(exec().run(job).await, HandlerFailureClass::Timeout, "its time of 500ms");
+    let failure =
+        failed(exec().run(job).await, HandlerFailureClass::Timeout, "timed out after 500ms");
     assert_eq!(failure.cost.get(USD), 3_000_000);
     assert_eq!(failure.output.unwrap()["stdout"], "go");
 }
@@ -417,14 +419,15 @@ async fn a_program_may_tidy_up_when_it_is_cancelled() {
                 while :; do sleep 0.05; done";
     let job = job(directory.path(), json!({ "command": ["sh", "-c", text] }));
     let cancel = job.cancel.clone();
-    let exec =
-        ExecHandler::new(ExecSettings { grace: Duration::from_secs(30), ..ExecSettings::new("t") });
+    let exec = ExecHandler::new(ExecSettings {
+        grace: Duration::from_secs(86_400),
+        ..ExecSettings::new("t")
+    });
     let running = tokio::spawn(async move { exec.run(job).await });
     let pid = pid_in(directory.path().join("p")).await;
-    let started = Instant::now();
+    // The test would hang if the handler waited for the whole grace period.
     cancel.cancel();
     let failure = failed(running.await.unwrap(), HandlerFailureClass::Cancelled, "cancelled");
-    assert!(started.elapsed() < Duration::from_secs(15), "the whole grace period was waited");
     assert_eq!(failure.output.unwrap()["stdout"], "tidy");
     wait_until_gone(pid).await;
 }
@@ -434,7 +437,7 @@ async fn a_cancelled_job_starts_nothing() {
     let directory = directory();
     let job = job(directory.path(), json!({ "command": ["touch", "f"] }));
     job.cancel.cancel();
-    failed(exec().run(job).await, HandlerFailureClass::Cancelled, "before the start");
+    failed(exec().run(job).await, HandlerFailureClass::Cancelled, "before starting");
     assert!(!directory.path().join("f").exists());
 }
 
@@ -484,9 +487,8 @@ async fn everything_ends_when_the_future_is_dropped() {
 
 #[tokio::test]
 async fn a_background_process_does_not_keep_the_attempt() {
-    let started = Instant::now();
-    succeeded(script("sleep 600 & echo $!").await);
-    assert!(started.elapsed() < Duration::from_secs(60));
+    let output = succeeded(script("sleep 86400 & echo $!").await).output;
+    wait_until_gone(output["stdout"].as_str().unwrap().parse().unwrap()).await;
 }
 
 #[tokio::test]
@@ -510,19 +512,19 @@ fn wrong_inputs_are_refused_by_pointer() {
         (json!({ "command": "ls -l" }), "/command", "for a shell write"),
         (json!({ "command": [] }), "/command", "expected a list"),
         (json!({ "command": [""] }), "/command/0", "empty"),
-        (json!({ "command": ["a", 1] }), "/command/1", "expected a string, found a number"),
+        (json!({ "command": ["a", null] }), "/command/1", "expected a string, found null"),
         (json!({ "command": ["a", "b\0"] }), "/command/1", "NUL"),
         (json!({ "command": ["a"], "shell": true }), "/shell", "unknown field `shell`"),
         (json!({ "command": ["a"], "env": [] }), "/env", "expected an object of strings"),
-        (json!({ "command": ["a"], "env": { "A": 1 } }), "/env/A", "expected a string"),
-        (json!({ "command": ["a"], "env": { "A=B": "" } }), "/env/A=B", "a letter or `_`"),
+        (json!({ "command": ["a"], "env": { "A": [] } }), "/env/A", "expected a string"),
+        (json!({ "command": ["a"], "env": { "A=B": "" } }), "/env/A=B", "letters, digits and `_`"),
         (
             json!({ "command": ["a"], "env": { "STANDFAST_TASK": "" } }),
             "/env/STANDFAST_TASK",
             "reserved",
         ),
-        (json!({ "command": ["a"], "expect_exit": 0 }), "/expect_exit", "list of exit codes"),
-        (json!({ "command": ["a"], "expect_exit": [] }), "/expect_exit", "list of exit codes"),
+        (json!({ "command": ["a"], "expect_exit": -1 }), "/expect_exit", "one or more exit codes"),
+        (json!({ "command": ["a"], "expect_exit": [] }), "/expect_exit", "one or more exit codes"),
         (json!({ "command": ["a"], "expect_exit": [256] }), "/expect_exit", "0 to 255"),
         (json!({ "command": ["a"], "output": "xml" }), "/output", "`text`, `json` or `none`"),
     ];

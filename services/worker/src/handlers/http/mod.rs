@@ -26,8 +26,8 @@
 //! `{ "status": 200, "url": …, "headers": {…}, "body": … }`: `url` is where the answer came
 //! from, without its query; header names are in lower case, values of the same name are
 //! joined, `set-cookie` is left out because it is a credential. `body` is the JSON value if
-//! the content type says JSON and the body is faultless, else the text; a body that is not
-//! UTF-8 is in `body_base64` instead. `HEAD` has none.
+//! the content type says JSON and the body is valid, else a string. Compression and charsets
+//! are decoded; a body that is not text is in `body_base64` instead. `HEAD` has none.
 //!
 //! # Failure
 //!
@@ -56,6 +56,7 @@
 //! ones are judged before each hop, names by the addresses that the connection will be made
 //! to. No proxy is used, whatever the environment says.
 
+mod decode;
 mod request;
 mod response;
 
@@ -68,7 +69,7 @@ use standfast_domain::ids::Meter;
 use standfast_domain::state::record::EffectClass;
 use standfast_http_client::addresses::guarded_client;
 
-use super::fields::{InputFields, display_value, escape, is_template, type_name};
+use super::fields::{InputFields, display_value, escape, is_template, one_or_more, type_name};
 use super::{
     Handler, HandlerFailure, HandlerFailureClass, HandlerJob, HandlerReport, InputFault,
     OUTPUT_BYTES_MAX, SendOutcome, effect, faults_failure,
@@ -140,13 +141,11 @@ impl Handler for HttpHandler {
     fn effect(&self, input: &Value) -> Result<EffectClass, String> {
         match input.get("method") {
             None => Ok(EffectClass::None),
-            Some(method) if is_template(method) => Err("declare the effect's class: which method \
-                is used is known only when the step runs"
-                .to_owned()),
-            Some(method) => {
-                let known = METHODS.iter().find(|(name, _)| method == name);
-                Ok(known.map_or(EffectClass::None, |(_, class)| *class))
+            Some(method) if is_template(method) => {
+                Err("declare the effect's class, because `method` is not known until the step runs"
+                    .to_owned())
             }
+            Some(method) => Ok(find_method(method).map_or(EffectClass::None, |(_, class)| class)),
         }
     }
 
@@ -154,8 +153,8 @@ impl Handler for HttpHandler {
         let status = receipt.get("status").and_then(Value::as_u64);
         match status.is_some_and(|status| (100..600).contains(&status)) {
             true => Ok(()),
-            false => Err("expected the answer as `http` gives it, with its status: \
-                {\"status\": 201, \"body\": {\"id\": \"p-7\"}}"
+            false => Err("expected an `http` response with a status, such as {\"status\": 201, \
+                          \"body\": {\"id\": \"p-7\"}}"
                 .to_owned()),
         }
     }
@@ -207,7 +206,7 @@ impl HttpHandler {
         let running = request::run(&self.client, self.allow_private, job, input);
         tokio::time::timeout(job.deadline, running).await.unwrap_or_else(|_| {
             let time = job.deadline;
-            let message = format!("http: no answer after its time of {time:?}");
+            let message = format!("http: timed out after {time:?}");
             HandlerFailure::new(HandlerFailureClass::Timeout, message).into()
         })
     }
@@ -283,7 +282,9 @@ fn read_cost(fields: &mut InputFields<'_>) -> Vec<(Meter, String)> {
     for (name, pointer) in fields.texts("cost") {
         let at = format!("/cost/{}", escape(&name));
         match Meter::new(&name) {
-            Ok(_) if is_counted(&name) => fields.fault(&at, "is counted by itself"),
+            Ok(_) if is_counted(&name) => {
+                fields.fault(&at, "this meter is counted automatically; remove it")
+            }
             Ok(_) if !pointer.starts_with('/') && !pointer.contains("${{") => {
                 fields.fault(&at, "expected a JSON Pointer into the body, such as `/usage/cost`");
             }
@@ -310,12 +311,12 @@ fn read_url(fields: &mut InputFields<'_>) -> Option<String> {
 
 /// Reads a URL that this handler may ask; the same for every hop.
 fn parse_url(text: &str) -> Result<Url, String> {
-    let url = Url::parse(text).map_err(|fault| format!("not a URL: {fault}"))?;
+    let url = Url::parse(text).map_err(|fault| format!("invalid URL: {fault}"))?;
     if !matches!(url.scheme(), "http" | "https") {
-        return Err(format!("scheme `{}` is not known; use http or https", url.scheme()));
+        return Err(format!("unsupported scheme `{}`; use http or https", url.scheme()));
     }
     if !url.username().is_empty() || url.password().is_some() {
-        return Err("user and password do not belong in a URL; use a header".to_owned());
+        return Err("the URL cannot contain a user or password; use a header".to_owned());
     }
     Ok(url)
 }
@@ -325,11 +326,16 @@ fn is_write_method(method: &str) -> bool {
     !matches!(method, "GET" | "HEAD")
 }
 
+fn find_method(value: &Value) -> Option<(&'static str, EffectClass)> {
+    let method = value.as_str()?;
+    METHODS.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(method))
+}
+
 fn read_method(fields: &mut InputFields<'_>) -> &'static str {
     let Some(value) = fields.get("method").filter(|value| !is_template(value)) else {
         return "GET";
     };
-    match METHODS.iter().find(|(name, _)| value == name) {
+    match find_method(value) {
         Some((name, _)) => name,
         None => {
             let names: Vec<String> = METHODS.iter().map(|(name, _)| format!("`{name}`")).collect();
@@ -345,7 +351,7 @@ fn read_body(fields: &mut InputFields<'_>, method: &str) -> Option<Value> {
     let templated_method = fields.get("method").is_some_and(is_template);
     let body = fields.get("body").cloned();
     if body.is_some() && !is_write_method(method) && !templated_method {
-        fields.fault("/body", format!("{method} has no body"));
+        fields.fault("/body", format!("a {method} request cannot have a body"));
     }
     body
 }
@@ -355,13 +361,13 @@ fn read_headers(fields: &mut InputFields<'_>) -> Vec<(String, String)> {
     for (name, value) in &headers {
         let pointer = format!("/headers/{}", escape(name));
         if HeaderName::from_bytes(name.as_bytes()).is_err() {
-            fields.fault(&pointer, "not a header name");
+            fields.fault(&pointer, "invalid header name");
         }
         if RESERVED_HEADERS.contains(&name.to_ascii_lowercase().as_str()) {
             fields.fault(&pointer, format!("header `{name}` cannot be set by a plan"));
         }
         if HeaderValue::from_str(value).is_err() {
-            fields.fault(&pointer, "a header's value is one line of visible characters");
+            fields.fault(&pointer, "a header value must be one line of printable characters");
         }
     }
     headers
@@ -383,12 +389,12 @@ fn read_expect_status(fields: &mut InputFields<'_>) -> Vec<ExpectedStatus> {
         }
         Value::Null | Value::Bool(_) | Value::Array(_) | Value::Object(_) => None,
     };
-    let items = value.as_array().filter(|items| !items.is_empty());
+    let items = one_or_more(value);
     let read: Option<Vec<ExpectedStatus>> =
         items.and_then(|items| items.iter().filter(|item| !is_template(item)).map(one).collect());
     read.unwrap_or_else(|| {
         let message = format!(
-            "expected a list of statuses from 200 to 599 or classes such as `2xx`, found {}",
+            "expected one or more statuses from 200 to 599 or classes such as `2xx`, found {}",
             display_value(value)
         );
         fields.fault("/expect_status", message);

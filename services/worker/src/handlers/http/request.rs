@@ -107,7 +107,7 @@ fn prepare(
         let (value, secret) = text("headers", value)?;
         let named = HeaderName::from_bytes(name.as_bytes()).map_err(|fault| fault.to_string())?;
         let value = HeaderValue::from_str(&value)
-            .map_err(|_| format!("header `{name}` has a value that is not one visible line"))?;
+            .map_err(|_| format!("header `{name}` must be one line of printable characters"))?;
         if secret || CREDENTIALS.contains(&named.as_str()) {
             bound.push(named.clone());
         }
@@ -152,7 +152,7 @@ async fn follow_redirects(
         crash::point("send.sent"); // the other side has it, and its answer is not read
         job.progress.signal();
         let status = response.status().as_u16();
-        job.log.note(&format!("{method} {} answered {status}", display_url(&url)));
+        job.log.note(&format!("{method} {} returned {status}", display_url(&url)));
         let Some(next) = redirect(&url, &response, input).map_err(permanent)? else {
             let answer = response::read(response, display_url(&url), input, &job.progress).await;
             crash::point("send.answered");
@@ -160,11 +160,11 @@ async fn follow_redirects(
         };
         if seen.len() > input.follow_redirects {
             let limit = input.follow_redirects;
-            return Err(permanent(format!("more than {limit} redirects, the limit")));
+            return Err(permanent(format!("more than {limit} redirects")));
         }
         if seen.contains(&next) {
             let place = display_url(&next);
-            return Err(permanent(format!("redirects lead in a circle, back to {place}")));
+            return Err(permanent(format!("redirect loop at {place}")));
         }
         if next.origin() != url.origin() {
             for name in &bound {
@@ -188,7 +188,7 @@ fn redirect(
     }
     let Some(location) = response.headers().get(LOCATION) else { return Ok(None) };
     let fault =
-        |why: &dyn std::fmt::Display| format!("{} redirects wrongly: {why}", display_url(url));
+        |why: &dyn std::fmt::Display| format!("invalid redirect from {}: {why}", display_url(url));
     let location = location.to_str().map_err(|why| fault(&why))?;
     let next = url.join(location).map_err(|why| fault(&why))?;
     let mut next = parse_url(next.as_str()).map_err(|why| fault(&why))?;

@@ -16,7 +16,7 @@ use super::super::{
     FAILURE_TEXT_BYTES_MAX, HandlerFailure, HandlerFailureClass, HandlerReport, HandlerSuccess,
     ProgressSignal, SendOutcome, shorten, strict_json,
 };
-use super::HttpRequestInput;
+use super::{HttpRequestInput, decode};
 
 /// Bytes of all headers that are kept; they are for a look, not for data.
 const HEADERS_BYTES_MAX: usize = 32 * 1024;
@@ -44,29 +44,29 @@ pub(super) async fn read(
     let limit = input.response_limit;
     let status = response.status().as_u16();
     let wanted = expected(input, status);
+    // The start of an error response is enough.
+    let kept = if wanted { limit } else { limit.min(2 * FAILURE_TEXT_BYTES_MAX) };
     let mut body = Vec::new();
-    loop {
+    while body.len() <= kept {
         let chunk = response.chunk().await.map_err(|error| {
             let error = error.without_url();
             HandlerFailure::new(
                 HandlerFailureClass::Retryable,
-                format!("http: {place}: the answer broke off: {error}"),
+                format!("http: {place}: the response was interrupted: {error}"),
             )
         })?;
         let Some(chunk) = chunk else { break };
         progress.signal();
         body.extend_from_slice(&chunk);
-        if body.len() > limit && wanted {
-            let message = format!(
-                "http: {place}: the answer has more than {limit} bytes, the limit; \
-                 raise `response_limit` if this is meant to be so"
-            );
-            return Err(HandlerFailure::new(HandlerFailureClass::Permanent, message));
-        }
-        // Of an answer that is a failure anyway the beginning is enough.
-        if body.len() > limit.min(2 * FAILURE_TEXT_BYTES_MAX) && !wanted {
-            break;
-        }
+    }
+    let received = body.len();
+    let body = decode::decompress(response.headers(), body, kept).await;
+    if wanted && received.max(body.len()) > limit {
+        let message = format!(
+            "http: {place}: the response has more than {limit} bytes; raise `response_limit` to \
+             accept it"
+        );
+        return Err(HandlerFailure::new(HandlerFailureClass::Permanent, message));
     }
     Ok(HttpResponse { status, display_url: place, headers: response.headers().clone(), body })
 }
@@ -95,11 +95,12 @@ pub(super) fn report(
         let success = HandlerSuccess { output, cost, ..HandlerSuccess::default() };
         return HandlerReport::Succeeded(success);
     }
-    let text = masker.text(&String::from_utf8_lossy(&answer.body));
+    let text = decode::text(&answer.headers, &answer.body);
+    let text = masker.text(&text.unwrap_or_else(|| String::from_utf8_lossy(&answer.body)));
     output.insert("body".to_owned(), shorten(&text, FAILURE_TEXT_BYTES_MAX).into());
     let output = masker.value(Value::Object(output));
     let HttpResponse { status, display_url: place, .. } = answer;
-    let mut message = format!("http: {place} answered {status}");
+    let mut message = format!("http: {place} returned {status}");
     let (mut class, mut retry_after) = class(answer);
     let mut send_outcome = send_outcome(*status);
     if repeated && *status == CONFLICT {
@@ -117,7 +118,8 @@ fn cost(input: &HttpRequestInput, answer: &HttpResponse) -> Amounts {
     if input.cost.is_empty() {
         return Amounts::default();
     }
-    let Ok(body) = strict_json::parse(&answer.body) else { return Amounts::default() };
+    let text = decode::text(&answer.headers, &answer.body).unwrap_or_default();
+    let Ok(body) = strict_json::parse(text.as_bytes()) else { return Amounts::default() };
     let found = input.cost.iter().filter_map(|(meter, pointer)| {
         let amount = parse_amount(body.pointer(pointer)?)?;
         Some((meter.clone(), amount))
@@ -178,12 +180,11 @@ fn body(input: &HttpRequestInput, answer: &HttpResponse) -> (&'static str, Value
     if input.method == "HEAD" {
         return ("body", Value::Null);
     }
-    let parsed = is_json(&answer.headers).then(|| strict_json::parse(&answer.body).ok()).flatten();
-    match (parsed, std::str::from_utf8(&answer.body)) {
-        (Some(value), _) => ("body", value),
-        (None, Ok(text)) => ("body", text.into()),
-        (None, Err(_)) => ("body_base64", STANDARD.encode(&answer.body).into()),
-    }
+    let Some(text) = decode::text(&answer.headers, &answer.body) else {
+        return ("body_base64", STANDARD.encode(&answer.body).into());
+    };
+    let parsed = is_json(&answer.headers).then(|| strict_json::parse(text.as_bytes()).ok());
+    ("body", parsed.flatten().unwrap_or_else(|| text.into()))
 }
 
 fn is_json(headers: &HeaderMap) -> bool {

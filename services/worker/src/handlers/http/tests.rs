@@ -1,5 +1,7 @@
 //! `http` against small servers of the tests' own.
 
+mod formats;
+
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -133,7 +135,7 @@ async fn send(input: Value, effect: Arc<HandlerEffect>) -> HandlerReport {
 #[tokio::test]
 async fn other_methods_are_refused_before_anything_is_sent() {
     let server = HttpTestServer::fixed("200", "", b"").await;
-    for method in ["OPTIONS", "CONNECT", "get"] {
+    for method in ["OPTIONS", "CONNECT", "trace"] {
         let input = json!({ "url": server.base_url, "method": method });
         failed(run(input).await, HandlerFailureClass::Permanent, "expected one of `GET`, `HEAD`");
     }
@@ -199,7 +201,7 @@ async fn nothing_is_sent_unless_the_gate_lets_it() {
     assert_eq!((success.output, success.is_already_confirmed), (json!({ "id": 7 }), true));
     let late = || SendPermission::Before(NOW);
     let report = send(input.clone(), effect(EffectClass::Irreversible, late).0).await;
-    let failure = failed(report, HandlerFailureClass::Retryable, "may not be sent any more");
+    let failure = failed(report, HandlerFailureClass::Retryable, "send window expired");
     assert_eq!(failure.send_outcome, SendOutcome::NotSent);
     let over =
         || SendPermission::Ended(HandlerFailure::new(HandlerFailureClass::Cancelled, "over"));
@@ -295,7 +297,7 @@ async fn secrets_are_sent_and_masked() {
     let failure = failed(
         HttpHandler::new(true).unwrap().run(job).await,
         HandlerFailureClass::Retryable,
-        "/*** answered 500",
+        "/*** returned 500",
     );
     let asked = &server.requests()[0];
     assert!(asked.starts_with("GET /8471-2233?k=hunter2-hunter2 "), "{asked}");
@@ -325,7 +327,7 @@ async fn statuses_have_their_class() {
     for (status, headers, class, seconds) in cases {
         let body: &[u8] = if status == "304" { b"" } else { b"why" };
         let server = HttpTestServer::fixed(status, headers, body).await;
-        let part = format!("answered {status}");
+        let part = format!("returned {status}");
         let failure = failed(run(json!({ "url": server.base_url })).await, class, &part);
         assert_eq!(failure.retry_after, seconds.map(Duration::from_secs), "{status}");
         let output = failure.output.unwrap();
@@ -350,7 +352,7 @@ async fn other_statuses_can_be_expected() {
 async fn too_large_an_answer_is_refused() {
     let server = HttpTestServer::fixed("200", "", &[b'x'; 1001]).await;
     let input = json!({ "url": server.base_url, "response_limit": 1000 });
-    failed(run(input).await, HandlerFailureClass::Permanent, "more than 1000 bytes, the limit");
+    failed(run(input).await, HandlerFailureClass::Permanent, "more than 1000 bytes");
     let input = json!({ "url": server.base_url, "response_limit": 1001 });
     succeeded(run(input).await);
     let server = HttpTestServer::fixed("500", "", &vec![b'x'; 200_000]).await;
@@ -374,7 +376,7 @@ async fn no_connection_no_host_and_a_broken_answer_are_retryable() {
     failed(
         run(json!({ "url": server.base_url })).await,
         HandlerFailureClass::Retryable,
-        "broke off",
+        "was interrupted",
     );
 }
 
@@ -391,7 +393,7 @@ async fn redirects_are_followed_up_to_the_limit() {
     assert_eq!(succeeded(ask(5, 5).await).output["url"], format!("{}/0", server.base_url));
     failed(ask(6, 5).await, HandlerFailureClass::Permanent, "more than 5 redirects");
     failed(ask(2, 1).await, HandlerFailureClass::Permanent, "more than 1 redirects");
-    failed(ask(1, 0).await, HandlerFailureClass::Permanent, "answered 302");
+    failed(ask(1, 0).await, HandlerFailureClass::Permanent, "returned 302");
 }
 
 #[tokio::test]
@@ -402,7 +404,7 @@ async fn redirects_in_a_circle_are_told() {
     })
     .await;
     let input = json!({ "url": format!("{}/a", server.base_url) });
-    failed(run(input).await, HandlerFailureClass::Permanent, "in a circle, back to");
+    failed(run(input).await, HandlerFailureClass::Permanent, "redirect loop at");
     assert_eq!(server.requests().len(), 2);
 }
 
@@ -435,8 +437,8 @@ async fn redirects_may_not_leave_http_or_carry_a_password() {
     for (location, part) in [
         ("file:///etc/passwd", "scheme `file`"),
         ("ftp://example.com/", "scheme `ftp`"),
-        ("http://a:b@example.com/", "user and password"),
-        ("http://[", "redirects wrongly"),
+        ("http://a:b@example.com/", "user or password"),
+        ("http://[", "invalid redirect"),
     ] {
         let server = HttpTestServer::fixed("302", &format!("location: {location}\r\n"), b"").await;
         failed(run(json!({ "url": server.base_url })).await, HandlerFailureClass::Permanent, part);
@@ -508,7 +510,7 @@ async fn time_and_cancellation_end_a_request() {
     let mut late = job(directory.path(), json!({ "url": url }));
     late.deadline = Duration::from_millis(50);
     let http = HttpHandler::new(true).unwrap();
-    failed(http.run(late).await, HandlerFailureClass::Timeout, "its time of 50ms");
+    failed(http.run(late).await, HandlerFailureClass::Timeout, "timed out after 50ms");
     let ended = job(directory.path(), json!({ "url": url }));
     let cancel = ended.cancel.clone();
     let running = tokio::spawn(async move { http.run(ended).await });
@@ -523,11 +525,11 @@ fn wrong_inputs_are_refused_by_pointer() {
     let cases = [
         (json!({}), "", "`url` is missing"),
         (json!({ "url": 1 }), "/url", "expected a string"),
-        (json!({ "url": "example.com" }), "/url", "not a URL"),
+        (json!({ "url": "example.com" }), "/url", "invalid URL"),
         (json!({ "url": "file:///etc/passwd" }), "/url", "scheme `file`"),
-        (json!({ "url": "http://a@b.c/" }), "/url", "user and password"),
+        (json!({ "url": "http://a@b.c/" }), "/url", "user or password"),
         (json!({ "url": url, "bdoy": "x" }), "/bdoy", "unknown field `bdoy`"),
-        (json!({ "url": url, "body": "x" }), "/body", "GET has no body"),
+        (json!({ "url": url, "body": "x" }), "/body", "GET request cannot have a body"),
         (json!({ "url": url, "method": "TRACE" }), "/method", "expected one of `GET`"),
         (json!({ "url": url, "method": 1 }), "/method", "expected one of `GET`"),
         (
@@ -535,11 +537,11 @@ fn wrong_inputs_are_refused_by_pointer() {
             "/follow_redirects",
             "from 0 to 0",
         ),
-        (json!({ "url": url, "headers": { "a b": "x" } }), "/headers/a b", "not a header name"),
+        (json!({ "url": url, "headers": { "a b": "x" } }), "/headers/a b", "invalid header name"),
         (json!({ "url": url, "headers": { "Host": "x" } }), "/headers/Host", "cannot be set"),
         (json!({ "url": url, "headers": { "x": "a\nb" } }), "/headers/x", "one line"),
-        (json!({ "url": url, "query": { "x": 1 } }), "/query/x", "expected a string"),
-        (json!({ "url": url, "expect_status": 200 }), "/expect_status", "expected a list"),
+        (json!({ "url": url, "query": { "x": null } }), "/query/x", "expected a string"),
+        (json!({ "url": url, "expect_status": [] }), "/expect_status", "one or more statuses"),
         (json!({ "url": url, "expect_status": [99] }), "/expect_status", "200 to 599"),
         (json!({ "url": url, "expect_status": ["xx"] }), "/expect_status", "`2xx`"),
         (json!({ "url": url, "response_limit": 0 }), "/response_limit", "from 1 to 67108864"),
