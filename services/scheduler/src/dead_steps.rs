@@ -33,10 +33,11 @@ pub(crate) async fn run(shared: Arc<SchedulerContext>, shutdown: CancellationTok
                 shared.gauges.dead.add(reason);
                 tracing::warn!(message_id = ?delivery.message_id, reason,
                     routing_key = %delivery.routing_key,
-                    "step message died on the broker; its step stays ready and is sent again");
+                    "a step message was dead-lettered; the step is still ready and will be \
+                     republished");
                 delivery.acker.ack().await;
             },
-            Err(error) => tracing::warn!(%error, "dead step messages are not counted"),
+            Err(error) => tracing::warn!(%error, "failed to count dead-lettered step messages"),
         }
         tokio::select! {
             biased;

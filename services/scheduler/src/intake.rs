@@ -130,7 +130,7 @@ impl Intake {
                     taking.wait().await;
                     subscription.close().await;
                 }
-                Err(error) => tracing::warn!(%error, "intake waits"),
+                Err(error) => tracing::warn!(%error, "intake is unavailable; retrying"),
             }
             tokio::select! {
                 biased;
@@ -264,7 +264,7 @@ impl Intake {
                 Ok(()) => {}
                 Err(BrokerError::Refused(reason)) => {
                     tracing::info!(reply_to = ?delivery.reply_to, reason,
-                        "nobody waits for the reply");
+                        "the reply has no recipient");
                 }
                 Err(error) => return Err(error),
             }
@@ -282,7 +282,7 @@ impl<'g> HeldMessage<'g> {
         if gauges.messages_held.fetch_add(1, Ordering::Relaxed) == 0
             && let Some(error) = error
         {
-            tracing::warn!(message_id = ?delivery.message_id, error, "messages held");
+            tracing::warn!(message_id = ?delivery.message_id, error, "message processing paused");
         }
         Self(gauges)
     }
@@ -291,7 +291,7 @@ impl<'g> HeldMessage<'g> {
 impl Drop for HeldMessage<'_> {
     fn drop(&mut self) {
         if self.0.messages_held.fetch_sub(1, Ordering::Relaxed) == 1 {
-            tracing::info!("no message is held any more");
+            tracing::info!("message processing resumed");
         }
     }
 }
@@ -320,7 +320,7 @@ fn header<'d>(delivery: &'d Delivery, name: &str) -> Option<&'d str> {
 /// Reads a message's body.
 fn body(delivery: &Delivery) -> Result<Value, IntakeError> {
     json::read(&delivery.body, JsonLimits::PLAN).map_err(|faults| {
-        let detail = "the body is not acceptable JSON";
+        let detail = "the body is not valid JSON";
         refused_with_faults(ProblemKind::InvalidJson, detail, faults)
     })
 }

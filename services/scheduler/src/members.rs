@@ -74,7 +74,7 @@ impl SchedulerMembers {
         let Some(own) = own else { return };
         let gone = vec![change(own, false)];
         if let Err(error) = engine.change_indexes(Scope::Installation, gone).await {
-            tracing::debug!(%error, "not withdrawn; it expires");
+            tracing::debug!(%error, "failed to unregister the scheduler; its entry will expire");
         }
     }
 }

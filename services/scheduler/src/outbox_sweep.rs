@@ -39,7 +39,7 @@ impl PeriodicTask for OutboxSweep {
             confirmed = sent.confirmed,
             dropped = sent.dropped,
             left = sent.unconfirmed,
-            "outgoing messages sent again"
+            "resent outbox messages"
         );
         shared.gauges.outgoing_republished.fetch_add(sent.confirmed as u64, Ordering::Relaxed);
         Ok(())

@@ -70,7 +70,7 @@ impl ReadySweep {
         let waiting = match engine.broker().depth(queue).await {
             Ok(depth) => depth.ready,
             Err(error) => {
-                tracing::debug!(%queue, %error, "queue not counted");
+                tracing::debug!(%queue, %error, "failed to read the queue length");
                 return Ok(()); // the broker is away: it is looked at again
             }
         };
@@ -130,14 +130,14 @@ impl ReadySweep {
     /// Logs what was sent, and once that the broker does not take what waits.
     fn report(&mut self, queue: &Queue, sent: usize, failed: usize) {
         if sent > 0 {
-            tracing::info!(%queue, sent, failed, "step messages sent again");
+            tracing::info!(%queue, sent, failed, "republished step messages");
         }
         match failed {
             0 => {
                 self.refused.remove(queue);
             }
             _ if self.refused.insert(queue.clone()) => {
-                tracing::warn!(%queue, failed, "the broker does not take step messages; they wait");
+                tracing::warn!(%queue, failed, "failed to publish step messages; retrying");
             }
             _ => {}
         }

@@ -68,7 +68,7 @@ impl PeriodicTask for Retention {
                 if !engine.store_monitor().is_healthy() {
                     return Err(error); // not this task's trouble: no need to leave it alone
                 }
-                tracing::warn!(task = %entry.task, %error, "task not removed; tried again");
+                tracing::warn!(task = %entry.task, %error, "failed to remove a task; retrying");
                 self.deferred.insert(member, monotonic + RETRY_DELAY);
             }
         }

@@ -72,13 +72,13 @@ impl Scheduler {
             Ok(webhooks) => {
                 duties.spawn(run_periodically(webhooks, timers_every * 5, given()));
             }
-            Err(error) => tracing::error!(%error, "webhooks are told nothing"),
+            Err(error) => tracing::error!(%error, "webhook delivery is disabled"),
         }
         duties.spawn(dead_steps::run(shared.clone(), shutdown.clone()));
         while let Some(ended) = duties.join_next().await {
             if let Err(error) = ended {
                 // A scheduler that lacks a duty looks alive and is not: the process must end.
-                tracing::error!(%error, "a duty ended by itself");
+                tracing::error!(%error, "a scheduler job exited unexpectedly");
                 shutdown.cancel();
             }
         }
@@ -110,15 +110,15 @@ async fn run_periodically<D: PeriodicTask>(
         match duty.run_once(&shared).await {
             Ok(()) => {
                 if failing {
-                    tracing::info!(duty = D::NAME, "duty goes on");
+                    tracing::info!(duty = D::NAME, "scheduler job recovered");
                 }
                 (pause, failing) = (interval, false);
             }
             Err(error) => {
                 if error.is_outage() {
-                    tracing::debug!(duty = D::NAME, %error, "duty waits");
+                    tracing::debug!(duty = D::NAME, %error, "scheduler job failed; retrying");
                 } else if !failing {
-                    tracing::warn!(duty = D::NAME, %error, "duty waits");
+                    tracing::warn!(duty = D::NAME, %error, "scheduler job failed; retrying");
                     failing = true;
                 }
                 pause = (pause * 2).min(PAUSE_MAX).max(interval);

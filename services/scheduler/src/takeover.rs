@@ -100,7 +100,7 @@ async fn take_over(
         return Ok(());
     }
     tracing::info!(task = %entry.task, step = %entry.step, attempt = claim.attempt,
-        worker = %claim.worker, "attempt taken over: its worker fell silent");
+        worker = %claim.worker, "expired an attempt whose worker stopped responding");
     let step = entry.step.clone();
     let command = Command::ExpireClaim { step, attempt: claim.attempt, proven: false };
     let done = engine.execute(&entry.task, command, Principal::system(), Vec::new()).await?;

@@ -68,7 +68,7 @@ impl PeriodicTask for Timers {
                 Err(error) => {
                     // One task's trouble must neither strand the others nor look like a
                     // scheduler that stands still.
-                    tracing::error!(timer = member, %error, "timer not fired; tried again");
+                    tracing::error!(timer = member, %error, "failed to fire a timer; retrying");
                     self.deferred.insert(member, monotonic + DEFERRED_UNREADABLE);
                 }
             }

@@ -70,14 +70,14 @@ impl PeriodicTask for Webhooks {
 async fn deliver(engine: &Engine, client: &Client, allow_private: bool, delivery: &DueDelivery) {
     let outcome = send(client, allow_private, delivery).await;
     if let Err(error) = engine.settle_delivery(delivery, outcome).await {
-        tracing::warn!(id = delivery.id, %error, "what became of a webhook is not stored");
+        tracing::warn!(id = delivery.id, %error, "failed to store a webhook delivery result");
     }
 }
 
 async fn send(client: &Client, allow_private: bool, delivery: &DueDelivery) -> DeliveryOutcome {
     let url = match Url::parse(&delivery.url) {
         Ok(url) => url,
-        Err(error) => return DeliveryOutcome::Failed(format!("its address: {error}")),
+        Err(error) => return DeliveryOutcome::Failed(format!("invalid address: {error}")),
     };
     if !allow_private && let Err(refused) = check_literal_host(&url) {
         return DeliveryOutcome::Failed(refused.to_string());
@@ -92,7 +92,7 @@ async fn send(client: &Client, allow_private: bool, delivery: &DueDelivery) -> D
     match request.send().await {
         Ok(response) if response.status().is_success() => DeliveryOutcome::Delivered,
         Ok(response) if response.status() == StatusCode::GONE => DeliveryOutcome::Unwanted,
-        Ok(response) => DeliveryOutcome::Failed(format!("answered {}", response.status())),
+        Ok(response) => DeliveryOutcome::Failed(format!("returned {}", response.status())),
         Err(error) => DeliveryOutcome::Failed(causes(error.without_url())),
     }
 }

@@ -117,7 +117,7 @@ impl InProcessState {
         if let InProcessQueueKey::Reply(name) = &place
             && !self.queues.contains_key(&place)
         {
-            return Err(BrokerError::Refused(format!("no queue `{name}` takes the reply")));
+            return Err(BrokerError::Refused(format!("reply queue `{name}` does not exist")));
         }
         let shelf = self.queue(&place);
         if matches!(place, InProcessQueueKey::Steps(_)) && shelf.ready.len() >= STEP_MESSAGES_MAX {
@@ -307,7 +307,7 @@ impl Broker for InProcessBroker {
 
     async fn health(&self) -> BrokerHealth {
         BrokerHealth {
-            product: "queues within the process".to_owned(),
+            product: "in-process queues".to_owned(),
             connected: true,
             blocked: None,
             faults: Vec::new(),

@@ -14,9 +14,9 @@ pub const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Refuses what AMQP cannot carry, naming the field. What is put aside as rejected may be of any
 /// size: it has come through the same broker.
 pub(crate) fn check_message(message: &BrokerMessage) -> Result<(), BrokerError> {
-    check_short_string("message id", &message.message_id)?;
+    check_short_string("message ID", &message.message_id)?;
     if let Some(id) = &message.correlation_id {
-        check_short_string("correlation id", id)?;
+        check_short_string("correlation ID", id)?;
     }
     if let MessageDestination::Reply(queue) = &message.destination {
         check_short_string("reply queue", queue)?;
@@ -27,7 +27,7 @@ pub(crate) fn check_message(message: &BrokerMessage) -> Result<(), BrokerError> 
     let came_in = message.destination == MessageDestination::Rejected;
     if message.body.len() > BODY_BYTES_MAX && !came_in {
         return Err(BrokerError::Refused(format!(
-            "the body has {} bytes, at most {BODY_BYTES_MAX} fit a message; store it as a blob",
+            "the body has {} bytes, and the limit is {BODY_BYTES_MAX}; store it as a blob",
             message.body.len()
         )));
     }
@@ -40,7 +40,7 @@ pub(crate) fn check_short_string(what: &str, text: &str) -> Result<(), BrokerErr
         return Ok(());
     }
     Err(BrokerError::Refused(format!(
-        "the {what} has {} bytes, at most {SHORT_STRING_BYTES_MAX} are allowed",
+        "the {what} has {} bytes, and the limit is {SHORT_STRING_BYTES_MAX}",
         text.len()
     )))
 }
@@ -51,11 +51,11 @@ mod tests {
 
     #[test]
     fn a_short_text_is_measured_in_bytes() {
-        assert!(check_short_string("message id", &"é".repeat(127)).is_ok());
-        let refusal = check_short_string("message id", &"é".repeat(128)).unwrap_err();
+        assert!(check_short_string("message ID", &"é".repeat(127)).is_ok());
+        let refusal = check_short_string("message ID", &"é".repeat(128)).unwrap_err();
         assert_eq!(
             refusal.to_string(),
-            "publish: the message id has 256 bytes, at most 255 are allowed"
+            "publish: the message ID has 256 bytes, and the limit is 255"
         );
     }
 }

@@ -31,7 +31,7 @@ const SPECIAL_V4: [(Ipv4Addr, u32, &str); 16] = [
     (Ipv4Addr::new(198, 18, 0, 0), 15, "a benchmark"),
     (Ipv4Addr::new(198, 51, 100, 0), 24, "a documentation"),
     (Ipv4Addr::new(203, 0, 113, 0), 24, "a documentation"),
-    (Ipv4Addr::new(168, 63, 129, 16), 32, "a cloud platform's own"),
+    (Ipv4Addr::new(168, 63, 129, 16), 32, "a cloud platform"),
     (Ipv4Addr::new(224, 0, 0, 0), 4, "a multicast"),
     (Ipv4Addr::new(240, 0, 0, 0), 4, "a reserved"),
 ];
@@ -47,7 +47,7 @@ const SPECIAL_V6: [(Ipv6Addr, u32, &str); 13] = [
     (Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 10, "a link-local"),
     (Ipv6Addr::new(0xfec0, 0, 0, 0, 0, 0, 0, 0), 10, "a site-local"),
     (Ipv6Addr::new(0xff00, 0, 0, 0, 0, 0, 0, 0), 8, "a multicast"),
-    (Ipv6Addr::new(0x2001, 0, 0, 0, 0, 0, 0, 0), 23, "a protocol's own"),
+    (Ipv6Addr::new(0x2001, 0, 0, 0, 0, 0, 0, 0), 23, "a protocol-reserved"),
     (Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 0), 32, "a documentation"),
     (Ipv6Addr::new(0x2002, 0, 0, 0, 0, 0, 0, 0), 16, "a 6to4"),
     (Ipv6Addr::new(0x3fff, 0, 0, 0, 0, 0, 0, 0), 20, "a documentation"),
@@ -83,8 +83,8 @@ fn special_v6(address: Ipv6Addr) -> Option<&'static str> {
 /// A refused address, with the words for people.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "`{host}` is or leads to {address}, {purpose} address; only the operator can allow it, \
-     with `allow_private_addresses`"
+    "`{host}` resolves to {address}, {purpose} address; an operator can allow it with \
+     `allow_private_addresses`"
 )]
 pub struct RefusedAddress {
     host: String,
@@ -173,7 +173,7 @@ mod tests {
             ("198.19.255.255", "a benchmark"),
             ("198.51.100.7", "a documentation"),
             ("203.0.113.9", "a documentation"),
-            ("168.63.129.16", "a cloud platform's own"),
+            ("168.63.129.16", "a cloud platform"),
             ("224.0.0.1", "a multicast"),
             ("239.255.255.250", "a multicast"),
             ("240.0.0.1", "a reserved"),
@@ -187,8 +187,8 @@ mod tests {
             ("64:ff9b::7f00:1", "a NAT64"),
             ("64:ff9b:1::1", "a NAT64"),
             ("100::1", "a reserved"),
-            ("2001::1", "a protocol's own"),
-            ("2001:20::1", "a protocol's own"),
+            ("2001::1", "a protocol-reserved"),
+            ("2001:20::1", "a protocol-reserved"),
             ("2001:db8::1", "a documentation"),
             ("2002:7f00:1::", "a 6to4"),
             ("3fff::1", "a documentation"),
@@ -235,7 +235,7 @@ mod tests {
         let name: Name = "localhost".parse().unwrap();
         let fault = GuardedResolver { allow_private: false }.resolve(name).await.err().unwrap();
         assert!(fault.downcast_ref::<RefusedAddress>().is_some(), "{fault}");
-        assert!(fault.to_string().contains("a loopback address; only the operator"));
+        assert!(fault.to_string().contains("a loopback address; an operator"));
         let name: Name = "localhost".parse().unwrap();
         assert!(GuardedResolver { allow_private: true }.resolve(name).await.is_ok());
     }

@@ -15,7 +15,7 @@ use rustls::{
 
 /// Why this machine can trust no server, and what to do about it.
 const NO_AUTHORITIES: &str = "this machine has no CA certificates: install the package \
-                              ca-certificates, or set SSL_CERT_FILE to a file of them";
+                              ca-certificates, or set SSL_CERT_FILE to a CA bundle";
 
 /// Starts an HTTP client that trusts the machine's certificate authorities, or those that
 /// `SSL_CERT_FILE` and `SSL_CERT_DIR` name.

@@ -9,24 +9,24 @@ use standfast_engine::ports::{BATCH_MAX, IndexRange, LoadRequest};
 /// Checks sizes, that no record is written twice, and that each event starts with the id.
 pub(crate) fn check_commits(commits: &[Commit]) {
     for commit in commits {
-        check_size("guards of a commit", commit.guards.len());
-        check_size("records written by a commit", commit.writes.len());
-        check_size("events of a commit", commit.events.len());
-        check_size("index changes of a commit", commit.indexes.len());
-        check_size("records returned by a commit", commit.returns.len());
+        check_size("guards per commit", commit.guards.len());
+        check_size("records written per commit", commit.writes.len());
+        check_size("events per commit", commit.events.len());
+        check_size("index changes per commit", commit.indexes.len());
+        check_size("records returned per commit", commit.returns.len());
         assert!(
             commit.events.iter().all(|event| starts_with(event, commit.id)),
-            "each event of commit {} starts with the commit's id",
+            "each event of commit {} must start with the commit ID",
             commit.id
         );
         assert!(
             i64::try_from(commit.first_event).is_ok(),
-            "events of commit {} are numbered as lists are, up to 2^63",
+            "event numbers in commit {} must be below 2^63",
             commit.id
         );
         assert!(
             distinct(commit.writes.iter().map(|(field, _)| field.as_str())),
-            "commit {} writes each record once",
+            "commit {} must write each record only once",
             commit.id
         );
     }
@@ -35,20 +35,20 @@ pub(crate) fn check_commits(commits: &[Commit]) {
 /// Checks the sizes of loads.
 pub(crate) fn check_loads(loads: &[LoadRequest]) {
     for load in loads {
-        check_size("records read of one scope", load.fields.len());
+        check_size("records read per scope", load.fields.len());
     }
 }
 
 /// Checks the sizes of pages.
 pub(crate) fn check_ranges(ranges: &[IndexRange]) {
     for range in ranges {
-        check_size("members of an index's page", range.limit);
+        check_size("members per index page", range.limit);
     }
 }
 
 /// Checks one size.
 pub(crate) fn check_size(what: &str, number: usize) {
-    assert!(number <= BATCH_MAX, "{what} are at most {BATCH_MAX}, found {number}");
+    assert!(number <= BATCH_MAX, "expected at most {BATCH_MAX} {what}, found {number}");
 }
 
 /// Compares the id's text form with the start of an event.
@@ -84,19 +84,19 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "writes each record once")]
+    #[should_panic(expected = "each record only once")]
     fn a_record_written_twice_is_a_bug() {
         check_commits(&[commit(&["a", "b", "a"], &[])]);
     }
 
     #[test]
-    #[should_panic(expected = "starts with the commit's id")]
+    #[should_panic(expected = "start with the commit ID")]
     fn an_event_of_another_commit_is_a_bug() {
         check_commits(&[commit(&[], &["0000000000000008{}"])]);
     }
 
     #[test]
-    #[should_panic(expected = "at most 500, found 501")]
+    #[should_panic(expected = "found 501")]
     fn too_many_events_are_a_bug() {
         check_commits(&[commit(&[], &["0000000000000007"; BATCH_MAX + 1])]);
     }

@@ -28,7 +28,9 @@ impl Intake {
         if let Some(signature) = header(delivery, SENDER_HEADER) {
             let opened = self.tokens.verify_signature(signature, &signed_content(delivery)).await;
             let sender = opened.map_err(IntakeError::RetryLater)?.ok_or_else(|| {
-                unknown("the header `standfast-sender` is not of this message and installation")
+                unknown(
+                    "the `standfast-sender` header does not match this message and installation",
+                )
             })?;
             let identity = self.identity_of(&sender).await?;
             return Ok((sender, identity));
@@ -39,11 +41,13 @@ impl Intake {
                     Ok((MessageSender::Token(known.token), known.identity))
                 }
                 TokenStatus::Expired => Err(unknown("the token has expired")),
-                TokenStatus::Unknown => Err(unknown("the token is not known")),
+                TokenStatus::Unknown => Err(unknown("unknown token")),
             };
         }
         let user = delivery.user_id.as_deref().ok_or_else(|| {
-            unknown("the message names nobody: set `user_id` or the header `standfast-token`")
+            unknown(
+                "missing credentials: set the `user_id` property or the `standfast-token` header",
+            )
         })?;
         let sender = MessageSender::User(user.to_owned());
         let identity = self.identity_of(&sender).await?;
@@ -63,15 +67,15 @@ impl Intake {
         match (known.map_err(IntakeError::RetryLater)?, sender) {
             (TokenStatus::Valid(known), _) => Ok(known.identity),
             (TokenStatus::Expired | TokenStatus::Unknown, MessageSender::Token(id)) => {
-                Err(unknown(format!("token {id}, by which it was sent, holds no more")))
+                Err(unknown(format!("token {id}, which sent the message, is no longer valid")))
             }
             (TokenStatus::Expired, MessageSender::User(user)) => {
-                Err(unknown(format!("what was granted to the broker's user `{user}` has expired")))
+                Err(unknown(format!("the grant for broker user `{user}` has expired")))
             }
             (TokenStatus::Unknown, MessageSender::User(user)) => {
                 let Some(ceiling) = self.ungranted.clone() else {
                     return Err(unknown(format!(
-                        "nothing was granted to the broker's user `{user}`; an admin does it with \
+                        "broker user `{user}` has no grant; an admin can create one with \
                          `standfast token create --amqp-user {user}`"
                     )));
                 };

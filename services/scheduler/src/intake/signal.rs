@@ -22,12 +22,12 @@ impl Intake {
             payload: message.payload.unwrap_or_default(),
         };
         if let Some(fault) = new.fault() {
-            let detail = "the signal is too long";
+            let detail = "the signal is too large";
             return Err(refused_with_faults(ProblemKind::InvalidRequest, detail, vec![fault]));
         }
         let tasks = match message.task {
             Some(task) => {
-                let detail = "`task` is not the id of a task";
+                let detail = "`task` is not a valid task ID";
                 let task = TaskId::parse(&task)
                     .map_err(|_| refused(ProblemKind::InvalidRequest, detail))?;
                 match self.engine.send_signal(&by, &task, &new, true).await {
@@ -44,7 +44,8 @@ impl Intake {
             }
         };
         if tasks.is_empty() {
-            let detail = "no task waits for it now; to have it kept for one, name that task";
+            let detail = "no task is waiting for this signal; set `task` to buffer it for a \
+                          specific task";
             return Err(refused(ProblemKind::NotApplicable, detail));
         }
         let tasks = tasks.iter().map(ToString::to_string).collect();
@@ -54,7 +55,7 @@ impl Intake {
 
 fn read(delivery: &Delivery) -> Result<SignalMessage, IntakeError> {
     let unfit = |why: &str| {
-        let detail = format!("the body is not `{{name, key, payload, task}}`: {why}");
+        let detail = format!("expected a body of the form `{{name, key, payload, task}}`: {why}");
         refused(ProblemKind::InvalidRequest, detail)
     };
     let body = body(delivery)?;

@@ -57,8 +57,8 @@ impl Intake {
             return Ok(());
         }
         if by.has_task_permission(Permission::View, &people) {
-            let detail = "this needs the right `stop` on the task: its owner, an operator or an \
-                          admin";
+            let detail = "the `stop` permission is required: only the task's owner, operators and \
+                          admins have it";
             return Err(refused(ProblemKind::Forbidden, detail));
         }
         Err(unknown(task.as_str()))
@@ -67,7 +67,7 @@ impl Intake {
 
 fn read(delivery: &Delivery) -> Result<StopMessage, IntakeError> {
     let unfit = |why: &str| {
-        let detail = format!("the body is not `{{task, mode, reason}}`: {why}");
+        let detail = format!("expected a body of the form `{{task, mode, reason}}`: {why}");
         refused(ProblemKind::InvalidRequest, detail)
     };
     let body = body(delivery)?;
@@ -87,7 +87,7 @@ fn read(delivery: &Delivery) -> Result<StopMessage, IntakeError> {
 }
 
 fn unknown(task: &str) -> IntakeError {
-    let shown: String = task.chars().take(40).flat_map(char::escape_default).collect();
+    let shown = standfast_domain::text::excerpt(task);
     refused(ProblemKind::NotFound, format!("failed to find task {shown}"))
 }
 

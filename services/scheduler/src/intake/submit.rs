@@ -29,14 +29,15 @@ impl Intake {
     pub(super) async fn submit(&self, delivery: &Delivery) -> Result<IntakeAnswer, IntakeError> {
         let by = self.identify(delivery).await?;
         if !by.has_permission(Permission::Submit) {
-            let detail = "this needs the right `submit`: a token of role `publisher` or `admin`";
+            let detail = "the `submit` permission is required: use a token with the `publisher` \
+                          or `admin` role";
             return Err(refused(ProblemKind::Forbidden, detail));
         }
         let body = body(delivery)?;
         let mut submission = self.prepare(delivery, body, &by).await?;
         let Some(key) = &submission.idempotency_key else {
-            let detail = "a message needs a `message_id`, or its plan an `idempotency_key`: one \
-                          of them makes its repeat the same task";
+            let detail = "set the `message_id` property or the plan's `idempotency_key`, so that \
+                          a redelivery cannot create a second task";
             return Err(refused(ProblemKind::InvalidRequest, detail));
         };
         let task = TaskId::keyed(&submission.submitted_by, key);
@@ -111,11 +112,11 @@ impl Intake {
         checked.map_err(IntakeError::RetryLater)?.map_err(|PlanRejection { faults, forbidden }| {
             match forbidden {
                 true => {
-                    let detail = "the plan goes beyond what its publisher may submit";
+                    let detail = "the plan exceeds the publisher's ceiling";
                     refused_with_faults(ProblemKind::Forbidden, detail, faults)
                 }
                 false => {
-                    let detail = format!("the plan has {} fault(s)", faults.len());
+                    let detail = format!("the plan has {} error(s)", faults.len());
                     refused_with_faults(ProblemKind::InvalidPlan, detail, faults)
                 }
             }
@@ -157,7 +158,13 @@ fn plan(body: Value) -> Result<Value, IntakeError> {
     if request.plan_dir.is_none() {
         return Ok(request.plan);
     }
-    let message = "no message may name a folder: workers may be on other machines".to_owned();
+    let message =
+        "a plan directory cannot be set over AMQP, because workers may be on other machines"
+            .to_owned();
     let fault = Fault { pointer: "/plan_dir".to_owned(), message };
-    Err(refused_with_faults(ProblemKind::InvalidRequest, "the message names a folder", vec![fault]))
+    Err(refused_with_faults(
+        ProblemKind::InvalidRequest,
+        "the message sets a plan directory",
+        vec![fault],
+    ))
 }

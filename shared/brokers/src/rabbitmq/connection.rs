@@ -158,7 +158,7 @@ impl ConnectionHandle {
 
     fn fault_text(&self) -> String {
         let fault = self.state.borrow().fault.clone();
-        fault.map_or_else(|| "no answer yet".to_owned(), |fault| fault.text)
+        fault.map_or_else(|| "no response yet".to_owned(), |fault| fault.text)
     }
 }
 
@@ -213,12 +213,12 @@ async fn keep_connected(
                     counts.reconnections.add(1);
                 }
                 if warned {
-                    info!(purpose, broker = %settings.address(), "connected to the broker again");
+                    info!(purpose, broker = %settings.address(), "reconnected to the broker");
                 }
                 ever = true;
                 let since = Instant::now();
                 let reason = watch_connection(Arc::new(connection), &state).await;
-                warn!(purpose, broker = %settings.address(), %reason, "lost the broker; retrying");
+                warn!(purpose, broker = %settings.address(), %reason, "connection lost; retrying");
                 warned = true;
                 if since.elapsed() >= STABLE_AFTER {
                     pauses = RetryBackoff::new();
@@ -226,7 +226,7 @@ async fn keep_connected(
             }
             Err(fault) => {
                 if !warned {
-                    warn!(purpose, reason = %fault.text, "the broker is not reached; retrying");
+                    warn!(purpose, reason = %fault.text, "the broker is unreachable; retrying");
                     warned = true;
                 }
                 state.send_modify(|state| state.fault = Some(fault));
@@ -262,10 +262,7 @@ async fn open(
 }
 
 fn login_timeout(settings: &RabbitSettings) -> ConnectionFault {
-    ConnectionFault {
-        text: format!("{} gave no answer to the log-in", settings.address()),
-        refused: false,
-    }
+    ConnectionFault { text: format!("login to {} timed out", settings.address()), refused: false }
 }
 
 /// Says in whole words why the broker was not reached, and whether it said no.
@@ -274,7 +271,7 @@ fn connection_fault(settings: &RabbitSettings, error: &lapin::Error) -> Connecti
     match error.kind() {
         ErrorKind::ProtocolError(fault) if fault.get_id() == 403 => ConnectionFault {
             text: format!(
-                "{place} refuses user `{}`: check user and password ({})",
+                "{place} rejected user `{}`: check user and password ({})",
                 settings.user(),
                 fault.get_message()
             ),
@@ -292,8 +289,8 @@ fn connection_fault(settings: &RabbitSettings, error: &lapin::Error) -> Connecti
 /// there are as many connections as may be. Of those some may end, so that is no refusal for good.
 fn not_allowed(settings: &RabbitSettings, said: &str) -> ConnectionFault {
     let text = format!(
-        "{} does not let user `{}` in: create the virtual host and grant access, or, where a limit \
-         is reached, close other connections or raise the limit ({said})",
+        "{} denied access to user `{}`: create the virtual host and grant access, or, if a \
+         connection limit was reached, close other connections or raise the limit ({said})",
         settings.address(),
         settings.user()
     );
@@ -307,9 +304,9 @@ fn unreachable(settings: &RabbitSettings, error: &std::io::Error) -> ConnectionF
     let unknown_authority = says("UnknownIssuer") || says("BadSignature");
     let refused = unknown_authority || says("invalid peer certificate");
     let text = if says("lookup address") || says("resolve") {
-        format!("the host `{}` is unknown: {text}", settings.host())
+        format!("cannot resolve host `{}`: {text}", settings.host())
     } else if unknown_authority {
-        format!("{place}: {text}: name a file with its authority's certificate in SSL_CERT_FILE")
+        format!("{place}: {text}: set SSL_CERT_FILE to the server's CA certificate")
     } else {
         format!("{place}: {text}")
     };
@@ -336,11 +333,11 @@ async fn watch_connection(
         tokio::select! {
             event = events.next() => match event {
                 Some(Event::ConnectionBlocked(reason)) => {
-                    warn!(%reason, "the broker blocks publishers");
+                    warn!(%reason, "the broker is blocking publishers");
                     state.send_modify(|state| state.blocked = Some(reason));
                 }
                 Some(Event::ConnectionUnblocked) => {
-                    info!("the broker takes messages again");
+                    info!("the broker is accepting messages again");
                     state.send_modify(|state| state.blocked = None);
                 }
                 // Errors of single channels come here too; their owners see to those.
@@ -389,7 +386,7 @@ pub(crate) async fn open_channel(live: &RabbitConnection) -> Result<lapin::Chann
     match timeout(CALL_TIMEOUT, live.connection.create_channel()).await {
         Ok(Ok(channel)) => Ok(channel),
         Ok(Err(error)) => Err(BrokerError::Unavailable(error.to_string())),
-        Err(_) => Err(BrokerError::Unavailable("no answer to opening a channel".to_owned())),
+        Err(_) => Err(BrokerError::Unavailable("timed out opening a channel".to_owned())),
     }
 }
 

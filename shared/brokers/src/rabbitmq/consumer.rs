@@ -208,7 +208,7 @@ impl ConsumerTask {
             self.inbox.changed.notify_one();
         }
         if warned {
-            info!(queue = self.queue, "subscribed again");
+            info!(queue = self.queue, "resubscribed");
         }
     }
 
@@ -234,7 +234,7 @@ impl ConsumerTask {
         let mut text = match fault {
             BrokerError::Topology(text) => text.clone(),
             BrokerError::Unavailable(_) | BrokerError::Refused(_) => {
-                format!("not subscribed to `{}` ({fault}); retrying without end", self.queue)
+                format!("not subscribed to `{}` ({fault}); retrying indefinitely", self.queue)
             }
         };
         if self.failures.is_isolated() {
@@ -276,7 +276,7 @@ impl ConsumerTask {
     /// once more.
     async fn open_separate(&mut self) -> Result<OpenedConsumer, BrokerError> {
         loop {
-            let own = open_separate(&self.context.settings, "consume apart").await?;
+            let own = open_separate(&self.context.settings, "consume (dedicated)").await?;
             let failed = match self.attempt(&own, ANSWER_TIMEOUT).await {
                 Ok((channel, consumer)) => {
                     self.failures.record_success();
@@ -312,12 +312,14 @@ impl ConsumerTask {
                 self.context.counts.recreations.add(1);
                 let reason = text;
                 warn!(queue = self.queue, %reason,
-                    "deleted and declared anew, for the broker could not serve it; what waited in \
-                     it is sent again");
+                    "recreated a queue that the broker could not serve; its messages will be \
+                     republished");
                 Ok(())
             }
             Ok(QueueRecreation::NotNeeded) => Ok(()),
-            Err(fault) => Err(BrokerError::Unavailable(format!("{text}, nor {fault}"))),
+            Err(fault) => Err(BrokerError::Unavailable(format!(
+                "{text}; recreating the queue also failed: {fault}"
+            ))),
         }
     }
 
@@ -357,7 +359,7 @@ impl ConsumerTask {
 
     /// Tells a broker that answers nothing from one that does not answer about this queue.
     async fn unanswered(&self, live: &RabbitConnection) -> ConsumerError {
-        let text = format!("no answer to subscribing to `{}`", self.queue);
+        let text = format!("timed out subscribing to `{}`", self.queue);
         match open_channel(live).await {
             Ok(_) => ConsumerError::Queue(text),
             Err(_) => ConsumerError::Other(BrokerError::Unavailable(text)),

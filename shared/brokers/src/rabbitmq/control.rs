@@ -103,7 +103,9 @@ async fn send(
             Ok(Err(fault)) => return Some(fault),
             Err(_) => {
                 *next = None; // whether it was written is not known, and it is old by now
-                return Some(BrokerError::Unavailable("it reads nothing".to_owned()));
+                return Some(BrokerError::Unavailable(
+                    "the broker is not reading from the connection".to_owned(),
+                ));
             }
         }
     }

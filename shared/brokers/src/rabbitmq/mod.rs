@@ -257,7 +257,7 @@ impl RabbitBroker {
             }
             let name = self.settings.names.source(&source);
             if !declared.contains_key(&name) {
-                let late = BrokerError::Unavailable("no time left to declare".to_owned());
+                let late = BrokerError::Unavailable("timed out before declaring queues".to_owned());
                 let outcome = timeout_at(deadline, self.declare_source(&source)).await;
                 declared.insert(name.clone(), outcome.unwrap_or(Err(late)));
             }
@@ -289,13 +289,13 @@ fn publish_result(
     match sent? {
         PublishOutcome::Accepted => Ok(()),
         PublishOutcome::Returned => Err(BrokerError::Refused(match &message.destination {
-            MessageDestination::Reply(name) => format!("no queue `{name}` takes the reply"),
+            MessageDestination::Reply(name) => format!("reply queue `{name}` does not exist"),
             MessageDestination::Steps(name) => format!("no step queue for `{name}`"),
-            MessageDestination::Rejected => "no queue for what is rejected".to_owned(),
-            MessageDestination::Events(key) => format!("no exchange takes `{key}`"),
+            MessageDestination::Rejected => "no queue for rejected messages".to_owned(),
+            MessageDestination::Events(key) => format!("no exchange for routing key `{key}`"),
         })),
         PublishOutcome::Nacked => Err(BrokerError::Refused(format!(
-            "the broker refused message `{}`; look for a length limit or a failed queue",
+            "the broker rejected message `{}`; check for a length limit or a failed queue",
             message.message_id
         ))),
         PublishOutcome::Unknown(reason) => Err(BrokerError::Unavailable(reason)),
@@ -371,17 +371,20 @@ impl Broker for RabbitBroker {
         let mut faults: Vec<String> = Vec::new();
         for (what, state) in [("publishing", &publishing), ("consuming", &consuming)] {
             if let Some(fault) = &state.fault {
-                let advice = "start the broker or mend the network; retrying without end";
+                let advice =
+                    "check that the broker is running and reachable; retrying indefinitely";
                 faults.push(format!("not connected for {what} ({}); {advice}", fault.text));
             }
         }
         if let Some(reason) = &publishing.blocked {
-            faults.push(format!("the broker blocks publishers ({reason}); free memory or disk"));
+            faults.push(format!(
+                "the broker is blocking publishers ({reason}); free memory or disk space"
+            ));
         }
         let mute =
             publishing.live.as_ref().and_then(|live| self.publish_probe.fault(live.generation));
         let connected = publishing.live.is_some() && publishing.blocked.is_none() && mute.is_none();
-        faults.extend(mute.map(|text| format!("publishing is not possible: {text}")));
+        faults.extend(mute.map(|text| format!("cannot publish: {text}")));
         faults.extend(self.subscription_faults());
         BrokerHealth {
             product: self.product(consuming.live.as_ref().map(|live| live.generation)).await,
@@ -408,7 +411,7 @@ impl RabbitBroker {
             // A queue that nobody declared yet holds nothing.
             Ok(Err(error)) if is_not_found(&error) => Ok(QueueDepth::default()),
             Ok(Err(error)) => Err(BrokerError::Unavailable(error.to_string())),
-            Err(_) => Err(BrokerError::Unavailable("no answer to counting".to_owned())),
+            Err(_) => Err(BrokerError::Unavailable("timed out counting messages".to_owned())),
         }
     }
 

@@ -52,7 +52,7 @@ pub(crate) async fn greeting(settings: &RabbitSettings) -> std::io::Result<Vec<u
     stream.read_exact(&mut head).await?;
     let length = u32::from_be_bytes([head[3], head[4], head[5], head[6]]) as usize;
     if length > GREETING_BYTES_MAX {
-        return Err(std::io::Error::other("not a greeting"));
+        return Err(std::io::Error::other("not an AMQP greeting"));
     }
     let mut payload = vec![0; length];
     stream.read_exact(&mut payload).await?;

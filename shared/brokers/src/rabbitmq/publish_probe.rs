@@ -83,8 +83,8 @@ async fn run_probe(
         }
         let before = told.borrow().is_some();
         match &failed {
-            Some(text) if !before => warn!(reason = %text, "publishing is not possible"),
-            None if before => info!("publishing is possible again"),
+            Some(text) if !before => warn!(reason = %text, "cannot publish"),
+            None if before => info!("publishing has recovered"),
             Some(_) | None => {}
         }
         let pause = if failed.is_some() { RETRY_INTERVAL } else { PROBE_INTERVAL };
@@ -118,9 +118,10 @@ async fn publish(settings: &RabbitSettings, live: &RabbitConnection) -> Result<(
     };
     match timeout(CONFIRM_TIMEOUT, attempt).await {
         Ok(outcome) => outcome,
-        Err(_) => {
-            Err(format!("the broker confirms nothing within {} s", CONFIRM_TIMEOUT.as_secs()))
-        }
+        Err(_) => Err(format!(
+            "the broker sent no publisher confirm within {} s",
+            CONFIRM_TIMEOUT.as_secs()
+        )),
     }
 }
 

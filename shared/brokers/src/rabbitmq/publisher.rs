@@ -124,9 +124,9 @@ impl Publisher {
     fn timeout_reason(&self) -> String {
         let state = self.link.state();
         match (state.blocked, state.fault) {
-            (Some(reason), _) => format!("the broker blocks publishers: {reason}"),
+            (Some(reason), _) => format!("the broker is blocking publishers: {reason}"),
             (None, Some(fault)) => fault.text,
-            (None, None) => "no confirm in time".to_owned(),
+            (None, None) => "timed out waiting for a publisher confirm".to_owned(),
         }
     }
 }
@@ -154,7 +154,7 @@ async fn run_channel(
         requests.retain(|request| !request.answer.is_closed() && request.deadline > Instant::now());
         let Some(ConfirmChannel { channel, .. }) = &open else {
             for request in requests {
-                let reason = PublishOutcome::Unknown("the broker opens no channel".to_owned());
+                let reason = PublishOutcome::Unknown("failed to open a channel".to_owned());
                 let _ = request.answer.send(vec![reason; request.items.len()]);
             }
             continue;
@@ -265,7 +265,7 @@ impl PublishBatch {
                         deadline = Instant::now() + BATCH_TIMEOUT;
                         continue;
                     }
-                    self.give_up("no confirm in time", counts);
+                    self.give_up("timed out waiting for a publisher confirm", counts);
                     return false;
                 }
             };
@@ -298,7 +298,9 @@ impl PublishBatch {
                 Ok(Confirmation::NotRequested) => {
                     self.settle(
                         index,
-                        PublishOutcome::Unknown("the channel does not confirm".to_owned()),
+                        PublishOutcome::Unknown(
+                            "publisher confirms are not enabled on the channel".to_owned(),
+                        ),
                     );
                     continue;
                 }

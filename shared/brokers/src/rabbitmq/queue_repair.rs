@@ -104,16 +104,16 @@ pub(crate) fn advice(source: &MessageSource, queue: &str, suspicion: &QueueFailu
             if suspicion.persists_after_recreation() =>
         {
             format!(
-                "deleting it and declaring it anew did not help: restart the broker, then run \
-             `rabbitmqctl delete_queue {queue}`; nothing is lost with it"
+                "recreating it did not help: restart the broker, then run `rabbitmqctl \
+                 delete_queue {queue}`; no work will be lost"
             )
         }
         MessageSource::Steps(_) | MessageSource::DeadSteps => {
-            "if this goes on it is deleted and declared anew; nothing is lost with it".to_owned()
+            "it will be recreated if this continues; no work will be lost".to_owned()
         }
         MessageSource::Intake => format!(
-            "submissions may lie in it, so it is left alone: restart the broker; if that does not \
-             help, `rabbitmqctl delete_queue {queue}` gives them up, and it is declared anew"
+            "it may contain submissions, so it is not recreated automatically: restart the \
+             broker; if that does not help, discard them with `rabbitmqctl delete_queue {queue}`"
         ),
         MessageSource::Control { .. } => "restart the broker".to_owned(),
     }

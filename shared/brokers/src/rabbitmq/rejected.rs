@@ -202,7 +202,7 @@ impl RabbitBroker {
             Ok(Ok(message)) => Ok(message),
             Ok(Err(error)) if is_not_found(&error) => Ok(None),
             Ok(Err(error)) => Err(BrokerError::Unavailable(error.to_string())),
-            Err(_) => Err(BrokerError::Unavailable("no answer to taking a message".to_owned())),
+            Err(_) => Err(BrokerError::Unavailable("timed out fetching a message".to_owned())),
         }
     }
 
@@ -210,13 +210,13 @@ impl RabbitBroker {
         let shown = describe(message);
         let name = shown.name();
         let Some(key) = shown.routing_key else {
-            let reason = format!("message `{name}` does not say where it was sent; drop it");
+            let reason = format!("message `{name}` has no original destination; drop it");
             return Err(BrokerError::Refused(reason));
         };
         if !self.proves_sender(message, &shown.headers) {
             let reason = format!(
-                "message `{name}` does not prove who sent it, and would be sent in your name: \
-                 let its sender publish it anew, or drop it"
+                "message `{name}` has no verified sender and would be sent as you: ask its sender \
+                 to republish it, or drop it"
             );
             return Err(BrokerError::Refused(reason));
         }
@@ -230,14 +230,14 @@ impl RabbitBroker {
         let deadline = Instant::now() + CALL_TIMEOUT;
         match self.publisher.send(vec![outgoing], deadline).await.pop() {
             Some(PublishOutcome::Accepted) => Ok(()),
-            Some(PublishOutcome::Returned) => {
-                Err(BrokerError::Refused(format!("no queue takes message `{name}`")))
-            }
+            Some(PublishOutcome::Returned) => Err(BrokerError::Refused(format!(
+                "message `{name}` could not be routed to a queue"
+            ))),
             Some(PublishOutcome::Nacked) => {
-                Err(BrokerError::Refused(format!("the broker refused message `{name}`")))
+                Err(BrokerError::Refused(format!("the broker rejected message `{name}`")))
             }
             Some(PublishOutcome::Unknown(reason)) => Err(BrokerError::Unavailable(reason)),
-            None => Err(BrokerError::Unavailable("no answer".to_owned())),
+            None => Err(BrokerError::Unavailable("no response".to_owned())),
         }
     }
 
@@ -356,7 +356,7 @@ fn name_of(id: Option<&str>, body: &[u8]) -> String {
     if let Some(id) = id.filter(|id| *id != NO_ID) {
         return id.to_owned();
     }
-    let digest: String = Sha256::digest(body).iter().map(|byte| format!("{byte:02x}")).collect();
+    let digest = hex::encode(Sha256::digest(body));
     format!("sha256:{}", &digest[..BODY_NAME_DIGITS])
 }
 
@@ -364,7 +364,7 @@ fn name_of(id: Option<&str>, body: &[u8]) -> String {
 fn after(done: usize, fault: BrokerError) -> BrokerError {
     match (done, fault) {
         (1.., BrokerError::Unavailable(why)) => {
-            BrokerError::Unavailable(format!("{why}; {done} were done before"))
+            BrokerError::Unavailable(format!("{why}; {done} were already processed"))
         }
         (_, fault) => fault,
     }

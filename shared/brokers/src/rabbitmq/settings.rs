@@ -48,7 +48,7 @@ impl RabbitSettings {
         check_parameters(url)?;
         let mut uri: AMQPUri = url.parse().map_err(|fault: String| {
             let form = "amqp://USER:PASSWORD@HOST:5672/VHOST";
-            RabbitSettingsError(format!("expected a URL such as {form}, found a fault: {fault}"))
+            RabbitSettingsError(format!("expected a URL such as {form}: {fault}"))
         })?;
         if let Some(host) = bracketed_host(url) {
             // The URL parser hands out no host for an IPv6 address and would take localhost.
@@ -58,7 +58,9 @@ impl RabbitSettings {
             "/".clone_into(&mut uri.vhost);
         }
         if uri.query.frame_max.is_some_and(|bytes| (1..FRAME_BYTES_MIN).contains(&bytes)) {
-            let reason = format!("`frame_max` is at least {FRAME_BYTES_MIN}: headers fill a frame");
+            let reason = format!(
+                "`frame_max` must be at least {FRAME_BYTES_MIN}, so that headers fit in one frame"
+            );
             return Err(RabbitSettingsError(reason));
         }
         match uri.query.heartbeat {
@@ -74,7 +76,8 @@ impl RabbitSettings {
 
     /// Sets another prefix, so that several installations can share a broker.
     pub fn with_prefix(mut self, prefix: &str) -> Result<Self, RabbitSettingsError> {
-        check_name(prefix).map_err(|fault| RabbitSettingsError(format!("the prefix: {fault}")))?;
+        check_name(prefix)
+            .map_err(|fault| RabbitSettingsError(format!("invalid prefix: {fault}")))?;
         if prefix.starts_with("amq.") {
             let reason = "the prefix `amq.` belongs to the broker; choose another";
             return Err(RabbitSettingsError(reason.to_owned()));
@@ -118,7 +121,7 @@ fn check_parameters(url: &str) -> Result<(), RabbitSettingsError> {
     for name in query.split('&').filter_map(|pair| pair.split('=').next()) {
         if !name.is_empty() && !PARAMETERS.contains(&name) {
             let known = PARAMETERS.join(", ");
-            let reason = format!("unknown parameter `{name}` in the URL; known are {known}");
+            let reason = format!("unknown parameter `{name}` in the URL; expected one of {known}");
             return Err(RabbitSettingsError(reason));
         }
     }

@@ -87,9 +87,7 @@ pub(crate) async fn delete(channel: &Channel, queue: &str) -> Result<(), Topolog
     match timeout(DELETE_TIMEOUT, call).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(explain(&format!("queue `{queue}`"), &error)),
-        Err(_) => {
-            Err(TopologyError::Unanswered(format!("no answer to deleting the queue `{queue}`")))
-        }
+        Err(_) => Err(TopologyError::Unanswered(format!("timed out deleting queue `{queue}`"))),
     }
 }
 
@@ -273,7 +271,7 @@ async fn call_with_timeout<T>(
     match timeout(CALL_TIMEOUT, call).await {
         Ok(Ok(value)) => Ok(value),
         Ok(Err(error)) => Err(explain(what, &error)),
-        Err(_) => Err(TopologyError::Unanswered(format!("no answer to declaring the {what}"))),
+        Err(_) => Err(TopologyError::Unanswered(format!("timed out declaring the {what}"))),
     }
 }
 
@@ -284,19 +282,21 @@ pub(crate) fn explain(what: &str, error: &lapin::Error) -> TopologyError {
     let said = fault.get_message().as_str();
     let topology = match fault.get_id() {
         541 => {
-            return TopologyError::Internal(format!("the broker fails over the {what} ({said})"));
+            return TopologyError::Internal(format!(
+                "the broker reported an internal error for the {what} ({said})"
+            ));
         }
         406 if is_limit_reached(said) => {
-            format!("the {what} is one too many for the broker; raise its limit ({said})")
+            format!("the {what} exceeds a broker limit; raise the limit ({said})")
         }
         406 => explain_mismatch(what, said),
         405 => format!(
-            "the {what} belongs to another connection alone; delete it or set another prefix \
+            "the {what} is exclusive to another connection; delete it or set another prefix \
              ({said})"
         ),
         403 => format!(
-            "the {what} may not be declared; grant the user `configure`, `write` and `read` on \
-             the prefix ({said})"
+            "no permission to declare the {what}; grant the user `configure`, `write` and `read` \
+             on the prefix ({said})"
         ),
         _ => return away(),
     };
@@ -322,10 +322,10 @@ fn explain_mismatch(what: &str, said: &str) -> String {
     })();
     match parsed {
         Some((argument, kind, name, wanted, found)) => format!(
-            "the {kind} `{name}` exists with another `{argument}`: wanted {wanted}, found \
+            "the {kind} `{name}` exists with a different `{argument}`: expected {wanted}, found \
              {found}; {advice}"
         ),
-        None => format!("the {what} exists with other arguments ({said}); {advice}"),
+        None => format!("the {what} exists with different arguments ({said}); {advice}"),
     }
 }
 
@@ -346,13 +346,13 @@ mod tests {
                     in vhost '/': received none but current is the value '5000' of type 'long'";
         assert_eq!(
             explain_mismatch("queue `a.steps.q`", said),
-            "the queue `a.steps.q` exists with another `x-message-ttl`: wanted none, found 5000; \
-             delete it when it is empty, or set another prefix"
+            "the queue `a.steps.q` exists with a different `x-message-ttl`: expected none, found \
+             5000; delete it when it is empty, or set another prefix"
         );
         let said = "PRECONDITION_FAILED - inequivalent arg 'type' for exchange 'a' in vhost '/': \
                     received 'direct' but current is 'topic'";
         assert!(explain_mismatch("exchange", said).starts_with(
-            "the exchange `a` exists with another `type`: wanted direct, found topic"
+            "the exchange `a` exists with a different `type`: expected direct, found topic"
         ));
     }
 

@@ -65,19 +65,21 @@ impl DatabaseFile {
         let database = match &*state {
             DatabaseState::Open(database) => database,
             DatabaseState::Failed(_) => {
-                return Err(StoreError::Unavailable("it just failed".into()));
+                return Err(StoreError::Unavailable("the database failed recently".into()));
             }
-            DatabaseState::Closed => return Err(StoreError::Unavailable("it was closed".into())),
+            DatabaseState::Closed => {
+                return Err(StoreError::Unavailable("the database is closed".into()));
+            }
         };
         let result = catch_unwind(AssertUnwindSafe(|| work(database)));
         drop(state);
         let (error, reopen) = match result {
             Ok(Ok(value)) => return Ok(value),
             Ok(Err(error)) => classify_error(error),
-            Err(_) => (StoreError::Corrupt("redb panicked over its file".into()), true),
+            Err(_) => (StoreError::Corrupt("redb panicked while accessing its file".into()), true),
         };
         if reopen {
-            tracing::warn!(%error, "the database is opened anew after an error");
+            tracing::warn!(%error, "reopening the database after an error");
             *self.state.write().unwrap_or_else(PoisonError::into_inner) =
                 DatabaseState::Failed(None);
         }
@@ -181,7 +183,7 @@ pub(super) fn open_prepared(
         Ok(Ok((_, Some(found)))) if found > FORMAT => {
             Err(RedbOpenError::Newer { path, found, known: FORMAT })
         }
-        Ok(Ok(_)) => Err(corrupt("it is a redb database, but not one of Standfast's")),
+        Ok(Ok(_)) => Err(corrupt("it is a redb file, but not a Standfast database")),
         Ok(Err(Error::DatabaseAlreadyOpen | Error::LockProtocolMismatch)) => {
             Err(RedbOpenError::Locked(path))
         }
@@ -189,7 +191,7 @@ pub(super) fn open_prepared(
             Err(RedbOpenError::Io { path, source })
         }
         Ok(Err(error)) => Err(corrupt(&error.to_string())),
-        Err(_) => Err(corrupt("redb panicked over it: it is damaged")),
+        Err(_) => Err(corrupt("the file is damaged (redb panicked)")),
     }
 }
 

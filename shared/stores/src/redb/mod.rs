@@ -40,7 +40,7 @@ const CLOCK_LAG_MAX: Span = Span::from_secs(5);
 #[derive(Debug, thiserror::Error)]
 pub enum RedbOpenError {
     /// Another process holds the directory; only one may.
-    #[error("open {}: another process holds it, stop that one first", .0.display())]
+    #[error("open {}: another process is using it; stop that process first", .0.display())]
     Locked(PathBuf),
     /// The file system said no.
     #[error("open {}: {source}", path.display())]
@@ -59,7 +59,7 @@ pub enum RedbOpenError {
         reason: String,
     },
     /// A newer version wrote the file: use that version.
-    #[error("open {}: format {found} is newer than format {known} of this version", path.display())]
+    #[error("open {}: format {found} is newer than the supported format {known}", path.display())]
     Newer {
         /// What was opened.
         path: PathBuf,
@@ -125,9 +125,9 @@ impl RedbStore {
         work: impl FnOnce(&::redb::Database) -> Result<T, ::redb::Error> + Send + 'static,
     ) -> Result<T, StoreError> {
         let file = Arc::clone(&self.file);
-        tokio::task::spawn_blocking(move || file.run(work))
-            .await
-            .map_err(|error| StoreError::Unavailable(format!("the read was cut off: {error}")))?
+        tokio::task::spawn_blocking(move || file.run(work)).await.map_err(|error| {
+            StoreError::Unavailable(format!("the read was interrupted: {error}"))
+        })?
     }
 }
 
@@ -201,8 +201,8 @@ impl Store for RedbStore {
         let lag = self.latest.now().since((self.latest.system)());
         if lag > CLOCK_LAG_MAX {
             health.warnings.push(format!(
-                "the system's clock is {} s behind the latest time given, and timers wait until \
-                 it has caught up: correct it",
+                "the system clock is {} s behind the last recorded time, which delays timers; \
+                 correct the clock",
                 lag.0 / 1_000
             ));
         }

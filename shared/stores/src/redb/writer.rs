@@ -71,7 +71,7 @@ impl WriterThread {
         &self,
         job: impl FnOnce(WriteReply<T>) -> WriteJob,
     ) -> Result<T, StoreError> {
-        let closed = || StoreError::Unavailable("it was closed".into());
+        let closed = || StoreError::Unavailable("the database is closed".into());
         let (reply, answer) = oneshot::channel();
         let sent = match &*self.jobs.lock().unwrap_or_else(PoisonError::into_inner) {
             Some(jobs) => jobs.send(job(reply)).is_ok(),
@@ -120,7 +120,7 @@ fn answer(group: Vec<WriteJob>, outcome: Result<(Time, Vec<WriteAnswer>), StoreE
             }
             (WriteJob::Commit { .. }, WriteAnswer::Erase(_))
             | (WriteJob::Erase { .. }, WriteAnswer::Commit(_)) => {
-                unreachable!("answers are made from the jobs, in order")
+                unreachable!("replies must match the order of jobs")
             }
         }
     }

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use ::redis::aio::MultiplexedConnection;
 use ::redis::{AsyncConnectionConfig, Client, RedisResult};
+use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use standfast_engine::ports::StoreError;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -51,6 +52,15 @@ struct ConnectAttempts {
     made: u64,
     /// How the last attempt failed; `None` if it did not.
     failure: Option<(Instant, Duration, StoreError)>,
+    pauses: ExponentialBackoff,
+}
+
+fn pauses() -> ExponentialBackoff {
+    ExponentialBuilder::new()
+        .with_min_delay(PAUSE_MIN)
+        .with_max_delay(PAUSE_MAX)
+        .without_max_times()
+        .build()
 }
 
 /// Hands out the shared connection.
@@ -70,7 +80,7 @@ impl SharedRedisConnection {
             client,
             config,
             current: RwLock::new(None),
-            attempts: Mutex::new(ConnectAttempts { made: 0, failure: None }),
+            attempts: Mutex::new(ConnectAttempts { made: 0, failure: None, pauses: pauses() }),
             attempts_ended: 0.into(),
         }
     }
@@ -122,6 +132,7 @@ impl SharedRedisConnection {
             Ok(connection) => {
                 attempts.made += 1;
                 attempts.failure = None;
+                attempts.pauses = pauses();
                 let live =
                     RedisConnection { connection, number: attempts.made, since: Instant::now() };
                 *self.current.write().unwrap_or_else(PoisonError::into_inner) = Some(live.clone());
@@ -129,8 +140,8 @@ impl SharedRedisConnection {
             }
             Err(error) => {
                 let error = classify_error(&error).error;
-                let pause = attempts.failure.as_ref().map_or(PAUSE_MIN, |(_, last, _)| *last * 2);
-                attempts.failure = Some((Instant::now(), pause.min(PAUSE_MAX), error.clone()));
+                let pause = attempts.pauses.next().unwrap_or(PAUSE_MAX);
+                attempts.failure = Some((Instant::now(), pause, error.clone()));
                 Err(error)
             }
         }

@@ -46,8 +46,8 @@ pub(super) fn evaluate_health(findings: &RedisHealthInput<'_>) -> StoreHealth {
     let lag = findings.latest.since(findings.clock);
     if lag > CLOCK_LAG_MAX {
         health.warnings.push(format!(
-            "redis's clock is {} s behind the latest time given, and timers wait until it has \
-             caught up: correct the clock of its host",
+            "the Redis clock is {} s behind the last recorded time, which delays timers; correct \
+             the clock on its host",
             lag.0 / 1_000
         ));
     }
@@ -77,7 +77,7 @@ fn judge_version(info: &BTreeMap<&str, &str>, health: &mut StoreHealth) {
             .faults
             .push(format!("{} is too old: use Redis {major}.{minor} or newer", health.product)),
         Some(_) => {}
-        None => health.warnings.push(unknown("its version", "INFO")),
+        None => health.warnings.push(unknown("the Redis version", "INFO")),
     }
 }
 
@@ -86,18 +86,18 @@ fn judge_role(info: &BTreeMap<&str, &str>, health: &mut StoreHealth) {
         Some("master") => {}
         Some(role) => health
             .faults
-            .push(format!("redis is a {role} and refuses writes: point the URL at the primary")),
-        None => health.warnings.push(unknown("its role", "INFO")),
+            .push(format!("Redis is a {role} and rejects writes: point the URL at the primary")),
+        None => health.warnings.push(unknown("the Redis role", "INFO")),
     }
     if info.get("cluster_enabled") == Some(&"1") {
-        health.faults.push(format!("redis {IN_CLUSTER_MODE}"));
+        health.faults.push(format!("Redis {IN_CLUSTER_MODE}"));
     }
 }
 
 fn judge_memory(info: &BTreeMap<&str, &str>, health: &mut StoreHealth) {
     match info.get("maxmemory_policy").copied() {
         Some(policy) if policy.starts_with("allkeys-") => health.faults.push(format!(
-            "maxmemory-policy is {policy}, which removes tasks when memory runs out: {}",
+            "maxmemory-policy is {policy}, which evicts tasks when memory runs out: {}",
             set("maxmemory-policy", "noeviction")
         )),
         // The others remove only keys with an expiry, and none of ours has one.
@@ -110,8 +110,8 @@ fn judge_memory(info: &BTreeMap<&str, &str>, health: &mut StoreHealth) {
         && used.saturating_mul(100) / most >= MEMORY_WARNING_PERCENT
     {
         health.warnings.push(format!(
-            "redis uses {used} of {most} bytes and refuses writes beyond them: raise maxmemory or \
-             shorten retention"
+            "Redis uses {used} of {most} bytes and will reject writes at the limit: raise \
+             maxmemory or shorten retention"
         ));
     }
 }
@@ -123,14 +123,14 @@ fn judge_file(info: &BTreeMap<&str, &str>, health: &mut StoreHealth) {
     match info.get("aof_enabled").copied() {
         // Until the first file is whole, a restart finds none.
         Some("1") if rewriting && is("aof_base_size", "0") => health.durability_risks.push(
-            "redis still writes its first append-only file: wait until `INFO persistence` says \
-             aof_rewrite_in_progress:0"
+            "Redis is still writing its first append-only file: wait until `INFO persistence` \
+             shows aof_rewrite_in_progress:0"
                 .into(),
         ),
         Some("1") => {}
         Some(_) => {
             health.faults.push(format!(
-                "appendonly is off, so a restart of redis loses accepted tasks: {}",
+                "appendonly is off, so a Redis restart loses accepted tasks: {}",
                 set("appendonly", "yes")
             ));
             health.durability_risks.push("appendonly is off".into());
@@ -140,14 +140,14 @@ fn judge_file(info: &BTreeMap<&str, &str>, health: &mut StoreHealth) {
     let failed = |name| info.get(name).is_some_and(|status| *status != "ok");
     if failed("aof_last_bgrewrite_status") {
         health.warnings.push(
-            "redis could not rewrite its append-only file, which grows until it can: look at its \
-             log and free its disk"
+            "Redis could not rewrite its append-only file, which keeps growing: check its log and \
+             free disk space"
                 .into(),
         );
     }
     if failed("aof_last_write_status") {
         health.faults.push(
-            "redis could not write its append-only file: look at its log and free its disk".into(),
+            "Redis could not write its append-only file: check its log and free disk space".into(),
         );
     }
 }
@@ -158,8 +158,8 @@ fn judge_syncing(settings: &BTreeMap<String, String>, health: &mut StoreHealth) 
     match settings.get("appendfsync").map(String::as_str) {
         Some("always") => {}
         Some(setting) => risks.push(format!(
-            "appendfsync is {setting}, so a crash of redis's host can lose what was answered in \
-             the last second{}: {}",
+            "appendfsync is {setting}, so a crash of the Redis host can lose writes acknowledged \
+             in the last second{}: {}",
             if setting == "everysec" { "" } else { " or longer" },
             set("appendfsync", "always")
         )),
@@ -167,8 +167,8 @@ fn judge_syncing(settings: &BTreeMap<String, String>, health: &mut StoreHealth) 
     }
     if settings.get("no-appendfsync-on-rewrite").is_some_and(|setting| setting != "no") {
         risks.push(format!(
-            "no-appendfsync-on-rewrite is on, so nothing is synced while redis writes a snapshot \
-             or rewrites its append-only file: {}",
+            "no-appendfsync-on-rewrite is on, so writes are not synced during a snapshot or an \
+             append-only file rewrite: {}",
             set("no-appendfsync-on-rewrite", "no")
         ));
     }
@@ -194,24 +194,24 @@ fn has_connected_replica(info: &BTreeMap<&str, &str>) -> bool {
 fn judge_replicas(info: &BTreeMap<&str, &str>, marker: Option<&str>, health: &mut StoreHealth) {
     if has_connected_replica(info) {
         health.durability_risks.push(
-            "redis has a replica, and a failover to it loses the writes that it had not received: \
-             run redis without one"
+            "Redis has a replica, and a failover would lose unreplicated writes: run Redis \
+             without replicas"
                 .into(),
         );
     } else if let Some(marker) = marker {
         health.durability_risks.push(format!(
-            "redis has a replica that is disconnected, and a failover to it loses all writes since \
+            "Redis has a replica that is disconnected, and a failover would lose all writes since \
              then: if it was removed permanently, run `CONFIG RESETSTAT` and then `DEL {marker}`"
         ));
     }
 }
 
 fn set(name: &str, value: &str) -> String {
-    format!("run `CONFIG SET {name} {value}` and keep it in the configuration file")
+    format!("run `CONFIG SET {name} {value}` and add the setting to the configuration file")
 }
 
 fn unknown(what: &str, command: &str) -> String {
-    format!("{what} is unknown: allow the user of redis to run {command}, or check it by hand")
+    format!("{what} is unknown: allow the Redis user to run {command}, or check it manually")
 }
 
 #[cfg(test)]
@@ -252,7 +252,7 @@ mod tests {
             ("role:master", "role:slave", "point the URL at the primary"),
             ("7.0.15", "6.0.9", "use Redis 6.2 or newer"),
             ("cluster_enabled:0", "cluster_enabled:1", "without `cluster-enabled`"),
-            ("status:ok", "status:err", "free its disk"),
+            ("status:ok", "status:err", "free disk space"),
         ] {
             let health = of(&SOUND.replace(from, to), settings("always"));
             assert_eq!(health.faults.len(), 1, "{to}: {health:?}");
@@ -284,7 +284,7 @@ mod tests {
             ),
             (SOUND, paused, "run `CONFIG SET no-appendfsync-on-rewrite no`"),
             (SOUND, BTreeMap::new(), "appendfsync is unknown"),
-            (&with("connected_slaves:1"), settings("always"), "redis has a replica"),
+            (&with("connected_slaves:1"), settings("always"), "Redis has a replica"),
             (&first, settings("always"), "wait until"),
         ] {
             let health = of(info, settings);
@@ -310,7 +310,7 @@ mod tests {
         let full = SOUND.replace("maxmemory:0", "maxmemory:110");
         assert!(of(&full, settings("always")).warnings[0].contains("raise maxmemory"));
         let full = format!("{SOUND}aof_last_bgrewrite_status:err\r\n");
-        assert!(of(&full, settings("always")).warnings[0].contains("free its disk"));
+        assert!(of(&full, settings("always")).warnings[0].contains("free disk space"));
     }
 
     #[test]

@@ -79,7 +79,7 @@ pub enum RedisConnectError {
     #[error("use the key prefix `{0}`: expected 1 to 32 letters, digits or dashes")]
     Prefix(String),
     /// The URL cannot be read.
-    #[error("read the redis URL: {0}")]
+    #[error("parse the Redis URL: {0}")]
     Url(String),
     /// Redis did not answer.
     #[error(transparent)]
@@ -109,7 +109,7 @@ impl RedisStore {
         let info = options.url.as_str().into_connection_info().map_err(url)?;
         if let ConnectionAddr::TcpTls { insecure: true, .. } = info.addr() {
             let wanted =
-                "`#insecure` is not supported: name the server's authority in SSL_CERT_FILE";
+                "`#insecure` is not supported: set SSL_CERT_FILE to the server's CA certificate";
             return Err(RedisConnectError::Url(wanted.to_owned()));
         }
         // Commands are small and waited for: without this the kernel holds some back.
@@ -298,7 +298,7 @@ fn key_command(command: &str, key: &RedisKey<'_>) -> Cmd {
 fn from_pool(error: PoolError) -> RedisError {
     match error {
         PoolError::Backend(error) => error,
-        other => (ErrorKind::Io, "take a connection", other.to_string()).into(),
+        other => (ErrorKind::Io, "acquire a connection", other.to_string()).into(),
     }
 }
 

@@ -9,7 +9,7 @@ fn unexpected_reply(wanted: &str, found: &Value) -> StoreError {
     let kind = match found {
         Value::Nil => "nothing",
         Value::Int(_) => "a number",
-        Value::BulkString(_) | Value::SimpleString(_) | Value::Okay => "a text",
+        Value::BulkString(_) | Value::SimpleString(_) | Value::Okay => "a description",
         Value::Array(_) => "a list",
         _ => "another kind of reply",
     };
@@ -44,14 +44,14 @@ pub(super) fn integer(value: Option<Value>) -> Result<i64, StoreError> {
 pub(super) fn bytes(value: Value) -> Result<Vec<u8>, StoreError> {
     match value {
         Value::BulkString(bytes) => Ok(bytes),
-        other => Err(unexpected_reply("a text", &other)),
+        other => Err(unexpected_reply("a description", &other)),
     }
 }
 
 /// Takes a text.
 pub(super) fn text(value: Value) -> Result<String, StoreError> {
     String::from_utf8(bytes(value)?)
-        .map_err(|_| StoreError::Corrupt("expected UTF-8 in an index, found other bytes".into()))
+        .map_err(|_| StoreError::Corrupt("an index contains invalid UTF-8".into()))
 }
 
 /// Takes a number that is kept as text; nothing counts as zero.
@@ -98,7 +98,7 @@ const TLS_REFUSALS: [(&str, &str); 5] = [
     ("CertificateRequired", ": set `tls-auth-clients no` in redis"),
 ];
 
-const NAME_AUTHORITY: &str = ": name a file with its authority's certificate in SSL_CERT_FILE";
+const NAME_AUTHORITY: &str = ": set SSL_CERT_FILE to the server's CA certificate";
 
 /// Says why no TLS connection can be made, if that is the reason.
 pub(super) fn tls_refusal(error: &RedisError) -> Option<String> {
@@ -160,7 +160,7 @@ fn classify_server_error(code: &str, details: Option<&str>) -> ClassifiedRedisEr
         wanted.contains(&code)
             || code == "ERR" && details.split([' ', ':', '-']).any(|word| wanted.contains(&word))
     };
-    let said = format!("redis says {code} {details}");
+    let said = format!("Redis returned {code} {details}");
     if is(&["WRONGTYPE"]) {
         return ClassifiedRedisError {
             error: StoreError::Corrupt(said),

@@ -12,7 +12,7 @@ pub enum RedisStartupError {
     #[error(transparent)]
     Store(#[from] StoreError),
     /// It answers, and says no: only another address, or another Redis, helps.
-    #[error("use this redis: {0}")]
+    #[error("use this Redis server: {0}")]
     Unusable(String),
 }
 
@@ -45,11 +45,11 @@ fn classify_startup_error(error: &RedisError) -> RedisStartupError {
     }
     let is = |code: &str| error.code() == Some(code);
     let refused = if error.kind() == ErrorKind::AuthenticationFailed || is("WRONGPASS") {
-        "it refuses the user or password of the URL"
+        "it rejected the user or password in the URL"
     } else if is("NOAUTH") || error_mentions(error, "Authentication required") {
-        "it wants a password, and the URL has none"
+        "it requires a password; add one to the URL"
     } else if error_mentions(error, "DB index") {
-        "it has no database of the number at the end of the URL"
+        "the database number in the URL does not exist"
     } else {
         return RedisStartupError::Store(reply_parser::classify_error(error).error);
     };
