@@ -29,7 +29,7 @@ steps:
       url: "${{ input.base_url }}/refunds"
       body: { order: "${{ input.order }}", cents: "${{ input.cents }}" }
     timeout: { attempt: 10s }
-    effect: { class: irreversible, target: a customer's account, says: Pay back a customer }
+    effect: { class: irreversible, target: a customer's account, says: Refund a customer }
     approval:
       quorum: 2
       remind: 4h
