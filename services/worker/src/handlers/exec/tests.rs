@@ -393,11 +393,15 @@ async fn faulty_outcome_files_are_permanent_unless_the_program_failed() {
     ] {
         failed(outcome(text, "").await, HandlerFailureClass::Permanent, fault);
     }
-    failed(outcome("{", "exit 1").await, HandlerFailureClass::Retryable, "its outcome file: EOF");
+    failed(
+        outcome("{", "exit 1").await,
+        HandlerFailureClass::Retryable,
+        "its outcome file: expected a key",
+    );
     let pipe = script("mkfifo \"$STANDFAST_OUTCOME\"").await;
     failed(pipe, HandlerFailureClass::Permanent, "not a regular file");
     let hole = "dd if=/dev/zero of=\"$STANDFAST_OUTCOME\" bs=1 count=0 seek=67108865 2>&1";
-    failed(script(hole).await, HandlerFailureClass::Permanent, "limit of 67108864 bytes");
+    failed(script(hole).await, HandlerFailureClass::Permanent, "more than 67108864 bytes");
 }
 
 #[tokio::test]
