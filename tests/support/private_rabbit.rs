@@ -98,6 +98,9 @@ impl PrivateRabbit {
             .env("RABBITMQ_ADVANCED_CONFIG_FILE", path.join("advanced.config"))
             .env("RABBITMQ_ENABLED_PLUGINS_FILE", path.join("enabled_plugins"))
             .env("RABBITMQ_GENERATED_CONFIG_DIR", path.join("generated"))
+            // Erlang schedulers that spin or are pinned to a core start slowly on a busy machine.
+            .env("RABBITMQ_CTL_ERL_ARGS", "+S 1:1 +sbwt none +sbwtdcpu none +sbwtdio none")
+            .env("RABBITMQ_SCHEDULER_BIND_TYPE", "u")
             .env("ERL_EPMD_ADDRESS", "127.0.0.1")
             .env("ERL_CRASH_DUMP", path.join("crash.dump"))
             .stdin(Stdio::null());

@@ -11,11 +11,25 @@ const CYCLES_ALLOWED: &[(&str, &str)] =
     &[("shared/sdk", "a handler receives a context, which also runs it or replaces it in tests")];
 
 /// Nested modules that are checked separately from their parent. `*` matches every child.
+/// The other files in `dispatch` implement one type, so they form one module.
 const NESTED_MODULES: &[(&str, &[&str])] = &[
     ("shared/domain", &["state/*", "commit/*", "queries/*", "rules/fork", "rules/permissions"]),
-    ("shared/engine", &["runtime/*", "commands/*", "queries/*", "dispatch/*", "installation/*"]),
+    (
+        "shared/engine",
+        &[
+            "runtime/*",
+            "commands/*",
+            "queries/*",
+            "dispatch/claims",
+            "dispatch/registry",
+            "installation/*",
+        ],
+    ),
     ("services/api", &["middleware/*", "routes/*", "routes/*/*", "routes/tasks/*/*"]),
 ];
+
+/// Files that count as part of another module: `inherit` is a rule, built on the fork analysis.
+const REASSIGNED: &[(&[&str], &str)] = &[(&["rules", "fork", "inherit"], "rules")];
 
 /// Maps an importing and an imported module to the location of one such import.
 type Imports = BTreeMap<(String, String), String>;
@@ -76,6 +90,9 @@ fn imports(modules: &Modules, nested: &[&str]) -> Imports {
 
 /// Returns the innermost separately checked module that contains a path.
 fn owner(path: &[&str], modules: &Modules, nested: &[&str]) -> Option<String> {
+    if let Some((_, module)) = REASSIGNED.iter().find(|(file, _)| path.starts_with(file)) {
+        return Some((*module).to_owned());
+    }
     let matching = nested.iter().chain(&["*"]).filter_map(|pattern| {
         let prefix = path.get(..pattern.split('/').count())?;
         let matches = pattern.split('/').zip(prefix).all(|(a, b)| a == "*" || a == *b);

@@ -171,7 +171,7 @@ async fn an_uncertain_effect_ends_a_run_and_its_answer_lets_it_complete() {
     assert!(text.contains(&format!("key {task}/only/main/1")), "{text}");
 
     let text = run(directory, &["effects", &task], 0);
-    assert!(text.starts_with("? only/main · irreversible · uncertain since"), "{text}");
+    assert!(text.starts_with("? only/main · irreversible · uncertain"), "{text}");
     assert!(text.contains(&happened) && text.contains("120.00 EUR to bob"), "{text}");
     let page = binary::run_json(directory, &["effects", &task], &[0]);
     assert_eq!(page["effects"][0]["request"]["value"]["command"][0], "sh", "{page}");

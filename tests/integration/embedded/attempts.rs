@@ -53,7 +53,7 @@ async fn only_a_program_without_heartbeats_times_out() {
     assert_eq!(header.attempts, 1);
     let silent = world.submit(plan("sleep 600", heartbeat)).await.unwrap();
     world.wait_verified(&silent, TaskState::Blocked).await;
-    let right = (FailureClass::Timeout, "its handler gave no sign of life for 2s".to_owned());
+    let right = (FailureClass::Timeout, "the handler reported no progress for 2s".to_owned());
     assert_eq!(failures(&world, &silent).await, [right.clone(), right]);
     world.shut_down().await;
 }
@@ -155,8 +155,8 @@ async fn a_step_that_no_worker_can_start_fails_after_its_queue_time_and_says_why
     world.wait_verified(&task, TaskState::Blocked).await;
     let state = world.step(&task, "a").await.unwrap();
     let StepStatus::Held { hold } = &state.status else { panic!("{state:?}") };
-    let right = "no worker started it within its queue time of 300ms: \
-                 no live worker of queue `elsewhere` has handler `exec`";
+    let right = "no worker started the step within its queue timeout of 300ms: \
+                 no online worker on queue `elsewhere` has handler `exec`";
     assert_eq!(hold.message, right);
     world.shut_down().await;
 }

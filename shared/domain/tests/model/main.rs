@@ -25,7 +25,7 @@ mod state;
 
 use std::collections::BTreeSet;
 
-use stateright::{Checker, Expectation, HasDiscoveries, Model, UniformChooser};
+use stateright::{Checker, Expectation, HasDiscoveries, Model};
 
 use scenario::{ModelScenario, expected_events};
 
@@ -40,9 +40,6 @@ fn extra_depth() -> u8 {
 
 /// The size of the largest scenario that the default run checks exhaustively.
 const DEFAULT_STATES_MAX: usize = 4_000;
-
-/// States that random walks may visit before an expected state counts as unreachable.
-const WALK_STATES_MAX: usize = 200_000;
 
 /// Says whether a long run is wanted.
 #[expect(clippy::disallowed_methods, reason = "the length is a setting of the run")]
@@ -67,30 +64,32 @@ fn check(scenario: fn() -> ModelScenario, states: usize) {
     }
 }
 
-/// Searches the first states breadth-first, then takes seeded random walks until every expected
-/// state has been reached. Without that, the invariants could hold only because nothing happened.
-#[expect(clippy::print_stdout, reason = "reports the coverage")]
+/// Searches the first states breadth-first, then depth-first until every expected state has been
+/// reached. Without that, the invariants could hold only because nothing happened.
 fn check_sample(scenario: fn() -> ModelScenario) {
-    let checker = |states| scenario().checker().threads(1).target_state_count(states);
-    let search = checker(DEFAULT_STATES_MAX).spawn_bfs().join();
-    let (model, reached) = (search.model(), search.discoveries());
-    let expected = model.expected_events.iter().copied();
+    let checker = || scenario().checker().threads(1);
+    let broad = checker().target_state_count(DEFAULT_STATES_MAX).spawn_bfs().join();
+    assert_invariants(&broad);
+    let reached = broad.discoveries();
+    let expected = broad.model().expected_events.iter().copied();
     let missing: BTreeSet<&str> = expected.filter(|name| !reached.contains_key(name)).collect();
-    let walks = checker(WALK_STATES_MAX).finish_when(HasDiscoveries::AllOf(missing.clone()));
-    let walks = walks.spawn_simulation(1, UniformChooser).join();
-    let (searched, walked) = (search.unique_state_count(), walks.state_count());
-    println!("{}: {searched} states searched, {walked} in random walks", model.name);
-    let found = walks.discoveries();
-    for property in model.properties() {
-        if property.expectation == Expectation::Always {
-            let violation = reached.get(property.name).or(found.get(property.name));
-            if let Some(path) = violation {
-                panic!("`{}` is violated by {path}", property.name);
-            }
+    if !missing.is_empty() {
+        let deep = checker().finish_when(HasDiscoveries::AllOf(missing.clone())).spawn_dfs().join();
+        assert_invariants(&deep);
+        for name in missing {
+            deep.assert_any_discovery(name);
         }
     }
-    let unreached: Vec<_> = missing.iter().filter(|name| !found.contains_key(*name)).collect();
-    assert!(unreached.is_empty(), "`{}` never reached {unreached:?}", model.name);
+}
+
+#[expect(clippy::print_stdout, reason = "reports the coverage")]
+fn assert_invariants(checker: &impl Checker<ModelScenario>) {
+    println!("{}: sampled {} states", checker.model().name, checker.unique_state_count());
+    for property in checker.model().properties() {
+        if property.expectation == Expectation::Always {
+            checker.assert_no_discovery(property.name);
+        }
+    }
 }
 
 #[test]

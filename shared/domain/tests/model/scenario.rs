@@ -138,9 +138,11 @@ impl Model for ModelScenario {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        let wanted = expected_events()
-            .into_iter()
-            .filter(|sight| self.expected_events.contains(&sight.name));
+        let known = expected_events();
+        let wanted = self.expected_events.iter().map(|name| {
+            let property = known.iter().find(|property| property.name == *name);
+            property.unwrap_or_else(|| panic!("unknown property `{name}`")).clone()
+        });
         rules().into_iter().chain(wanted).collect()
     }
 }
@@ -232,6 +234,7 @@ fn expected_holds() -> Vec<Property<ModelScenario>> {
         is("held: task", |_, state| holds(state, HoldReason::Task)),
         is("held: approval", |_, state| holds(state, HoldReason::Approval)),
         is("held: signal", |_, state| holds(state, HoldReason::Signal)),
+        is("held: limit", |_, state| holds(state, HoldReason::Limit)),
         is("held: paused", |_, state| holds(state, HoldReason::Paused)),
         is("held: failures", |_, state| holds(state, HoldReason::Failures)),
         is("held: worker_died", |_, state| holds(state, HoldReason::WorkerDied)),

@@ -571,6 +571,7 @@ pub fn all() -> Vec<ModelScenario> {
         renewed(),
         finally(),
         deadline_pauses(),
+        leased(),
         deadline_fails(),
         deadline_stops(),
         verification(),
