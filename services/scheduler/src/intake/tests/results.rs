@@ -65,6 +65,14 @@ impl IntakeFixture {
         self.broker.inner.take_replies(queue)
     }
 
+    /// A follow-up commit that is still in flight may carry the last removal. The store applies
+    /// writes in order, so one more write waits for it.
+    async fn assert_outbox_is_cleared(&self) {
+        let entry = IndexChange::add(("other", "barrier".to_owned()));
+        self.intake.engine.change_indexes(Scope::Installation, vec![entry]).await.unwrap();
+        assert_eq!(self.outbox().await, Vec::<String>::new());
+    }
+
     /// Returns the ID and body of the only new message in a queue.
     async fn result(&self, queue: &str) -> (String, ResultLine) {
         let [message] = self.published(queue).await.try_into().expect("one message");
@@ -106,7 +114,7 @@ async fn a_result_is_published_each_time_the_task_stops_being_pending() {
     assert_eq!(second.result.unwrap().output, 2);
     assert_ne!(first_id, second_id);
     assert!(world.replies().await.len() <= 1, "only the submission has a reply");
-    assert!(world.outbox().await.is_empty());
+    world.assert_outbox_is_cleared().await;
 }
 
 #[tokio::test]
@@ -124,7 +132,7 @@ async fn duplicates_receive_the_result_before_and_after_the_end() {
         assert_eq!(world.result(queue).await, result);
     }
     assert!(world.published("second").await.is_empty());
-    assert!(world.outbox().await.is_empty());
+    world.assert_outbox_is_cleared().await;
     assert_eq!(verify(&world.intake.engine, &task()).await.unwrap().faults, []);
 }
 
