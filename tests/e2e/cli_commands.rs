@@ -179,7 +179,8 @@ fn completions_cover_commands_and_flags() {
 fn typed_values_are_kept_or_reported() {
     let project = Project::new();
     let plan = "kind: typed\ninput: {zip: 01234}\noutput: {answer: 42}\nsteps:\n- id: say\n  \
-                uses: exec\n  with:\n    command: [echo, 1.10, +49151, 👩\u{200d}💻, '{{ input.zip }}']";
+                uses: exec\n  with:\n    \
+                command: [echo, 1.10, +49151, 👩\u{200d}💻, '{{ input.zip }}']";
     let utf16 =
         format!("\u{feff}{plan}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>();
     project.write("plan.yaml", utf16);

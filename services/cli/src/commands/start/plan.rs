@@ -187,11 +187,8 @@ mod tests {
         step_has(&command("n=${{ input.nope }}"), &["/with/command/1"], &[]);
         step_has(&json!({"with": {"command": ["echo", [5]]}}), &["/with/command/1"], &[]);
         step_has(&json!({"with": {"command": ["echo", 5, "${{ input.count }}"]}}), &[], &[]);
-        step_has(
-            &json!({"needs": ["a"], "with": {"command": "${{ size(steps.a.output) }}"}}),
-            &["/with/command"],
-            &[],
-        );
+        let with = json!({"command": ["true"], "env": "${{ size(steps.a.output) }}"});
+        step_has(&json!({"needs": ["a"], "with": with}), &["/with/env"], &[]);
         step_has(&json!({"needs": ["a"], "if": "steps.a.status"}), &["/if"], &[]);
         step_has(&command("${{ string(input.count) }} ${{ input.name }}"), &[], &[]);
     }
