@@ -12,7 +12,7 @@ pub fn duration(text: &str) -> Result<Span, &'static str> {
 
 /// Parses a date or time and returns it in RFC 3339, which every API version accepts.
 pub fn time(text: &str) -> Result<String, &'static str> {
-    let expected = "expected a date such as 2026-01-01, or a time such as 2026-01-01T09:00Z";
+    let expected = "expected a date (2026-01-01), or a time with a time zone (2026-01-01T09:00Z)";
     Time::parse(text).map(Time::rfc3339).ok_or(expected)
 }
 

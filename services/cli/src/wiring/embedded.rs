@@ -18,7 +18,6 @@ use standfast_api::{DeploymentMode, serve};
 use standfast_brokers::in_process::InProcessBroker;
 use standfast_domain::ids::{Queue, WorkerId};
 use standfast_engine::Engine;
-use standfast_engine::dispatch::claims::CLAIM_DURATION;
 use standfast_engine::installation::tokens::{Identity, sha256_hex};
 use standfast_engine::ports::RandomSource;
 use standfast_engine::runtime::time::SystemRandom;
@@ -30,6 +29,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use super::claims::ClaimArgs;
 use super::dependencies::ServiceDependencies;
 use super::endpoint::{self, Endpoint, EndpointFile};
 use super::monitoring::MetricSources;
@@ -64,6 +64,8 @@ pub struct EmbeddedArgs {
     /// Health and metrics options.
     #[command(flatten)]
     pub admin: AdminArgs,
+    #[command(flatten)]
+    claim: ClaimArgs,
 }
 
 /// An installation in this process.
@@ -192,6 +194,7 @@ async fn start(
     let (mut tasks, mut admin) = (Vec::new(), AdminEndpoints::default());
     if let Some(work) = work {
         parts.retention = work.retain.retain;
+        parts.claim_length = work.claim.length;
         reap_orphans(&parts.installation.id);
         // Holding the lock proves that no earlier worker or scheduler is running.
         end_all_claims(&parts.engine).await.map_err(stores::failure)?;
@@ -266,7 +269,7 @@ fn start_worker(
         concurrency: work.concurrency,
         chained_steps_max: 0,
         grace: GRACE,
-        claim_length: CLAIM_DURATION,
+        claim_length: work.claim.length,
         attempts: data.join("attempts"),
         secrets: Arc::new(EnvironmentSecrets::default()),
     };
@@ -291,6 +294,7 @@ fn start_scheduler(
 ) -> JoinHandle<()> {
     let settings = standfast_scheduler::SchedulerSettings {
         artifacts: Some(artifacts(data)),
+        claim_length: work.claim.length,
         allow_private_addresses: work.allow_private_addresses,
         ..standfast_scheduler::SchedulerSettings::new(process_id("s"))
     };
@@ -314,6 +318,7 @@ mod tests {
     use serde_json::json;
     use standfast_domain::time::Span;
     use standfast_engine::commands::submission::RETENTION_DEFAULT;
+    use standfast_engine::dispatch::claims::CLAIM_DURATION;
     use standfast_protocol::tasks::SubmitRequest;
 
     use super::*;
@@ -328,6 +333,7 @@ mod tests {
             allow_private_addresses: false,
             retain: RetainArgs { retain },
             admin: AdminArgs { admin_addr: None },
+            claim: ClaimArgs { length: CLAIM_DURATION },
         }
     }
 

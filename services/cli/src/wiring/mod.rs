@@ -1,6 +1,7 @@
 //! Assembles the engine, stores, brokers and services into processes.
 
 pub mod brokers;
+pub mod claims;
 pub mod dependencies;
 pub mod diagnostics;
 pub mod embedded;

@@ -5,11 +5,10 @@ use std::net::SocketAddr;
 use clap::Args;
 use standfast_api::auth::AuthMode;
 use standfast_api::serve;
-use standfast_domain::time::Span;
 
-use crate::commands::serve::worker::claim_length;
 use crate::exit::Exit;
 use crate::failure::CliError;
+use crate::wiring::claims::ClaimArgs;
 use crate::wiring::processes::{InstallationArgs, InstallationProcess, listen};
 use crate::wiring::retention::RetainArgs;
 use crate::wiring::stores;
@@ -34,11 +33,8 @@ pub struct ApiArgs {
     public_hosts: Vec<String>,
     #[command(flatten)]
     retain: RetainArgs,
-    /// Time until an unrenewed claim expires; must match across processes. For tests only: short
-    /// claims lose attempts when the store is slow
-    #[arg(long, env = "STANDFAST_CLAIM_LENGTH", value_name = "DURATION", hide = true)]
-    #[arg(value_parser = claim_length, default_value = "30s")]
-    claim_length: Span,
+    #[command(flatten)]
+    claim: ClaimArgs,
     #[command(flatten)]
     installation: InstallationArgs,
 }
@@ -48,7 +44,7 @@ pub async fn execute(args: ApiArgs) -> Result<Exit, CliError> {
     // Submissions are accepted without the broker, so the API does not wait for it.
     let started = InstallationProcess::start(&args.installation, None, false).await?;
     let Some(mut process) = started else { return Ok(Exit::Completed) };
-    process.dependencies.claim_length = args.claim_length;
+    process.dependencies.claim_length = args.claim.length;
     process.dependencies.retention = args.retain.retain;
     process.dependencies.public_hosts = args.public_hosts;
     let loopback = args.listen.ip().is_loopback();

@@ -5,13 +5,12 @@ use std::sync::Arc;
 
 use clap::Args;
 use standfast_domain::state::ceiling::Ceiling;
-use standfast_domain::time::Span;
 use standfast_scheduler::{Intake, Scheduler, SchedulerSettings};
 
 use crate::commands::admin::ceiling;
-use crate::commands::serve::worker::claim_length;
 use crate::exit::Exit;
 use crate::failure::CliError;
+use crate::wiring::claims::ClaimArgs;
 use crate::wiring::embedded::process_id;
 use crate::wiring::processes::{InstallationArgs, InstallationProcess, START_WAIT};
 use crate::wiring::retention::RetainArgs;
@@ -27,10 +26,8 @@ You can run several schedulers; they divide the work automatically.")]
 pub struct SchedulerArgs {
     #[command(flatten)]
     retain: RetainArgs,
-    /// Time until an unrenewed claim expires; must match across processes. For tests only
-    #[arg(long, env = "STANDFAST_CLAIM_LENGTH", value_name = "DURATION", hide = true)]
-    #[arg(value_parser = claim_length, default_value = "30s")]
-    claim_length: Span,
+    #[command(flatten)]
+    claim: ClaimArgs,
     /// Accept messages only from RabbitMQ users registered with `token create --amqp-user`. By
     /// default, other users submit as user:NAME, restricted by --amqp-ceiling
     #[arg(long, env = "STANDFAST_AMQP_GRANTED_USERS_ONLY", hide_env_values = true)]
@@ -59,7 +56,7 @@ pub async fn execute(args: SchedulerArgs) -> Result<Exit, CliError> {
     let Some(mut process) = started else { return Ok(Exit::Completed) };
     let parts = &process.dependencies;
     let settings = SchedulerSettings {
-        claim_length: args.claim_length,
+        claim_length: args.claim.length,
         allow_private_addresses: args.allow_private_addresses,
         ..SchedulerSettings::new(process_id("s"))
     };

@@ -14,6 +14,7 @@ use standfast_worker::{BuiltinHandlers, EnvironmentSecrets, WorkerService, Worke
 use crate::exit::Exit;
 use crate::failure::CliError;
 use crate::values;
+use crate::wiring::claims::ClaimArgs;
 use crate::wiring::embedded::process_id;
 use crate::wiring::processes::{InstallationArgs, InstallationProcess, START_WAIT};
 
@@ -54,10 +55,8 @@ pub struct WorkerArgs {
     /// Allow `http` steps to reach loopback and private addresses
     #[arg(long, env = "STANDFAST_ALLOW_PRIVATE_ADDRESSES", hide_env_values = true)]
     allow_private_addresses: bool,
-    /// Time until an unrenewed claim expires; must match across processes. For tests only
-    #[arg(long, env = "STANDFAST_CLAIM_LENGTH", value_name = "DURATION", hide = true)]
-    #[arg(value_parser = claim_length, default_value = "30s")]
-    claim_length: Span,
+    #[command(flatten)]
+    claim: ClaimArgs,
     /// Enable the `noop` handler for benchmarks
     #[arg(long, hide = true)]
     noop: bool,
@@ -75,14 +74,6 @@ fn queue(text: &str) -> Result<Queue, String> {
     Queue::new(text).map_err(|fault| fault.to_string())
 }
 
-/// Parses a claim duration. The minimum leaves time for three heartbeats.
-pub fn claim_length(text: &str) -> Result<Span, String> {
-    let wanted = || "expected a duration from 1s to 1h, such as 30s".to_owned();
-    let span = Span::parse(text).ok_or_else(wanted)?;
-    let fits = (Span::from_secs(1)..=Span::from_secs(3_600)).contains(&span);
-    fits.then_some(span).ok_or_else(wanted)
-}
-
 /// Runs until shutdown.
 pub async fn execute(args: WorkerArgs) -> Result<Exit, CliError> {
     let wait = Some(START_WAIT);
@@ -98,7 +89,7 @@ pub async fn execute(args: WorkerArgs) -> Result<Exit, CliError> {
         concurrency: args.concurrency,
         chained_steps_max: args.stay,
         grace: args.grace.to_std(),
-        claim_length: args.claim_length,
+        claim_length: args.claim.length,
         attempts,
         secrets: Arc::new(EnvironmentSecrets { folder: args.secrets }),
     };
