@@ -14,6 +14,8 @@ use standfast_domain::time::Time;
 /// The most records, index entries or events that one call may name: a longer script
 /// would keep every other client of the store waiting.
 pub const BATCH_MAX: usize = 500;
+/// How long a read is retried while the store is unavailable.
+pub(crate) const READ_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a store did not do what it was asked.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

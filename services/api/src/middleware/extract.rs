@@ -386,7 +386,7 @@ mod tests {
         let handler = serde_json::json!({"name": "mine"});
         assert_eq!(
             announce(handler, (-1).into()),
-            "invalid value: integer `-1`, expected a whole number from 0 to 4294967295"
+            "invalid value: integer `-1`, expected an integer from 0 to 4294967295"
         );
     }
 

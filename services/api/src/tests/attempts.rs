@@ -91,7 +91,7 @@ async fn each_class_of_failure_of_a_worker_outside_is_followed_by_what_it_calls_
         let step = world.get(&format!("/v1/tasks/{task}/steps/a")).await.json();
         assert_eq!((&step["failure"]["class"], &step["charged"]), (&json!(class), &json!(1)));
         let explain = world.get(&format!("/v1/tasks/{task}/explain")).await.json();
-        let minutes = explain["next"]["text"].to_string().contains("a clock moves it at");
+        let minutes = explain["next"]["text"].to_string().contains("next retry at");
         assert_eq!(minutes, state == "retrying", "{class}: {explain}");
     }
     let world = TestApi::open().await;
@@ -143,9 +143,9 @@ async fn a_ready_step_says_what_it_waits_for() {
         let explain = world.get(&format!("/v1/tasks/{task}/explain")).await.json();
         assert_eq!(explain["why"]["waiting"][0]["waiting_for"].as_str(), reason, "{load:?}");
         let text = explain["why"]["text"].to_string();
-        assert!(text.contains(reason.unwrap_or("for a free worker of queue")), "{text}");
-        assert!(text.contains("it fails unless a worker starts it by"), "{text}");
-        assert!(text.contains("it fails unless it is done by"), "{text}");
+        assert!(text.contains(reason.unwrap_or("for a free worker on queue")), "{text}");
+        assert!(text.contains("times out unless a worker starts it by"), "{text}");
+        assert!(text.contains("times out unless it finishes by"), "{text}");
     }
 }
 
@@ -157,7 +157,7 @@ async fn a_running_step_says_how_long_it_may_take_and_be_silent() {
     heartbeat(&world, &claim, Some("row 7")).await;
     let explain = world.get(&format!("/v1/tasks/{task}/explain")).await.json();
     let text = explain["why"]["text"].to_string();
-    assert!(text.contains("its handler silent for 1m30s at most: row 7"), "{text}");
+    assert!(text.contains("heartbeat timeout 1m30s: row 7"), "{text}");
     assert_eq!(explain["stands"].get("stalled"), None);
 }
 
@@ -257,6 +257,6 @@ async fn a_ready_step_whose_workers_are_cut_off_from_its_queue_says_so() {
     assert_eq!(view["waiting_for"], "unsubscribed");
     let explain = world.get(&format!("/v1/tasks/{task}/explain")).await.json();
     let text = explain["why"]["text"].to_string();
-    assert!(text.contains("no worker takes from queue `default`: the broker"), "{text}");
+    assert!(text.contains("no worker is consuming queue `default`: the broker"), "{text}");
     assert!(!text.contains("free worker"), "{text}");
 }

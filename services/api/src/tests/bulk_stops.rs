@@ -263,7 +263,7 @@ async fn an_attempt_is_stopped_once_and_its_worker_is_fenced() {
     let claim = world.claim().await;
     assert_eq!(claim["attempt"], 2);
     let refused = post(stop("a", "1")).await;
-    assert!(refused.json()["detail"].as_str().unwrap().contains("attempt 2 runs now"));
+    assert!(refused.json()["detail"].as_str().unwrap().contains("the current attempt is 2"));
     assert_eq!(world.complete(&claim, json!({"status": "succeeded"})).await.status, 200);
     assert_eq!(post(stop("a", "2")).await.problem(), "not_applicable", "the task has ended");
     for (step, attempt) in [("nobody", "1"), ("a", "0"), ("a", "x")] {

@@ -268,10 +268,7 @@ async fn a_stop_of_a_task_whose_end_is_decided_is_refused_and_says_so() {
         let refused = world.post(&path, &body).await;
         assert_eq!((refused.status.as_u16(), refused.problem().as_str()), (409, "not_applicable"));
         let detail = refused.json()["detail"].as_str().unwrap().to_owned();
-        assert!(
-            detail.contains("it will be completed once its `finally` steps are done"),
-            "{detail}"
-        );
+        assert!(detail.contains("it will end as completed after its `finally` steps"), "{detail}");
     }
     assert_eq!(world.get(&path).await.json()["deadline"], serde_json::Value::Null);
     world.complete(&last, json!({"status": "succeeded", "output": {}})).await;

@@ -96,7 +96,9 @@ async fn an_approval_is_for_exactly_what_was_shown() {
     assert_eq!(question["asked"]["card"], card);
     assert_eq!(question["digest"], digest_hex(&question["asked"]), "anybody can compute it");
     assert!(people.claim().await.is_none(), "nothing runs unapproved");
-    for (digest, why) in [(json!(null), "name what"), (json!("0123456789ab"), "not what you")] {
+    for (digest, why) in
+        [(json!(null), "pass its digest"), (json!("0123456789ab"), "differs from the one you")]
+    {
         let body = json!({ "answer": "approve", "digest": digest });
         let refused = people.answer("ana", &task, &body).await;
         assert_eq!(refused.status, 409, "{}", refused.json());
@@ -165,7 +167,7 @@ async fn a_no_fails_the_step_and_a_retry_asks_anew() {
     let step = people.step(&task).await;
     assert_eq!((&step["state"], &step["hold"]["reason"]), (&json!("held"), &json!("failures")));
     let message = step["hold"]["message"].as_str().unwrap();
-    assert!(message.contains("user:ana has rejected it: too much"), "{message}");
+    assert!(message.contains("rejected by user:ana: too much"), "{message}");
     assert_eq!(people.answer("own", &task, &json!({ "answer": "retry" })).await.status, 200);
     assert!(people.claim().await.is_none(), "it is asked about again");
     assert_eq!(people.approve("ben", &task).await.status, 200);

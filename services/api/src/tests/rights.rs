@@ -233,7 +233,7 @@ async fn everyone_gets_from_every_route_what_the_table_says() {
                 let answer = cast.send(&row, Some(&person.secret), Some(task)).await;
                 let found = verdict(&answer, Some(&cast.tasks[task]));
                 let named =
-                    answer.json()["detail"].as_str().unwrap_or_default().contains("right `");
+                    answer.json()["detail"].as_str().unwrap_or_default().contains("permission `");
                 if found != expected || (found == "403" && !named) {
                     let place = format!("{} {} by {}", row.method, row.path, person.column);
                     let body = answer.json();

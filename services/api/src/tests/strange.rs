@@ -90,10 +90,7 @@ async fn every_documented_route_is_served() {
             let path = path.replace("{step}", "a").replace("{name}", "x");
             let answer = world.send(request(&method.to_uppercase(), &path, &[JSON], "{}")).await;
             let text = answer.json()["detail"].as_str().unwrap_or_default().to_owned();
-            assert!(
-                answer.status != 405 && !text.starts_with("there is no path"),
-                "{method} {path}"
-            );
+            assert!(answer.status != 405 && !text.starts_with("unknown path"), "{method} {path}");
         }
     }
 }

@@ -70,10 +70,10 @@ async fn explain_says_what_is_asked() {
     let why = explained["why"]["text"].as_array().unwrap().iter();
     let why: Vec<&str> = why.map(|line| line.as_str().unwrap()).collect();
     for line in [
-        "  what: Pays Ana",
+        "  action: Pays Ana",
         "  scope: one order",
-        "  runs exactly: echo {\"cents\":5}",
-        "  needs 2 approvals, so far user:ana",
+        "  will run: echo {\"cents\":5}",
+        "  requires 2 approvals; approved by user:ana",
     ] {
         assert!(why.contains(&line), "{line:?} is missing in {why:#?}");
     }

@@ -261,7 +261,7 @@ async fn an_attempt_that_never_was_has_no_log() {
     for never in [0, 2] {
         let answer = world.get(&log(never)).await;
         assert_eq!(answer.status, 404);
-        assert!(answer.json()["detail"].to_string().contains("the last was 1"));
+        assert!(answer.json()["detail"].to_string().contains("the latest is 1"));
     }
 }
 

@@ -228,13 +228,13 @@ mod tests {
     #[test]
     fn a_wait_for_tasks_says_how_many_have_ended_and_who_needs_a_person() {
         let (base, step) = (base(), StepId::new("all").unwrap());
-        let hold = Hold::new(HoldReason::Task, "waits for the 9 tasks that it runs", Time(0));
+        let hold = Hold::new(HoldReason::Task, "waits for 9 child tasks", Time(0));
         let mut view = view(&base, Time(1), Some(&step), &hold);
         add_children_counts(&mut view, &ChildrenState::new(9));
-        assert_eq!(view.message, "waits for the 9 tasks that it runs");
+        assert_eq!(view.message, "waits for 9 child tasks");
         let some = ChildrenState { completed: 4, cancelled: 1, ..ChildrenState::new(9) };
         add_children_counts(&mut view, &some);
-        assert_eq!(view.message, "waits for the 9 tasks that it runs: 4 completed, 1 cancelled");
+        assert_eq!(view.message, "waits for 9 child tasks: 4 completed, 1 cancelled");
         let found = BlockedChildren {
             tasks: vec![base.task.clone()],
             is_stuck: true,

@@ -24,7 +24,6 @@ use self::follow_ups::run_deferred_work;
 pub(crate) use self::held_tasks::partitions_of;
 use self::queues::KnownQueues;
 pub use self::queues::ReadySteps;
-pub(crate) use self::records::READ_RETRY_TIMEOUT;
 use crate::ports::{Broker, Clock, RandomSource, Store, StoreError};
 use crate::runtime::core::{EngineCore, EngineCounters};
 use crate::runtime::creation;

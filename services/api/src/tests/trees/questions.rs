@@ -16,7 +16,7 @@ async fn an_approval_of_a_grandchild_is_shown_and_answered_at_the_root() {
     assert_eq!(world.hold_reasons(&root).await, ["task", "approval"]);
     assert_eq!(world.read(&root, "").await["holds"][0]["class"], "blocked");
     let why = world.read(&root, "/explain").await["why"]["text"].to_string();
-    assert!(why.contains("runs exactly: echo") && why.contains("/pay approve"), "{why}");
+    assert!(why.contains("will run: echo") && why.contains("/pay approve"), "{why}");
     let question = world.read(&root, "/steps/fan/question").await;
     let approve = |digest: &Value| json!({"answer": "approve", "digest": digest});
     assert_eq!(world.try_command(&root, "/answers", approve(&json!("00000000"))).await.status, 409);

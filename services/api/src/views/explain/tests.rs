@@ -219,12 +219,12 @@ fn a_task_whose_steps_are_done_waits_for_those_below() {
             summary.records.header.children_open = 2;
         },
     );
-    assert_eq!(explanation.why.text, ["it moves: 2 tasks below must end first"]);
+    assert_eq!(explanation.why.text, ["waiting for 2 child tasks to finish"]);
 }
 
 #[test]
 fn the_tasks_below_are_summed_up() {
-    let hold = Hold::new(HoldReason::Task, "waits for the 4 tasks that it runs", Time(0));
+    let hold = Hold::new(HoldReason::Task, "waits for 4 child tasks", Time(0));
     let status = StepStatus::Held { hold: Box::new(hold) };
     let mut explanation = explanation(status, ExplainedEffects::default(), |summary| {
         let header = &mut summary.records.header;
@@ -239,61 +239,19 @@ fn the_tasks_below_are_summed_up() {
         effects_unresolved: 1,
     };
     add_tasks_below(&mut explanation, below);
-    insta::assert_snapshot!(text(&explanation), @r"
-    refund TASK · waiting: task since 00:00:00Z (12 min) · owner user:ana
-    1 Stands    step 2 of 4 `pay`; 1 succeeded, 1 held, 2 pending · 0 attempts, $0.00
-                below: 4 tasks, 3 open; 3 attempts run
-    2 Why       `pay` is held: task: waits for the 4 tasks that it runs
-                its tasks or user:ana or group:finance can end it. No deadline.
-                  standfast answer TASK/pay skip  (leaves `pay` out, stops its tasks and goes on)
-                  standfast answer TASK/pay stop  (stops the whole task: halt)
-    3 Next      then: mail
-                finally: tidy
-    4 Landed    below: 2 effects
-    5 Open      staged: none · in flight: none · uncertain: none
-                below: 1 effect in flight or uncertain
-    6 Stop now  halt: nothing more starts or is sent; told to end: none · will not happen: pay, mail · then finally: tidy
-                below: 3 attempts told to end
-                standfast stop TASK --mode halt --digest 3433c141bf2f
-    ");
+    insta::assert_snapshot!(text(&explanation));
 }
 
 #[test]
 fn a_held_step_shows_its_answers() {
     let hold = Hold::new(HoldReason::Failures, "exit code 1", Time(0));
-    insta::assert_snapshot!(lines(StepStatus::Held { hold: Box::new(hold) }, |_| {}), @r"
-    refund TASK · blocked: failures since 00:00:00Z (12 min) · owner user:ana
-    1 Stands    step 2 of 4 `pay`; 1 succeeded, 1 held, 2 pending · 0 attempts, $0.00
-    2 Why       `pay` is held: failures: exit code 1
-                user:ana or group:finance can end it. No deadline.
-                > standfast answer TASK/pay retry                  (runs `pay` again, with all its attempts)
-                  standfast answer TASK/pay skip                   (leaves `pay` out and goes on with what needs it)
-                  standfast answer TASK/pay respond --input '{…}'  (takes this as the output of `pay`, which succeeds with it)
-                  standfast answer TASK/pay stop                   (stops the whole task: halt)
-    3 Next      retry: pay, mail · skip: mail · respond: mail
-                finally: tidy
-    4 Landed    no effects, no artifacts; what handlers changed without declaring it stands in their logs
-    5 Open      staged: none · in flight: none · uncertain: none
-    6 Stop now  halt: nothing more starts or is sent; told to end: none · will not happen: pay, mail · then finally: tidy
-                standfast stop TASK --mode halt --digest 003b5150aa83
-    ");
+    insta::assert_snapshot!(lines(StepStatus::Held { hold: Box::new(hold) }, |_| {}));
 }
 
 #[test]
 fn a_ready_step_without_a_worker_says_so() {
     let status = StepStatus::Ready { since: Time(0), queue: Queue::new("default").unwrap() };
-    insta::assert_snapshot!(lines(status, |_| {}), @r"
-    refund TASK · running since 00:00:00Z (12 min) · owner user:ana
-    1 Stands    step 2 of 4 `pay`; 1 succeeded, 1 ready, 2 pending · 0 attempts, $0.00
-    2 Why       `pay` has waited 12 min: no_worker, no live worker of queue `default` has handler `exec`
-                start one: standfast worker --queue default
-    3 Next      then: mail
-                finally: tidy
-    4 Landed    no effects, no artifacts; what handlers changed without declaring it stands in their logs
-    5 Open      staged: none · in flight: none · uncertain: none
-    6 Stop now  halt: nothing more starts or is sent; told to end: none · will not happen: pay, mail · then finally: tidy
-                standfast stop TASK --mode halt --digest 257ecd34b5b9
-    ");
+    insta::assert_snapshot!(lines(status, |_| {}));
 }
 
 #[test]
@@ -317,22 +275,7 @@ fn an_uncertain_effect_says_what_to_look_for_and_how_to_answer() {
         let failure = LastFailure { error: None, class, message, attempt: 1, at: Time(650_000) };
         summary.active_steps[0].state.failure = Some(Box::new(failure));
     });
-    insta::assert_snapshot!(lines, @r#"
-    refund TASK · blocked: uncertain_effect since 00:10:50Z (1 min) · owner user:ana
-    1 Stands    step 2 of 4 `pay`; 1 succeeded, 1 held, 2 pending · 0 attempts, $0.00
-    2 Why       POST https://pay.example/refunds may have been sent from 00:10:20Z on (attempt 1, worker w-9d).
-                The worker fell silent and lost the attempt at 00:10:50Z, no answer kept.
-                Whether it happened (120.00 EUR to bob) cannot be known from here; it is not sent again by itself. No deadline.
-                user:ana or group:finance can end it. Look for key TASK/pay/main/1, then one of:
-                  standfast answer TASK/pay happened --receipt '{…}'  (takes it as done; `pay` goes on without sending it again)
-                  standfast answer TASK/pay not_happened              (takes it as not done; `pay` sends the stored request, under the same key)
-    3 Next      happened: mail · not_happened: pay, mail
-                finally: tidy
-    4 Landed    reserve: hold the amount at 00:10:10Z · receipt {"id":"h_55"}
-    5 Open      staged: mail · in flight: none · uncertain: pay
-    6 Stop now  halt: nothing more starts or is sent; told to end: none · will not happen: pay, mail · stays: reserve · stays to be settled: pay · then finally: tidy
-                standfast stop TASK --mode halt --digest bf40e52faa64
-    "#);
+    insta::assert_snapshot!(lines);
 }
 
 #[test]
@@ -350,23 +293,7 @@ fn a_changed_request_asks_whether_to_keep_or_to_send_too() {
     let status = StepStatus::Held { hold: Box::new(hold_for(HoldReason::EffectChanged)) };
     let lines =
         with_effects(status, outside, |summary| summary.records.header.effects_confirmed = 2);
-    insta::assert_snapshot!(lines, @r#"
-    refund TASK · blocked: effect_changed since 00:10:50Z (1 min) · owner user:ana
-    1 Stands    step 2 of 4 `pay`; 1 succeeded, 1 held, 2 pending · 0 attempts, $0.00
-    2 Why       `pay` would now send another request than the one that happened at 00:10:10Z, under key TASK/pay/main/1.
-                That was: 120.00 EUR to bob. Nothing is sent by itself. No deadline.
-                user:ana or group:finance can end it; one of:
-                  standfast answer TASK/pay keep       (`pay` goes on with the receipt of what was sent before)
-                  standfast answer TASK/pay send_also  (`pay` sends the changed request too, under a key of its own)
-                  standfast answer TASK/pay stop       (stops the whole task: halt)
-    3 Next      keep: mail · send_also: pay, mail
-                finally: tidy
-    4 Landed    pay: 120.00 EUR to bob at 00:10:10Z · its receipt is kept
-                and 1 more: standfast effects TASK
-    5 Open      staged: mail · in flight: none · uncertain: none
-    6 Stop now  halt: nothing more starts or is sent; told to end: none · will not happen: pay, mail · stays: pay · then finally: tidy
-                standfast stop TASK --mode halt --digest 44e19f4aee72
-    "#);
+    insta::assert_snapshot!(lines);
 }
 
 #[test]
@@ -380,19 +307,7 @@ fn a_task_that_was_stopped_still_says_what_is_to_be_settled() {
         summary.records.header.phase = Phase::Ended { ending, at };
         summary.records.header.state = summary.records.header.shown();
     });
-    insta::assert_snapshot!(lines, @r#"
-    refund TASK · cancelled since 00:11:40Z (20 s) · owner user:ana
-    1 Stands    4 steps; 1 succeeded, 3 cancelled · 0 attempts, $0.00
-    2 Why       it is cancelled and stays so
-    3 Next      nothing: it has ended
-    4 Landed    no effects, no artifacts; what handlers changed without declaring it stands in their logs
-    5 Open      staged: none · in flight: none · uncertain: pay
-                pay: 120.00 EUR to bob; look for key TASK/pay/main/1, then:
-                  standfast answer TASK/pay happened --receipt '{…}'  (for the record: nothing more is sent)
-                  standfast answer TASK/pay not_happened              (for the record: nothing more is sent)
-    6 Stop now  nothing: it has ended
-                uncertain ones stay to be settled by a person: pay
-    "#);
+    insta::assert_snapshot!(lines);
 }
 
 fn ready() -> StepStatus {
@@ -402,7 +317,7 @@ fn ready() -> StepStatus {
 #[test]
 fn a_silent_workers_attempt_is_not_said_to_end_in_the_past() {
     let text = lines(ready(), |summary| summary.active_steps[0].claim = Some(claim()));
-    let loses = "its worker is silent and loses it once a scheduler has watched it for 30s";
+    let loses = "the attempt expires once a scheduler has seen no heartbeat for 30s";
     assert!(text.contains(loses), "{text}");
     assert!(text.contains("then: mail"), "{text}");
 }
@@ -423,9 +338,9 @@ fn a_wait_in_a_paused_task_promises_no_time() {
     let text = lines(StepStatus::Held { hold: Box::new(hold) }, |summary| {
         summary.records.gate.paused_at = Some(Time(600_000));
     });
-    let still = "its clock stands still while the task is paused; 5 min are left";
+    let still = "the timer is suspended while the task is paused; 5 min remaining";
     assert!(text.contains(still), "{text}");
-    assert!(!text.contains("Ends by itself") && !text.contains("a clock moves it"), "{text}");
+    assert!(!text.contains("Expires at") && !text.contains("timer fires"), "{text}");
 }
 
 #[test]
@@ -434,6 +349,6 @@ fn a_task_that_is_being_taken_back_says_so() {
     let explanation = explanation(done, ExplainedEffects::default(), |summary| {
         summary.records.header.rewinding = 1_200;
     });
-    assert_eq!(explanation.why.text, ["it is taken back: 1200 steps to go"]);
+    assert_eq!(explanation.why.text, ["rewinding: 1200 steps left"]);
     assert_eq!(explanation.next.text[0], "the rewound steps run again");
 }

@@ -146,7 +146,7 @@ impl ClaimService {
             Err(EngineError::Refused(CommandRejection::Fenced { .. })) => Ok(None),
             Err(error) => {
                 // The outcome is stored; what cannot be read of the next step must not hide that.
-                tracing::warn!(task = %ask.task, step = %ask.step, %error, "chained claim not loaded");
+                tracing::warn!(task = %ask.task, step = %ask.step, %error, "claim not loaded");
                 Ok(None)
             }
         }

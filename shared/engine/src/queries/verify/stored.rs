@@ -4,8 +4,7 @@ use standfast_domain::commit::{CommitId, Scope, StoredRecord};
 use standfast_domain::ids::TaskId;
 use standfast_domain::state::record::{DecodeError, Key, Record};
 
-use crate::ports::{BATCH_MAX, LoadRequest, StoreError};
-use crate::runtime::engine::READ_RETRY_TIMEOUT;
+use crate::ports::{BATCH_MAX, LoadRequest, READ_RETRY_TIMEOUT, StoreError};
 use crate::{Engine, EngineError};
 
 /// What stands under a record's name.

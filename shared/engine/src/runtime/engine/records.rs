@@ -1,7 +1,6 @@
 //! Reads and writes of records and index entries outside of a lane.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use standfast_domain::commit::{Commit, IndexChange, IndexScope, Scope, StoredRecord};
 use standfast_domain::error::DecideError;
@@ -10,11 +9,8 @@ use standfast_domain::state::record::{Header, Key, Record};
 use standfast_domain::state::view::View;
 
 use super::Engine;
-use crate::ports::{BATCH_MAX, IndexRange, LoadRequest, StoreError};
+use crate::ports::{BATCH_MAX, IndexRange, LoadRequest, READ_RETRY_TIMEOUT, StoreError};
 use crate::{EngineError, retry_on_conflict};
-
-/// How long a read goes on trying when the store does not answer.
-pub(crate) const READ_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Engine {
     /// Reads records of a task as they are stored.
