@@ -11,7 +11,7 @@ use standfast_domain::rules::Command;
 use standfast_domain::state::record::{Key, Record, StopMode};
 use standfast_domain::state::view::View;
 
-use crate::ports::{BATCH_MAX, LoadRequest, StoreError};
+use crate::ports::{BATCH_MAX, LoadRequest, READ_RETRY_TIMEOUT, StoreError};
 use crate::runtime::lane::ExecutionResult;
 use crate::{Engine, EngineError};
 
@@ -164,7 +164,7 @@ impl Engine {
         let keys: Vec<Key> = std::iter::once(Key::Header).chain(rest).collect();
         let scope = Scope::Task(view.task().clone());
         let load = LoadRequest { scope, fields: keys.iter().map(Key::field).collect() };
-        let loaded = self.core.load(&[load], crate::runtime::engine::READ_RETRY_TIMEOUT).await?;
+        let loaded = self.core.load(&[load], READ_RETRY_TIMEOUT).await?;
         let (knows, known) = (view.knows(&Key::Header), view.version(&Key::Header));
         let mut moved = false;
         for (key, stored) in keys.into_iter().zip(loaded.into_iter().flatten()) {
