@@ -1,5 +1,5 @@
-"""The publisher against real services: an api and a scheduler over a Redis of their own, and
-queues of their own in the RabbitMQ that STANDFAST_TEST_AMQP names."""
+"""The publisher against real services: an API and a scheduler with a private Redis, and
+private queues in the RabbitMQ that STANDFAST_TEST_AMQP names."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ class Services:
         self.processes.append(process)
 
     def make_token(self, role: str, name: str) -> str | None:
-        """Gives a token, or nothing while there is no store."""
+        """Returns a token, or `None` while the store is unavailable."""
         command = [PROGRAM, "token", "create", "--role", role, "--name", name]
         made = subprocess.run(command, env=self.environment, capture_output=True, text=True)
         return made.stdout.strip() or None
@@ -145,7 +145,7 @@ class Amqp(unittest.TestCase):
         self.publisher.stop(task["id"], reason="enough")
         self.assertEqual(self.client.wait(task["id"])["state"], "cancelled")
 
-    def test_what_is_refused_is_raised(self) -> None:
+    def test_rejections_are_raised(self) -> None:
         with self.assertRaises(ApiError) as refused:
             self.publisher.submit({"kind": "bad", "steps": [{"id": "n"}]})
         self.assertEqual(refused.exception.type, "invalid_plan")
@@ -156,7 +156,7 @@ class Amqp(unittest.TestCase):
         self.assertEqual(refused.exception.type, "unauthorized")
         self.assertIn("STANDFAST_TOKEN", str(refused.exception))
 
-    def test_a_message_that_nobody_takes_is_an_error(self) -> None:
+    def test_an_unroutable_message_is_an_error(self) -> None:
         for name, why in (("dead", "no scheduler"), ("none", "no exchange")):
             with AmqpPublisher(AMQP, exchange=f"{self.services.prefix}.{name}") as publisher:
                 with self.assertRaisesRegex(StandfastError, why):
@@ -167,7 +167,7 @@ class Amqp(unittest.TestCase):
             with self.connect(url, patience=0) as publisher, self.assertRaises(Unreachable):
                 publisher.submit(waiting("bad"))
 
-    def test_a_token_says_who_submits(self) -> None:
+    def test_a_token_identifies_the_submitter(self) -> None:
         token = self.services.make_token("publisher", "ana")
         with self.connect(token=token) as ana:
             task = ana.submit(waiting("token"))
@@ -204,7 +204,7 @@ class Amqp(unittest.TestCase):
         self.client.task(handle.id).pause("to keep it pending")
         self.client.answer(handle.id, "retry", "main")
         self.assertRaises(ResultTimeout, handle.result, 0)
-        self.assertIn("paused", str(self.client.get(handle.id)["holds"]))
+        self.assertIn("paused", [hold["reason"] for hold in self.client.get(handle.id)["holds"]])
         self.client.task(handle.id).resume()
         self.assertEqual([handle.result(PATIENCE_SECONDS), handle.result(0)], ["done", "done"])
 

@@ -30,7 +30,7 @@ Answer = tuple[int, dict[str, Any]]
 
 
 class Ends(unittest.TestCase):
-    """Workers of an api that answers as each test says, by the end of the path."""
+    """Each test scripts the API's responses by the last segment of the path."""
 
     def api(self, answer: Callable[[str], Answer], told: Callable[..., object] = bool) -> str:
         class Handler(BaseHTTPRequestHandler):
@@ -56,7 +56,7 @@ class Ends(unittest.TestCase):
         self.addCleanup(server.shutdown)
         return f"http://127.0.0.1:{server.server_port}"
 
-    def test_a_worker_that_is_refused_reports_what_runs_and_says_why_it_ends(self) -> None:
+    def test_a_rejected_worker_reports_its_attempts_and_raises(self) -> None:
         told: list[str] = []
         refused = threading.Event()
 
@@ -83,7 +83,7 @@ class Ends(unittest.TestCase):
             worker.run()
         self.assertEqual(told, ["claims", "claims", "complete"])
 
-    def test_heartbeats_tell_what_an_attempt_has_cost(self) -> None:
+    def test_heartbeats_report_the_cost(self) -> None:
         told: list[tuple[str, Any]] = []
 
         def answer(end: str) -> Answer:
@@ -113,7 +113,7 @@ class Ends(unittest.TestCase):
         self.assertEqual(ended["cost"], {"tokens": 800})
         self.assertEqual(ended["outcome"]["cost_usd_micros"], 100_000)
 
-    def test_what_a_call_may_cost_is_reserved_before_it(self) -> None:
+    def test_budget_is_reserved_before_a_call(self) -> None:
         told: list[tuple[str, Any]] = []
         answers: list[Answer] = [
             (200, {}),
@@ -160,7 +160,7 @@ class Ends(unittest.TestCase):
         self.assertEqual(outcome["cost_usd_micros"], 300_000)
 
     def run_and_see_requests(self, listen_after: float, waits_for: str = "") -> list[str]:
-        """Runs one step, until the api is asked what it `waits_for`; gives what is asked of it."""
+        """Runs one step until the API receives `waits_for`, and returns the requests."""
         told: list[str] = []
         was_asked = threading.Event()
 
@@ -218,14 +218,14 @@ class Ends(unittest.TestCase):
             with self.assertRaisesRegex(StandfastError, "http:// or https://"):
                 worker.run()
 
-    def test_a_step_that_comes_after_the_grace_period_holds_up_no_end(self) -> None:
+    def test_a_step_that_comes_after_the_grace_period_does_not_delay_shutdown(self) -> None:
         def answer(end: str) -> Answer:
             if end == "workers":
                 return 200, {"again_ms": 60_000}
             if end == "claims":
                 worker.stop()
                 return 200, CLAIM
-            return 503, {}  # from now on the api is away
+            return 503, {}  # The API is unavailable from now on.
 
         worker = Worker(self.api(answer), "", grace=0.0)
         worker.handler("work")(lambda given: None)

@@ -40,7 +40,8 @@ class Sdk(ServerTest):
             try:
                 return str(self.client.submit(plan)["id"])
             except ApiError as error:
-                self.assertIn("unknown handler", str(error))
+                self.assertEqual(error.type, "invalid_plan")
+                self.assertTrue(all(e["pointer"].endswith("/uses") for e in error.errors))
                 return None
 
         return until("the handlers to be announced", submit)
@@ -52,12 +53,12 @@ class Sdk(ServerTest):
         return self.client.step(task, "only")["output"]
 
     def held(self, task: str) -> Hold:
-        """Waits until the step needs a person."""
+        """Waits until the step needs an operator."""
         hold: Hold = until("a hold", lambda: self.client.step(task, "only").get("hold"))
         return hold
 
     def task_hold(self, task: str) -> Hold:
-        """Waits until the task is held, or a step of it."""
+        """Waits until the task or one of its steps is held."""
         hold: Hold = until(
             "a hold", lambda: next(iter(self.client.get(task).get("holds", [])), None)
         )
@@ -77,7 +78,7 @@ class Sdk(ServerTest):
         quiet = self.run_one(plan("whisper", {"text": "HELLO"}))
         self.assertEqual(quiet, {"text": "hello", "number": 1})
 
-    def test_what_a_handler_raises_decides_what_follows(self) -> None:
+    def test_the_exception_type_decides_about_retries(self) -> None:
         seen: list[str | None] = []
 
         def wobble(given: dict[str, Any], attempt: Attempt) -> int:
@@ -159,7 +160,7 @@ class Sdk(ServerTest):
             with self.assertRaisesRegex(Permanent, "no artifact draft/raw"):
                 attempt.input_artifact("draft", "raw")
             attempt.inputs[0]["sha256"] = "0" * 64
-            with self.assertRaisesRegex(StandfastError, "other bytes"):
+            with self.assertRaisesRegex(StandfastError, "does not match its digest"):
                 attempt.input_artifact("polish", attempt.inputs[0]["name"])
             return [raw.hex(), (folder / "published").read_text(), len(attempt.inputs)]
 
@@ -172,7 +173,7 @@ class Sdk(ServerTest):
         published = self.run_one({"kind": "test", "steps": steps})
         self.assertEqual(published, ["00ff", "GRÖSSER", 2])
 
-    def test_an_attempt_tells_its_cost_and_a_success_what_follows(self) -> None:
+    def test_an_attempt_reports_its_cost_and_added_steps(self) -> None:
         def spend(given: dict[str, Any], attempt: Attempt) -> None:
             for _ in range(10):
                 attempt.cost(usd=0.1000001)
@@ -225,7 +226,7 @@ class Sdk(ServerTest):
         self.assertEqual((report["completed"], report["cost_usd_micros"]), (1, 500_000))
         self.assertIn("default", [queue["queue"] for queue in self.client.queues()])
 
-    def test_a_call_that_the_lease_has_no_room_for_is_not_made(self) -> None:
+    def test_a_reservation_beyond_the_budget_is_rejected(self) -> None:
         def buy(given: dict[str, Any], attempt: Attempt) -> list[Any]:
             attempt.cost(usd=0.1)
             attempt.reserve(usd=0.4)
@@ -261,7 +262,7 @@ class Sdk(ServerTest):
         self.assertIn("the input does not fit", self.held(task)["message"])
         self.client.stop(task)
 
-    def test_a_worker_that_is_told_to_end_hands_back_what_it_runs(self) -> None:
+    def test_a_stopping_worker_hands_back_its_attempts(self) -> None:
         program = f"""
             import sys, time
             from standfast import Worker
@@ -292,7 +293,7 @@ class Sdk(ServerTest):
         self.assertEqual(self.client.wait(task)["state"], "completed")
         self.assertEqual(self.client.step(task, "only")["output"], [2, "asleep"])
 
-    def test_people_and_signals_are_answered(self) -> None:
+    def test_approvals_and_signals_continue_a_task(self) -> None:
         task = self.submit(
             {
                 "kind": "people",
@@ -310,7 +311,7 @@ class Sdk(ServerTest):
         kinds = [event["type"] for event in self.client.events(task)]
         self.assertEqual((kinds[0], kinds[-1]), ("task_submitted", "task_ended"))
 
-    def test_a_task_that_has_ended_is_taken_back(self) -> None:
+    def test_a_completed_task_can_be_rewound_and_forked(self) -> None:
         runs: list[int] = []
 
         def count(_: Any) -> int:

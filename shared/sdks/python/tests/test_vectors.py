@@ -1,4 +1,4 @@
-"""The machine does what the vectors say that all SDKs share."""
+"""The attempt machine against the vectors that all SDKs share."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ VECTORS = Path(__file__).parents[3] / "attempt" / "vectors"
 
 
 class Vectors(unittest.TestCase):
-    """One test for all cases, each a part of its own."""
+    """Each case is a subtest."""
 
-    def test_the_machine_does_what_the_vectors_say(self) -> None:
+    def test_the_machine_matches_the_vectors(self) -> None:
         cases = [case for file in VECTORS.glob("*.json") for case in json.loads(file.read_text())]
         self.assertGreater(len(cases), 0)
         for case in cases:

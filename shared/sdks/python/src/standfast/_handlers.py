@@ -7,6 +7,7 @@ import functools
 import inspect
 import re
 from collections.abc import Awaitable, Callable, Coroutine
+from contextvars import Context
 from inspect import Parameter, Signature
 from typing import Any, get_args, get_origin
 
@@ -23,6 +24,11 @@ _registered: dict[tuple[int, int], Handler] = {}
 
 class Handler:
     """A function and its calling convention."""
+
+    #: For a durable function, the options that the worker announces.
+    defaults: dict[str, Any] | None = None
+    #: The context to run in, instead of the worker's.
+    context: Context | None = None
 
     def __init__(self, function: Callable[..., Any], name: str | None = None) -> None:
         if not callable(function):
@@ -56,9 +62,10 @@ class Handler:
             self._count = min(len(parameters), 2)
         self.takes_attempt = self._count == 2 or bool(self._keyword)
 
-    def register(self, queues: list[str]) -> None:
+    def register(self, queues: list[str], definition: object = None) -> None:
         self.queue = None if "default" in queues else queues[0]
-        _registered[_identity(self.function)] = self
+        self._definition = definition or self.function  # Keeps its identity from being reused.
+        _registered[_identity(self._definition)] = self
 
     @staticmethod
     def of(function: Callable[..., Any]) -> Handler:
@@ -70,7 +77,7 @@ class Handler:
 
     @functools.cached_property
     def input_type(self) -> Any:
-        return _resolve(self._input.annotation, self._declared) if self._input else Any
+        return resolve_annotation(self._input.annotation, self._declared) if self._input else Any
 
     @functools.cached_property
     def output_type(self) -> Any:
@@ -108,7 +115,7 @@ class Handler:
 
 def return_type(function: Callable[..., Any]) -> Any:
     """Returns the annotated type of a function's result, after awaiting it."""
-    found = _resolve(_signature(function).return_annotation, function)
+    found = resolve_annotation(_signature(function).return_annotation, function)
     return (
         get_args(found)[-1]
         if get_origin(found) in (Awaitable, Coroutine) and get_args(found)
@@ -183,7 +190,7 @@ def _undecorated(function: Any, depth: int = 8) -> Any:
     return function
 
 
-def _resolve(annotation: Any, function: Any) -> Any:
+def resolve_annotation(annotation: Any, function: Any) -> Any:
     if annotation is Parameter.empty:
         return Any
     inner = _innermost(function)

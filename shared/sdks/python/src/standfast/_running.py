@@ -53,7 +53,13 @@ class RunningAttempt(AttemptState):
     """A claimed attempt. It occupies a slot until its handler has really returned."""
 
     def __init__(
-        self, link: Link, handler: Handler, claim: Json, on_end: Callable[[], None]
+        self,
+        link: Link,
+        handler: Handler,
+        claim: Json,
+        on_end: Callable[[], None],
+        *,
+        has_slot: bool = True,
     ) -> None:
         super().__init__(claim, link.mailbox)
         self._link, self._handler, self._on_end = link, handler, on_end
@@ -67,7 +73,9 @@ class RunningAttempt(AttemptState):
         self._log: LogWriter | None = None
         #: Set while the handler runs.
         self._invocation: Invocation | None = None
-        self._has_slot = True
+        self._has_slot = has_slot
+        #: The server's response to the completion.
+        self.response: Json = {}
         self._is_listening = self._has_warned = False
         #: After a failure, requests use HTTP, in case the socket is the problem.
         self._prefers_http = False
@@ -222,6 +230,7 @@ class RunningAttempt(AttemptState):
 
     def _reported(self, response: Json | StandfastError) -> None:
         if not isinstance(response, StandfastError):
+            self.response = response or {}
             self.handle({"type": "report_answered", "answer": "accepted"})
             return
         answer = report_answer(response)
@@ -252,11 +261,11 @@ class RunningAttempt(AttemptState):
         return path("claims", self.claim["task"], self.claim["step"], *segments)
 
     def _request(self, kind: str, body: Json, timeout: float, reply: Reply) -> None:
-        """Sends a heartbeat or report once, over the socket if possible."""
+        """Sends a request once, over the socket if possible."""
         content, socket = dumps({**self._holder, **body}), self._link.socket
         if socket and not self._prefers_http and len(content) <= SOCKET_BYTES_MAX:
             envelope = {"type": kind, "task": self.claim["task"], "step": self.claim["step"]}
-            if kind != "heartbeat" and self._release_slot(credited=True):
+            if kind in ("complete", "hand_back") and self._release_slot(credited=True):
                 envelope["release"] = True
             socket.request(envelope, content, timeout, reply)
         else:

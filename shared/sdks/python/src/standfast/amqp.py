@@ -20,7 +20,7 @@ try:
 except ImportError as error:
     raise ImportError('standfast.amqp needs pika: pip install "standfast[amqp]"') from error
 
-from ._client.plans import NO_INPUT, HandlerCall, encode_plan, idempotency_key
+from ._client.plans import NO_INPUT, HandlerCall, encode_plan, function_plan, idempotency_key
 from ._client.results import output_of, seconds, timed_out
 from ._codec import dumps, encode
 from ._transport.broker import REPLY_QUEUE, BrokerConnection
@@ -28,7 +28,7 @@ from ._transport.endpoint import clean_token
 from ._transport.loops import background_loop, block_on, settle
 from ._transport.retries import PATIENCE_SECONDS, Retries, is_transient
 from .errors import ApiError, ConfigurationError, StandfastError, Unreachable
-from .types import Json, StartOptions
+from .types import Json, StartOptions, TaskOptions
 
 TRY_SECONDS_MIN = 1.0
 """The time that a try gets even if `patience` is used up."""
@@ -95,6 +95,19 @@ class AmqpPublisher:
         """Starts a task that calls a handler. See `Client.start`."""
         call = HandlerCall(handler, result_type, options)
         return self.start_plan(call.plan(input), result_type=call.result_type, key=key)
+
+    def start_function(
+        self,
+        name: str,
+        input: Any = NO_INPUT,
+        *,
+        result_type: type[R] | None = None,
+        key: str | None = None,
+        **options: Unpack[TaskOptions],
+    ) -> AmqpTaskHandle[R]:
+        """Starts a durable function by name. The handle does not follow `continue_as_new`."""
+        plan = function_plan(name, input, options)
+        return self.start_plan(plan, result_type=result_type, key=key)
 
     def start_plan(
         self, plan: Mapping[str, Any], *, result_type: type[R] | None = None, key: str | None = None

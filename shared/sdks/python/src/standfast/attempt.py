@@ -123,7 +123,7 @@ class _BaseAttempt:
             if (artifact["step"], artifact["name"]) == (step, name):
                 content = await self._state.download(artifact)
                 if hashlib.sha256(content).hexdigest() != artifact["sha256"]:
-                    raise StandfastError(f"artifact {step}/{name} has other bytes than were stored")
+                    raise StandfastError(f"artifact {step}/{name} does not match its digest")
                 return content
         raise Permanent(f"there is no artifact {step}/{name} among the steps that this one needs")
 

@@ -10,14 +10,14 @@ from typing_extensions import Self, TypeVar, Unpack
 
 from ._client.blocking import BlockingOperations
 from ._client.operations import Operations
-from ._client.plans import NO_INPUT, HandlerCall, encode_plan
+from ._client.plans import NO_INPUT, HandlerCall, encode_plan, function_plan
 from ._client.submissions import accepted, batch_item, batch_items
 from ._transport.endpoint import DEFAULT_URL, Target
 from ._transport.loops import block_on
 from ._transport.retries import PATIENCE_SECONDS
 from .handles import AsyncTaskHandle, TaskHandle
 from .types import Json as Json
-from .types import StartOptions, Submission
+from .types import StartOptions, Submission, TaskOptions
 
 T = TypeVar("T")
 R = TypeVar("R", default=Any)
@@ -42,7 +42,7 @@ class Client(BlockingOperations):
 
     @classmethod
     def local(cls, folder: str | Path | None = None, **options: Any) -> Self:
-        """Creates a client for the `standfast dev` server of a data folder."""
+        """Creates a client for the `standfast dev` server of a data directory."""
         client = cls(DEFAULT_URL, "", **options)
         client._operations._connections.target = Target.local(folder)
         return client
@@ -174,6 +174,19 @@ class Client(BlockingOperations):
         results = block_on(self._operations._submit_all(batch_items(call.plan, inputs, keys)))
         return accepted(results, lambda task: TaskHandle(self._operations, task, call.result_type))
 
+    def start_function(
+        self,
+        name: str,
+        input: Any = NO_INPUT,
+        *,
+        result_type: type[R] | None = None,
+        key: str | None = None,
+        **options: Unpack[TaskOptions],
+    ) -> TaskHandle[R]:
+        """Starts a durable function by name. `input` has its arguments by name."""
+        plan = function_plan(name, input, options)
+        return self.start_plan(plan, result_type=result_type, key=key)
+
     def start_plan(
         self, plan: Mapping[str, Any], *, result_type: type[R] | None = None, key: str | None = None
     ) -> TaskHandle[R]:
@@ -213,7 +226,7 @@ class AsyncClient(Operations):
 
     @classmethod
     def local(cls, folder: str | Path | None = None, **options: Any) -> Self:
-        """Creates a client for the `standfast dev` server of a data folder."""
+        """Creates a client for the `standfast dev` server of a data directory."""
         client = cls(DEFAULT_URL, "", **options)
         client._connections.target = Target.local(folder)
         return client
@@ -335,6 +348,19 @@ class AsyncClient(Operations):
         call = HandlerCall(handler, result_type, options)
         results = await self._submit_all(batch_items(call.plan, inputs, keys))
         return accepted(results, lambda task: AsyncTaskHandle(self, task, call.result_type))
+
+    async def start_function(
+        self,
+        name: str,
+        input: Any = NO_INPUT,
+        *,
+        result_type: type[R] | None = None,
+        key: str | None = None,
+        **options: Unpack[TaskOptions],
+    ) -> AsyncTaskHandle[R]:
+        """Starts a durable function by name. See `Client.start_function`."""
+        plan = function_plan(name, input, options)
+        return await self.start_plan(plan, result_type=result_type, key=key)
 
     async def start_plan(
         self, plan: Mapping[str, Any], *, result_type: type[R] | None = None, key: str | None = None

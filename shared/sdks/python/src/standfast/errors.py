@@ -160,3 +160,59 @@ class NotSent(StandfastError):
 
 class AttemptEnded(StandfastError):
     """The attempt is over: it was cancelled, or another worker has taken the step."""
+
+
+class UsageError(Permanent):
+    """A durable call was made in the wrong place or the wrong way. The message has the fix."""
+
+
+class CallError(Permanent):
+    """A call in a task did not succeed. If the task does not catch this, it fails permanently."""
+
+    def __init__(self, entry: dict[str, Any]) -> None:
+        self._entry = entry
+        #: The ID of the call, such as `refund-1`.
+        self.step: str = entry["step"]
+        self.status: str = entry["status"]
+        self.message: str = entry.get("message") or self.status
+        error = entry.get("error") or {}
+        #: The class name of the original exception, such as `KeyError`, if there was one.
+        self.type: str | None = error.get("type")
+        self.traceback: str | None = error.get("stack")
+        detail = f": {self.message}" if self.message != self.status else ""
+        super().__init__(f"step {self.step} {self.status}{detail}")
+        if self.traceback:
+            self.__cause__ = RemoteTraceback(f"\n{self.traceback.rstrip()}")
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), (self._entry,)
+
+
+class StepFailed(CallError):
+    """A step failed permanently, or exhausted its retries with `raise_on_failure=True`."""
+
+
+class Rejected(CallError):
+    """An approver rejected a step or an input request."""
+
+    def __init__(self, entry: dict[str, Any]) -> None:
+        super().__init__(entry)
+        self.by: str | None = entry.get("by")
+        self.note: str | None = entry.get("note")
+
+
+class Expired(CallError):
+    """An approval, an input request or the wait for a signal timed out."""
+
+
+class Skipped(CallError):
+    """An operator skipped a step, so it has no result."""
+
+
+class ChildFailed(CallError):
+    """A child task failed or was cancelled."""
+
+    def __init__(self, entry: dict[str, Any]) -> None:
+        super().__init__(entry)
+        #: The ID of the child task, unless it could not be started.
+        self.task: str | None = entry.get("task")

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from datetime import timedelta
 from typing import Any, Generic, TypeVar, cast
 
+from ._client.continuations import Chain
 from ._client.operations import Operations
 from ._client.plans import task_id
 from ._client.results import output_of, seconds
@@ -25,13 +26,14 @@ class _Handle:
         #: False if the task already existed, including when a lost response was retried.
         self.created: bool = fields.get("created", False)
         self._operations, self._result_type = operations, result_type
+        self._chain = Chain(operations, self.id)
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.id}>"
 
 
 class TaskHandle(_Handle, Generic[R]):
-    """A task whose result has the type `R`."""
+    """A task whose result has the type `R`. The methods follow `continue_as_new`."""
 
     def result(self, timeout: float | timedelta | None = None) -> R:
         """Waits for the task's result, for at most `timeout` seconds.
@@ -39,30 +41,32 @@ class TaskHandle(_Handle, Generic[R]):
         Raises `TaskFailed` (or its subclass `TaskBlocked`), `TaskCancelled` or `ResultTimeout`.
         A timeout does not cancel the task.
         """
-        result = block_on(self._operations._result(self.id, seconds(timeout)))
+        result = block_on(self._chain.result(seconds(timeout)))
         return cast(R, output_of(result, self._result_type))
 
     def status(self) -> TaskResult:
         """Returns the task's status, with its output or error if it has one. Does not wait."""
-        return block_on(self._operations.status(self.id))
+        return block_on(self._chain.status())
 
     def cancel(self, reason: str | None = None, *, mode: str = "halt") -> TaskChange:
         """Cancels the task. `mode` is `halt`, `drain` or `undo`. Idempotent."""
-        return block_on(self._operations.stop(self.id, mode=mode, reason=reason))
+        return block_on(self._chain.send(self._operations.stop, mode=mode, reason=reason))
 
     def signal(
         self, name: str, payload: Any = None, *, key: str | None = None, id: str | None = None
     ) -> Signaled:
         """Sends a signal to the task. `id` deduplicates it."""
-        return block_on(self._operations.signal(name, self.id, payload=payload, key=key, id=id))
+        return block_on(
+            self._chain.send(self._operations.signal, name=name, payload=payload, key=key, id=id)
+        )
 
     def pause(self, reason: str | None = None) -> TaskChange:
         """Pauses the task: running attempts finish, and no new ones start."""
-        return block_on(self._operations.pause(self.id, reason=reason))
+        return block_on(self._chain.send(self._operations.pause, reason=reason))
 
     def resume(self, reason: str | None = None) -> TaskChange:
         """Resumes a paused task."""
-        return block_on(self._operations.resume(self.id, reason=reason))
+        return block_on(self._chain.send(self._operations.resume, reason=reason))
 
 
 class AsyncTaskHandle(_Handle, Generic[R]):
@@ -70,27 +74,29 @@ class AsyncTaskHandle(_Handle, Generic[R]):
 
     async def result(self, timeout: float | timedelta | None = None) -> R:
         """Waits for the task's result. See `TaskHandle.result`."""
-        result = await self._operations._result(self.id, seconds(timeout))
+        result = await self._chain.result(seconds(timeout))
         return cast(R, output_of(result, self._result_type))
 
     async def status(self) -> TaskResult:
         """Returns the task's status, with its output or error if it has one. Does not wait."""
-        return await self._operations.status(self.id)
+        return await self._chain.status()
 
     async def cancel(self, reason: str | None = None, *, mode: str = "halt") -> TaskChange:
         """Cancels the task. `mode` is `halt`, `drain` or `undo`. Idempotent."""
-        return await self._operations.stop(self.id, mode=mode, reason=reason)
+        return await self._chain.send(self._operations.stop, mode=mode, reason=reason)
 
     async def signal(
         self, name: str, payload: Any = None, *, key: str | None = None, id: str | None = None
     ) -> Signaled:
         """Sends a signal to the task. `id` deduplicates it."""
-        return await self._operations.signal(name, self.id, payload=payload, key=key, id=id)
+        return await self._chain.send(
+            self._operations.signal, name=name, payload=payload, key=key, id=id
+        )
 
     async def pause(self, reason: str | None = None) -> TaskChange:
         """Pauses the task: running attempts finish, and no new ones start."""
-        return await self._operations.pause(self.id, reason=reason)
+        return await self._chain.send(self._operations.pause, reason=reason)
 
     async def resume(self, reason: str | None = None) -> TaskChange:
         """Resumes a paused task."""
-        return await self._operations.resume(self.id, reason=reason)
+        return await self._chain.send(self._operations.resume, reason=reason)

@@ -1,6 +1,6 @@
 """Types of options and responses. At run time, all of them are plain dictionaries."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any, Literal
 
@@ -41,6 +41,58 @@ class StartOptions(TypedDict, total=False):
     approvers: str | Sequence[str]
     #: Accept the task even if no worker has announced the handler yet.
     wait_for_handlers: bool
+
+
+class TaskOptions(TypedDict, total=False):
+    """Options of a durable function. A mapping has the same form as the plan field of that name."""
+
+    queue: str
+    #: Applies to exceptions in the function's own code. A number is the maximum number of attempts.
+    retry: int | Mapping[str, Any]
+    #: A duration limits how long the function's own code may run between calls.
+    timeout: Duration | Mapping[str, Any]
+    approval: bool | Mapping[str, Any]
+    #: By default, a function that fails blocks its task until an operator decides.
+    on_failure: Literal["fail", "pause"]
+    goal: str
+    labels: Mapping[str, str]
+    lease: Mapping[str, Any]
+    #: With a duration or a time, the task fails when the deadline passes.
+    deadline: Duration | datetime | Mapping[str, Any]
+    retention: Duration
+    approvers: str | Sequence[str]
+    #: Accept handlers that no worker has announced yet. The default for `Task.start` is true.
+    wait_for_handlers: bool
+
+
+class StepOptions(TypedDict, total=False):
+    """Options of a step. A mapping has the same form as the plan field of that name."""
+
+    #: By default, a step runs in the process of the task that calls it.
+    queue: str
+    #: A number is the maximum number of attempts.
+    retry: int | Mapping[str, Any]
+    #: A duration limits each attempt.
+    timeout: Duration | Mapping[str, Any]
+    approval: bool | Mapping[str, Any]
+    #: A string is the effect's class, such as `irreversible`.
+    effect: str | Mapping[str, Any]
+    #: The most that one attempt costs, such as `{"usd": 0.4}`.
+    cost: Mapping[str, Any]
+    #: A step that reverses the effect. It receives this step's result.
+    undo: Callable[[Any], Any]
+    #: Raise `StepFailed` in the task when no retries are left, instead of blocking the task.
+    raise_on_failure: bool
+
+
+class Journal(TypedDict):
+    """A function's settled calls in order, and the IDs of its open calls."""
+
+    function: str
+    input: Any
+    entries: list[Json]
+    open: list[str]
+    step: NotRequired[str]
 
 
 class Submission(TypedDict):

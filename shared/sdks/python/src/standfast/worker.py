@@ -17,6 +17,7 @@ from typing import Any, TypeVar, overload
 
 from typing_extensions import Self
 
+from ._functions.cache import Cache
 from ._handlers import Handler
 from ._transport.endpoint import DEFAULT_URL, Target
 from ._transport.loops import Mailbox, new_loop, settle
@@ -54,12 +55,13 @@ class Worker:
         self._queues = list(dict.fromkeys(names)) or ["default"]
         self._concurrency, self._grace = concurrency, float(grace)
         self._handlers: dict[str, Handler] = {}
+        self._cache = Cache()
         self._is_stopped = self._is_running = False
         self._active: tuple[Mailbox, Runner] | None = None
 
     @classmethod
     def local(cls, folder: str | Path | None = None, **more: Any) -> Self:
-        """Creates a worker for the `standfast dev` server of a data folder."""
+        """Creates a worker for the `standfast dev` server of a data directory."""
         worker = cls(DEFAULT_URL, "", **more)
         worker._target = Target.local(folder)
         return worker
@@ -152,6 +154,7 @@ class Worker:
                 self._active, self._is_running = None, False
                 close_loop(own_loop)
                 executor.close()
+                executor.mailbox.post(self._cache.clear)
                 executor.mailbox.post(settle, finished, failure)
 
         with stop_on_signals(loop, self.stop):
@@ -167,7 +170,7 @@ class Worker:
         try:
             # The ID is chosen here, so processes forked from one `Worker` each have their own.
             link = Link(f"py-{uuid.uuid4().hex}", session, mailbox, executor, self._concurrency)
-            runner = Runner(link, self._handlers, self._queues)
+            runner = Runner(link, self._handlers, self._queues, self._cache)
             self._active = mailbox, runner
             if not self._is_stopped:
                 await runner.run(self._grace)

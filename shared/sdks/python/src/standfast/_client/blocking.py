@@ -58,6 +58,7 @@ class BlockingOperations:
     explain = _method(Operations.explain)
     step = _method(Operations.step)
     steps = _iterator(Operations.steps)
+    journal = _method(Operations.journal)
     logs = _method(Operations.logs)
     follow_logs = _iterator(Operations.follow_logs)
     artifacts = _method(Operations.artifacts)

@@ -139,6 +139,16 @@ class Operations:
         """Yields a task's steps in plan order."""
         return self._items("steps", "tasks", task, "steps")
 
+    async def journal(self, task: str, step: str = "main") -> types.Journal:
+        """Returns a function's whole journal, for example for `standfast.testing.replay`."""
+        entries: builtins.list[Json] = []
+        while True:
+            call = _get("tasks", task, "steps", step, "journal", **{"from": len(entries)})
+            page = await self._send(Json, call)
+            entries += page.get("entries", ())
+            if len(entries) >= page.pop("length"):
+                return cast(types.Journal, {"open": [], **page, "entries": entries, "step": step})
+
     async def logs(self, task: str, step: str = "main", *, attempt: int | None = None) -> str:
         """Returns what an attempt has logged so far. The default is the latest attempt."""
         return "".join([text async for text in self._log(task, step, attempt, wait_ms=0)])

@@ -13,7 +13,7 @@ from typing import Any
 from .._codec import encode
 from .._handlers import Handler
 from ..errors import ApiError
-from ..types import Json, StartOptions
+from ..types import Json, StartOptions, TaskOptions
 
 NO_INPUT: Any = MappingProxyType({})
 
@@ -47,6 +47,21 @@ class HandlerCall:
 
     def plan(self, value: Any) -> Json:
         return {**self._plan, "steps": [{**self._step, "args": encode(value, "input")}]}
+
+
+def check_options(options: Mapping[str, Any], known: type) -> None:
+    if unknown := options.keys() - known.__annotations__.keys():
+        raise TypeError(f"unknown option {min(unknown)!r}; use {', '.join(known.__annotations__)}")
+
+
+def function_fields(options: Mapping[str, Any]) -> Json:
+    """Converts `TaskOptions` to the fields of a function's plan."""
+    check_options(options, TaskOptions)
+    return {k: encode(_expand(k, v), k) for k, v in options.items() if _is_set(k, v)}
+
+
+def function_plan(name: str, input: Any, options: Mapping[str, Any]) -> Json:
+    return {"function": name, "input": input, **function_fields(options)}
 
 
 def step_target(handler: str | Callable[..., Any]) -> Json:
@@ -102,7 +117,7 @@ def _is_set(name: str, value: Any) -> bool:
 def _expand(name: str, value: Any) -> Any:
     """Converts the short form of an option to its plan field."""
     if isinstance(value, Mapping):
-        return {k: _duration(v) if isinstance(v, timedelta) else v for k, v in value.items()}
+        return {k: duration_field(v) if isinstance(v, timedelta) else v for k, v in value.items()}
     match name, value:
         case "approval", True:
             return {}
@@ -113,17 +128,17 @@ def _expand(name: str, value: Any) -> Any:
         case "effect", _:
             return {"class": value}
         case "timeout", _:
-            return {"attempt": _duration(value)}
+            return {"attempt": duration_field(value)}
         case "retention", _:
-            return _duration(value)
+            return duration_field(value)
         case "deadline", datetime():
             return {"at": value.astimezone().isoformat(timespec="milliseconds"), "then": "fail"}
         case "deadline", _:
-            return {"in": _duration(value), "then": "fail"}
+            return {"in": duration_field(value), "then": "fail"}
     return value
 
 
-def _duration(value: Any) -> Any:
+def duration_field(value: Any) -> Any:
     if isinstance(value, timedelta):
         value = value.total_seconds()
     is_seconds = type(value) in (int, float) and math.isfinite(value)

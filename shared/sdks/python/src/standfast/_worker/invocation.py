@@ -18,7 +18,7 @@ from .._handlers import Handler
 from .._transport.loops import Mailbox
 from ..attempt import AsyncAttempt, Attempt
 from ..errors import Permanent
-from .state import AttemptState, Returned
+from .state import AttemptState, Returned, current
 
 
 class Executor:
@@ -71,7 +71,8 @@ class Invocation:
         done: Callable[[Returned], None],
     ) -> None:
         self._executor, self._handler, self._state, self._done = executor, handler, state, done
-        self._context = executor.context.copy()
+        self._context = (handler.context or executor.context).copy()
+        self._context.run(current.set, state)
         self._task: asyncio.Task[None] | None = None
         self._attempt: object = None
         self._cancelled = False

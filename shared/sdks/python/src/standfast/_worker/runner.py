@@ -13,6 +13,8 @@ import uuid
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from .._functions.cache import Cache
+from .._functions.running import RunningFunction
 from .._handlers import Handler
 from .._running import RunningAttempt
 from .._transport.loops import TaskSet
@@ -44,7 +46,10 @@ log = logging.getLogger("standfast")
 class Runner:
     """One run of a worker, on the worker's own event loop."""
 
-    def __init__(self, link: Link, handlers: dict[str, Handler], queues: list[str]) -> None:
+    def __init__(
+        self, link: Link, handlers: dict[str, Handler], queues: list[str], cache: Cache
+    ) -> None:
+        self._cache = cache
         self._link, self._handlers, self._queues = link, handlers, queues
         self._concurrency = link.free_slots
         self._attempts: dict[tuple[str, str, int], RunningAttempt] = {}
@@ -146,7 +151,9 @@ class Runner:
         return None
 
     def _announcement(self) -> Json:
+        functions = {h.name: h.defaults for h in list(self._handlers.values()) if h.defaults}
         return {
+            **({"functions": functions} if functions else {}),
             "worker": self._link.worker,
             "queues": self._queues,
             "handlers": [{"name": name} for name in list(self._handlers)],
@@ -270,9 +277,32 @@ class Runner:
             self._link.changed.set()
 
         claim["requested_at_ms"] = requested_at
-        attempt = RunningAttempt(self._link, self._handlers[claim["handler"]], claim, ended)
+        handler = self._handlers[claim["handler"]]
+        if handler.defaults is None:
+            attempt = RunningAttempt(self._link, handler, claim, ended)
+        else:
+            attempt = RunningFunction(
+                self._link, self._handlers, claim, ended, self._cache, self._start_call
+            )
         self._attempts[key] = attempt
-        if self._stopping.is_set():
+        self._begin(attempt, self._stopping.is_set())
+
+    def _start_call(self, handler: Handler, claim: Json, done: Callable[[Json], None]) -> None:
+        """Runs a function's call in the function's slot."""
+        key = claim["task"], claim["step"], claim["attempt"]
+        if key in self._attempts:  # It has already arrived through its queue.
+            done({})
+            return
+
+        def ended() -> None:
+            done(self._attempts.pop(key).response)
+            self._link.changed.set()
+
+        self._attempts[key] = RunningAttempt(self._link, handler, claim, ended, has_slot=False)
+        self._begin(self._attempts[key], self._is_forced)
+
+    def _begin(self, attempt: RunningAttempt, is_too_late: bool) -> None:
+        if is_too_late:
             attempt.handle({"type": "force_shutdown" if self._is_forced else "shutdown"})
             return
         attempt.handle({"type": "handler_ready"})

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine
+from contextvars import ContextVar
 from dataclasses import dataclass
 from fractions import Fraction
 from typing import Any
@@ -12,6 +13,9 @@ from typing import Any
 from .._transport.loops import Mailbox
 from ..types import Json
 from .costs import Costs
+
+current: ContextVar[object] = ContextVar("standfast.current", default=None)
+"""The `AttemptState` of the running handler, or the `Execution` of the running function."""
 
 
 @dataclass
@@ -25,6 +29,11 @@ class Returned:
     error: BaseException | None = None
     #: True if the value is the stored receipt of an earlier attempt.
     stored: bool = False
+
+    def unwrap(self) -> Any:
+        if self.error is not None:
+            raise self.error
+        return self.value
 
 
 Perform = Callable[[str, str], Awaitable[Returned]]

@@ -1,4 +1,4 @@
-"""Runs a handler in a unit test, without a server."""
+"""Runs one attempt of a handler in a unit test, without a server."""
 
 from __future__ import annotations
 
@@ -11,16 +11,14 @@ from typing import Any
 
 from typing_extensions import TypedDict, Unpack
 
-from ._client.plans import NO_INPUT
-from ._codec import decode, encode
-from ._handlers import Handler
-from ._transport.loops import Mailbox, background_loop, settle
-from ._worker.invocation import Executor, Invocation
-from ._worker.state import AttemptState, Perform, Returned
-from .errors import AttemptEnded, LimitReached, Permanent
-from .types import Json
-
-__all__ = ["HandlerRun", "RunOptions", "run_handler", "run_handler_async"]
+from .._client.plans import NO_INPUT, check_options
+from .._codec import decode, encode
+from .._handlers import Handler
+from .._transport.loops import Mailbox, background_loop, settle
+from .._worker.invocation import Executor, Invocation
+from .._worker.state import AttemptState, Perform, Returned
+from ..errors import AttemptEnded, LimitReached, Permanent
+from ..types import Json
 
 
 class RunOptions(TypedDict, total=False):
@@ -78,28 +76,9 @@ async def run_handler_async(
     handler: Callable[..., Any], input: Any = NO_INPUT, **options: Unpack[RunOptions]
 ) -> HandlerRun:
     """Like `run_handler`, on the current event loop."""
-    if unknown := options.keys() - RunOptions.__annotations__.keys():
-        raise TypeError(
-            f"unknown option {min(unknown)!r}; use {', '.join(RunOptions.__annotations__)}"
-        )
-    loop = asyncio.get_running_loop()
-    target, state, executor = Handler(handler), _LocalAttempt(input, options), Executor(loop)
-    finished: asyncio.Future[Returned] = loop.create_future()
-
-    def done(returned: Returned) -> None:
-        # Passes through the attempt's mailbox, to arrive after the last log line.
-        state.mailbox.post(executor.mailbox.post, settle, finished, returned)
-
-    invocation = Invocation(executor, target, state, done)
-    invocation.start()
-    try:
-        returned = await finished
-    except asyncio.CancelledError:
-        state.cancelled = True
-        invocation.cancel()
-        raise
-    finally:
-        executor.close()
+    check_options(options, RunOptions)
+    target, state = Handler.of(handler), LocalAttempt(input, options)
+    returned = await invoke(target, state)
     run = state.run
     run.error, run.cost = returned.error, state.costs.total()
     if run.error is None:
@@ -112,7 +91,28 @@ async def run_handler_async(
     return run
 
 
-class _LocalAttempt(AttemptState):
+async def invoke(target: Handler, state: AttemptState) -> Returned:
+    loop = asyncio.get_running_loop()
+    executor = Executor(loop)
+    finished: asyncio.Future[Returned] = loop.create_future()
+
+    def done(returned: Returned) -> None:
+        # Passes through the attempt's mailbox, to arrive after the last log line.
+        state.mailbox.post(executor.mailbox.post, settle, finished, returned)
+
+    invocation = Invocation(executor, target, state, done)
+    invocation.start()
+    try:
+        return await finished
+    except asyncio.CancelledError:
+        state.cancelled = True
+        invocation.cancel()
+        raise
+    finally:
+        executor.close()
+
+
+class LocalAttempt(AttemptState):
     """Records what a worker would send to the server."""
 
     def __init__(self, value: Any, options: RunOptions) -> None:
@@ -164,7 +164,7 @@ class _LocalAttempt(AttemptState):
         if name in self.run.receipts:
             return Returned(self.run.receipts[name], stored=True)
         self.run.effects[name] = intent["request"]
-        returned = await perform("send", f"test/main/{name}/1")
+        returned = await perform("send", f"test/{self.claim['step']}/{name}/1")
         if returned.error is None:
             self.run.receipts[name] = encode(returned.value, "receipt")
         return returned

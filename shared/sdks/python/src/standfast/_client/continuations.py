@@ -1,0 +1,67 @@
+"""Follows a task through `continue_as_new`."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, TypeVar
+
+from ..errors import ApiError, ResultTimeout
+from ..types import TaskResult
+from .operations import Operations
+from .results import timed_out
+
+CONTINUED_AS = "$continued_as"
+
+T = TypeVar("T", bound=Mapping[str, Any])
+
+
+def successor(output: Any) -> str | None:
+    """Returns the ID of the task that continues the one with this output."""
+    found = output.get(CONTINUED_AS) if isinstance(output, dict) and len(output) == 1 else None
+    return found if isinstance(found, str) else None
+
+
+class Chain:
+    """A task and its successors. A task that has none costs no extra request."""
+
+    def __init__(self, operations: Operations, task: str) -> None:
+        self._operations, self._latest = operations, task
+
+    def _advance(self, result: TaskResult) -> bool:
+        if following := successor(result.get("output")):
+            self._latest = following
+        return bool(following)
+
+    async def status(self) -> TaskResult:
+        while self._advance(result := await self._operations.status(self._latest)):
+            pass
+        return result
+
+    async def result(self, timeout: float | None) -> TaskResult:
+        started, left = time.monotonic(), timeout
+        try:
+            while self._advance(result := await self._operations._result(self._latest, left)):
+                left = None if timeout is None else timeout - (time.monotonic() - started)
+        except ResultTimeout:
+            raise timed_out(self._latest, timeout) from None
+        return result
+
+    async def send(self, command: Callable[..., Awaitable[T]], **fields: Any) -> T:
+        """Sends a command to the latest task."""
+        while True:
+            task = self._latest
+            try:
+                response = await command(task=task, **fields)
+            except ApiError as error:
+                if error.status != 409 or not await self._has_continued(task):
+                    raise
+            else:
+                if response.get("state") != "completed" or not await self._has_continued(task):
+                    return response
+
+    async def _has_continued(self, task: str) -> bool:
+        try:
+            return (await self.status())["task"] != task
+        except ApiError:  # A caller may be allowed to signal a task but not to read it.
+            return False

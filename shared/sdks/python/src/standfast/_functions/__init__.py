@@ -1,0 +1,1 @@
+"""The runtime of durable functions. See docs/reference/function-protocol.md."""

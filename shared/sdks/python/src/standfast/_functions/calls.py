@@ -1,0 +1,61 @@
+"""A call that a function makes, and the result that its journal entry stands for."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+from .._handlers import Handler
+from ..errors import CallError, ChildFailed, Expired, Rejected, Skipped, StepFailed
+from ..types import Json
+from .identity import canonical, digest
+from .sharing import SHARED_BYTES_MIN, Base, best_base, share
+
+_ERRORS: dict[str, type[CallError]] = {"rejected": Rejected, "expired": Expired, "skipped": Skipped}
+
+
+class Call:
+    """`target` and `identity` form the fingerprint. `convert` turns the output into the result."""
+
+    def __init__(
+        self,
+        name: str,
+        target: str,
+        identity: Any,
+        step: Json,
+        convert: Callable[[Any], Any],
+        kind: str = "step",
+    ) -> None:
+        self.name, self.step, self.convert, self.kind = name, step, convert, kind
+        content = canonical(target, identity)
+        self.fingerprint, self.size = digest(content), len(content)
+        self.can_share = (
+            self.size >= SHARED_BYTES_MIN and type(identity) is dict and target == step["uses"]
+        )
+        #: The closure of an inline call.
+        self.closure: Handler | None = None
+        #: True for the call of `continue_as_new`.
+        self.needs_root = False
+        self.id = ""
+        self.seen = 0
+        self.bases: tuple[Base, ...] = ()
+        self.entry: asyncio.Future[Json]
+
+    def message(self) -> Json:
+        """Returns the call as an item of a sync request."""
+        step = {"id": self.id, **self.step}
+        message = {"step": step, "seen": self.seen, "fingerprint": self.fingerprint}
+        if self.kind != "step":
+            message["kind"] = self.kind
+        if self.can_share and (base := best_base(self.bases, step["args"])):
+            step["args"], shared = share(base.args, step["args"])
+            if shared:
+                message |= {"base": base.id, "shared": shared}
+        return message
+
+    def result(self, entry: Json) -> Any:
+        if entry["status"] == "succeeded":
+            return self.convert(entry.get("output"))
+        failure = ChildFailed if self.step.get("uses") == "task" else StepFailed
+        raise _ERRORS.get(entry["status"], failure)(entry)

@@ -1,0 +1,124 @@
+"""Connects a function's driver to the server. Runs on the worker's own event loop."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+from collections.abc import Callable, Mapping
+
+from .._codec import encode
+from .._handlers import Handler
+from .._running import RunningAttempt
+from .._transport.loops import settle
+from .._transport.retries import backoff
+from .._transport.session import RESPONSE_SECONDS
+from .._worker.link import Link
+from .._worker.outcomes import report_answer
+from .._worker.socket import now_ms
+from ..errors import ApiError, Permanent, StandfastError
+from ..types import Json
+from .cache import Cache
+from .driver import Driver, Local
+
+StartCall = Callable[[Handler, Json, Callable[[Json], None]], None]
+"""Runs a claim without a slot. The callback receives the response to its completion."""
+
+_PROGRESS = {"type": "progress", "details": True}
+
+
+class RunningFunction(RunningAttempt):
+    """A function's attempt. It keeps its slot until its local calls have ended."""
+
+    def __init__(
+        self,
+        link: Link,
+        handlers: Mapping[str, Handler],
+        claim: Json,
+        on_end: Callable[[], None],
+        cache: Cache,
+        start_call: StartCall,
+    ) -> None:
+        super().__init__(link, handlers[claim["handler"]], claim, on_end)
+        self.cache, self.handlers = cache, handlers
+        self.is_draining = False
+        self.driver: Driver | None = None
+        self._start_call = start_call
+        self._calls = 0
+
+    def sync(self, request: Json, local: Local) -> asyncio.Future[Json]:
+        """Called on the application's event loop."""
+        future: asyncio.Future[Json] = asyncio.get_running_loop().create_future()
+        self.mailbox.post(self._sync, request, local, future)
+        return future
+
+    def hand_back(self) -> None:
+        """Called on the application's event loop."""
+        self.mailbox.post(self.handle, {"type": "force_shutdown"})
+
+    def handle(self, event: Json) -> None:
+        if event["type"] == "shutdown":
+            self.is_draining = True
+            if driver := self.driver:
+                self._link.executor.mailbox.post(driver.wake)
+        elif self._calls and event is not _PROGRESS:
+            self._progressed()
+        super().handle(event)
+
+    def _progressed(self) -> None:
+        self._progress = self._progress or "running calls"
+        self.handle(_PROGRESS)
+
+    def _sync(self, request: Json, local: Local, future: asyncio.Future[Json]) -> None:
+        delays, requested_at = backoff(longest=2.0), now_ms()
+        respond = functools.partial(self._link.executor.mailbox.post, settle, future)
+
+        def send() -> None:
+            if not self._machine.is_over and not self.cancelled:
+                self._request("sync", request, RESPONSE_SECONDS, received)
+
+        def received(response: Json | StandfastError) -> None:
+            if not isinstance(response, StandfastError):
+                self._prefers_http = False
+                self._synced(response, local, requested_at)
+                respond(response)
+            elif (answer := report_answer(response)) == "unreachable":
+                self._prefers_http = True
+                delay = response.retry_after if isinstance(response, ApiError) else None
+                self.mailbox.loop.call_later(delay or next(delays), send)
+            elif answer == "fenced":
+                received({"status": "ended"})
+            elif answer == "refused":
+                respond(Permanent(f"the server rejected a call: {response}"))
+            else:
+                respond(response)
+
+        if self._log and request.get("suspend"):
+            self._tasks.spawn(self._log.flush()).add_done_callback(lambda _: send())
+        else:
+            send()
+
+    def _synced(self, response: Json, local: Local, requested_at: float) -> None:
+        for claim in response.get("claims", ()):
+            handler, args = local[claim["step"]]
+            if claim.get("input") is None:
+                claim["input"] = encode(args, "args")  # A copy, because the step may change it.
+            claim["requested_at_ms"] = requested_at
+            self._calls += 1
+            self._start_call(handler, claim, functools.partial(self._call_ended, claim["step"]))
+        if response["status"] == "running":
+            if response.get("entries"):
+                self._progressed()
+        elif not self._machine.is_over:
+            self._machine.is_over = True  # The server has ended the attempt and needs no report.
+            self._end()
+
+    def _call_ended(self, id: str, response: Json) -> None:
+        self._calls -= 1
+        self._progressed()
+        if self._machine.is_over:
+            self._release_slot()
+        elif driver := self.driver:
+            self._link.executor.mailbox.post(driver.call_ended, id, response)
+
+    def _release_slot(self, *, credited: bool = False) -> bool:
+        return not self._calls and super()._release_slot(credited=credited)

@@ -1,0 +1,85 @@
+"""Omits the parts of a call's arguments that an earlier call already has."""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Callable, Iterable
+from typing import Any, NamedTuple
+
+from .._codec import dumps
+from ..types import Json
+
+SHARED_BYTES_MIN = 256
+"""Sending a smaller part again is cheaper than making the server look it up."""
+
+BASES_MAX = 8
+"""How many recent calls are considered, which covers interleaved conversations."""
+
+
+class Base(NamedTuple):
+    id: str
+    args: Json
+    size: int
+
+
+def best_base(bases: Iterable[Base], args: Json) -> Base | None:
+    """Returns the base that leaves the least to send. `==` is inexact, but fast."""
+    trials = [(base, *share(base.args, args, operator.eq)) for base in bases]
+    sizes = [(len(dumps(sent)), base) for base, sent, shared in trials if shared]
+    return min(sizes, key=operator.itemgetter(0))[1] if sizes else None
+
+
+def _identical(one: Any, other: Any) -> bool:
+    """Unlike `==`, this distinguishes `1`, `1.0` and `True`."""
+    if type(one) is not type(other):
+        return False
+    if type(one) is dict:
+        return one.keys() == other.keys() and all(_identical(v, other[k]) for k, v in one.items())
+    if type(one) is list:
+        return len(one) == len(other) and all(map(_identical, one, other))
+    return bool(one == other)
+
+
+def share(
+    base: Json, args: Json, same: Callable[[Any, Any], bool] = _identical, path: str = ""
+) -> tuple[Json, Json]:
+    """Returns the arguments to send, and the call's `shared` field."""
+    sent = dict(args)
+    shared: Json = {}
+    for key, new in args.items():
+        old: Any = base.get(key)
+        if type(old) is not type(new):
+            continue
+        pointer = f"{path}/{key.replace('~', '~0').replace('/', '~1')}"
+        if same(old, new):
+            if _is_large(new):
+                sent[key], shared[pointer] = None, None
+        elif isinstance(old, dict):
+            sent[key], nested = share(old, new, same, pointer)
+            shared |= nested
+        elif isinstance(old, list):
+            count = [*map(same, old, new), False].index(False)
+            if _is_large(new[:count]):
+                sent[key], shared[pointer] = new[count:], count
+        elif isinstance(old, str):
+            count = _common_characters(old, new)
+            if _is_large(new[:count]):
+                sent[key], shared[pointer] = new[count:], len(new[:count].encode())
+    return sent, shared
+
+
+def _common_characters(old: str, new: str) -> int:
+    low, high = 0, min(len(old), len(new))
+    while low < high:
+        middle = (low + high + 1) // 2
+        low, high = (middle, high) if new.startswith(old[low:middle], low) else (low, middle - 1)
+    return low
+
+
+def _is_large(value: Any) -> bool:
+    """Measures no more of an array or string than it has to."""
+    if isinstance(value, list):
+        size = 1
+        return any((size := size + len(dumps(item)) + 1) >= SHARED_BYTES_MIN for item in value)
+    sample = value[:SHARED_BYTES_MIN] if isinstance(value, str) else value
+    return len(dumps(sample)) >= SHARED_BYTES_MIN

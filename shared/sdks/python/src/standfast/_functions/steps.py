@@ -1,0 +1,55 @@
+"""Builds the steps that calls of handlers and tasks add."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from .._client.plans import check_options, expand_step
+from .._codec import encode
+from ..errors import ChildFailed
+from ..types import Json, StepOptions
+from .calls import Call
+
+
+def step_fields(options: Mapping[str, Any]) -> Json:
+    """Converts `StepOptions` to the fields of a step."""
+    check_options(options, StepOptions)
+    fields = expand_step(options)
+    if fields.pop("raise_on_failure", False):
+        fields["on_failure"] = "continue"
+    if "cost" in fields and "estimate" not in fields["cost"]:
+        fields["cost"] = {"estimate": fields["cost"]}
+    if "undo" in fields:
+        if "effect" not in fields:
+            raise TypeError('a step with `undo` needs an `effect`, such as effect="idempotent"')
+        if not hasattr(fields["undo"], "_as_undo"):
+            raise TypeError("`undo` must be a function decorated with @app.step")
+        fields["undo"] = fields["undo"]._as_undo()
+    encoded: Json = encode(fields, "options")
+    return encoded
+
+
+def child_call(
+    name: str, fields: Json, args: Json, convert: Callable[[Any], Any], *, detached: bool = False
+) -> Call:
+    """`convert` receives the child's output, or its ID if it is detached."""
+
+    def result(output: Json) -> Any:
+        child = output["results"][0]
+        if detached:
+            return convert(child["task"])
+        if child["status"] == "completed":
+            return convert(child.get("output"))
+        error = child.get("error") or child["status"]
+        details = error if isinstance(error, dict) else {"message": error}
+        entry = {**child, "step": call.id, "message": details.get("message"), "error": details}
+        raise ChildFailed(entry)
+
+    plan = {"function": name, "wait_for_handlers": True, **fields}
+    if not detached:
+        plan.pop("retention", None)  # A child task is kept as long as its parent.
+    join = "none" if detached else "settled"
+    step = {"uses": "task", "join": join, "with": {"plan": plan}, "args": {"input": args}}
+    call = Call(name, f"task:{name}", args, step, result)
+    return call

@@ -1,0 +1,262 @@
+"""The operations that are available inside a task.
+
+Await them in an async task. In a synchronous task they block, and `standfast.sync` exports them
+with the matching types.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
+from datetime import datetime, timezone
+from random import SystemRandom
+from typing import Any, NoReturn, cast, overload
+from uuid import UUID, uuid4
+
+from typing_extensions import TypeVar, Unpack
+
+from ._client.continuations import CONTINUED_AS
+from ._client.plans import NO_INPUT, duration_field
+from ._codec import decode, encode
+from ._functions.calls import Call
+from ._functions.context import dispatch, execution_for, make, scopes
+from ._functions.execution import Execution
+from ._functions.handlers import InlineHandler
+from ._functions.identity import valid_name
+from ._functions.steps import child_call, step_fields
+from ._worker.state import AttemptState, Returned, current
+from .attempt import AsyncAttempt, Attempt
+from .errors import UsageError
+from .testing._handlers import LocalAttempt
+from .types import Duration, Json, StepOptions
+
+T = TypeVar("T", default=Any)
+Pending = Coroutine[Any, Any, T]
+
+_SCHEMA_TYPES: dict[Any, str] = {str: "string", bool: "boolean", int: "integer", float: "number"}
+
+
+def _make(call: Call) -> Pending[Any]:
+    return cast(Pending[Any], make(call))
+
+
+def _decoder(result_type: Any) -> Callable[[Any], Any]:
+    return lambda output: decode(output, result_type or Any, "result")
+
+
+def _value(name: str, value: Any, convert: Callable[[Any], Any], **fields: Any) -> Call:
+    return Call(name, f"value:{name}", None, {"args": value, **fields}, convert, "value")
+
+
+def _timer(fields: Json) -> Pending[None]:
+    return _make(Call("sleep", "timer", None, {"uses": "timer", "with": fields}, lambda _: None))
+
+
+def _literal(name: str, text: str) -> str:
+    if "${{" in text:
+        raise UsageError(f"`{name}` cannot contain a template")
+    return text
+
+
+def _wait_fields(timeout: Duration | None, by: str | Sequence[str] | None) -> Json:
+    fields: Json = {} if timeout is None else {"expires": duration_field(timeout)}
+    if by is not None:
+        fields["by"] = [_literal("by", name) for name in ([by] if isinstance(by, str) else by)]
+    return fields
+
+
+def sleep(duration: Duration) -> Pending[None]:
+    """Waits without using a worker. Takes seconds, a string such as `"2d"`, or a `timedelta`."""
+    text = _literal("duration", str(duration_field(duration)))
+    return _timer({"for": "1ms" if text == "0ms" or text.startswith("-") else text})
+
+
+def sleep_until(time: datetime) -> Pending[None]:
+    """Waits until a time. A naive `datetime` is in the worker's time zone."""
+    return _timer({"until": time.astimezone(timezone.utc).isoformat(timespec="milliseconds")})
+
+
+def wait_for_signal(
+    name: str,
+    *,
+    key: str | None = None,
+    timeout: Duration | None = None,
+    by: str | Sequence[str] | None = None,
+    result_type: type[T] | None = None,
+) -> Pending[T]:
+    """Returns the payload of the next signal, or raises `Expired` after `timeout`.
+
+    A signal that was sent to this task earlier counts too. `by` lists the permitted senders.
+    """
+    fields = {"name": _literal("name", name), **_wait_fields(timeout, by)}
+    key = encode(key, "key")
+    step = {"uses": "signal", "with": fields, **({} if key is None else {"args": {"key": key}})}
+    return _make(Call(f"signal.{name}", f"signal:{name}", key, step, _decoder(result_type)))
+
+
+def request_input(
+    question: str,
+    *,
+    schema: Mapping[str, Any] | None = None,
+    suggested: Any = None,
+    timeout: Duration | None = None,
+    by: str | Sequence[str] | None = None,
+    result_type: type[T] | None = None,
+) -> Pending[T]:
+    """Asks a person and returns the answer. Raises `Rejected`, or `Expired` after `timeout`.
+
+    The answer must match the JSON Schema `schema`. Its default is derived from `result_type` if
+    that is a Pydantic model, `str`, `bool`, `int` or `float`.
+    """
+    if schema is None and result_type in _SCHEMA_TYPES:
+        schema = {"type": _SCHEMA_TYPES[result_type]}
+    elif schema is None:
+        schema = getattr(result_type, "model_json_schema", dict)()
+    args = {"schema": schema, **({} if suggested is None else {"suggested": suggested})}
+    fields = {"says": question, **_wait_fields(timeout, by)}
+    step = encode({"uses": "input", "with": fields, "args": args}, "request_input")
+    return _make(Call("input", "input", question, step, _decoder(result_type)))
+
+
+def checkpoint(name: str) -> Pending[None]:
+    """Names this point in the task, as a target for a rewind or a fork."""
+    return _make(_value(f"checkpoint.{name}", name, lambda _: None, checkpoint=name))
+
+
+@overload
+def run_step(
+    name: str,
+    closure: Callable[[], Awaitable[T]],
+    *,
+    result_type: type[T] | None = None,
+    **options: Unpack[StepOptions],
+) -> Pending[T]: ...
+
+
+@overload
+def run_step(
+    name: str,
+    closure: Callable[[], T],
+    *,
+    result_type: type[T] | None = None,
+    **options: Unpack[StepOptions],
+) -> Pending[T]: ...
+
+
+def run_step(
+    name: str, closure: Callable[[], Any], *, result_type: Any = None, **options: Any
+) -> Pending[Any]:
+    """Runs a closure as a step, in the task's process.
+
+    The result is decoded as `result_type` or the closure's return annotation. Captured variables
+    are not recorded, so use `@app.step` for values that an approver should see.
+    """
+    if not callable(closure):
+        raise UsageError('`run_step` takes a function: run_step("name", lambda: work(…))')
+    if "queue" in options:
+        raise UsageError("a closure cannot run on another `queue`; define it with @app.step")
+    handler = InlineHandler(closure, name)
+    step = {"uses": valid_name(name), **step_fields(options)}
+    convert = _decoder(result_type or handler.output_type)
+    inline = Call(name, f"inline:{name}", None, step, convert, "inline")
+    inline.closure = handler
+    return _make(inline)
+
+
+def call(
+    handler: str,
+    args: Any = NO_INPUT,
+    *,
+    result_type: type[T] | None = None,
+    **options: Unpack[StepOptions],
+) -> Pending[T]:
+    """Calls a handler by name, on any queue and in any language. `args` is its literal input."""
+    given = encode(args, "args")
+    step = {"uses": handler, "args": given, **step_fields(options)}
+    return _make(Call(handler, handler, given, step, _decoder(result_type)))
+
+
+def now() -> Pending[datetime]:
+    """Returns the current time in UTC. A replay returns the same value."""
+    return _make(_value("now", datetime.now(timezone.utc).isoformat(), _decoder(datetime)))
+
+
+def random() -> Pending[float]:
+    """Returns a random number in [0, 1). A replay returns the same value."""
+    return _make(_value("random", SystemRandom().random(), float))
+
+
+def uuid() -> Pending[UUID]:
+    """Returns a random UUID. A replay returns the same value."""
+    return _make(_value("uuid", str(uuid4()), UUID))
+
+
+def patched(name: str) -> Pending[bool]:
+    """Guards a code change: returns false in tasks that passed this point before the change.
+
+    Within one task, a name always has the same result.
+    """
+    execution = execution_for("patched")
+    marker = _value(f"patched.{name}", True, bool)
+    marker.id = execution.ids.next(*scopes.get(), marker.name)
+
+    async def decide() -> bool:
+        del execution.unawaited[marker.id]
+        if name not in execution.patches:
+            history = execution.history()
+            execution.patches[name] = not history or marker.id in history
+            if execution.patches[name]:
+                await execution.perform(marker)
+        return execution.patches[name]
+
+    work = execution.unawaited[marker.id] = decide()
+    return cast(Pending[bool], dispatch(execution, work))
+
+
+@contextlib.contextmanager
+def scope(name: str) -> Iterator[None]:
+    """Prefixes the IDs of the calls in a `with` block, and counts them separately.
+
+    Give parallel branches their own scopes if their timing depends on more than durable calls.
+    """
+    token = scopes.set((*scopes.get(), str(name)))
+    try:
+        yield
+    finally:
+        scopes.reset(token)
+
+
+def continue_as_new(*args: Any, **kwargs: Any) -> Pending[NoReturn]:
+    """Ends this task and starts its function again with these arguments and an empty journal.
+
+    Handles follow the new task. It has the options of the definition, not those of `start`.
+    """
+    execution = execution_for("continue_as_new")
+    task = execution.definition
+    fields = {
+        **task.defaults,
+        "queue": execution.attempt.claim.get("queue", task.defaults["queue"]),
+    }
+    start = child_call(task.name, fields, task.arguments(args, kwargs), str, detached=True)
+    start.id, start.needs_root = execution.ids.next(*scopes.get(), task.name), True
+
+    async def restart() -> None:
+        execution.finish(Returned({CONTINUED_AS: await execution.perform(start)}))
+        await execution.halt()
+
+    work = execution.unawaited[start.id] = restart()
+    return cast(Pending[NoReturn], dispatch(execution, work))
+
+
+def current_attempt() -> AsyncAttempt:
+    """Returns the attempt of the current step, for its cost, logs, artifacts and idempotency key.
+
+    In a task's own code it returns the task's attempt, and a replay repeats what you report to it.
+    Elsewhere, such as in a unit test, it returns an attempt that stores nothing.
+    """
+    owner = current.get()
+    state = owner.attempt if isinstance(owner, Execution) else owner
+    if not isinstance(state, AttemptState):
+        state = LocalAttempt(None, {})
+    return cast(AsyncAttempt, (AsyncAttempt if asyncio._get_running_loop() else Attempt)(state))

@@ -1,0 +1,185 @@
+"""Settles a task's calls from a script, one at a time, and skips the time in between."""
+
+from __future__ import annotations
+
+import copy
+import re
+from datetime import datetime, timedelta
+from typing import Any
+
+from .._codec import encode
+from .._functions.driver import Local
+from .._handlers import Handler
+from .._worker.outcomes import completion_of
+from .._worker.state import Returned
+from ..errors import LimitReached, NotSent, RateLimited
+from ..types import Json
+from ._handlers import LocalAttempt, invoke
+from ._journal import MemoryJournal
+from ._script import EXPIRE, Modify, Reject, StepRun, TaskStuck
+from ._world import World
+
+ATTEMPTS = 3
+"""The server's default for `retry.max_attempts`."""
+
+_UNIT_SECONDS = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86400}
+
+
+class Simulation(MemoryJournal):
+    """One task of a test run."""
+
+    def __init__(self, world: World, handler: Handler, args: Json, *, is_root: bool) -> None:
+        super().__init__(
+            handler, {"function": handler.name, "input": args, "entries": [], "open": []}
+        )
+        self._world, self.is_root = world, is_root
+        self.run.logs = world.run.logs
+        #: The calls that wait, with the time at which each fires or expires.
+        self._waits: dict[str, datetime | None] = {}
+        self._children: dict[str, Simulation] = {}
+
+    async def complete(self) -> Returned:
+        try:
+            while not (returned := await self._run()):
+                if not (times := [time for _, time in self._waiting() if time]):
+                    raise TaskStuck(
+                        f"the task waits for {', '.join(id for id, _ in self._waiting())}; "
+                        "script a response in `approvals`, `signals` or `inputs`"
+                    )
+                self._world.now = min(times)
+            return returned
+        finally:
+            self._discard()
+
+    async def _run(self) -> Returned | None:
+        """Runs until the task ends, or until time has to pass."""
+        while True:
+            returned = await self.attempt()
+            if self.status != "ended":
+                return returned if self.status == "running" else None
+
+    def _waiting(self) -> list[tuple[str, datetime | None]]:
+        waits = []
+        for id in self.journal["open"]:
+            child = self._children.get(id)
+            waits += child._waiting() if child else [(id, self._waits.get(id))]
+        return waits
+
+    def _discard(self) -> None:
+        self.cache.clear()
+        for child in self._children.values():
+            child._discard()
+
+    async def proceed(self, request: Json, local: Local) -> None:
+        for id in list(self.journal["open"]):
+            step = self.steps[id]
+            if id in self._waits:
+                if request.get("suspend"):
+                    await self._check(id, step)
+            elif step["kind"] != "inline" or id in local:
+                self._world.boundary(f"before {id}")
+                await self._begin(id, step, local[id][0] if id in local else None)
+        if request.get("suspend") and request["from"] == len(self.journal["entries"]):
+            self.status = "suspended"
+
+    def settle(self, id: str, status: str, **fields: Any) -> None:
+        super().settle(id, status, **fields)
+        self._world.boundary(f"after {id}")
+
+    async def _check(self, id: str, step: Json) -> None:
+        if child := self._children.get(id):
+            if returned := await child._run():
+                self._child_ended(id, returned)
+        elif (time := self._waits[id]) and time <= self._world.now:
+            self.settle(id, "succeeded" if step["uses"] == "timer" else "expired")
+
+    async def _begin(self, id: str, step: Json, closure: Handler | None) -> None:
+        world, fields, uses = self._world, step.get("with", {}), step.get("uses", "")
+        if step["kind"] == "value":
+            self.settle(id, "succeeded", output=world.value(step))
+        elif uses == "timer":
+            until = fields.get("until")
+            self._waits[id] = datetime.fromisoformat(until) if until else self._after(fields["for"])
+        elif uses in ("signal", "input"):
+            answer = world.answer(f"{uses}s", fields.get("name", uses))
+            if self._is_given(id, answer, fields):
+                self.settle(id, "succeeded", output=encode(answer, uses))
+        elif uses == "task":
+            await self._start_child(id, step, fields["plan"]["function"], step["args"]["input"])
+        else:
+            answer = world.answer("approvals", id, uses) if "approval" in step else True
+            if self._is_given(id, answer or Reject(), step.get("approval", {})):
+                args = answer.args if isinstance(answer, Modify) else step.get("args")
+                handler = closure or world.handlers.get(uses)
+                await self._execute(id, step, handler, encode(args, "args"))
+
+    def _is_given(self, id: str, answer: Any, fields: Json) -> bool:
+        if answer is EXPIRE:
+            self._waits[id] = self._after(fields["expires"]) if "expires" in fields else None
+        elif isinstance(answer, Reject):
+            self.settle(id, "rejected", by=answer.by, note=answer.note, message=answer.note)
+        else:
+            return True
+        return False
+
+    def _after(self, duration: str) -> datetime:
+        part = r"([\d.]+)(ms|[smhd])"
+        if not re.fullmatch(f"({part})+", duration):
+            raise ValueError(f"invalid duration {duration!r}: expected a form such as 90s or 1h30m")
+        seconds = sum(float(n) * _UNIT_SECONDS[unit] for n, unit in re.findall(part, duration))
+        return self._world.now + timedelta(seconds=seconds)
+
+    async def _start_child(self, id: str, step: Json, name: str, args: Json) -> None:
+        world, real = self._world, self._world.handlers.get(name)
+        if step["join"] == "none":
+            world.run.started.append(StepRun(name, args))
+            child = {"task": f"test-{len(world.run.started)}"}
+            self.settle(id, "succeeded", output={"results": [child]})
+        elif fake := world.fake(id, name, real, copy.deepcopy(args)):
+            self._child_ended(id, await invoke(fake, LocalAttempt(args, {})))
+        elif real:
+            self._waits[id], self._children[id] = None, Simulation(world, real, args, is_root=False)
+        else:
+            raise TaskStuck(f"the app has no task {name}; add it to `fakes`")
+
+    def _child_ended(self, id: str, returned: Returned) -> None:
+        child = {"task": f"test-{id}", "status": "completed", "output": returned.value}
+        if returned.error:
+            failure = completion_of(returned.error)
+            child |= {"status": "failed", "error": failure["error"] | failure["outcome"]}
+        self.settle(id, "succeeded", output={"results": [child]})
+
+    async def _execute(self, id: str, step: Json, real: Handler | None, args: Any) -> None:
+        name, effect = step["uses"], step.get("effect", {}).get("class", "none")
+        receipts: Json = {}
+        for number in range(1, step.get("retry", {}).get("max_attempts", ATTEMPTS) + 1):
+            handler = self._world.fake(id, name, real, copy.deepcopy(args)) or real
+            if handler is None:
+                raise TaskStuck(f"the app has no step {name}; add it to `fakes`")
+            state = LocalAttempt(args, {"number": number, "receipts": receipts})
+            state.claim["step"] = id
+            state.effect_key = None if effect == "none" else f"test/{id}/main/1"
+            returned = await invoke(handler, state)
+            error, receipts = returned.error, state.run.receipts
+            was_sent = effect != "none" and state.was_called and not receipts
+            was_sent &= not isinstance(error, (NotSent, RateLimited, LimitReached))
+            self._record(StepRun(name, args), state, was_sent)
+            if error is None:
+                return self.settle(id, "succeeded", output=returned.value)
+            if was_sent and effect != "idempotent":
+                raise TaskStuck(f"step {id} failed, so its effect is uncertain") from error
+            failure = completion_of(error)
+            if failure["outcome"]["class"] == "permanent":
+                break
+        else:
+            if step.get("on_failure") != "continue":
+                raise TaskStuck(f"step {id} exhausted its retries and blocks the task") from error
+        self.settle(id, **failure["outcome"], error=failure["error"])
+
+    def _record(self, step: StepRun, state: LocalAttempt, was_sent: bool) -> None:
+        run = self._world.run
+        run.steps.append(step)
+        run.effects += [step] if was_sent else map(StepRun._make, state.run.effects.items())
+        run.logs += state.run.logs
+        for meter, amount in state.costs.total().items():
+            run.cost[meter] = round(run.cost.get(meter, 0) + amount, 6)

@@ -1,0 +1,245 @@
+"""The function runtime and the test kit, without a server."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import inspect
+import itertools
+import json
+import sys
+import tempfile
+import unittest
+from collections.abc import AsyncIterator, Callable
+from datetime import timedelta
+from decimal import Decimal
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from typing_extensions import assert_type
+
+import standfast as sf
+from standfast import sync
+from standfast.testing import (
+    EXPIRE,
+    Modify,
+    Reject,
+    ReplayMismatch,
+    TaskStuck,
+    crash_test,
+    replay,
+    run_handler,
+    run_task,
+)
+
+app = sf.App()
+names = (f"task{number}" for number in itertools.count())
+
+
+def task(function: Callable[..., Any]) -> sf.Task[..., Any]:
+    return app.task(name=next(names))(function)
+
+
+@app.step
+async def double(n: int) -> int:
+    sf.current_attempt().cost(usd=0.1)
+    return n * 2
+
+
+@app.step(effect="irreversible", approval={"expires": "1d"})
+def pay(amount: Decimal) -> Decimal:
+    return amount
+
+
+class Runtime(unittest.TestCase):
+    def test_outside_a_task_a_step_is_a_plain_function(self) -> None:
+        self.assertEqual(assert_type(asyncio.run(double(2)), int), 4)
+        self.assertEqual(assert_type(double.blocking(2), int), 4)
+        self.assertEqual(assert_type(pay(Decimal(1)), Decimal), 1)
+        self.assertEqual(run_handler(double, {"n": 2}).cost, {"usd": 0.1})
+        self.assertTrue(inspect.iscoroutinefunction(double))
+        self.assertEqual(list(inspect.signature(double).parameters), ["n"])
+
+    def test_asyncio_combinators_survive_crashes(self) -> None:
+        async def twice(n: int) -> int:
+            return await double(await double(n))
+
+        async def flow() -> list[int]:
+            found = list(await asyncio.gather(twice(1), twice(2)))
+            found += sorted([await c for c in asyncio.as_completed([double(5), double(6)])])
+            return [*found, await asyncio.to_thread(double.blocking, 7)]
+
+        self.assertEqual(crash_test(task(flow)).output, [4, 8, 10, 12, 14])
+
+    if sys.version_info >= (3, 11):
+
+        def test_a_task_group_cancels_its_other_calls(self) -> None:
+            async def flow() -> None:
+                with contextlib.suppress(Exception):
+                    async with asyncio.TaskGroup() as group:
+                        group.create_task(sf.sleep("9d"))
+                        group.create_task(pay.aio(Decimal(1)))
+
+            entries = crash_test(task(flow)).journal["entries"]
+            self.assertEqual([e["status"] for e in entries], ["expired", "cancelled"])
+
+    def test_synchronous_branches_overlap_and_race(self) -> None:
+        def branch(n: int) -> int:
+            sync.sleep(timedelta(hours=n))
+            return double.blocking(n)
+
+        def flow() -> list[int]:
+            winner = sync.race(partial(branch, 9), partial(branch, 1))
+            return [winner, *sync.parallel(partial(branch, 3), partial(branch, 2))]
+
+        run = crash_test(task(flow))
+        self.assertEqual((run.output, run.elapsed), ([2, 6, 4], timedelta(hours=4)))
+        self.assertEqual(run.cost, {"usd": 0.3})
+
+    def test_short_non_durable_waits_do_not_disturb_replay(self) -> None:
+        async def stream() -> AsyncIterator[int]:
+            await asyncio.sleep(0.005)
+            yield await double(1)
+            await asyncio.to_thread(int)
+            yield await double(2)
+
+        async def collect() -> list[int]:
+            return [n async for n in stream()]
+
+        async def flow() -> Any:
+            return await asyncio.gather(collect(), sf.sleep("1h"))
+
+        self.assertEqual(crash_test(task(flow)).output, [[2, 4], None])
+
+    def test_discarded_code_runs_no_steps(self) -> None:
+        async def flow() -> None:
+            try:
+                await sf.sleep(1)
+            except BaseException:
+                await double(0)
+            finally:
+                await double(1)
+
+        def blocking() -> None:
+            try:
+                sync.sleep(1)
+            finally:
+                double.blocking(1)
+
+        for function in (flow, blocking):
+            self.assertEqual(crash_test(task(function)).steps, [("double", {"n": 1})])
+
+    def test_calls_beyond_the_open_limit_are_held_back(self) -> None:
+        async def flow() -> int:
+            return len(await asyncio.gather(*(sf.sleep(1) for _ in range(1001))))
+
+        run = run_task(task(flow))
+        self.assertEqual((run.output, run.elapsed), (1001, timedelta(seconds=2)))
+
+    def test_misuse_is_explained(self) -> None:
+        forgotten = []
+
+        async def nested() -> None:
+            await sf.run_step("outer", lambda: double(1))
+
+        async def unencodable() -> None:
+            await sf.call("double", {"n": object()})
+
+        async def forgets() -> None:
+            forgotten.append(double(1))
+
+        async def impersonates() -> Any:
+            return {"$continued_as": "another"}
+
+        for function, message in [
+            (nested, "inside step outer-1"),
+            (unencodable, r"cannot encode args\.n"),
+            (forgets, "double-1 was never awaited"),
+            (impersonates, "reserved field"),
+        ]:
+            self.assertRaisesRegex(sf.StandfastError, message, run_task, task(function))
+        forgotten[0].close()
+        self.assertRaisesRegex(sf.UsageError, "inside a running", sf.sleep, 1)
+        self.assertRaisesRegex(ValueError, "another task or step", app.step, double.function)
+        self.assertRaisesRegex(TypeError, "unknown option 'retries'", double.options, retries=1)
+        self.assertRaisesRegex(TypeError, "needs an `effect`", double.options, undo=double)
+
+
+class Kit(unittest.TestCase):
+    def test_approvals_signals_and_input_are_scripted(self) -> None:
+        def flow() -> list[Any]:
+            found: list[Any] = [sync.wait_for_signal("go"), sync.request_input("Which?")]
+            for _ in range(4):
+                try:
+                    found.append(pay(Decimal(5)) + 1)
+                except sf.Rejected as error:
+                    found.append(error.note)
+                except sf.Expired:
+                    found.append(sync.now().day)
+            return found
+
+        answers = [True, Modify({"amount": 2}), Reject("no"), EXPIRE]
+        run = crash_test(task(flow), approvals={pay: answers}, signals={"go": [0]}, inputs=["a"])
+        self.assertEqual(run.output, [0, "a", "6", "3", "no", 2])
+        self.assertEqual(len(run.effects), 2)
+        self.assertRaisesRegex(TaskStuck, "signal.go-1", run_task, task(flow))
+
+    def test_fakes_are_retried_like_steps(self) -> None:
+        @task
+        async def flow(raises: bool = False) -> int:
+            return await double.options(raise_on_failure=raises)(1)
+
+        self.assertEqual(run_task(flow, fakes={double: [OSError(), 7]}).output, 7)
+        self.assertEqual(run_task(flow, fakes={"double-1": lambda n: -n}).output, -1)
+        self.assertRaises(TaskStuck, run_task, flow, fakes={double: OSError()})
+        with self.assertRaises(sf.StepFailed):
+            run_task(flow, {"raises": True}, fakes={double: OSError()})
+
+    def test_child_tasks_share_the_clock_across_continuations(self) -> None:
+        @task
+        async def child(n: int) -> int:
+            await sf.sleep(n)
+            return n
+
+        async def flow(total: int = 0) -> Any:
+            total += sum(await asyncio.gather(child(1), child(2)))
+            if total < 6:
+                await sf.continue_as_new(total)
+            await child.start_async(total)
+            return [await sf.uuid(), await sf.random()]
+
+        run = crash_test(task(flow))
+        self.assertEqual((run.started, run.elapsed.seconds), ([(child.name, {"n": 6})], 4))
+
+    def test_the_crash_test_finds_non_determinism(self) -> None:
+        counter = itertools.count()
+
+        async def argument() -> None:
+            await double(next(counter))
+
+        async def result() -> int:
+            return await double(1) + next(counter)
+
+        self.assertRaisesRegex(ReplayMismatch, "double-1", crash_test, task(argument))
+        self.assertRaisesRegex(AssertionError, "changed the result", crash_test, task(result))
+
+    def test_replay_checks_new_code_against_a_saved_journal(self) -> None:
+        version = "original"
+
+        @task
+        async def flow() -> None:
+            if version == "inserted" or (version == "patched" and await sf.patched("wait")):
+                await sf.sleep(1)
+            if version != "removed":
+                await double(2 if version == "changed" else 1)
+
+        with tempfile.TemporaryDirectory() as directory:
+            saved = Path(directory) / "journal.json"
+            saved.write_text(json.dumps(run_task(flow).journal))
+            for version in ("inserted", "removed", "changed"):
+                with self.subTest(version):
+                    self.assertRaisesRegex(ReplayMismatch, "double-1", replay, flow, saved)
+            version = "patched"
+            replay(flow, saved)
+        self.assertEqual(crash_test(flow).elapsed.seconds, 1)

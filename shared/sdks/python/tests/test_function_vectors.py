@@ -1,0 +1,79 @@
+"""The function runtime against the vectors that all SDKs share."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import unittest
+from pathlib import Path
+from typing import Any
+
+from standfast import App, call, patched, scope
+from standfast._functions.driver import Local
+from standfast._functions.identity import CallIds, canonical, digest
+from standfast._functions.sharing import share
+from standfast.testing._journal import MemoryJournal, restore
+from standfast.types import Json
+
+VECTORS = json.loads((Path(__file__).parents[2] / "vectors" / "functions.json").read_bytes())
+
+
+async def interpret(script: list[Json]) -> list[Any]:
+    return [await operate(operation) for operation in script]
+
+
+async def operate(operation: Json) -> Any:
+    match operation:
+        case {"all": scripts}:
+            return await asyncio.gather(*map(interpret, scripts))
+        case {"race": calls}:
+            tasks = [asyncio.create_task(operate(item)) for item in calls]
+            [winner], _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            return winner.result()
+        case {"scope": name, "do": script}:
+            with scope(name):
+                return await interpret(script)
+        case {"patched": name}:
+            return await patched(name)
+    return await call(operation["call"], operation["args"])
+
+
+class FirstRequest(MemoryJournal):
+    found: Json | None = None
+
+    async def sync(self, request: Json, local: Local) -> Json:
+        if calls := request.get("calls"):
+            self.found = {"calls": [{"id": c["step"]["id"], "seen": c["seen"]} for c in calls]}
+        elif "missing" in request:
+            self.found = {"missing": request["missing"]}
+        return {"status": "ended"} if self.found else await super().sync(request, local)
+
+
+class FunctionVectors(unittest.TestCase):
+    def test_ids(self) -> None:
+        for case in VECTORS["ids"]:
+            ids = CallIds(case["step"])
+            for item in case["calls"]:
+                self.assertEqual(ids.next(*item["scopes"], item["name"]), item["id"])
+
+    def test_fingerprints(self) -> None:
+        for case in VECTORS["fingerprints"]:
+            content = canonical(case["target"], case["args"])
+            self.assertEqual(content.decode(), case["canonical"])
+            self.assertEqual(digest(content), case["fingerprint"])
+
+    def test_shared_arguments(self) -> None:
+        for case in VECTORS["shared"]:
+            with self.subTest(case["name"]):
+                sent, shared = share(case["base"], case["args"])
+                self.assertEqual((sent, shared), (case["sent"], case["shared"]))
+                restore(case["base"], sent, shared)
+                self.assertEqual(sent, case["args"])
+
+    def test_replay(self) -> None:
+        handler = App().task(interpret)._handler
+        for case in VECTORS["replay"]:
+            with self.subTest(case["name"]):
+                journal = FirstRequest(handler, case | {"input": {"script": case["script"]}})
+                output = asyncio.run(journal.attempt()).unwrap()
+                self.assertEqual(journal.found or {"output": output}, case["expect"])

@@ -1,0 +1,263 @@
+"""The calls of durable functions against a real server."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from datetime import date
+from functools import partial
+from typing import Any
+from unittest import mock
+
+from typing_extensions import assert_type
+
+import standfast as sf
+from function_harness import FunctionTest
+from harness import PATIENCE_SECONDS, Proxy, run_worker, until
+from standfast import sync
+from standfast._worker.socket import Socket
+from standfast.testing import replay
+
+QUICK = {"max_attempts": 2, "backoff": "10ms"}
+TEMPLATE = "${{ secrets.KEY }}"
+
+
+class Calls(FunctionTest):
+    def test_a_task_starts_before_any_worker_by_name_and_from_a_plan(self) -> None:
+        @self.app.task
+        async def greet(name: str) -> str:
+            return f"hi {await self.echo(name)}"
+
+        keyed = greet.options(key="once", labels={"a": "b"})
+        handle = assert_type(keyed.start(TEMPLATE), sf.TaskHandle[str])
+        self.assertEqual(keyed.start(TEMPLATE).id, handle.id)
+        self.serve()
+        self.assertEqual(self.finish(handle), f"hi {TEMPLATE}")
+        self.assertEqual(self.finish(self.client.start_function("greet", {"name": "a"})), "hi a")
+        self.assertEqual(
+            self.finish(self.client.start(greet, {"name": "c"}, result_type=str)), "hi c"
+        )
+        step = {"id": "agent", "uses": "greet", "queue": self.queue, "args": {"name": "b"}}
+        planned = self.client.start_plan({"kind": "plan", "steps": [step]})
+        self.assertEqual(self.finish(planned), "hi b")
+        replay(greet, self.client.journal(planned.id, "agent"))
+        self.assertIn("greet(name)", self.blocked(self.client.start_function("greet")).message)
+
+    def test_a_conversation_is_sent_once_with_two_requests_per_call(self) -> None:
+        @self.app.step
+        async def count(messages: list[str]) -> int:
+            size = len("".join(messages))
+            messages.clear()
+            return size
+
+        @self.app.task
+        async def chat() -> int:
+            messages = []
+            for turn in range(30):
+                messages.append(f"{turn:5000}")
+                size = await count(messages)
+            return size
+
+        self.serve()
+        with mock.patch.object(Socket, "request", autospec=True, side_effect=Socket.request) as spy:
+            handle = chat.start()
+            self.assertEqual(self.finish(handle), 150_000)
+        kinds = [c.args[1]["type"] for c in spy.call_args_list if c.args[1]["type"] != "heartbeat"]
+        self.assertEqual(kinds, ["sync", "complete"] * 30 + ["complete"])
+        self.assertLess(sum(len(c.args[2]) for c in spy.call_args_list), 180_000)
+        stored = self.client.step(handle.id, "count-30")["input"]
+        self.assertEqual(stored, {"messages": [f"{turn:5000}" for turn in range(30)]})
+
+    def test_large_values_and_a_wide_fan_out_fit_one_slot(self) -> None:
+        @self.app.task
+        async def wide() -> list[int]:
+            large = await self.echo("x" * (3 << 20))
+            return [len(large), *await asyncio.gather(*map(self.echo, range(40)))]
+
+        self.serve(concurrency=1, cache_size=0)
+        self.assertEqual(self.finish(wide.start()), [3 << 20, *range(40)])
+        self.assertEqual(len(self.runs), 41)
+
+    def test_values_order_and_costs_are_the_same_on_another_worker(self) -> None:
+        observed = []
+        overtaken = threading.Event()
+
+        @self.app.step
+        def slow() -> tuple[date, Any]:
+            sync.current_attempt().cost(usd=0.5)
+            overtaken.wait(PATIENCE_SECONDS)
+            return date(2030, 1, 1), (1, 2)
+
+        @self.app.task
+        async def moves() -> None:
+            values = [await sf.now(), await sf.random(), await sf.uuid(), await sf.patched("v2")]
+            for call in asyncio.as_completed([slow.aio(), self.echo("fast")]):
+                values.append(await call)
+                overtaken.set()
+            observed.append(values)
+            try:
+                await sf.wait_for_signal("go")
+            except Exception:
+                await self.echo("caught")
+            finally:
+                await self.echo("finally")
+
+        first, handle = self.serve(), moves.start()
+        self.suspended(handle, "signal.go-1")
+        self.retire(first)
+        self.assertEqual(self.runs, ["fast"])
+        self.serve()
+        handle.signal("go")
+        self.finish(handle)
+        self.assertEqual(observed, [observed[0]] * 2)
+        self.assertEqual(observed[0][3:], [True, "fast", (date(2030, 1, 1), [1, 2])])
+        self.assertEqual(self.runs, ["fast", "finally"])
+        self.assertEqual(self.client.get(handle.id)["cost_usd_micros"], 500_000)
+        replay(moves, handle.id)
+
+    def test_waiting_tasks_hold_no_slot_and_only_evicted_ones_replay(self) -> None:
+        @self.app.task
+        def waits(n: int) -> Any:
+            self.runs.append(n)
+            return sync.wait_for_signal("go", key=TEMPLATE)
+
+        self.serve(concurrency=1, cache_size=2)
+        handles = []
+        for n in range(3):
+            handles.append(waits.start(n))
+            self.suspended(handles[n], "signal.go-1")
+        for n, handle in enumerate(handles):
+            handle.signal("go", n, key=TEMPLATE)
+            self.assertEqual(self.finish(handle), n)
+        self.assertEqual(self.runs, [0, 1, 2, 0])
+
+    def test_an_early_signal_wins_a_race_and_the_losers_are_cancelled(self) -> None:
+        @self.app.task
+        async def races() -> Any:
+            timers = [asyncio.create_task(sf.sleep("1d")) for _ in range(60)]
+            signal = asyncio.create_task(sf.wait_for_signal("go"))
+            await asyncio.wait([signal, *timers], return_when=asyncio.FIRST_COMPLETED)
+            timers[0].cancel()
+            await sf.sleep_until(await sf.now())
+            with self.assertRaises(sf.Expired):
+                await sf.wait_for_signal("never", timeout=0.01, by="service:bank")
+            return signal.result()
+
+        handle = races.start()
+        handle.signal("go", "early")
+        self.serve(cache_size=0)
+        self.assertEqual(self.finish(handle), "early")
+        statuses = self.statuses(handle)
+        self.assertEqual(list(statuses)[:2], ["signal.go-1", "sleep-1"])
+        self.assertEqual(list(statuses.values()).count("cancelled"), 60)
+
+    def test_retries_do_not_multiply(self) -> None:
+        def flaky() -> None:
+            self.runs.append(sync.current_attempt().number)
+            raise KeyError("gone")
+
+        @self.app.task(retry=QUICK)
+        async def retries() -> None:
+            await self.echo("once")
+            if sf.current_attempt().number == 1:
+                raise OSError
+            with self.assertRaises(sf.StepFailed) as caught:
+                await sf.run_step("in line", flaky, retry=QUICK, raise_on_failure=True)
+            self.assertEqual(caught.exception.type, "KeyError")
+            await sf.call("flaky", retry=QUICK, raise_on_failure=True)
+
+        self.app.step(flaky)
+        self.serve(cache_size=0)
+        self.assertEqual(self.blocked(retries.start()).type, "StepFailed")
+        self.assertEqual(self.runs, ["once", 1, 2, 1, 2])
+
+    def test_a_running_step_streams_its_log_while_other_queues_make_progress(self) -> None:
+        release = threading.Event()
+
+        @self.app.step
+        def stream() -> bool:
+            sync.current_attempt().log("token")
+            return release.wait(PATIENCE_SECONDS)
+
+        def remote() -> Any:
+            return self.echo.blocking(sync.call("abs", -1, queue="other"))
+
+        @self.app.task
+        def streams() -> list[Any]:
+            return sync.parallel(stream, remote)
+
+        self.work(abs, queues="other")
+        self.serve()
+        handle = streams.start()
+        until("the other branch", lambda: self.runs)
+        self.assertEqual(next(self.client.follow_logs(handle.id, "stream-1")), "token\n")
+        release.set()
+        self.assertEqual(self.finish(handle), [True, 1])
+
+    def test_child_tasks_fan_in_fail_and_detach(self) -> None:
+        @self.app.task(labels={"role": "child"}, retention="1d")
+        def child(text: str) -> str:
+            return text or sync.continue_as_new("again")
+
+        @self.app.task
+        def parent() -> list[str]:
+            with self.assertRaisesRegex(sf.ChildFailed, "continue_as_new") as caught:
+                child("")
+            self.assertIsNotNone(caught.exception.task)
+            return [
+                child.start("").id,
+                *sync.parallel(partial(child, "a"), partial(child, TEMPLATE)),
+            ]
+
+        self.serve(concurrency=1)
+        detached, *results = self.finish(parent.start())
+        self.assertEqual(results, ["a", TEMPLATE])
+        self.assertEqual(self.finish(self.client.task(detached)), "again")
+
+    def test_handles_follow_continue_as_new(self) -> None:
+        @self.app.task
+        async def loops(n: int) -> Any:
+            if n:
+                await sf.continue_as_new(n - 1)
+            await self.echo(n)
+            return await sf.wait_for_signal("go")
+
+        self.serve()
+        signalled, cancelled = loops.start(10), loops.start(2)
+        until("the last tasks", lambda: len(self.runs) == 2)
+        signalled.signal("go", "done")
+        self.assertEqual(self.finish(self.client.task(signalled.id)), "done")
+        cancelled.cancel()
+        self.assertRaises(sf.TaskCancelled, self.finish, cancelled)
+
+    def test_a_lost_response_repeats_no_step(self) -> None:
+        proxy = Proxy(self, self.server.url)
+        app = sf.App(proxy.url, self.server.token, queue=self.queue)
+        echo = app.step(self.echo.function)
+
+        @app.task
+        async def survives() -> list[int]:
+            await sf.sleep(0.2)
+            return [await echo(1), await echo(2)]
+
+        run_worker(self, app.worker(), self.client)
+        for lost in (b'"claims":[{', b'"position"', b'"suspended"'):
+            self.runs.clear()
+            proxy.break_at = lost
+            self.assertEqual(self.finish(self.client.start_function("survives")), [1, 2])
+            self.assertEqual(self.runs, [1, 2])
+        self.assertGreater(proxy.count(b"/sync HTTP"), 0)
+
+    def test_invalid_calls_and_stray_threads_fail_the_task(self) -> None:
+        @self.app.task
+        def misuses(threads: bool) -> None:
+            if threads:
+                with ThreadPoolExecutor() as pool:
+                    pool.submit(self.echo.options(approval=True).blocking, 1).result()
+            sync.sleep("soon")
+
+        self.serve()
+        self.assertEqual(self.blocked(misuses.start(True)).type, "UsageError")
+        self.assertIn("sleep-1", self.blocked(misuses.start(False)).message)
+        self.assertEqual(self.runs, [])

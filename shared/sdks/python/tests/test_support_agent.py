@@ -1,0 +1,142 @@
+"""Runs examples/support-agent, and kills its worker at every boundary.
+
+To use an existing installation instead of `standfast dev`, set STANDFAST_TEST_URL and an admin's
+STANDFAST_TEST_TOKEN. The tests leave their tasks and the queues `kill-N` behind.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import json
+import os
+import select
+import signal
+import subprocess
+import sys
+import tempfile
+import unittest
+from functools import partial
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+from harness import PATIENCE_SECONDS, Server, until
+from standfast import Client
+
+EXAMPLE = Path(__file__).resolve().parents[4] / "examples" / "support-agent"
+
+
+class SupportAgent(unittest.TestCase):
+    def setUp(self) -> None:
+        url, token = os.getenv("STANDFAST_TEST_URL"), os.getenv("STANDFAST_TEST_TOKEN", "")
+        if not url:
+            server = Server()
+            self.addCleanup(server.close)
+            with mock.patch.dict(os.environ, STANDFAST_CLAIM_LENGTH="3s"):
+                server.start()
+            url, token = server.url, server.token
+        self.client = Client(url, token)
+        self.addCleanup(self.client.close)
+        directory = tempfile.TemporaryDirectory()
+        self.addCleanup(directory.cleanup)
+        self.refunds, self.steps = Path(directory.name, "refunds"), Path(directory.name, "steps")
+        self.refunds.touch()
+        self.steps.touch()
+        self.environment = os.environ | {
+            "STANDFAST_URL": url,
+            "STANDFAST_TOKEN": token,
+            "REFUND_LEDGER": str(self.refunds),
+            "STEP_LEDGER": str(self.steps),
+        }
+        #: The answers given for uncertain refunds.
+        self.resolved: set[str] = set()
+
+    def python(self, *arguments: str | Path) -> Any:
+        process = subprocess.Popen(
+            [sys.executable, "-B", *arguments],
+            env=self.environment,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            bufsize=0,
+            start_new_session=True,
+        )
+
+        def stop() -> None:
+            with process:
+                if process.poll() is None:
+                    os.killpg(process.pid, signal.SIGKILL)
+
+        self.addCleanup(stop)
+        return process
+
+    def receipts(self, prefix: str) -> list[Any]:
+        receipts = map(json.loads, self.refunds.read_text().splitlines())
+        return [receipt for receipt in receipts if receipt["reference"].startswith(f"{prefix}/")]
+
+    def operate(self, *tasks: str) -> bool:
+        """Approves refunds and looks up uncertain ones. Returns whether the tasks completed."""
+        for item in self.client.inbox():
+            task, step, reason = item["task"], item["hold"].get("step"), item["hold"]["reason"]
+            if task in tasks and reason == "uncertain_effect":
+                receipt = next(iter(self.receipts(f"{task}/{step}")), None)
+                answer = "happened" if receipt else "not_happened"
+                self.client.answer(task, answer, step, receipt=receipt)
+                self.resolved.add(answer)
+            elif task in tasks:
+                self.assertEqual(reason, "approval", item)
+                self.client.answer(task, "approve", step, digest=item["question"]["digest"])
+        return all(self.client.status(task)["status"] == "completed" for task in tasks)
+
+    def test_the_example_runs_as_written(self) -> None:
+        self.python(EXAMPLE / "agent.py")
+        ticket = self.python(EXAMPLE / "ticket.py")
+        task = ticket.stdout.readline().decode().partition("/")[0].split()[-1]
+        until("the task", partial(self.operate, task))
+        self.assertEqual(ticket.stdout.read().decode(), f"{task} Refunded $19.99 for order 17.\n")
+        self.assertEqual(len(self.receipts(task)), 1)
+        tests = self.python("-m", "unittest", "discover", "--start-directory", EXAMPLE)
+        self.assertEqual(tests.wait(PATIENCE_SECONDS), 0)
+
+    def test_a_kill_at_any_boundary_repeats_no_completed_step_and_no_refund(self) -> None:
+        workers = self.python(Path(__file__).with_name("crashing_worker.py"), EXAMPLE)
+        completed: dict[str, list[str]] = {}
+
+        def is_over(task: str) -> bool:
+            return bool(select.select([workers.stdout], [], [], 0)[0]) or self.operate(task)
+
+        # Each task has its own queue, so that all the lost claims can expire together.
+        for boundary in itertools.count(1):
+            workers.stdin.write(f"{boundary} kill-{boundary}\n".encode())
+            pid = int(workers.stdout.readline())
+            task = self.client.start_function(
+                "support",
+                {"ticket": "Orders 17 and 18 arrived broken"},
+                queue=f"kill-{boundary}",
+                lease={"limits": {"usd": 2}},
+                wait_for_handlers=True,
+            ).id
+            until(f"boundary {boundary}", partial(is_over, task))
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGTERM)
+            code = int(workers.stdout.readline())
+            completed[task] = [entry["step"] for entry in self.client.journal(task)["entries"]]
+            if code == 0:
+                break
+            self.assertEqual(code, -signal.SIGKILL)
+        runs_before = len(self.steps.read_text().split())
+
+        queues = " ".join(f"kill-{n + 1}" for n in range(len(completed)))
+        workers.stdin.write(f"0 {queues}\n".encode())
+        until("the recovery", partial(self.operate, *completed))
+
+        reruns = set(self.steps.read_text().split()[runs_before:])
+        reply = "Refunded $19.99 for order 17. Refunded $19.99 for order 18."
+        for boundary, (task, steps) in enumerate(completed.items(), 1):
+            with self.subTest(boundary=boundary):
+                self.assertFalse(reruns & {f"{task}/{step}" for step in steps})
+                self.assertEqual(sorted(r["order"] for r in self.receipts(task)), ["17", "18"])
+                self.assertEqual(self.client.task(task).result(0), reply)
+                self.assertTrue(self.client.verify(task)["ok"])
+        self.assertGreater(len(completed), 24)
+        self.assertEqual(self.resolved, {"happened", "not_happened"})
