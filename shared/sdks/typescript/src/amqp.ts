@@ -6,7 +6,13 @@ import { outputOf, type ResultOptions, type Waiter, waitFor } from "./client/wai
 import { decode, encode } from "./codec.js";
 import { ApiError, ConfigurationError, Unreachable } from "./errors.js";
 import type { HandlerReference, ResultOf } from "./handler.js";
-import { type CallArguments, callPlan, type Plan, type StartOptions } from "./plan.js";
+import {
+  type CallArguments,
+  callPlan,
+  type FunctionPlan,
+  type Plan,
+  type StartOptions,
+} from "./plan.js";
 import { cleanToken } from "./transport/address.js";
 import {
   backoffMs,
@@ -42,7 +48,7 @@ export interface AmqpPublisherOptions {
 
 /** The message types by routing key. */
 export interface Messages {
-  submit: Plan;
+  submit: Plan | FunctionPlan;
   stop: Schemas["StopRequest"] & { task: string };
   signal: { name: string; key?: string; payload?: unknown; task?: string };
 }
@@ -82,7 +88,7 @@ export class AmqpPublisher {
   constructor({ url, token, exchange, patienceMs }: AmqpPublisherOptions) {
     // The URL may hold a password, so no error repeats it.
     if (!/^amqps?:/.test(url) || !URL.canParse(url)) {
-      throw new TypeError("the broker's url is not like amqp://user@host");
+      throw new TypeError("url: expected a broker URL such as amqp://user@host");
     }
     this.#url = new URL(url);
     const { searchParams } = this.#url;
@@ -103,7 +109,7 @@ export class AmqpPublisher {
 
   /** Submits a plan and returns the task's result, like `client.startPlan(…).result()`. */
   async callPlan<T = unknown>(
-    plan: Plan,
+    plan: Plan | FunctionPlan,
     { key, ...options }: ResultOptions & { key?: string | undefined } = {},
   ): Promise<T> {
     const correlationId = randomUUID();
@@ -123,7 +129,7 @@ export class AmqpPublisher {
    * `resultTo`, the task's result is published to that queue.
    */
   submit(
-    plan: Plan,
+    plan: Plan | FunctionPlan,
     key?: string,
     { resultTo }: { resultTo?: string } = {},
   ): Promise<Schemas["Submitted"]> {

@@ -2,8 +2,9 @@
 
 import { types } from "node:util";
 import { EncodingError } from "./errors.js";
+import { parseExact as decode } from "./exact-json.js";
 
-export { parseExact as decode } from "./exact-json.js";
+export { decode };
 
 /** The server's limits on nesting and integers. */
 const DEPTH_MAX = 64;
@@ -39,7 +40,7 @@ type DecodedObject<T> = T extends { toJSON(): infer Json }
               ? Item[] extends T
                 ? Decoded<Item>[]
                 : { [Index in keyof T]: Decoded<T[Index]> }
-              : { [Key in keyof T as DataKey<Key, T[Key]>]: DecodedField<T[Key]> };
+              : { [Key in keyof T as DataKey<Key, T[Key]>]: DecodedField<Required<T>[Key]> };
 
 type DataKey<Key, Value> = Value extends (...args: never) => unknown ? never : Key;
 type DecodedField<T> = T extends undefined ? undefined : Decoded<T>;
@@ -63,6 +64,11 @@ export function encode(value: unknown, name: string): string {
     const reason = types.isNativeError(error) ? error.message : "reading it failed";
     throw new EncodingError(name + encoder.path.map(accessor).join(""), reason);
   }
+}
+
+/** Returns a value as its recipient would see it. */
+export function copy<T>(value: unknown, name: string): T {
+  return decode(encode(value, name)) as T;
 }
 
 function accessor(key: string | number): string {

@@ -1,5 +1,6 @@
 // Errors that the SDK throws, and errors that handlers throw to control retries.
 
+import type { JournalEntry } from "./functions/protocol.js";
 import type { Schemas } from "./types.js";
 
 /** Statuses with which a proxy rejects a request for its size. A retry cannot succeed. */
@@ -132,6 +133,81 @@ export class EncodingError extends Permanent {
     reason: string,
   ) {
     super(`cannot encode ${path}: ${reason}`);
+  }
+}
+
+/** A call inside a task has no result. If uncaught, the task fails without a retry. */
+export class CallError extends Permanent {
+  /** The call's step ID, such as `refund-1`. */
+  readonly step: string;
+
+  constructor({ step, status, message }: JournalEntry) {
+    super(`${step} ${status}${message ? `: ${message}` : ""}`);
+    this.step = step;
+  }
+}
+
+/** A step failed permanently, or exhausted its retries with `throwOnFailure`. */
+export class StepFailed extends CallError {
+  override name = "StepFailed";
+  /** The failure class, such as `permanent` or `timeout`. */
+  readonly reason: string | undefined;
+  /** The type of the step's exception, such as `TypeError`. */
+  readonly remoteType: string | undefined;
+  readonly remoteStack: string | undefined;
+  /** The type and message of the exception's cause. */
+  readonly remoteCause: string | undefined;
+
+  constructor(entry: JournalEntry) {
+    super(entry);
+    this.reason = entry.class;
+    this.remoteType = entry.error?.type ?? undefined;
+    this.remoteStack = entry.error?.stack ?? undefined;
+    this.remoteCause = entry.error?.cause ?? undefined;
+    if (this.remoteStack) this.stack += `\nRemote stack:\n${this.remoteStack}`;
+    Object.defineProperty(this, "remoteStack", { enumerable: false }); // printed once
+  }
+}
+
+/** An approver rejected a step or an input request. */
+export class Rejected extends CallError {
+  override name = "Rejected";
+  /** The approver, such as `user:ana`. */
+  readonly by: string | undefined;
+  readonly note: string | undefined;
+
+  constructor(entry: JournalEntry) {
+    super(entry);
+    this.by = entry.by ?? undefined;
+    this.note = entry.note ?? undefined;
+  }
+}
+
+/** An approval, input request or signal timed out. */
+export class Expired extends CallError {
+  override name = "Expired";
+}
+
+/** An operator skipped the call. */
+export class Skipped extends CallError {
+  override name = "Skipped";
+}
+
+/** The task cancelled the call through its `signal`. */
+export class CallCancelled extends CallError {
+  override name = "CallCancelled";
+}
+
+/** A child task failed, was cancelled or could not start. */
+export class ChildFailed extends CallError {
+  override name = "ChildFailed";
+
+  constructor(
+    entry: JournalEntry,
+    /** The child's ID, if it started. */
+    readonly task: string | undefined = undefined,
+  ) {
+    super(entry);
   }
 }
 

@@ -1,12 +1,42 @@
-// The Standfast SDK: start tasks, await their results and run handlers.
+// The Standfast SDK: define durable functions, start tasks and run workers.
 
+export { App } from "./app.js";
 export { Client, type ClientOptions, type LogOptions } from "./client/client.js";
 export type { SignalOptions, StartingTask, TaskHandle } from "./client/handle.js";
 export type { ResultOptions } from "./client/waiting.js";
 export type { Decoded } from "./codec.js";
 export * from "./errors.js";
+export type { CacheLimits } from "./functions/cache.js";
+export { continueAsNew } from "./functions/children.js";
+export { currentAttempt } from "./functions/context.js";
+export type {
+  Cancellable,
+  StepFunction,
+  StepOptions,
+  TaskContext,
+  TaskFunction,
+  TaskOptions,
+  TaskStartOptions,
+} from "./functions/definitions.js";
+export {
+  call,
+  checkpoint,
+  type Duration,
+  now,
+  patched,
+  random,
+  requestInput,
+  runStep,
+  scope,
+  sleep,
+  sleepUntil,
+  uuid,
+  type WaitOptions,
+  waitForSignal,
+} from "./functions/operations.js";
+export type { Journal, JournalEntry } from "./functions/protocol.js";
 export { defineHandler, type Handler, type HandlerDefinition } from "./handler.js";
-export type { LeaseTerms, Plan, StartOptions, Step } from "./plan.js";
+export type { FunctionPlan, LeaseTerms, Plan, StartOptions, Step } from "./plan.js";
 export type { Address } from "./transport/address.js";
 export type { Schemas } from "./types.js";
 export { Attempt, type Effect } from "./worker/attempt.js";

@@ -14,6 +14,13 @@ export interface Plan {
   [field: string]: unknown;
 }
 
+/** Starts a durable function by name. It is accepted wherever a plan is. */
+export interface FunctionPlan {
+  function: string;
+  input?: object;
+  [field: string]: unknown;
+}
+
 /** A step of a plan. */
 export interface Step {
   id: string;
@@ -80,7 +87,7 @@ export type CallArguments<T, Options> =
     : [input: InputOf<T>, options?: Options];
 
 const STEP_OPTIONS = ["queue", "retry", "timeout", "effect", "undo", "cost"];
-const PLAN_OPTIONS = ["goal", "labels", "lease", "deadline", "retention", "approvers"];
+export const PLAN_OPTIONS = ["goal", "labels", "lease", "deadline", "retention", "approvers"];
 const OPTIONS = ["key", "approval", "waitForHandlers", ...STEP_OPTIONS, ...PLAN_OPTIONS];
 
 /** Returns the plan that calls one handler with literal input. */
@@ -114,7 +121,8 @@ export function expandStep(step: Step): Step {
   return expanded;
 }
 
-function expand(option: string, value: unknown): unknown {
+/** Converts the short form of one option. */
+export function expand(option: string, value: unknown): unknown {
   if (value === undefined || (typeof value === "object" && !(value instanceof Date))) return value;
   switch (option) {
     case "approval":
@@ -147,6 +155,9 @@ export function checkOptions(options: object, known: string[]): void {
 }
 
 /** Returns a key that makes retries of a submission safe, unless the plan has its own. */
-export function submissionKey(plan: Plan, key: string | undefined): string | undefined {
+export function submissionKey(
+  plan: Plan | FunctionPlan,
+  key: string | undefined,
+): string | undefined {
   return plan.idempotency_key ? undefined : String(key ?? "").trim() || `ts-${randomUUID()}`;
 }

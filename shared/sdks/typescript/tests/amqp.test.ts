@@ -192,7 +192,7 @@ test("a message that nobody takes is an error at once", async () => {
   await expect(nobody.submit(waits)).rejects.toThrow(/has a scheduler started/);
   const missing = publisher({ exchange: `${installation.prefix}.missing` });
   await expect(missing.submit(waits)).rejects.toThrow(/NOT_FOUND/);
-  expect(() => publisher({ url: "http://ana:secret@host" })).toThrow(/not like amqp/);
+  expect(() => publisher({ url: "http://ana:secret@host" })).toThrow(/expected a broker URL/);
 });
 
 test("a broker that is away is tried again, and one that refuses is not", async () => {

@@ -38,7 +38,10 @@ test("types flow from a handler's definition to its result", async () => {
   // @ts-expect-error: the input has the wrong type
   await expect(client.start(shout, { text: 1 }, ONCE).result()).rejects.toThrow(/TypeError/);
   // @ts-expect-error: the name is misspelled
-  await expect(client.start<typeof shout>("shuot", { text: "" })).rejects.toThrow(/shuot/);
+  await expect(client.start<typeof shout>("shuot", { text: "" })).rejects.toMatchObject({
+    type: "invalid_plan",
+    errors: [{ pointer: "/steps/0/uses" }],
+  });
   // @ts-expect-error: the option does not exist
   await expect(client.start("shout", {}, { retries: 1 })).rejects.toThrow(/option "retries"/);
   // @ts-expect-error: the option does not exist

@@ -17,7 +17,7 @@ const BINARY = process.env.STANDFAST_TEST_BINARY ?? BUILT;
 export const AMQP = process.env.STANDFAST_TEST_AMQP ?? "amqp://guest:guest@127.0.0.1:5672/%2f";
 
 export class Installation {
-  /** What all its names on the broker begin with. */
+  /** The prefix of its exchanges and queues. */
   readonly prefix = `test-${randomUUID().slice(-12)}`;
   private readonly folder = mkdtempSync(join(tmpdir(), "standfast-amqp-"));
   private redis = "";
@@ -28,11 +28,11 @@ export class Installation {
     const port = String(await freePort());
     this.redis = `redis://127.0.0.1:${port}`;
     const options = ["--port", port, "--bind", "127.0.0.1", "--appendonly", "yes"];
-    await this.run("redis-server", options, "Ready to accept connections");
-    await this.run(BINARY, ["scheduler"], "the scheduler works");
+    await this.run("redis-server", options, /Ready to accept connections/);
+    await this.run(BINARY, ["scheduler"], /scheduler (works|started)/);
   }
 
-  /** Makes a token; gives its secret. */
+  /** Creates a token and returns its secret. */
   async token(...options: string[]): Promise<string> {
     const made = await promisify(execFile)(BINARY, ["token", "create", ...options], this.place());
     return made.stdout.trim();
@@ -52,8 +52,8 @@ export class Installation {
     await connection.close();
   }
 
-  /** Starts a program, and waits until it says a word. */
-  private async run(program: string, options: string[], word: string): Promise<void> {
+  /** Starts a program, and waits until it logs that it is ready. */
+  private async run(program: string, options: string[], readiness: RegExp): Promise<void> {
     const child = spawn(program, options, { ...this.place(), stdio: ["ignore", "pipe", "pipe"] });
     const ended = new Promise((resolve) => child.once("close", resolve));
     this.ends.unshift(() => {
@@ -65,7 +65,7 @@ export class Installation {
       for (const output of [child.stdout, child.stderr]) {
         createInterface(output).on("line", (line) => {
           said.push(line);
-          if (line.includes(word)) ready();
+          if (readiness.test(line)) ready();
         });
       }
       child.once("error", failed);

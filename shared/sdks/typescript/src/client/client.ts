@@ -3,11 +3,19 @@
 import { randomUUID } from "node:crypto";
 import { Snapshot } from "../codec.js";
 import { ApiError } from "../errors.js";
+import {
+  functionPlan,
+  type Result,
+  type TaskDefinition,
+  type TaskStartOptions,
+} from "../functions/definitions.js";
+import type { Journal } from "../functions/protocol.js";
 import type { HandlerReference, ResultOf } from "../handler.js";
 import {
   type CallArguments,
   callPlan,
   checkOptions,
+  type FunctionPlan,
   type LeaseTerms,
   type Plan,
   type StartOptions,
@@ -34,6 +42,8 @@ export interface LogOptions {
   attempt?: number;
 }
 
+type FunctionResult<T> = T extends TaskDefinition<never, infer Output> ? Result<Output> : T;
+
 type Filter = Record<string, string | number>;
 
 /** Starts, inspects and controls tasks. Connects on first use and does not need to be closed. */
@@ -50,7 +60,7 @@ export class Client {
     this.results = new Results(this.http, this.patienceMs);
   }
 
-  /** Connects to the `standfast dev` server of a data folder. Throws if it is not running. */
+  /** Connects to the `standfast dev` server of a data directory. Throws if it is not running. */
   static async local(folder?: string): Promise<Client> {
     const client = new Client();
     await client.http.locator.useLocal(folder);
@@ -76,8 +86,25 @@ export class Client {
     );
   }
 
+  /**
+   * Starts a durable function by name, with the default options that its worker announced. `T` is
+   * `typeof task` or the type of the result.
+   */
+  startFunction<T = unknown>(
+    name: string,
+    input?: [T] extends [TaskDefinition<infer Input>] ? Input : object,
+    options: TaskStartOptions = {},
+  ): StartingTask<FunctionResult<T>> {
+    return this.starting(() =>
+      this.submissions.submit(functionPlan(name, input, options), options.key),
+    );
+  }
+
   /** Starts a task from a plan. Concurrent calls share requests. */
-  startPlan<T = unknown>(plan: Plan, options: Pick<StartOptions, "key"> = {}): StartingTask<T> {
+  startPlan<T = unknown>(
+    plan: Plan | FunctionPlan,
+    options: Pick<StartOptions, "key"> = {},
+  ): StartingTask<T> {
     return this.starting(() => {
       checkOptions(options, ["key"]);
       return this.submissions.submit(plan, options.key);
@@ -85,7 +112,11 @@ export class Client {
   }
 
   /** Returns the handle of an existing task, given its ID or the response of `submit` or `fork`. */
-  task<T = unknown>(task: string | { id: string }): TaskHandle<ResultOf<T>> {
+  task<T = unknown>(task: string | { id: string }): TaskHandle<ResultOf<FunctionResult<T>>>;
+  /** Returns the handle of a task whose ID is not known yet. */
+  task<T = unknown>(id: Promise<string>): StartingTask<ResultOf<FunctionResult<T>>>;
+  task(task: string | { id: string } | Promise<string>): TaskHandle | StartingTask {
+    if (task instanceof Promise) return new StartingTask(task, this, this.results);
     const id = typeof task === "string" ? task : task?.id;
     if (typeof id !== "string" || !TASK_ID.test(id)) {
       throw new TypeError("task: expected a task ID such as t07-4k9v2mq8r5x1c");
@@ -94,7 +125,7 @@ export class Client {
   }
 
   /** Submits a plan and returns the task's `id`. The same key and plan return the same task. */
-  async submit(plan: Plan, key?: string): Promise<Schemas["Submitted"]> {
+  async submit(plan: Plan | FunctionPlan, key?: string): Promise<Schemas["Submitted"]> {
     const body = { plan: new Snapshot(plan, "plan") };
     return this.send({ method: "POST", path: ["tasks"], body, key: submissionKey(plan, key) });
   }
@@ -104,10 +135,11 @@ export class Client {
    * results are in order, as for `Promise.allSettled`.
    */
   submitMany(
-    items: Iterable<Plan | { plan: Plan; key?: string }>,
+    items: Iterable<Plan | FunctionPlan | { plan: Plan | FunctionPlan; key?: string }>,
   ): Promise<PromiseSettledResult<Schemas["Submitted"]>[]> {
     const submissions = Array.from(items, async (item) => {
-      if ("steps" in item || !item.plan) return this.submissions.submit(item as Plan, undefined);
+      if ("steps" in item || "function" in item || !item.plan)
+        return this.submissions.submit(item as Plan, undefined);
       checkOptions(item, ["plan", "key"]);
       return this.submissions.submit(item.plan, item.key);
     });
@@ -155,6 +187,24 @@ export class Client {
   /** Returns a step, including its `output`. */
   step(task: string, step: string): Promise<Schemas["StepView"]> {
     return this.read(["tasks", task, "steps", step]);
+  }
+
+  /** Returns the recorded calls of a function, for `replay` in `standfast/testing`. */
+  async journal(task: string, step = "main"): Promise<Journal> {
+    const path = ["tasks", task, "steps", step, "journal"];
+    for (const entries: Journal["entries"] = []; ; ) {
+      const page = await this.read<Journal & { length: number }>(path, { from: entries.length });
+      entries.push(...(page.entries ?? []));
+      if (entries.length < page.length) continue;
+      return {
+        function: page.function,
+        task,
+        step,
+        input: page.input,
+        entries,
+        open: page.open ?? [],
+      };
+    }
   }
 
   /** Returns the log of a step so far. The default step is the one that `start` creates. */

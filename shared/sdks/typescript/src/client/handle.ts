@@ -1,5 +1,7 @@
 // Typed handles of tasks.
 
+import { ApiError, ResultTimeout } from "../errors.js";
+import { continuationOf } from "../functions/protocol.js";
 import type { Schemas } from "../types.js";
 import type { Client } from "./client.js";
 import type { Results } from "./results.js";
@@ -12,11 +14,13 @@ export interface SignalOptions {
   id?: string;
 }
 
-/** A task whose result has type `T`. */
+/** A task whose result has type `T`. Its methods follow `continueAsNew` to the latest task. */
 export class TaskHandle<T = unknown, Id extends string | Promise<string> = string> {
   // Truly private, so that logging or encoding a handle does not reveal the client's token.
   readonly #client: Client;
   readonly #results: Results;
+  /** The latest known task in the chain of continuations. */
+  #current: string | Promise<string>;
 
   constructor(
     /** The task's ID. */
@@ -24,6 +28,7 @@ export class TaskHandle<T = unknown, Id extends string | Promise<string> = strin
     client: Client,
     results: Results,
   ) {
+    this.#current = id;
     this.#client = client;
     this.#results = results;
   }
@@ -33,18 +38,26 @@ export class TaskHandle<T = unknown, Id extends string | Promise<string> = strin
    * or `ResultTimeout`. A `timeoutMs` of 0 checks once without waiting.
    */
   async result(options: ResultOptions = {}): Promise<T> {
-    return outputOf<T>(await this.#results.wait(this.id, options));
+    const startedAt = performance.now();
+    for (let remaining = options; ; ) {
+      const output = outputOf<T>(await this.#results.wait(this.#current, remaining));
+      const next = continuationOf(output);
+      if (!next) return output;
+      this.#current = next;
+      const timeoutMs = (options.timeoutMs ?? Infinity) - Math.floor(performance.now() - startedAt);
+      remaining = { ...options, timeoutMs: Math.max(0, timeoutMs) };
+    }
   }
 
   /** Returns the task's current `state`, step counts, holds and cost. */
   async status(): Promise<Schemas["TaskView"]> {
-    return this.#client.get(await this.id);
+    return this.#onLatest((task) => this.#client.get(task));
   }
 
   /** Cancels the task, optionally with a reason or a stop mode. Idempotent. */
   async cancel(request: string | Schemas["StopRequest"] = {}): Promise<Schemas["Stopped"]> {
     const body = typeof request === "string" ? { reason: request } : request;
-    return this.#client.stop(await this.id, body);
+    return this.#onLatest((task) => this.#client.stop(task, body));
   }
 
   /** Sends a signal to the task. */
@@ -53,18 +66,45 @@ export class TaskHandle<T = unknown, Id extends string | Promise<string> = strin
     payload?: unknown,
     options: SignalOptions = {},
   ): Promise<Schemas["SignalTaskResponse"]> {
-    const response = await this.#client.signal(name, { ...options, payload, task: await this.id });
+    const response = await this.#onLatest((task) =>
+      this.#client.signal(name, { ...options, payload, task }),
+    );
     return response as Schemas["SignalTaskResponse"];
   }
 
   /** Pauses the task. Running attempts finish, and no new ones start. */
   async pause(reason?: string): Promise<Schemas["Paused"]> {
-    return this.#client.pause(await this.id, reason);
+    return this.#onLatest((task) => this.#client.pause(task, reason));
   }
 
   /** Resumes a paused task. */
   async resume(reason?: string): Promise<Schemas["Paused"]> {
-    return this.#client.resume(await this.id, reason);
+    return this.#onLatest((task) => this.#client.resume(task, reason));
+  }
+
+  /** Sends a request, and repeats it for the continuation if the task turns out to have ended. */
+  async #onLatest<R extends object>(send: (task: string) => Promise<R>): Promise<R> {
+    for (;;) {
+      const task = await this.#current;
+      const response = send(task);
+      const mayHaveEnded = await response.then(
+        (body) => "state" in body && body.state === "completed",
+        (error) => error instanceof ApiError && error.status === 409,
+      );
+      const next = mayHaveEnded && (await this.#continuation(task));
+      if (!next) return response;
+      this.#current = next;
+    }
+  }
+
+  async #continuation(task: string): Promise<string | undefined> {
+    try {
+      return continuationOf((await this.#results.wait(task, { timeoutMs: 0 })).output);
+    } catch (error) {
+      if (error instanceof ResultTimeout || (error instanceof ApiError && !error.passes))
+        return undefined;
+      throw error;
+    }
   }
 }
 

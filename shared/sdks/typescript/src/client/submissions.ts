@@ -2,7 +2,7 @@
 
 import { Snapshot } from "../codec.js";
 import { ApiError, Unreachable } from "../errors.js";
-import { type Plan, submissionKey } from "../plan.js";
+import { type FunctionPlan, type Plan, submissionKey } from "../plan.js";
 import type { Http } from "../transport/http.js";
 import { backoffMs } from "../transport/retry.js";
 import type { Schemas } from "../types.js";
@@ -32,7 +32,7 @@ export class Submissions {
     private readonly patienceMs: number,
   ) {}
 
-  submit(plan: Plan, key: string | undefined): Promise<Schemas["Submitted"]> {
+  submit(plan: Plan | FunctionPlan, key: string | undefined): Promise<Schemas["Submitted"]> {
     return new Promise((resolve, reject) => {
       const chosen = submissionKey(plan, key);
       const item = {

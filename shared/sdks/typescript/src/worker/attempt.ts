@@ -201,7 +201,7 @@ export class Attempt {
   }
 }
 
-function checkName(kind: string, name: string): void {
+export function checkName(kind: string, name: string): void {
   if (typeof name === "string" && /^[A-Za-z0-9][\w.-]{0,63}$/.test(name)) return;
   throw new Permanent(
     `invalid ${kind} name "${diagnostic(name, 80)}": ` +

@@ -3,6 +3,7 @@
 import { randomUUID } from "node:crypto";
 import { hostname } from "node:os";
 import { ApiError } from "../errors.js";
+import { taskFields } from "../functions/definitions.js";
 import { backoffMs, isTransient, pause } from "../transport/retry.js";
 import { loadWebSocket } from "../transport/websocket.js";
 import type { Schemas } from "../types.js";
@@ -152,7 +153,7 @@ export class Intake {
   private claimRequest(deadline: number): object {
     const { pool, queues } = this;
     const wait_ms = Math.min(CLAIM_MS, Math.max(0, Math.ceil(deadline - performance.now())));
-    const request = { worker: pool.id, handlers: [...pool.handlers.keys()], wait_ms };
+    const request = { worker: pool.id, handlers: pool.names, wait_ms };
     if (queues.length === 1) return { ...request, queue: queues[0] };
     if (!pool.isOldServer) return { ...request, queues };
     return { ...request, queue: queues[this.turn++ % queues.length], wait_ms: TURN_MS };
@@ -193,14 +194,19 @@ export class Intake {
   }
 
   private announcement(leaving: boolean): Schemas["Announce"] {
-    const { id, handlers, concurrency, freeSlots, isOldServer } = this.pool;
+    const { id, names, functions, concurrency, freeSlots, isOldServer } = this.pool;
+    const defaults = [...functions.definitions].map(([name, { options }]) => [
+      name,
+      taskFields(options),
+    ]);
     return {
       worker: id,
       queues: this.queues,
-      handlers: [...handlers.keys()].map((name) => ({ name })),
+      handlers: names.map((name) => ({ name })),
       concurrency,
       running: concurrency - freeSlots,
       leaving,
+      ...(defaults.length > 0 && { functions: Object.fromEntries(defaults) }),
       ...(!isOldServer && { host: hostname(), pid: process.pid }),
     };
   }

@@ -1,15 +1,19 @@
 // A worker's attempts and the slots that they occupy.
 
 import { randomUUID } from "node:crypto";
+import type { CacheLimits } from "../functions/cache.js";
+import type { Completion } from "../functions/protocol.js";
 import type { Handler } from "../handler.js";
 import type { Http } from "../transport/http.js";
 import type { Schemas } from "../types.js";
 import type { AttemptId, Connection } from "./connection.js";
+import { Functions } from "./functions.js";
 import { type AttemptHost, type AttemptRequest, RunningAttempt } from "./running-attempt.js";
 
 export class Pool implements AttemptHost {
   readonly id = `ts-${randomUUID()}`;
   readonly handlers = new Map<string, Handler>();
+  readonly functions: Functions;
   /** The attempts that are running or not yet reported. */
   readonly attempts = new Set<RunningAttempt>();
   connection: Connection | undefined;
@@ -27,7 +31,15 @@ export class Pool implements AttemptHost {
   constructor(
     readonly http: Http,
     readonly concurrency: number,
-  ) {}
+    cache?: CacheLimits,
+  ) {
+    this.functions = new Functions(this, cache);
+  }
+
+  /** The names of all handlers and functions. */
+  get names(): string[] {
+    return [...new Set([...this.handlers.keys(), ...this.functions.definitions.keys()])];
+  }
 
   get freeSlots(): number {
     return this.concurrency - this.occupants.size;
@@ -35,14 +47,34 @@ export class Pool implements AttemptHost {
 
   /** Runs a claimed attempt, or hands it back during shutdown. */
   start(claim: Schemas["Claim"], requestedAt: number): void {
-    const handler = this.handlers.get(claim.handler);
-    const attempt = new RunningAttempt(this, claim, handler, requestedAt);
-    this.attempts.add(attempt);
+    const task = this.functions.definitions.get(claim.handler);
+    const handler = task
+      ? () => this.functions.run(task, attempt)
+      : this.handlers.get(claim.handler);
+    const attempt: RunningAttempt = new RunningAttempt(this, claim, handler, requestedAt);
     this.occupants.add(attempt);
+    this.launch(attempt, this.state === "working" && handler !== undefined);
+  }
+
+  /** Runs a call in the slot of its function. Resolves when the call's attempt has ended. */
+  startCall(
+    claim: Schemas["Claim"],
+    handler: Handler | undefined,
+    requestedAt: number,
+  ): Promise<Completion | undefined> {
+    return new Promise((resolve) => {
+      this.launch(
+        new RunningAttempt(this, claim, handler, requestedAt, resolve),
+        handler !== undefined,
+      );
+    });
+  }
+
+  private launch(attempt: RunningAttempt, canRun: boolean): void {
+    this.attempts.add(attempt);
     if (!this.connection) attempt.pollForCancellation();
     if (this.state === "forced") attempt.handle({ type: "force_shutdown" });
-    else if (this.state === "draining" || !handler) attempt.handle({ type: "shutdown" });
-    else attempt.handle({ type: "handler_ready" });
+    else attempt.handle({ type: canRun ? "handler_ready" : "shutdown" });
   }
 
   cancel({ task, step, attempt }: AttemptId): void {

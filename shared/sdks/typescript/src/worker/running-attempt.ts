@@ -2,6 +2,7 @@
 
 import { setMaxListeners } from "node:events";
 import { ApiError, AttemptEnded, LimitReached, Permanent } from "../errors.js";
+import type { Completion } from "../functions/protocol.js";
 import type { Handler } from "../handler.js";
 import { AttemptMachine } from "../machine/machine.js";
 import type {
@@ -33,7 +34,7 @@ const POLL_AFTER_MS = 250;
 
 /** A request that can travel over the worker's socket. */
 export interface AttemptRequest {
-  type: "heartbeat" | "complete" | "hand_back";
+  type: "heartbeat" | "complete" | "hand_back" | "sync";
   body: object;
   timeoutMs: number;
   /** Whether the attempt no longer needs its slot. */
@@ -56,11 +57,11 @@ export interface AttemptHost {
 
 export class RunningAttempt implements AttemptBackend, CallListener {
   readonly additions = new Additions();
+  readonly holder: { worker: string; attempt: number; epoch: number };
 
   private readonly label: string;
   private readonly machine: AttemptMachine;
   private readonly call: HandlerCall;
-  private readonly holder: { worker: string; attempt: number; epoch: number };
   /** The effects in progress, by name. */
   private readonly effects = new Map<string, EffectExchange>();
   private readonly artifacts = new Set<string>();
@@ -71,6 +72,8 @@ export class RunningAttempt implements AttemptBackend, CallListener {
   /** Why the API rejected the handler's outcome. */
   private rejection = "";
   private reports = 0;
+  private needsReport = true;
+  private completed: Completion | undefined;
   private wakeAt = Infinity;
   private wakeTimer: NodeJS.Timeout | undefined;
   private pollTimer: NodeJS.Timeout | undefined;
@@ -81,6 +84,8 @@ export class RunningAttempt implements AttemptBackend, CallListener {
     readonly claim: Schemas["Claim"],
     private readonly handler: Handler | undefined,
     requestedAt: number,
+    /** Receives the response to a successful completion, if any, when the attempt ends. */
+    private readonly onEnded?: (completion: Completion | undefined) => void,
   ) {
     this.label = `standfast: ${claim.task}/${claim.step}`;
     this.call = new HandlerCall(this.label);
@@ -127,7 +132,7 @@ export class RunningAttempt implements AttemptBackend, CallListener {
   onOutcome(outcome: Outcome, isStray: boolean): void {
     const lost = this.additions.effectCalls.find((call) => call.isLost);
     if (lost && outcome.status === "succeeded") this.onOutcome(thrown(lost.notAwaited()), true);
-    else if (!this.declared) this.endHandler(outcome, isStray);
+    else if (!this.declared || !this.needsReport) this.endHandler(outcome, isStray);
     else void this.declared.finish(outcome, isStray).then((it) => this.endHandler(it, isStray));
   }
 
@@ -142,6 +147,11 @@ export class RunningAttempt implements AttemptBackend, CallListener {
     if (awaitsEffects)
       void Promise.allSettled([...this.effects.values()].map(({ result }) => result)).then(end);
     else end();
+  }
+
+  /** Notes that the server has already ended the attempt, as it does when a function suspends. */
+  skipReport(): void {
+    this.needsReport = false;
   }
 
   onStopped(): void {
@@ -287,7 +297,11 @@ export class RunningAttempt implements AttemptBackend, CallListener {
         void this.heartbeat(action.progress);
         break;
       case "complete":
-        void this.report("complete", this.completion(this.outcomeOr(action.failure)));
+        if (!this.needsReport) this.handle({ type: "report_answered", answer: "accepted" });
+        else {
+          const outcome = this.outcomeOr(action.failure);
+          void this.report("complete", this.completion(outcome), outcome.status === "succeeded");
+        }
         break;
       case "hand_back":
         void this.report("hand_back", { ...this.holder, reason: "the worker is shutting down" });
@@ -320,6 +334,7 @@ export class RunningAttempt implements AttemptBackend, CallListener {
     for (const exchange of this.effects.values()) exchange.end("cancelled");
     if (!this.call.isRunning) this.host.release(this);
     this.host.onEnded(this);
+    this.onEnded?.(this.completed);
   }
 
   private async heartbeat(progress: ProgressNews): Promise<void> {
@@ -338,7 +353,11 @@ export class RunningAttempt implements AttemptBackend, CallListener {
     this.handle({ type: "heartbeat_answered", answer });
   }
 
-  private async report(type: "complete" | "hand_back", body: object): Promise<void> {
+  private async report(
+    type: "complete" | "hand_back",
+    body: object,
+    isSuccess = false,
+  ): Promise<void> {
     if (this.attemptLog) await this.attemptLog.finish();
     let answer: ReportAnswer = "accepted";
     try {
@@ -346,6 +365,7 @@ export class RunningAttempt implements AttemptBackend, CallListener {
       // Retries use HTTP, in case this message is what broke the socket.
       const sent = this.reports++ === 0 ? this.host.request(this, request) : undefined;
       const response = await (sent ?? this.post([type.replace("_", "-")], body));
+      if (sent && isSuccess) this.completed = response as Completion;
       for (const { pointer, message } of (response as Schemas["Settled"])?.errors ?? []) {
         console.warn(`${this.label}: an added step was rejected: ${pointer}: ${message}`);
       }

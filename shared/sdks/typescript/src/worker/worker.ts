@@ -1,5 +1,7 @@
 // The worker: handler registration, startup and shutdown.
 
+import type { CacheLimits } from "../functions/cache.js";
+import type { TaskDefinition } from "../functions/definitions.js";
 import type { Handler, HandlerDefinition } from "../handler.js";
 import { SETTINGS } from "../machine/types.js";
 import type { Address } from "../transport/address.js";
@@ -26,6 +28,8 @@ export interface WorkerOptions extends Address {
    * the process. The default is true.
    */
   guardProcess?: boolean;
+  /** Bounds the suspended functions kept in memory. Others are replayed when they resume. */
+  cache?: CacheLimits;
 }
 
 /** Runs handlers. Does not connect until `run` is called. */
@@ -43,13 +47,13 @@ export class Worker {
       throw new RangeError("concurrency must be at least 1, and an integer");
     }
     if (queues.length === 0) throw new RangeError("queues: expected at least one queue name");
-    this.pool = new Pool(new Http(options), slots);
+    this.pool = new Pool(new Http(options), slots, options.cache);
     this.intake = new Intake(this.pool, [...new Set(queues)]);
     this.graceMs = Math.min(options.graceMs ?? GRACE_MS, TIMER_MS_MAX);
     this.isGuarded = options.guardProcess ?? true;
   }
 
-  /** Creates a worker for the `standfast dev` server of a data folder. Throws if it is not running. */
+  /** Creates a worker for the `standfast dev` server of a data directory. Throws if it is not running. */
   static async local(folder?: string, options: WorkerOptions = {}): Promise<Worker> {
     const worker = new Worker(options);
     await worker.pool.http.locator.useLocal(folder);
@@ -74,6 +78,12 @@ export class Worker {
     return this;
   }
 
+  /** Registers a durable function without its steps. `App.worker` registers both. */
+  task(definition: TaskDefinition): this {
+    this.pool.functions.definitions.set(definition.name, definition);
+    return this;
+  }
+
   /** Starts a graceful shutdown. A second call skips the rest of the grace period. */
   stop(): void {
     const isFirst = this.pool.state === "working";
@@ -91,7 +101,7 @@ export class Worker {
    * first, and then the error is thrown.
    */
   async run(): Promise<void> {
-    if (this.pool.handlers.size === 0)
+    if (this.pool.names.length === 0)
       throw new Error("a worker needs a handler: see Worker.handler");
     this.running ??= this.work().finally(() => {
       this.running = undefined;

@@ -1,0 +1,83 @@
+// Calls that start other tasks.
+
+import { ChildFailed, Permanent } from "../errors.js";
+import { type CallSpec, outputOf } from "./call.js";
+import { requireTask, type TaskScope } from "./context.js";
+import {
+  type Cancellable,
+  type TaskDefinition,
+  type TaskOptions,
+  taskFields,
+  taskInput,
+} from "./definitions.js";
+import { CONTINUED_AS, type JournalEntry } from "./protocol.js";
+
+interface ChildResult {
+  task: string;
+  status: string;
+  output?: unknown;
+  error?: string | { message?: string };
+}
+
+/** Runs a child task and returns its result. */
+export function callChild(
+  { execution, prefix }: TaskScope,
+  task: TaskDefinition,
+  input: unknown,
+  { signal, ...options }: TaskOptions & Cancellable,
+): Promise<unknown> {
+  return execution.call(prefix, { ...spec(task, input, options, "settled"), signal, read: result });
+}
+
+/** Starts a detached task and returns its ID. */
+export async function startDetached(
+  { execution, prefix }: TaskScope,
+  task: TaskDefinition,
+  input: unknown,
+  options: TaskOptions,
+): Promise<string> {
+  return (await execution.call(prefix, spec(task, input, options, "none"))) as string;
+}
+
+/**
+ * Ends this task and continues in a new one with an empty journal. Handles follow it. The new task
+ * has the options of the definition, unless you replace them.
+ *
+ * @example return continueAsNew({ cursor });
+ */
+export async function continueAsNew(input?: object, options: TaskOptions = {}): Promise<never> {
+  const { execution, prefix } = requireTask("continueAsNew");
+  const call = spec(execution.definition, input, options, "none");
+  const id = await execution.call(prefix, { ...call, needsRoot: true });
+  execution.end({ output: { [CONTINUED_AS]: id } });
+  return new Promise(() => {});
+}
+
+function spec(
+  { name, options: defaults }: TaskDefinition,
+  input: unknown,
+  options: TaskOptions,
+  join: "settled" | "none",
+): CallSpec {
+  const args = taskInput(name, input);
+  const fields = taskFields({ ...defaults, ...options });
+  // An attached child is retained as long as its parent.
+  if (join !== "none") fields.retention = undefined;
+  const plan = { function: name, wait_for_handlers: true, ...fields };
+  const step = { uses: "task", join, with: { plan }, args: { input: args } };
+  return { name, target: `task:${name}`, args, step, read: (entry) => childOf(entry).task };
+}
+
+function childOf(entry: JournalEntry): ChildResult {
+  if (entry.status === "failed") throw new ChildFailed(entry);
+  const child = (outputOf(entry) as { results?: ChildResult[] } | null)?.results?.[0];
+  if (child) return child;
+  throw new Permanent(`${entry.step}: expected an output with the child task in \`results\``);
+}
+
+function result(entry: JournalEntry): unknown {
+  const { task, status, output = null, error } = childOf(entry);
+  if (status === "completed") return output;
+  const message = (typeof error === "string" ? error : error?.message) ?? `task ${task} ${status}`;
+  throw new ChildFailed({ step: entry.step, status: "failed", message }, task);
+}

@@ -1,0 +1,130 @@
+// The types of tasks and steps, and the conversion of their options to plan fields.
+
+import type { StartingTask } from "../client/handle.js";
+import { type Decoded, Snapshot } from "../codec.js";
+import { EncodingError } from "../errors.js";
+import type { Handler, HandlerDefinition } from "../handler.js";
+import {
+  checkOptions,
+  expand,
+  type FunctionPlan,
+  PLAN_OPTIONS,
+  type StartOptions,
+} from "../plan.js";
+
+/** The options of a task. Values are written as in a plan; durations look like `30s`. */
+export type TaskOptions = Omit<
+  StartOptions,
+  "key" | "effect" | "undo" | "cost" | "waitForHandlers"
+>;
+
+/** Each option replaces the one in the task's definition. */
+export type TaskStartOptions = TaskOptions & Pick<StartOptions, "key" | "waitForHandlers">;
+
+/** The options of a step. Without `queue`, it runs in the process of its task when possible. */
+export interface StepOptions<Output = never>
+  extends Pick<StartOptions, "queue" | "retry" | "timeout" | "approval" | "effect" | "cost"> {
+  /** A step that reverses this step's `effect`. It receives `{ result }`. */
+  undo?: HandlerDefinition<{ result: Output }> & { readonly options?: StepOptions };
+  /** Throws `StepFailed` when retries are exhausted, instead of waiting for an operator. */
+  throwOnFailure?: boolean;
+}
+
+export interface Cancellable {
+  /** Cancels the call, which then throws `CallCancelled`. A step that is running still finishes. */
+  signal?: AbortSignal | undefined;
+}
+
+/** The second argument of a task. */
+export interface TaskContext {
+  /** The task's ID. A fork has another ID, so do not pass it to a step; use `attempt.task`. */
+  readonly id: string;
+  /** Aborted on cancellation or timeout, for work outside steps. Suspension does not abort it. */
+  readonly signal: AbortSignal;
+}
+
+export type TaskBody<Input, Output> = (input: Input, context: TaskContext) => Output;
+
+export interface TaskDefinition<Input = never, Output = unknown> {
+  readonly name: string;
+  readonly options: TaskOptions;
+  readonly body: TaskBody<Input, Output>;
+  /** The steps and tasks of its app, by name. */
+  readonly registry: Registry;
+}
+
+export interface Registry {
+  readonly steps: Map<string, { readonly run: Handler; readonly options: StepOptions }>;
+  readonly tasks: Map<string, TaskDefinition>;
+}
+
+/** The value that a caller receives from a body that returns `Output`. */
+export type Result<Output> = Decoded<Awaited<Output>>;
+
+/** The input is optional unless the body requires one. */
+export type Arguments<Input, Options> = undefined extends Input
+  ? [input?: Input, options?: Options]
+  : [input: Input, options?: Options];
+
+/** A step. It is a durable call inside a task, and a plain function elsewhere. */
+export interface StepFunction<Input, Output> extends HandlerDefinition<Input, Output> {
+  (...args: Arguments<Input, StepOptions<Result<Output>> & Cancellable>): Promise<Result<Output>>;
+  readonly options: StepOptions;
+}
+
+/** A durable function. It is a child task inside a task, and a plain function elsewhere. */
+export interface TaskFunction<Input, Output> extends TaskDefinition<Input, Output> {
+  (...args: Arguments<Input, TaskOptions & Cancellable>): Promise<Result<Output>>;
+  /** Starts the task. Inside another task the start is recorded, and the new task is detached. */
+  start(...args: Arguments<Input, TaskStartOptions>): StartingTask<Result<Output>>;
+}
+
+const COMMON_OPTIONS = ["queue", "retry", "timeout", "approval"];
+const TASK_OPTIONS = [...COMMON_OPTIONS, ...PLAN_OPTIONS];
+const STEP_OPTIONS = [...COMMON_OPTIONS, "effect", "cost", "undo", "throwOnFailure"];
+
+export function taskFields(options: TaskOptions): Record<string, unknown> {
+  checkOptions(options, TASK_OPTIONS);
+  return expandAll(options);
+}
+
+export function stepFields(options: StepOptions): Record<string, unknown> {
+  checkOptions(options, STEP_OPTIONS);
+  const { undo, throwOnFailure, ...rest } = options;
+  const fields = expandAll(rest);
+  if (throwOnFailure) fields.on_failure = "continue";
+  if (!undo) return fields;
+  if (typeof undo.run !== "function")
+    throw new TypeError("undo: expected the result of app.step()");
+  if (!options.effect) throw new TypeError('undo: also set `effect`, such as "irreversible"');
+  const { queue, retry, timeout, effect } = undo.options ?? {};
+  const input = { result: `\${{ effect.receipt }}` };
+  fields.undo = { uses: undo.name, with: input, ...expandAll({ queue, retry, timeout, effect }) };
+  return fields;
+}
+
+/** Returns the plan that starts a function. */
+export function functionPlan(
+  name: string,
+  input: unknown,
+  options: TaskStartOptions,
+): FunctionPlan {
+  checkOptions(options, ["key", "waitForHandlers", ...TASK_OPTIONS]);
+  const { key: _, waitForHandlers: wait_for_handlers, ...rest } = options;
+  return { function: name, input: taskInput(name, input), wait_for_handlers, ...expandAll(rest) };
+}
+
+export function taskInput(name: string, input: unknown = {}): Snapshot {
+  const snapshot = new Snapshot(input, `${name}.input`);
+  if (snapshot.json.startsWith("{")) return snapshot;
+  throw new EncodingError(
+    `${name}.input`,
+    "a task's input must be an object, such as { order: 17 }",
+  );
+}
+
+function expandAll(options: object): Record<string, unknown> {
+  const fields: Record<string, unknown> = {};
+  for (const [name, value] of Object.entries(options)) fields[name] = expand(name, value);
+  return fields;
+}

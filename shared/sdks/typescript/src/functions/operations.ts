@@ -1,0 +1,196 @@
+// The durable operations that a task can use besides its steps.
+
+import { randomUUID } from "node:crypto";
+import { copy, Snapshot } from "../codec.js";
+import { Permanent } from "../errors.js";
+import type { Handler, HandlerReference, ResultOf } from "../handler.js";
+import { type CallArguments, checkOptions } from "../plan.js";
+import { Attempt } from "../worker/attempt.js";
+import { MemoryBackend } from "../worker/memory-backend.js";
+import { type CallSpec, outputOf } from "./call.js";
+import { activeTask, asStep, callingTask, requireTask, runInTask } from "./context.js";
+import { type Cancellable, type Result, type StepOptions, stepFields } from "./definitions.js";
+
+/** Milliseconds, or a string such as `30s`, `1h30m` or `2d`. */
+export type Duration = number | string;
+
+export interface WaitOptions extends Cancellable {
+  /** Throws `Expired` after this long. By default there is no limit. */
+  timeout?: Duration;
+  /** Who may respond, such as `user:ana` or `group:finance`. */
+  by?: string | string[];
+}
+
+/** Calls any handler, in any language and on any queue. */
+export function call<T = unknown>(
+  handler: HandlerReference<T>,
+  ...rest: CallArguments<T, StepOptions<ResultOf<T>> & Cancellable>
+): Promise<ResultOf<T>> {
+  return durable("call", () => {
+    const { name, options: defaults }: { name: string; options?: StepOptions } =
+      typeof handler === "string" ? { name: handler } : handler;
+    const [input = {}, overrides] = rest;
+    const { signal, ...options } = { ...defaults, ...overrides };
+    const step = { uses: name, ...stepFields(options) };
+    const args = new Snapshot(input, `${name}.input`);
+    return { name, target: name, args, step, isHandler: true, signal };
+  });
+}
+
+/**
+ * Runs a closure as a step, in this process. Replay skips the closure, so return its result rather
+ * than assigning it. Captured variables are not recorded, and approvers cannot see them.
+ */
+export function runStep<Output>(
+  name: string,
+  closure: (attempt: Attempt) => Output,
+  options: Omit<StepOptions<Result<NoInfer<Output>>>, "queue"> & Cancellable = {},
+): Promise<Result<Output>> {
+  const body = asStep((_, attempt) => closure(attempt));
+  if (!activeTask()) return runPlain(name, body, {});
+  return durable("runStep", () => {
+    const { signal, ...rest } = options;
+    if (typeof closure !== "function" || "queue" in rest) {
+      throw new Permanent("runStep: expected a name, a closure and options without `queue`");
+    }
+    const uses = /^[A-Za-z0-9][\w.-]{0,63}$/.test(name) && !BUILT_IN.has(name) ? name : "inline";
+    const step = { uses, ...stepFields(rest) };
+    return { name, target: `inline:${name}`, kind: "inline", step, body, signal };
+  });
+}
+
+/** The values of `uses` that the server interprets itself. */
+export const BUILT_IN = new Set(["http", "exec", "timer", "task", "approval", "input", "signal"]);
+
+/** Runs a step outside a task. Values are still encoded, so that their types are the same. */
+export async function runPlain<T>(name: string, run: Handler, input: unknown = {}): Promise<T> {
+  callingTask(name);
+  const attempt = new Attempt(new MemoryBackend({}, { task: `local-${randomUUID()}`, step: name }));
+  return copy(await run(copy(input, `${name}.input`), attempt), "output");
+}
+
+/** Waits without occupying a worker. */
+export function sleep(duration: Duration, options: Cancellable = {}): Promise<void> {
+  return durable("sleep", () => timer({ for: durationOf(duration) }, options));
+}
+
+/** Waits until a point in time, without occupying a worker. */
+export function sleepUntil(time: Date | string | number, options: Cancellable = {}): Promise<void> {
+  return durable("sleepUntil", () =>
+    timer({ until: new Snapshot(new Date(time), "time") }, options),
+  );
+}
+
+/** Waits for a signal and returns its payload. A signal sent to this task earlier also counts. */
+export function waitForSignal<T = unknown>(
+  name: string,
+  options: WaitOptions & { key?: string } = {},
+): Promise<T> {
+  return durable("waitForSignal", () => {
+    checkOptions(options, ["key", "timeout", "by", "signal"]);
+    const { key, signal } = options;
+    const step = { uses: "signal", with: { name, ...waitFields(options) }, args: { key } };
+    const args = new Snapshot(key, "key");
+    return { name: `signal.${name}`, target: `signal:${name}`, args, step, signal };
+  });
+}
+
+/** Asks an approver a question and returns the answer, which must match the JSON `schema`. */
+export function requestInput<T = unknown>(
+  question: string,
+  options: WaitOptions & { schema?: object; suggested?: T } = {},
+): Promise<T> {
+  return durable("requestInput", () => {
+    checkOptions(options, ["schema", "suggested", "timeout", "by", "signal"]);
+    const { schema = {}, suggested, signal } = options;
+    const step = {
+      uses: "input",
+      with: { says: question, ...waitFields(options) },
+      args: new Snapshot({ schema, suggested }, "options"),
+    };
+    return {
+      name: "input",
+      target: "input",
+      args: new Snapshot(question, "question"),
+      step,
+      signal,
+    };
+  });
+}
+
+/** Names this point in the task, as a target for a rewind or fork. */
+export async function checkpoint(name: string): Promise<void> {
+  if (!callingTask("checkpoint")) return;
+  const step = { args: name, checkpoint: name };
+  await durable("checkpoint", () => ({ ...value(`checkpoint.${name}`, name), step }));
+}
+
+/** Returns the current time, and the same time on replay. */
+export async function now(): Promise<Date> {
+  return new Date(await record("now", new Date().toISOString()));
+}
+
+/** Returns a random number in [0, 1), and the same number on replay. */
+export function random(): Promise<number> {
+  return record("random", Math.random());
+}
+
+/** Returns a random UUID, and the same UUID on replay. */
+export function uuid(): Promise<string> {
+  return record("uuid", randomUUID());
+}
+
+/**
+ * Marks a change to a task's code. Returns false in tasks that passed this point before the change,
+ * and true in all others. Repeating a name within a scope returns the same value.
+ */
+export function patched(name: string): boolean {
+  const task = callingTask("patched");
+  return task?.execution.mark(task.prefix, value(`patched.${name}`, true)) ?? true;
+}
+
+/** Prefixes the IDs of the calls in `body`, so that they do not depend on parallel branches. */
+export function scope<T>(name: string, body: () => T): T {
+  const task = activeTask();
+  return task ? runInTask({ ...task, prefix: `${task.prefix}${name}.` }, body) : body();
+}
+
+/** Not `async`, because a second promise would lose the call's own rejection handler. */
+function durable<T>(callee: string, spec: () => CallSpec): Promise<T> {
+  try {
+    const { execution, prefix } = requireTask(callee);
+    return execution.call(prefix, spec()) as Promise<T>;
+  } catch (error) {
+    return Promise.reject(error);
+  }
+}
+
+function record<T>(name: string, fresh: T): Promise<T> {
+  return activeTask() ? durable(name, () => value(name, fresh)) : Promise.resolve(fresh);
+}
+
+function value(name: string, args: unknown): CallSpec {
+  return { name, target: `value:${name}`, kind: "value", step: { args } };
+}
+
+function timer(fields: object, options: Cancellable): CallSpec {
+  checkOptions(options, ["signal"]);
+  const read: CallSpec["read"] = (entry) => void outputOf(entry);
+  return {
+    name: "sleep",
+    target: "timer",
+    step: { uses: "timer", with: fields },
+    read,
+    ...options,
+  };
+}
+
+function waitFields({ timeout, by }: WaitOptions): object {
+  return { by, expires: timeout === undefined ? undefined : durationOf(timeout) };
+}
+
+function durationOf(duration: Duration): string {
+  if (typeof duration === "string" && !duration.includes("{")) return duration;
+  if (Number.isFinite(duration)) return `${Math.max(1, Math.ceil(duration as number))}ms`;
+  throw new Permanent('invalid duration: expected milliseconds or a string such as "30s"');
+}

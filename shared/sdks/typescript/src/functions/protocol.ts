@@ -1,0 +1,85 @@
+// The messages and limits of `docs/reference/function-protocol.md`.
+
+import type { Step } from "../plan.js";
+import type { Schemas } from "../types.js";
+
+/** The limit on each list in a sync request. */
+export const BATCH_MAX = 25;
+/** The limit on a function's open calls. */
+export const OPEN_MAX = 1000;
+/** The number of waiting calls that completing a function can cancel. */
+export const CLOSE_MAX = 50;
+/** The field of a result that names the task's continuation. */
+export const CONTINUED_AS = "$continued_as";
+
+export type CallKind = "step" | "inline" | "value";
+/** By JSON Pointer, the length of the prefix to take from the base, or `null` for all of it. */
+export type Shared = Record<string, number | null>;
+
+export interface CallMessage {
+  step: Partial<Step> & { id: string };
+  seen: number;
+  fingerprint: string;
+  kind?: CallKind;
+  base?: string;
+  shared?: Shared;
+}
+
+export interface SyncRequest {
+  from: number;
+  calls?: CallMessage[];
+  start?: string[];
+  cancel?: string[];
+  close?: true;
+  suspend?: true;
+  missing?: string;
+}
+
+export interface SyncResponse {
+  status: "running" | "suspended" | "ended";
+  run: number | string;
+  length: number;
+  entries?: JournalEntry[];
+  open?: string[];
+  claims?: Schemas["Claim"][];
+  is_root?: boolean;
+}
+
+/** The response to the completion of a call. */
+export interface Completion {
+  position?: number | null;
+  output?: unknown;
+}
+
+/** A call that has settled. */
+export interface JournalEntry {
+  step: string;
+  /** Absent once an operator has answered `keep`. */
+  fingerprint?: string | undefined;
+  status: "succeeded" | "failed" | "rejected" | "expired" | "skipped" | "cancelled";
+  output?: unknown;
+  class?: string | undefined;
+  message?: string | undefined;
+  error?: Schemas["ErrorDetails"] | undefined;
+  by?: string | undefined;
+  note?: string | undefined;
+}
+
+/** The recorded history of a function. */
+export interface Journal {
+  function: string;
+  /** The ID of the recorded task. */
+  task?: string;
+  /** The function's step. The default is `main`. */
+  step?: string;
+  input: unknown;
+  entries: JournalEntry[];
+  /** The IDs of the calls that have not settled. */
+  open: string[];
+}
+
+/** Returns the ID of the task in which a function continued, given its result. */
+export function continuationOf(output: unknown): string | undefined {
+  const id = (output as Record<string, unknown> | null)?.[CONTINUED_AS];
+  return typeof id === "string" && Object.keys(output as object).length === 1 ? id : undefined;
+}

@@ -1,0 +1,29 @@
+// Runs a handler in a unit test.
+
+import { copy, type Decoded } from "../codec.js";
+import type { Handler, HandlerDefinition } from "../handler.js";
+import { Attempt } from "../worker/attempt.js";
+import { MemoryBackend, type TestOptions, type TestRun } from "../worker/memory-backend.js";
+
+/** Runs one attempt of a handler. Rejects with the handler's own error, or an `EncodingError`. */
+export async function runHandler<Input, Output>(
+  handler: HandlerDefinition<Input, Output> | (Handler<Input, Output> & { run?: never }),
+  input?: Input,
+  options: TestOptions = {},
+): Promise<TestRun<Decoded<Awaited<Output>>>> {
+  const run = handler.run ?? handler;
+  const backend = new MemoryBackend(options);
+  const output = await run(copy(input === undefined ? {} : input, "input"), new Attempt(backend));
+  const { result, steps, checkpoint, costs, effectCalls } = backend.additions;
+  // Without a server's latency, an effect can finish in time although nothing awaits it.
+  const lost = effectCalls.find((call) => call.isLost || !call.promise.isObserved);
+  if (lost) throw lost.notAwaited();
+  return {
+    ...backend.recorded,
+    output: copy(output, "output"),
+    result: result && copy(result, "result"),
+    addedSteps: copy(steps, "steps"),
+    checkpoint: checkpoint && copy<string>(checkpoint, "checkpoint"),
+    cost: costs.total(),
+  };
+}

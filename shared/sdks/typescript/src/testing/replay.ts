@@ -1,0 +1,52 @@
+// Checks code against a recorded journal.
+
+import { copy, decode } from "../codec.js";
+import type { Result, TaskDefinition } from "../functions/definitions.js";
+import { Driver, type FunctionHost } from "../functions/driver.js";
+import type { Journal } from "../functions/protocol.js";
+import { ReplayMismatch } from "./mismatch.js";
+
+/** Where the code stands at the end of the journal. `calls` are the IDs that it waits for. */
+export type Replayed<Output> =
+  { status: "completed"; output: Output } | { status: "waiting"; calls: string[] };
+
+/**
+ * Replays a journal from `Client.journal`, or its JSON text, without running any step. Rejects with
+ * `ReplayMismatch` or the task's own error. The arguments of open calls are not compared.
+ */
+export async function replay<Output>(
+  task: TaskDefinition<never, Output>,
+  recorded: Journal | string,
+): Promise<Replayed<Result<Output>>> {
+  const journal = copy<Journal>(
+    typeof recorded === "string" ? decode(recorded) : recorded,
+    "journal",
+  );
+  const { entries, open, input, step = "main" } = journal;
+  if (journal.function !== task.name) {
+    throw new TypeError(`journal: expected a run of ${task.name}, found ${journal.function}`);
+  }
+  const settled = new Set(entries.map((entry) => entry.step));
+  const host: FunctionHost = {
+    claim: { task: journal.task ?? "test", step, attempt: 2, input },
+    signal: new AbortController().signal,
+    isDraining: false,
+    handler: () => undefined,
+    runCall: async () => undefined,
+    async sync({ from, calls, missing, suspend }) {
+      const changed = calls?.find((call) => settled.has(call.step.id));
+      if (changed) throw new ReplayMismatch(changed.step.id, "changed");
+      if (missing) throw new ReplayMismatch(missing, "missing");
+      const status = suspend ? "ended" : "running";
+      const { length } = entries;
+      return { status, run: 1, length, entries: entries.slice(from), open, is_root: true };
+    },
+  };
+  const driver = new Driver(host, task);
+  const exit = await driver.run();
+  if (typeof exit === "object" && "error" in exit) throw exit.error;
+  const [missing] = driver.execution.expected;
+  if (missing) throw new ReplayMismatch(missing, "missing");
+  if (typeof exit === "object") return { status: "completed", output: copy(exit.output, "output") };
+  return { status: "waiting", calls: [...driver.execution.pending.keys()] };
+}

@@ -1,0 +1,128 @@
+// The state that the tasks of one test share: scripts, the clock and the record of what ran.
+
+import { copy } from "../codec.js";
+import { Permanent } from "../errors.js";
+import type { JournalEntry } from "../functions/protocol.js";
+import type { Handler } from "../handler.js";
+import { Attempt } from "../worker/attempt.js";
+import { MemoryBackend } from "../worker/memory-backend.js";
+import { returned, thrown } from "../worker/outcome.js";
+import type { Approval, Scenario, TaskRun } from "./scenario.js";
+
+/** The server's default for `retry.max_attempts`. */
+const ATTEMPTS = 3;
+const UNIT_MS = { ms: 1, s: 1e3, m: 6e4, h: 36e5, d: 864e5, w: 6048e5 };
+const DURATION_PART = /([\d.]+)\s*(ms|milli|[smhdw])[a-z]*\s*/g;
+
+/** The fields of a call's step that the test kit interprets. */
+export interface TestStep {
+  id: string;
+  uses: string;
+  args?: unknown;
+  with?: {
+    name?: string;
+    for?: string;
+    until?: string;
+    expires?: string;
+    plan?: { function: string };
+  };
+  approval?: { expires?: string };
+  retry?: { max_attempts?: number };
+  effect?: { class: string };
+  on_failure?: string;
+  checkpoint?: string;
+  join?: string;
+}
+
+export type Settlement = Omit<JournalEntry, "step" | "fingerprint">;
+
+export class World {
+  readonly record: Omit<TaskRun<never>, "output" | "journal"> = {
+    calls: [],
+    effects: [],
+    started: [],
+    checkpoints: [],
+    logs: [],
+    elapsedMs: 0,
+  };
+  /** The number of step boundaries passed so far. */
+  boundaries = 0;
+  /** The number of items taken from each scripted list. */
+  private readonly used = new Map<string, number>();
+
+  constructor(
+    readonly scenario: Scenario,
+    private readonly startedAt: number,
+    /** Random values by call. Runs that are compared share them. */
+    readonly values = new Map<string, unknown>(),
+    private readonly crashAt = 0,
+  ) {}
+
+  get now(): number {
+    return this.startedAt + this.record.elapsedMs;
+  }
+
+  /** Returns the time after a duration. */
+  after(duration: string | undefined): number {
+    if (duration === undefined) return Infinity;
+    if (duration.replace(DURATION_PART, "") !== "") {
+      throw new Permanent(`invalid duration "${duration}": expected a form such as 1h30m`);
+    }
+    let time = this.now;
+    for (const [, amount, unit] of duration.matchAll(DURATION_PART)) {
+      time += Number(amount) * (UNIT_MS[unit as keyof typeof UNIT_MS] ?? UNIT_MS.ms);
+    }
+    return time;
+  }
+
+  /** Passes a step boundary, and returns whether the function crashes there. */
+  crashes(): boolean {
+    return ++this.boundaries === this.crashAt;
+  }
+
+  /** Takes the next item of a scripted list. Returns an empty array if none is left. */
+  take<T>(script: string, items: T[] = []): T[] {
+    const index = this.used.get(script) ?? 0;
+    this.used.set(script, index + 1);
+    return items.slice(index, index + 1);
+  }
+
+  approval({ id, uses }: TestStep): Approval | undefined {
+    const { approvals = {} } = this.scenario;
+    const key = id in approvals ? id : uses;
+    const script = approvals[key];
+    return Array.isArray(script) ? this.take(`approval:${key}`, script)[0] : script;
+  }
+
+  /** Runs a step and its retries. Throws where a server would wait for an operator. */
+  async runStep(task: string, step: TestStep, handler: Handler): Promise<Settlement> {
+    const { id, uses: name, args: input = null } = step;
+    const effect = step.effect?.class ?? "none";
+    const receipts: Record<string, unknown> = {};
+    for (let attempt = 1; ; attempt++) {
+      this.record.calls.push({ step: id, name, input });
+      const backend = new MemoryBackend({ attempt, receipts }, { task, step: id });
+      const key = effect === "none" ? undefined : `${task}/${id}/main/1`;
+      const run = async () => handler(copy(input, "input"), new Attempt(backend, key));
+      const outcome = await run().then(returned, thrown);
+      this.record.logs.push(...backend.recorded.logs);
+      this.record.effects.push(...backend.recorded.effects);
+      for (const sent of backend.recorded.effects) receipts[sent.name] = sent.receipt;
+      const isEffect = effect !== "none" && backend.additions.effectCalls.length === 0;
+      if (outcome.status === "succeeded") {
+        const output = copy(outcome.output, "output");
+        if (isEffect) this.record.effects.push({ name, request: input, receipt: output });
+        return { status: "succeeded", output };
+      }
+      const { class: kind, message, error, notSent } = outcome;
+      const blocked = (reason: string) =>
+        new Error(`the task is blocked: ${id} ${reason}: ${error?.stack ?? message}`);
+      if (isEffect && effect !== "idempotent" && !notSent) throw blocked("has an uncertain effect");
+      if (kind !== "permanent") {
+        if (attempt < (step.retry?.max_attempts ?? ATTEMPTS)) continue;
+        if (step.on_failure !== "continue") throw blocked("exhausted its retries");
+      }
+      return { status: "failed", class: kind, message, error };
+    }
+  }
+}

@@ -1,0 +1,128 @@
+// Runs the attempts of durable functions on a worker.
+
+import { AttemptEnded, Permanent } from "../errors.js";
+import { type CacheLimits, ExecutionCache } from "../functions/cache.js";
+import type { TaskDefinition } from "../functions/definitions.js";
+import { Driver, type FunctionHost } from "../functions/driver.js";
+import type { Completion, SyncRequest, SyncResponse } from "../functions/protocol.js";
+import type { Handler } from "../handler.js";
+import { RESPONSE_MS } from "../transport/http.js";
+import { backoffMs, pause } from "../transport/retry.js";
+import type { Schemas } from "../types.js";
+import { reportAnswer } from "./answers.js";
+import type { Pool } from "./pool.js";
+import type { RunningAttempt } from "./running-attempt.js";
+
+/** The longest interval between checks for progress. */
+const PROGRESS_MS = 1000;
+
+export class Functions {
+  readonly definitions = new Map<string, TaskDefinition>();
+  private readonly cache: ExecutionCache;
+  /** Functions whose suspension is unconfirmed. Their next claim can overtake the response. */
+  private readonly suspending = new Map<string, Promise<unknown>>();
+
+  constructor(
+    private readonly pool: Pool,
+    limits: CacheLimits | undefined,
+  ) {
+    this.cache = new ExecutionCache(limits);
+  }
+
+  /** Acts as the handler of a function's attempt. */
+  async run(definition: TaskDefinition, attempt: RunningAttempt): Promise<unknown> {
+    const key = `${attempt.claim.task}/${attempt.claim.step}`;
+    await this.suspending.get(key);
+    const host = new WorkerHost(this.pool, attempt, (isSuspending) => {
+      if (isSuspending) this.suspending.set(key, done);
+      else this.suspending.delete(key);
+    });
+    const driver = new Driver(host, definition, this.cache.take(key));
+    const timer = reportProgress(attempt, driver);
+    const done: ReturnType<Driver["run"]> = driver.run();
+    const exit = await done;
+    clearInterval(timer);
+    if (this.suspending.get(key) === done) this.suspending.delete(key);
+    if (exit === "handed_over") {
+      attempt.handle({ type: "force_shutdown" });
+      throw new AttemptEnded("the worker is shutting down");
+    }
+    if (exit === "suspended") this.cache.put(key, driver.execution);
+    if (typeof exit === "string") return attempt.skipReport();
+    if ("error" in exit) throw exit.error;
+    return exit.output;
+  }
+}
+
+/** A function's timeout runs from its last settled call, and not while its calls run here. */
+function reportProgress(attempt: RunningAttempt, driver: Driver): NodeJS.Timeout {
+  let reported = 0;
+  const check = () => {
+    const { received } = driver.execution;
+    if (attempt.signal.aborted) clearInterval(timer);
+    else if (received > reported || driver.running.size > 0) {
+      attempt.progress(`${received} calls settled`);
+    }
+    reported = received;
+  };
+  const timeoutMs = attempt.claim.heartbeat_timeout_ms ?? Infinity;
+  const timer = setInterval(check, Math.min(timeoutMs / 4, PROGRESS_MS));
+  return timer;
+}
+
+class WorkerHost implements FunctionHost {
+  readonly claim: Schemas["Claim"];
+  readonly signal: AbortSignal;
+  private requestedAt = 0;
+
+  constructor(
+    private readonly pool: Pool,
+    private readonly attempt: RunningAttempt,
+    private readonly onSuspending: (isSuspending: boolean) => void,
+  ) {
+    this.claim = attempt.claim;
+    this.signal = attempt.signal;
+  }
+
+  get isDraining(): boolean {
+    return this.pool.state !== "working";
+  }
+
+  handler(name: string): Handler | undefined {
+    return this.pool.handlers.get(name);
+  }
+
+  runCall(claim: Schemas["Claim"], handler: Handler | undefined): Promise<Completion | undefined> {
+    return this.pool.startCall(claim, handler, this.requestedAt);
+  }
+
+  async sync(request: SyncRequest): Promise<SyncResponse> {
+    this.requestedAt = performance.now();
+    if (request.suspend) this.onSuspending(true);
+    for (let retries = 0; ; retries++) {
+      try {
+        // Retries use HTTP, in case this message is what broke the socket.
+        const sent = retries === 0 ? this.sendOverSocket(request) : undefined;
+        const response = (await (sent ?? this.attempt.post(["sync"], request))) as SyncResponse;
+        if (request.suspend && response.status === "running") this.onSuspending(false);
+        return response;
+      } catch (error) {
+        const answer = reportAnswer(error);
+        if (answer === "fenced") return { status: "ended", run: 0, length: 0 };
+        if (answer === "denied") throw error;
+        if (answer === "refused") {
+          throw new Permanent(`the server rejected a call: ${(error as Error).message}`);
+        }
+        this.signal.throwIfAborted();
+        this.pool.http.warn(error);
+        await pause(backoffMs(retries, error), this.signal);
+      }
+    }
+  }
+
+  private sendOverSocket(request: SyncRequest): Promise<unknown> | undefined {
+    const { attempt, pool } = this;
+    const body = { ...attempt.holder, ...request };
+    return pool.request(attempt, { type: "sync", body, timeoutMs: RESPONSE_MS, release: false });
+  }
+}

@@ -1,0 +1,132 @@
+// An attempt without a server, for tests and for steps that are called outside a task.
+
+import { createHash } from "node:crypto";
+import { isDeepStrictEqual } from "node:util";
+import { copy } from "../codec.js";
+import { LimitReached, Permanent } from "../errors.js";
+import type { Step } from "../plan.js";
+import type { Schemas } from "../types.js";
+import { Additions, type AttemptBackend, type Effect } from "./attempt.js";
+import type { Cost } from "./costs.js";
+
+/** The situation in which the handler runs. */
+export interface TestOptions {
+  /** The attempt number. The default is 1. */
+  attempt?: number;
+  round?: number;
+  failure?: unknown;
+  lastProgress?: string;
+  /** Becomes `attempt.signal`. */
+  signal?: AbortSignal;
+  /** The artifacts of earlier steps, keyed by `STEP/NAME`. */
+  inputArtifacts?: Record<string, string | Uint8Array>;
+  /** Receipts by effect name. These effects count as already performed and are not sent. */
+  receipts?: Record<string, unknown>;
+  /** The requests of those effects, by name. They must not change. */
+  requests?: Record<string, unknown>;
+  /** The limits beyond which `attempt.reserve` throws `LimitReached`. */
+  limits?: Cost;
+}
+
+/** Everything that a handler produced. Values are encoded and decoded as by a real worker. */
+export interface TestRun<Output> {
+  output: Output;
+  /** The value passed to `setResult`, if any. */
+  result: unknown;
+  logs: string[];
+  progress: string[];
+  artifacts: Record<string, Uint8Array>;
+  /** The effects that were sent, in order of completion. */
+  effects: { name: string; request: unknown; receipt: unknown }[];
+  addedSteps: Step[];
+  checkpoint: string | undefined;
+  cost: Cost;
+}
+
+export class MemoryBackend implements AttemptBackend {
+  readonly claim: AttemptBackend["claim"];
+  readonly signal: AbortSignal;
+  readonly holdsClaim = true;
+  readonly additions = new Additions();
+  readonly recorded: Pick<TestRun<unknown>, "logs" | "progress" | "artifacts" | "effects"> = {
+    logs: [],
+    progress: [],
+    artifacts: {},
+    effects: [],
+  };
+  private readonly requests: Map<string, unknown>;
+  private readonly receipts: Map<string, unknown>;
+
+  constructor(
+    private readonly options: TestOptions,
+    { task, step } = { task: "test", step: "main" },
+  ) {
+    const { attempt = 1, round = 1, failure, lastProgress = null, inputArtifacts = {} } = options;
+    const inputs = Object.entries(inputArtifacts).map(([path, data]) => viewOf(path, data));
+    this.claim = {
+      task,
+      step,
+      attempt,
+      round,
+      failure,
+      inputs,
+      last_details: lastProgress,
+    };
+    this.signal = options.signal ?? new AbortController().signal;
+    this.requests = new Map(Object.entries(copy<object>(options.requests ?? {}, "requests")));
+    this.receipts = new Map(Object.entries(options.receipts ?? {}));
+  }
+
+  log(line: string): void {
+    this.recorded.logs.push(line);
+  }
+
+  progress(details: string): void {
+    this.recorded.progress.push(details);
+  }
+
+  async upload(name: string, data: string | Uint8Array): Promise<Schemas["ArtifactView"]> {
+    this.recorded.artifacts[name] = bytesOf(data);
+    return viewOf(`${this.claim.step}/${name}`, data);
+  }
+
+  async download({ url }: Schemas["InputArtifact"]): Promise<Uint8Array> {
+    return bytesOf(this.options.inputArtifacts?.[url] ?? "");
+  }
+
+  async reserve(cost: Cost): Promise<void> {
+    for (const [meter, amount] of Object.entries(this.additions.costs.total(cost))) {
+      const limit = this.options.limits?.[meter] ?? Infinity;
+      if (amount > limit)
+        throw new LimitReached(`${amount} ${meter} exceeds the limit of ${limit}`);
+    }
+  }
+
+  async effect(effect: Effect<unknown>): Promise<unknown> {
+    const { name } = effect;
+    const request = copy(effect.request, "request");
+    if (this.requests.has(name) && !isDeepStrictEqual(this.requests.get(name), request)) {
+      throw new Permanent(
+        `effect ${name} was recorded with a different request; ` +
+          "give each effect its own name, and keep its request the same across attempts",
+      );
+    }
+    this.requests.set(name, request);
+    if (this.receipts.has(name)) return copy(this.receipts.get(name), "receipt");
+    const value = await effect.send(`${this.claim.task}/${this.claim.step}/${name}/1`);
+    const receipt = copy(value, "receipt");
+    this.receipts.set(name, receipt);
+    this.recorded.effects.push({ name, request, receipt });
+    return value;
+  }
+}
+
+function bytesOf(data: string | Uint8Array): Uint8Array {
+  return typeof data === "string" ? new TextEncoder().encode(data) : data;
+}
+
+function viewOf(path: string, data: string | Uint8Array): Schemas["ArtifactView"] {
+  const [step = "", ...name] = path.split("/");
+  const sha256 = createHash("sha256").update(data).digest("hex");
+  return { step, name: name.join("/"), url: path, bytes: Buffer.byteLength(data), sha256 };
+}

@@ -1,0 +1,187 @@
+// Durable functions without a server: types, misuse and the test kit.
+
+import { readFile } from "node:fs/promises";
+import { setTimeout as delay } from "node:timers/promises";
+import { expect, expectTypeOf, test } from "vitest";
+import {
+  App,
+  call,
+  checkpoint,
+  continueAsNew,
+  currentAttempt,
+  Expired,
+  now,
+  patched,
+  random,
+  requestInput,
+  runStep,
+  StepFailed,
+  sleep,
+  sleepUntil,
+  uuid,
+  waitForSignal,
+} from "../src/index.js";
+import { crashAtEveryBoundary, replay, runHandler, runTask } from "../src/testing.js";
+import { supportAgent } from "./support-agent.js";
+
+const ticket = { ticket: "broken" };
+const taskOf = <T>(body: () => T) => new App().task("job", body);
+
+test("outside a task, definitions are plain typed functions", async () => {
+  const app = new App();
+  const stamp = app.step("stamp", ({ ms }: { ms: number }) => {
+    currentAttempt().log("stamping");
+    return { at: new Date(ms) };
+  });
+  const job = app.task("job", async (input: { ms: number }) => (await stamp(input)).at);
+  expectTypeOf(stamp).returns.resolves.toEqualTypeOf<{ at: string }>();
+  expectTypeOf(() => job.start({ ms: 0 }).result()).returns.resolves.toBeString();
+  const byName = () => app.client.startFunction<typeof job>("job", { ms: 0 }).result();
+  expectTypeOf(byName).returns.resolves.toBeString();
+  expectTypeOf(job.start).parameter(0).toEqualTypeOf<{ ms: number }>();
+  expect(await job({ ms: 0 })).toBe("1970-01-01T00:00:00.000Z");
+  expect((await runHandler(stamp, { ms: 0 })).logs).toEqual(["stamping"]);
+  // @ts-expect-error the input is checked
+  await expect(stamp({ seconds: 0 })).rejects.toThrow(/output\.at/);
+  // @ts-expect-error an undo must accept the step's result
+  expect(() => app.step("book", () => 1, { undo: stamp })).toThrow(/effect/);
+});
+
+test("misuse names the problem", async () => {
+  const app = new App();
+  const inner = app.step("inner", (input: unknown) => input);
+  const outer = app.step("outer", () => inner());
+  const nested = app.task("nested", () => outer());
+  await expect(runTask(nested)).rejects.toThrow(/inner\(\) was called inside step outer-1/);
+  await expect(runTask(taskOf(() => inner({ n: NaN })))).rejects.toThrow(/inner\.input\.n/);
+  await expect(runTask(taskOf(() => call("other")))).rejects.toThrow(/other is not defined/);
+  await expect(runTask(taskOf(currentAttempt))).rejects.toThrow(/only available in a step/);
+  await expect(sleep(1)).rejects.toThrow(/only available in a running task/);
+  await expect(nested([])).rejects.toThrow(/must be an object/);
+  expect(() => app.task("inner", () => 1)).toThrow(/already defined/);
+  expect(() => app.step("timer", () => 1)).toThrow(/built in/);
+  // @ts-expect-error the option is `retry`
+  expect(() => app.step("typo", () => 1, { retries: 1 })).toThrow(/option "retries"/);
+});
+
+test("scripted approvals have the same effects after a crash at any boundary", async () => {
+  const { support } = supportAgent(new App());
+  const modify = { order: "17", cents: 100 };
+  const approvals = { refund: [{ modify }, { reject: "too much" }] };
+  expect(
+    await crashAtEveryBoundary(support, { ticket: "x".repeat(300) }, { approvals }),
+  ).toMatchObject({
+    output: "refunded 100, rejected: too much",
+    effects: [{ name: "refund", request: modify }],
+    crashes: 8,
+  });
+  await expect(runTask(support, ticket)).rejects.toThrow(/forever for refund-1, refund-2/);
+  await expect(runTask(support, ticket, { approvals: { refund: "expire" } })).rejects.toThrow(
+    Expired,
+  );
+  const fakes = { think: () => ({ content: "fake" }) };
+  expect((await runTask(support, ticket, { fakes })).output).toBe("fake");
+});
+
+test("crashes reveal varying arguments and state kept outside the journal", async () => {
+  const varying = taskOf(() => call("echo", Math.random()));
+  const fakes = { echo: () => 1 };
+  await expect(crashAtEveryBoundary(varying, {}, { fakes })).rejects.toThrow(
+    /echo-1 was called with/,
+  );
+  const assigning = taskOf(async () => {
+    let total = 0;
+    await runStep("add", () => total++);
+    return total;
+  });
+  await expect(crashAtEveryBoundary(assigning)).rejects.toThrow(/boundary 2 of 2/);
+});
+
+test("time is skipped across children, waits and continuations", async () => {
+  const app = new App();
+  const nap = app.task("nap", ({ days }: { days: number }) => sleep(`${days}d`).then(() => days));
+  const job = app.task("job", async ({ first }: { first?: number }) => {
+    if (!first)
+      return continueAsNew({ first: await Promise.race([nap({ days: 3 }), nap({ days: 1 })]) });
+    await nap.start({ days: await random() });
+    await checkpoint("rested");
+    await sleepUntil("2030-01-05T00:00:00Z");
+    const late = await waitForSignal("late", { timeout: "1h30m" }).catch((error) => error.name);
+    return [
+      first,
+      late,
+      await waitForSignal("paid"),
+      await requestInput(await uuid()),
+      await now(),
+    ];
+  });
+  const scenario = { now: new Date("2030-01-01"), signals: { paid: [5] }, inputs: ["yes"] };
+  expect(await crashAtEveryBoundary(job, {}, scenario)).toMatchObject({
+    output: [1, "Expired", 5, "yes", "2030-01-05T01:30:00.000Z"],
+    started: [{ name: "nap" }],
+    checkpoints: ["rested"],
+  });
+  expect((await runTask(job, {}, { ...scenario, fakes: { nap: () => 7 } })).output[0]).toBe(7);
+});
+
+test("exhausted retries block the task unless the step throws", async () => {
+  const fakes = { flaky: () => Promise.reject(new Error("down")) };
+  const run = (options: object) =>
+    runTask(
+      taskOf(() => call("flaky", {}, options)),
+      {},
+      { fakes },
+    );
+  await expect(run({})).rejects.toThrow(/blocked: flaky-1 exhausted/);
+  await expect(run({ effect: "irreversible" })).rejects.toThrow(/uncertain/);
+  await expect(run({ throwOnFailure: true })).rejects.toThrow(StepFailed);
+});
+
+test("short non-durable waits neither hang nor count as missing calls", async () => {
+  const branch = async () => {
+    await delay(30);
+    await readFile("package.json");
+    return runStep("late", () => "done");
+  };
+  const job = taskOf(() => Promise.race([waitForSignal("never"), branch()]));
+  expect((await crashAtEveryBoundary(job)).output).toBe("done");
+});
+
+test("calls beyond the open and local limits wait their turn", async () => {
+  let running = 0;
+  let peak = 0;
+  const work = async () => {
+    peak = Math.max(peak, ++running);
+    await delay(1);
+    running--;
+  };
+  const job = taskOf(() => Promise.all(Array.from({ length: 1100 }, () => runStep("work", work))));
+  expect((await runTask(job)).calls).toHaveLength(1100);
+  expect(peak).toBe(16);
+});
+
+test("replay accepts patched code and rejects changed code", async () => {
+  const fakes = { a: () => "A", b: () => "B" };
+  const { journal } = await runTask(
+    taskOf(() => call("a", 1)),
+    {},
+    { fakes },
+  );
+  const next = taskOf(() => (patched("v2") ? call("b") : call("a", 1)));
+  expect(await replay(next, JSON.stringify(journal))).toEqual({ status: "completed", output: "A" });
+  expect((await crashAtEveryBoundary(next, {}, { fakes })).output).toBe("B");
+  const longer = taskOf(() => call("a", 1).then(() => call("b")));
+  expect(await replay(longer, journal)).toEqual({ status: "waiting", calls: ["b-1"] });
+  await expect(
+    replay(
+      taskOf(() => call("a", 2)),
+      journal,
+    ),
+  ).rejects.toMatchObject({ kind: "changed" });
+  await expect(
+    replay(
+      taskOf(() => 1),
+      journal,
+    ),
+  ).rejects.toMatchObject({ kind: "missing" });
+});

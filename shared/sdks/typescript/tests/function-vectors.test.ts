@@ -1,0 +1,93 @@
+// The rules for IDs, fingerprints, shared arguments and replay that all SDKs follow.
+
+import { readFileSync } from "node:fs";
+import { expect, test } from "vitest";
+import { Driver, type FunctionHost } from "../src/functions/driver.js";
+import { CallIds, fingerprint } from "../src/functions/identity.js";
+import type { Shared } from "../src/functions/protocol.js";
+import { difference, restore } from "../src/functions/sharing.js";
+import { App, call, type JournalEntry, patched, scope } from "../src/index.js";
+
+type Operation =
+  | { call: string; args: unknown }
+  | { all: Operation[][] }
+  | { race: Operation[] }
+  | { scope: string; do: Operation[] }
+  | { patched: string };
+
+const vectors: {
+  ids: { name: string; step: string; calls: { scopes: string[]; name: string; id: string }[] }[];
+  fingerprints: { target: string; args: unknown; fingerprint: string }[];
+  shared: { name: string; base: unknown; args: unknown; sent: unknown; shared: Shared }[];
+  replay: {
+    name: string;
+    script: Operation[];
+    entries: JournalEntry[];
+    open: string[];
+    expect: object;
+  }[];
+} = JSON.parse(readFileSync(new URL("../../vectors/functions.json", import.meta.url), "utf8"));
+
+test.each(vectors.ids)("IDs: $name", ({ step, calls }) => {
+  const ids = new CallIds(step);
+  for (const { scopes, name, id } of calls) expect(ids.next([...scopes, name].join("."))).toBe(id);
+});
+
+test.each(vectors.fingerprints)("fingerprint of $target $args", (vector) => {
+  expect(fingerprint(vector.target, vector.args)).toBe(vector.fingerprint);
+});
+
+test.each(vectors.shared)("sharing: $name", ({ base, args, sent, shared }) => {
+  expect(difference(base, args)).toEqual({ sent, shared, savedBytes: expect.any(Number) });
+  expect(restore(base, sent, shared)).toEqual(args);
+});
+
+test("sharing keeps a surrogate pair together", () => {
+  const prefix = "x".repeat(300);
+  expect(difference(`${prefix}😀`, `${prefix}😁`)).toMatchObject({
+    sent: "😁",
+    shared: { "": 300 },
+  });
+});
+
+test.each(vectors.replay)("replay: $name", async ({ script, entries, open, expect: expected }) => {
+  let request: object | undefined;
+  const host: FunctionHost = {
+    claim: { task: "test", step: "main", attempt: 2, input: {} },
+    signal: new AbortController().signal,
+    isDraining: false,
+    handler: () => undefined,
+    runCall: async () => undefined,
+    async sync({ from, calls, missing }) {
+      const sent = calls?.map(({ step, seen }) => ({ id: step.id, seen }));
+      if (sent || missing) request = { calls: sent, missing };
+      const status = request ? "ended" : "running";
+      return {
+        status,
+        run: 1,
+        length: entries.length,
+        entries: entries.slice(from, from + 1),
+        open,
+      };
+    },
+  };
+  const exit = await new Driver(
+    host,
+    new App().task("script", () => run(script)),
+  ).run();
+  expect(request ?? exit).toEqual(expected);
+});
+
+async function run(script: Operation[]): Promise<unknown[]> {
+  const results = [];
+  for (const operation of script) results.push(await perform(operation));
+  return results;
+}
+
+function perform(operation: Operation): unknown {
+  if ("call" in operation) return call(operation.call, operation.args);
+  if ("all" in operation) return Promise.all(operation.all.map(run));
+  if ("race" in operation) return Promise.race(operation.race.map(perform));
+  if ("scope" in operation) return scope(operation.scope, () => run(operation.do));
+  return patched(operation.patched);
+}
