@@ -158,7 +158,7 @@ test("waits receive early signals and input, expire, and can be cancelled", asyn
   expect((await rig.held(task.id, "input-1")).question?.asked.card).toMatchObject({
     says: TEMPLATE,
   });
-  await rig.answer(task.id, "input-1", "provide", { input: 7 });
+  await rig.answer(task.id, "input-1", "respond", { input: 7 });
   expect(await rig.result(task)).toEqual(["bird", 7, "CallCancelled", "Expired", "ok", "ok"]);
   expect((await rig.client.journal(task.id)).open).toEqual([]);
 });

@@ -30,7 +30,7 @@ interface OpenCall {
 export class MemoryTask implements FunctionHost {
   readonly isDraining = false;
   readonly journal: Journal;
-  signal = new AbortController().signal;
+  signal: AbortSignal = new AbortController().signal;
   ending: Ending | undefined;
 
   private readonly known = new Map<string, { fingerprint: string; args: unknown }>();
