@@ -119,6 +119,9 @@ pub enum CommandRejection {
     /// The budget of an ancestor task has no room for an attempt.
     #[error("reserve from the budget of task {}: {}", .0.budget, .0.message())]
     BudgetExhausted(Box<Shortfall>),
+    /// A function made a call that cannot be added.
+    #[error("invalid call: {0}")]
+    InvalidCall(String),
     /// The command would cause something that the caller's token does not allow.
     #[error("change the task: {0}")]
     BeyondCeiling(String),

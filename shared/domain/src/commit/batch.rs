@@ -274,6 +274,9 @@ fn decide_commands(
     let ended = ended.iter().zip(batch).enumerate().filter(|(_, (ended, _))| **ended);
     let stays = ended.filter_map(|(place, (_, asked))| Some((place, asked.chained_claim?)));
     let stayed = claim_chained_steps(view, stays, context, &mut events)?;
+    for (asked, _) in batch.iter().zip(&results).filter(|(_, result)| result.is_ok()) {
+        claim_calls(view, asked, context, &mut events)?;
+    }
     let returns = records_to_return(view, &events);
     let acting = acted.iter().zip(batch).filter(|(acted, _)| **acted);
     let relied = acting.flat_map(|(_, asked)| guarded_keys(asked.command)).collect();
@@ -448,6 +451,34 @@ fn claim_chained_steps<'s>(
         }
     }
     Ok(stayed)
+}
+
+/// Claims the calls that a function wants to run in its own process. Any that cannot start are left
+/// to their queue.
+fn claim_calls(
+    view: &mut View,
+    asked: &BatchCommand<'_>,
+    context: &BatchContext<'_>,
+    events: &mut Vec<Event>,
+) -> Result<(), DecideError> {
+    let Command::Function(request) = asked.command else { return Ok(()) };
+    view.require_steps(&request.start)?;
+    for step in &request.start {
+        let (savepoint, before) = (view.savepoint(), events.len());
+        let claimed = request.claim(view, step).and_then(|claim| match claim {
+            Some(claim) if !is_rewinding(view) => {
+                apply_command(view, &claim, asked.actor, context, events)
+            }
+            _ => Ok(()),
+        });
+        if let Err(DecideError::Rejected(_)) = claimed {
+            view.rollback(savepoint);
+            events.truncate(before);
+        } else {
+            claimed?;
+        }
+    }
+    Ok(())
 }
 
 /// Gives the command that a follow-up means, with what it must be told from outside.

@@ -7,13 +7,13 @@ use crate::commit::{Commit, CommitId, Guard, IndexChange, Scope};
 use crate::error::DecideError;
 use crate::ids::{Queue, StepId, TaskId};
 use crate::queries::results::queue_deliveries;
-use crate::state::event::{Change, Event, effect_outcome, encode_event};
+use crate::state::event::{Change, Event, Suspension, effect_outcome, encode_event};
 use crate::state::index::{
     IndexEntry, entries, entries_beside_claim, has_same_entries, startable_entries,
 };
 use crate::state::notification::notifications;
 use crate::state::record::{
-    AddedStepsReset, Key, Outgoing, Phase, Record, StepGroup, StepState, StepStatus,
+    AddedStepsReset, CallKind, Key, Outgoing, Phase, Record, StepGroup, StepState, StepStatus,
 };
 use crate::state::view::View;
 
@@ -153,6 +153,7 @@ fn add_guarded_keys(view: &View, change: &Change, keys: &mut Vec<Key>) {
         Change::ClaimRenewed(renewal) => keys.extend([Key::Gate, Key::Claim(renewal.step.clone())]),
         Change::AttemptFailed { step, .. }
         | Change::StepSucceeded { step, .. }
+        | Change::FunctionSuspended(Suspension { step, .. })
         | Change::StepHeld { step, .. }
         | Change::StepSkipped { step, .. }
         | Change::StartPostponed { step, .. }
@@ -172,6 +173,7 @@ fn add_guarded_keys(view: &View, change: &Change, keys: &mut Vec<Key>) {
         | Change::TimersResumed { .. }
         | Change::StepsAdded { .. }
         | Change::StepsRevised(_)
+        | Change::JournalChanged(_)
         | Change::EffectsSuperseded(_)
         | Change::LateResultRefused { .. }
         | Change::ResultSet(_)
@@ -219,7 +221,10 @@ fn add_guarded_keys(view: &View, change: &Change, keys: &mut Vec<Key>) {
 
 fn claim_guards(view: &View, step: &StepId) -> impl Iterator<Item = Key> {
     let own = [Key::Gate, Key::Step(step.clone()), Key::Claim(step.clone())];
-    own.into_iter().chain(gates_above_step(view, step))
+    // An inline call must not start for an attempt of its function that has ended.
+    let inline = view.definition(step).ok().filter(|it| it.is_call(CallKind::Inline));
+    let function = inline.and_then(|call| call.called_by().cloned()).map(Key::Step);
+    own.into_iter().chain(function).chain(gates_above_step(view, step))
 }
 
 fn prewrite(view: &View) -> impl Iterator<Item = Key> {

@@ -163,6 +163,11 @@ pub(super) const STEP: ObjectSpec = ObjectSpec {
              `signal` or `task`.",
             form::uses,
         ),
+        field(
+            "function",
+            "Runs `uses` as a durable function. Implied once a worker has announced it as one.",
+            form::boolean,
+        ),
         field("queue", "Where the step waits for a worker; by default `default`.", form::name),
         field("needs", "Steps that must be settled first.", form::needs),
         field("if", "A CEL expression; the step is skipped unless it is true.", form::expression),

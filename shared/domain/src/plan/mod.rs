@@ -8,6 +8,7 @@ mod ask;
 mod children;
 pub mod faults;
 mod fields;
+pub mod function;
 mod grammar;
 pub mod graph;
 mod lease;
@@ -215,6 +216,9 @@ pub struct StepPlan {
     /// What one attempt costs at most, in millionths; what is not there, nobody has said.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub estimate: BTreeMap<Meter, u64>,
+    /// Whether the handler is a durable function.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub function: bool,
 }
 
 impl StepPlan {

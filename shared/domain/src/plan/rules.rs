@@ -44,6 +44,9 @@ pub(super) fn check(steps: &[ParsedStep], finally: &[ParsedStep], faults: &mut F
         let message = "a `finally` step runs no tasks: it cleans up after they have ended";
         faults.push(join(&read.pointer, "uses"), message);
     }
+    for read in finally.iter().filter(|read| read.step.function) {
+        faults.push(join(&read.pointer, "uses"), "a `finally` step cannot be a function");
+    }
     let asked: BTreeSet<&Principal> =
         steps.iter().filter_map(|read| read.step.ask()).flat_map(|ask| ask.people()).collect();
     if asked.len() > PEOPLE_MAX {
@@ -189,6 +192,10 @@ fn check_graph(
                     faults
                         .push(join(&join(&section[index].pointer, "on_failure"), "redo"), message);
                     continue;
+                }
+                if (0..section.len()).any(|other| section[other].step.function && repeats(&other)) {
+                    let message = "`redo` cannot repeat a function; write the loop in its code";
+                    faults.push(join(&section[index].pointer, "on_failure"), message);
                 }
                 reach.between(from, index)
             }

@@ -58,6 +58,7 @@ fn read(value: &Value, at: String, number: usize, faults: &mut FaultCollector) -
     let on_failure = on_failure(&fields, faults);
     let (uses, mut with) = uses_and_with(&fields, uses, faults);
     let literal = args::read(&fields, &mut with, faults);
+    let function = super::function::read(&fields, &uses, &mut with, faults);
     let named = id.is_some();
     let step = StepPlan {
         id: id.unwrap_or_else(|| unreadable_id(number)),
@@ -80,6 +81,7 @@ fn read(value: &Value, at: String, number: usize, faults: &mut FaultCollector) -
             Box::new(ask::read(value, fields.field_pointer("approval"), &APPROVAL, faults))
         }),
         estimate: lease::estimate(&fields, faults),
+        function,
     };
     let need_places = needs.into_iter().map(|(place, _)| place).collect();
     let has_artifact = fields.has("artifact");

@@ -1,6 +1,7 @@
 //! Read-only computations over a task: previews, checkpoints and results.
 
 pub mod checkpoints;
+pub mod journal;
 pub mod results;
 pub mod rewind_plan;
 pub mod stop_plan;

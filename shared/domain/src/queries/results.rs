@@ -91,6 +91,7 @@ fn is_failure(hold: &Hold) -> bool {
         | HoldReason::Verification
         | HoldReason::UncertainEffect
         | HoldReason::EffectChanged
+        | HoldReason::ReplayMismatch
         | HoldReason::UndoFailed => true,
         HoldReason::Timer
         | HoldReason::Task

@@ -7,6 +7,7 @@ pub(crate) mod attempts;
 mod children;
 mod effects;
 pub mod fork;
+pub mod functions;
 pub mod leases;
 pub mod permissions;
 mod rewind;
@@ -282,6 +283,8 @@ pub enum Command {
     IndexEntriesCleared,
     /// Carry a change from one task of a tree to another.
     Tree(TreeCommand),
+    /// Handle a request from a running function.
+    Function(Box<functions::FunctionRequest>),
     /// Execute a command on behalf of a caller whose token has a ceiling.
     Restricted {
         /// The ceiling.
@@ -414,6 +417,9 @@ pub fn prefetch_keys(command: &Command) -> Vec<Key> {
             keys.extend(step_keys(&by.step));
             keys.push(Key::Effects(by.step.clone()));
         }
+        Command::Function(request) => {
+            keys.extend(step_keys(&request.at.step).into_iter().chain([Key::Meta]))
+        }
         Command::Signal(_) => keys.extend([Key::Signals, Key::Meta]),
         Command::AnswerAsk(said) => {
             keys.extend([Key::Definition(said.step.clone()), Key::Step(said.step.clone())]);
@@ -439,7 +445,8 @@ pub fn decide(
     command: &Command,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
-    let decision = decide_command(view, command, given)?;
+    let mut decision = decide_command(view, command, given)?;
+    functions::cancel::after_return(view, &mut decision)?;
     if let Command::Restricted { ceiling, .. } = command {
         leases::restricted::check(view, ceiling, &decision)?;
     }
@@ -516,6 +523,7 @@ fn decide_command(
         Command::NoteFork { task, checkpoint } => fork::inherit::note_fork(view, task, *checkpoint),
         Command::RequestResult(queue) => tasks::results::request(view, queue),
         Command::Detach => children::detach::decide(view),
+        Command::Function(request) => functions::decide(view, request, given),
         Command::Tree(command) => children::tree::decide(view, command, given),
         Command::Restricted { command, .. } => decide_command(view, command, given),
         Command::IndexEntriesCleared => index_entries_cleared(view),

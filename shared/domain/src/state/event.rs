@@ -2,6 +2,7 @@
 
 mod change;
 mod codec;
+mod function;
 mod parts;
 mod tree;
 
@@ -11,6 +12,7 @@ use crate::ids::Principal;
 use crate::time::Time;
 
 pub use change::Change;
+pub use function::{JournalChange, Suspension};
 pub use parts::AmendedInput;
 pub use parts::Amendment;
 pub use parts::ClaimRenewal;

@@ -9,6 +9,7 @@ mod ask;
 mod attempts;
 mod children;
 mod effects;
+mod functions;
 mod inherited;
 mod lease;
 mod lifecycle;
@@ -129,6 +130,8 @@ fn apply_change(view: &mut View, event: &Event, at: Time) -> Result<(), DecideEr
         Change::HoldAnswered { .. } => ask::hold_answered(view, event),
         Change::HandedOver(change) => owner::handed_over(view, change),
         Change::TreeChanged(change) => tree::changed(view, event, change),
+        Change::FunctionSuspended(suspension) => attempts::suspended(view, at, suspension),
+        Change::JournalChanged(change) => functions::journal_changed(view, change),
         Change::TaskForked(fork) => inherited::task_forked(view, at, fork),
         Change::TaskAmended(amendment) => amend::amended(view, event, amendment),
         Change::LeaseChanged(change) => lease::changed(view, change),
@@ -253,8 +256,10 @@ fn step_reopened(view: &mut View, at: Time, step: &StepId) -> Result<(), DecideE
 fn step_held(view: &mut View, at: Time, step: &StepId, hold: &Hold) -> Result<(), DecideError> {
     leave_status(view, step, at)?;
     enter_status(view, step, StepStatus::Held { hold: Box::new(hold.clone()) })?;
-    if view.step(step)?.ask.as_ref().is_some_and(|ask| ask.renewal.is_some()) {
-        // The approvers may be named only in the plan of a parent or child task.
+    if view.step(step)?.ask.as_ref().is_some_and(|ask| ask.renewal.is_some())
+        || (!hold.asked.is_empty() && view.definition(step)?.call.is_some())
+    {
+        // The approvers may be named only in code, or in the plan of a parent or child task.
         hold.asked.iter().try_for_each(|approver| owner::asked(view, approver))?;
     }
     view.edit_step(step, timers::reset)
@@ -292,6 +297,7 @@ fn settle(view: &mut View, step: &StepId, status: StepStatus) -> Result<(), Deci
         StepGroup::Undo => decrement(&mut header.undo_open),
         StepGroup::Finally => decrement(&mut header.finally_open),
     })?;
+    functions::call_settled(view, step, at)?;
     added::notify_awaiting(view, step)?;
     let mut next = Some(step.clone());
     while let Some(step) = next.take() {
@@ -441,6 +447,10 @@ fn reopen(view: &mut View, step: &StepId, round: u32, remaining: u32) -> Result<
         state.awaits.clear();
         state.added_guards.clear();
         state.allowed_repeats.clear();
+        (state.position, state.is_kept) = (None, false);
+        if let Some(function) = &mut state.function {
+            function.is_suspended = false;
+        }
         if state.ask.as_ref().is_some_and(|ask| ask.renewal.is_some()) {
             state.inputs_given = state.last_modified_input();
             state.renewed_in =

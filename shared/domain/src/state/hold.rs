@@ -222,6 +222,20 @@ hold_reasons! {
         effects: &[(Answer::Grant, "renews the lease for as long as it held at first")],
         ..BLOCKED_STEP
     },
+    /// A function's code does not make the calls that its journal records.
+    ReplayMismatch => HoldFacts {
+        word: "replay_mismatch",
+        answers: &[Answer::Retry, Answer::Keep, Answer::Stop],
+        effects: &[
+            (Answer::Retry, "replays `{}` again; deploy compatible code first"),
+            (
+                Answer::Keep,
+                "continues `{}` with the recorded results of this call and of all calls without \
+                 side effects",
+            ),
+        ],
+        ..BLOCKED_STEP
+    },
     /// A stop could not undo a confirmed effect.
     UndoFailed => HoldFacts {
         word: "undo_failed",

@@ -3,6 +3,7 @@
 //! each commit, and so may whoever repairs a store.
 
 mod children;
+mod functions;
 mod lease;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,6 +36,7 @@ pub fn violations(records: &Records) -> Vec<String> {
     task.confirmations(&mut faults);
     task.suspended_timers(&mut faults);
     children::check(records, header, &mut faults);
+    functions::check(records, header, &mut faults);
     lease::check(records, header, &task.gate(), &mut faults);
     let (waits, added) = (task.unsettled_needs(), task.open_added_steps());
     let count = |counts: &BTreeMap<&StepId, u32>, step| counts.get(step).copied().unwrap_or(0);
@@ -349,7 +351,7 @@ impl<'r> InvariantCheck<'r> {
 
     /// A step waits for exactly those of its needs that have not told it.
     fn remaining(&self, step: &StepId, state: &StepState, waits: u32, faults: &mut Vec<String>) {
-        let waits = waits + state.awaits.len() as u32;
+        let waits = waits + state.awaits.len() as u32 + u32::from(state.is_suspended());
         if waits != state.remaining {
             let said = state.remaining;
             faults.push(format!("step `{step}` says {said} needs are left, there are {waits}"));

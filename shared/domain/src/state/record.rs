@@ -9,6 +9,7 @@ mod children;
 mod codec;
 mod definition;
 mod effect;
+mod function;
 mod header;
 mod inherited;
 mod key;
@@ -52,6 +53,7 @@ pub use effect::EffectStatus;
 pub use effect::Effects;
 pub use effect::MAIN_EFFECT;
 pub use effect::effect_key;
+pub use function::{Call, CallKind, Delta, FunctionState, JOURNAL_CHUNK, Rejection};
 pub use header::FIRST_HASH;
 pub use header::Gate;
 pub use header::Header;
@@ -64,6 +66,7 @@ pub use inherited::FORKS_KEPT_MAX;
 pub use inherited::Fork;
 pub use inherited::ForkOrigin;
 pub use inherited::InheritedDefinition;
+pub use inherited::InheritedJournal;
 pub use inherited::InheritedResult;
 pub use inherited::InheritedStep;
 pub use key::Key;
@@ -91,7 +94,7 @@ pub use crate::state::outcome::NotAppliedReason;
 pub use crate::state::outcome::Payload;
 
 /// The highest format this program reads; it refuses a higher one by name.
-pub const FORMAT: u32 = 8;
+pub const FORMAT: u32 = 9;
 /// The format of all that the first release can read and write back without losing anything.
 pub const FIRST_FORMAT: u32 = 1;
 /// The format of timers that a pause has suspended: an older program would never resume them.
@@ -114,6 +117,8 @@ pub const RESULTS_FORMAT: u32 = 7;
 /// The format of approval guards, withdrawn steps, superseded effects and shared budgets. An older
 /// program would run steps without approval, repeat effects and exceed limits.
 pub const GUARDS_FORMAT: u32 = 8;
+/// The format of durable functions. An older program would not journal their calls.
+pub const FUNCTIONS_FORMAT: u32 = 9;
 /// The maximum number of guards that a step stores. The nearest ones are kept.
 pub const GUARDS_MAX: usize = 16;
 /// Dependents kept within a step's definition; more stand in chunks of this size, so that no

@@ -3,6 +3,7 @@
 
 mod ancestors;
 mod follow_up;
+mod functions;
 mod inherited;
 mod slots;
 mod steps;

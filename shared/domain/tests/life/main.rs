@@ -17,4 +17,5 @@ mod scenarios;
 mod signals;
 mod stop_plans;
 mod stops;
+mod suspension;
 mod taking;

@@ -161,6 +161,8 @@ impl GuardedStep<'_> {
             format!("the task's input was corrected after {approval}")
         } else if let Some(source) = self.changed_source()? {
             format!("the output of `{source}` was replaced after {approval}")
+        } else if self.follows_steered_function()? {
+            format!("its function was rewound or changed after {approval}")
         } else if self.ignores_modification()? {
             format!("{approval} was given for modified values, which this step does not read")
         } else if !is_granted && self.relies_on_guard()? {
@@ -170,6 +172,17 @@ impl GuardedStep<'_> {
         } else {
             return Ok(None);
         }))
+    }
+
+    /// Returns true if an operator may have influenced the arguments that a function's code passes.
+    fn follows_steered_function(&self) -> Result<bool, DecideError> {
+        if self.definition.plan.function {
+            return Ok(self.state.function.is_some() && self.state.round > self.since.round);
+        }
+        let Some(function) = self.definition.called_by() else { return Ok(false) };
+        let is_steered = self.view.step(function)?.round > self.since.round
+            || self.view.function(function)?.has_manual_output;
+        Ok(is_steered && self.consumes_approval())
     }
 
     fn reads_corrected_input(&self) -> Result<bool, DecideError> {

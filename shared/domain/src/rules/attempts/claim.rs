@@ -8,13 +8,14 @@ use crate::error::{CommandRejection, DecideError};
 use crate::ids::{HandlerName, StepId, WorkerId};
 use crate::plan::Uses;
 use crate::rules::steps::release;
-use crate::rules::{Decision, DecisionContext, leases};
+use crate::rules::{Decision, DecisionContext, functions, leases};
 use crate::state::event::{Change, ClaimRenewal};
 use crate::state::record::{
-    Claim, ClaimRequestId, Definition, Gate, Key, OVERRUN, Phase, StepGroup, StepState, StepStatus,
+    CallKind, Claim, ClaimRequestId, Definition, Gate, Key, OVERRUN, Phase, StepGroup, StepState,
+    StepStatus,
 };
 use crate::state::view::{Attempt, View};
-use crate::time::Span;
+use crate::time::{SPAN_MAX, Span};
 
 pub(crate) struct ClaimParams<'a> {
     pub step: &'a StepId,
@@ -64,6 +65,9 @@ pub(crate) fn claim(
     if let Some(why) = unsuited(ask, definition, &state, given) {
         return refuse(why);
     }
+    if is_reserved_for_function(view, ask, definition)? {
+        return refuse("is an inline call, which only its function can run");
+    }
     if claimed.is_some() {
         // Not even by the same worker: two messages for one attempt would start it twice.
         return refuse("is claimed by a worker");
@@ -81,7 +85,8 @@ pub(crate) fn claim(
         Ok(permit) => permit,
         Err(instead) => return Ok(instead),
     };
-    let ends_at = given.now.after(definition.plan.timeout.attempt);
+    let (longest, heartbeat) = time_limits(definition);
+    let ends_at = given.now.after(longest);
     let ends_at = permit.ends_at.map_or(ends_at, |end| ends_at.min(end));
     let ends_at = give_up_at.map_or(ends_at, |give_up| ends_at.min(give_up));
     let claim = Claim {
@@ -95,7 +100,7 @@ pub(crate) fn claim(
         length: ask.length,
         details: None,
         last_alive_at: None,
-        heartbeat: definition.plan.timeout.heartbeat,
+        heartbeat,
         request: ask.request.cloned(),
         reserved: permit.reserved,
         cost: None,
@@ -108,6 +113,27 @@ pub(crate) fn claim(
     }
     let started = Change::TaskStarted { step: step.clone(), worker: ask.worker.clone() };
     Ok(vec![started, claimed].into())
+}
+
+/// Returns the longest duration of an attempt, and of its silence. A function's timeout counts from
+/// its last progress.
+fn time_limits(definition: &Definition) -> (Span, Option<Span>) {
+    let timeout = definition.plan.timeout;
+    match definition.plan.function {
+        true => (SPAN_MAX, timeout.heartbeat.or(Some(timeout.attempt))),
+        false => (timeout.attempt, timeout.heartbeat),
+    }
+}
+
+/// Returns true for an inline call, unless the request comes from its function.
+fn is_reserved_for_function(
+    view: &View,
+    ask: &ClaimParams<'_>,
+    definition: &Definition,
+) -> Result<bool, DecideError> {
+    let function = definition.called_by().filter(|_| definition.is_call(CallKind::Inline));
+    let Some(function) = function else { return Ok(false) };
+    Ok(ask.request != Some(&functions::claim_request(function, view.step(function)?.attempt)))
 }
 
 /// Says why this worker cannot have this attempt, if it cannot.
@@ -130,7 +156,7 @@ fn unsuited(
 }
 
 /// Says why its task keeps a step from starting, or one above that, if one does.
-fn forbidden_by_task(
+pub(crate) fn forbidden_by_task(
     view: &View,
     definition: &Definition,
     gate: &Gate,

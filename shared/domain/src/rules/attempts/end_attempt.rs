@@ -11,7 +11,7 @@ use crate::rules::effects::undo;
 use crate::rules::rewind::redo;
 use crate::rules::steps::release;
 use crate::rules::steps::release::ReadyReason;
-use crate::rules::{Decision, DecisionContext, children, effects, leases};
+use crate::rules::{Decision, DecisionContext, children, effects, functions, leases};
 use crate::state::event::Change;
 use crate::state::hold::{Hold, HoldReason};
 use crate::state::outcome::{Failure, FailureClass, MESSAGE_BYTES_MAX, truncate};
@@ -229,6 +229,7 @@ pub(crate) fn after_failure(
         StepState { attempt: state.attempt + 1, charged: state.charged + 1, ..state.into_owned() };
     let counted = shift_for_pauses(&after, &view.gate()?, given.now);
     if let Some(at) = retry::next_attempt_at(view.task(), definition, &counted, failure, given.now)
+        && !functions::is_abandoned(view, definition)?
     {
         let at = aftermath.not_before.map_or(at, |not_before| at.max(not_before));
         changes.push(match at <= given.now {
@@ -338,7 +339,9 @@ fn apply_failure_policy(
     let held = Change::StepHeld { step: step.clone(), hold };
     let usual = match definition.plan.on_failure {
         Some(_) => None,
-        None => children::usual_failure_policy(view.header()?),
+        None if functions::is_abandoned(view, definition)? => Some(OnFailure::Continue),
+        None => functions::raised(definition, failure.class)
+            .or(children::usual_failure_policy(view.header()?)),
     };
     match definition.plan.on_failure.as_ref().or(usual.as_ref()) {
         Some(OnFailure::Continue) => Ok(failed.into()),

@@ -7,7 +7,6 @@ use serde_json::Value;
 use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::rules::steps::added_steps::AddedStep;
-use crate::rules::steps::step_tree::StepTree;
 use crate::rules::{Decision, digest};
 use crate::state::event::{Change, EffectsSuperseded, RepeatDecided};
 use crate::state::hold::{Answer, HeldEffect, Hold, HoldReason};
@@ -20,16 +19,16 @@ use crate::time::Time;
 /// steps that they have added.
 pub(crate) fn list<'s>(
     view: &View,
-    tree: &StepTree<'_>,
-    rerun: impl Iterator<Item = &'s StepId> + Clone,
+    rerun: impl Iterator<Item = &'s StepId>,
+    added: impl IntoIterator<Item = &'s StepId>,
 ) -> Result<Option<Change>, DecideError> {
     let mut steps = BTreeSet::new();
-    for step in rerun.clone() {
+    for step in rerun {
         if view.step(step)?.effects > 0 {
             steps.insert(step.clone());
         }
     }
-    for step in tree.descendants(rerun) {
+    for step in added {
         if view.has_work_to_supersede(step)? {
             steps.insert(step.clone());
         }

@@ -318,6 +318,7 @@ fn undo_step(
         undo: None,
         approval: None,
         estimate: BTreeMap::new(),
+        function: false,
     };
     // It needs no approval: requesting the undo is the decision.
     Definition {

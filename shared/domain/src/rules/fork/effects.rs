@@ -58,6 +58,8 @@ fn ledgers<'v>(
             let Some(inherited) = task.inherited(step)? else { continue };
             let added = inherited.result.iter().flat_map(|result| &result.added);
             unreached.extend(added.map(|added| &added.definition.plan.id));
+            let calls = inherited.journal.iter().flat_map(|journal| &journal.calls);
+            unreached.extend(calls.skip(task.function(step)?.length as usize));
             ledgers.push((step, inherited.effects.clone()));
         }
     }

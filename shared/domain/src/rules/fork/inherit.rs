@@ -11,7 +11,7 @@ use crate::ids::{StepId, TaskId};
 use crate::rules::tasks::submit::definition_records;
 use crate::rules::{Decision, digest};
 use crate::state::event::{Change, Forking, Inheriting, SettledState};
-use crate::state::record::{Definition, InheritedResult, Key, Record, StepState};
+use crate::state::record::{Definition, InheritedResult, InheritedStep, Key, Record, StepState};
 use crate::state::view::View;
 
 /// Gives how the step had settled, if that counts here. In a later round it runs.
@@ -23,7 +23,10 @@ fn result_to_take<'v>(
     if !definition.inherits || state.has_inherited || state.round > 1 {
         return Ok(None);
     }
-    Ok(view.inherited(&definition.plan.id)?.and_then(|inherited| inherited.result.as_deref()))
+    // If a rewind interrupts the restoring of a journal, the code may make other calls.
+    let is_same =
+        |it: &&InheritedStep| it.call.as_ref().is_none_or(|it| it.call == definition.call);
+    Ok(view.inherited(&definition.plan.id)?.filter(is_same).and_then(|it| it.result.as_deref()))
 }
 
 /// True if the step will settle without being evaluated.
@@ -46,6 +49,11 @@ pub(crate) fn take_over(
         return Ok(None);
     }
     let Some(inherited) = view.inherited(step)? else { return Ok(None) };
+    if let Some(journal) = inherited.journal.as_ref().filter(|_| state.round == 1)
+        && let Some(next) = super::journals::restore(view, step, journal)?
+    {
+        return Ok(Some(next));
+    }
     let result = result_to_take(view, definition, state)?;
     let mut decision = Decision::default();
     if let Some(result) = result.filter(|result| !result.added.is_empty()) {

@@ -8,6 +8,7 @@
 mod effects;
 mod eligibility;
 pub(crate) mod inherit;
+mod journals;
 pub mod predecessors;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -101,6 +102,8 @@ impl Inheritance {
             result: None,
             effects: Effects::new(),
             amended: None,
+            journal: None,
+            call: None,
         })
     }
 }
@@ -253,7 +256,10 @@ impl Inheritance {
         let mut added: BTreeMap<StepId, Vec<&Definition>> = BTreeMap::new();
         let mut children: BTreeMap<Option<&StepId>, Vec<&Definition>> = BTreeMap::new();
         for definition in definitions {
-            if !definition.finally && !task.step(&definition.plan.id)?.is_withdrawn() {
+            if !definition.finally
+                && definition.call.is_none()
+                && !task.step(&definition.plan.id)?.is_withdrawn()
+            {
                 children.entry(definition.added_by.as_ref()).or_default().push(definition);
             }
         }
@@ -262,6 +268,7 @@ impl Inheritance {
         while let Some(definition) = open.pop() {
             let step = &definition.plan.id;
             let state = task.step(step)?;
+            open.extend(self.add_journal(task, plan, step)?);
             if let Some(given) = state.amended.as_deref() {
                 // Somebody may give this task's step another one before the step takes this over.
                 let key = |number| Key::ModifiedInput(step.clone(), number);
@@ -314,6 +321,21 @@ impl Inheritance {
         Ok(())
     }
 
+    /// Returns the definition that an added step has in the new task, without its dependents.
+    fn adapt(&self, definition: &Definition, plan: &Plan) -> Definition {
+        Definition {
+            dependents: Vec::new(),
+            dependents_chunks: 0,
+            effects_allowed: self.effects_allowed.clone(),
+            approve: plan.approve.clone(),
+            inherits: self.knows(&definition.plan.id),
+            follows_rerun: self.superseded().is_some(),
+            revised: 0,
+            replaces: None,
+            ..definition.clone()
+        }
+    }
+
     /// Adds the steps that outcomes of a step have added, within the limits of the new task.
     fn add_definitions(
         &mut self,
@@ -337,17 +359,7 @@ impl Inheritance {
             for dependent in &dependents {
                 *waits.entry(dependent.step.clone()).or_default() += 1;
             }
-            let definition = Definition {
-                dependents: Vec::new(),
-                dependents_chunks: 0,
-                effects_allowed: self.effects_allowed.clone(),
-                approve: plan.approve.clone(),
-                inherits: self.knows(&definition.plan.id),
-                follows_rerun: self.superseded().is_some(),
-                revised: 0,
-                replaces: None,
-                ..(*definition).clone()
-            };
+            let definition = self.adapt(definition, plan);
             let needs = needs(task, &definition)?;
             definitions.push(InheritedDefinition { definition, needs, waits: 0, dependents });
         }
@@ -367,7 +379,9 @@ fn counts(definition: &Definition, state: &StepState) -> bool {
     match &state.status {
         StepStatus::Succeeded { .. } => true,
         StepStatus::Skipped { reason, .. } => *reason != SkipReason::Need,
-        StepStatus::Failed { .. } => definition.plan.on_failure == Some(OnFailure::Continue),
+        StepStatus::Failed { .. } => {
+            definition.call.is_some() || definition.plan.on_failure == Some(OnFailure::Continue)
+        }
         StepStatus::Pending
         | StepStatus::Ready { .. }
         | StepStatus::Retrying { .. }

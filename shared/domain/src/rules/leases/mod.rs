@@ -86,6 +86,10 @@ pub(super) fn permit_start(
         let (budget, task, step) = (budget.clone(), view.task().clone(), step.clone());
         let applies = |meter: &str| budget == task || is_shared(meter);
         match lease.allowance_of(&definition.plan.need(), applies) {
+            // A function reserves nothing, or it would starve its calls. Once it has made one, it
+            // may also resume without budget, since it may only have to return.
+            Allowance::Granted(_) | Allowance::Wait(_) if definition.plan.function => {}
+            Allowance::Exceeded(_) if definition.plan.function && state.function.is_some() => {}
             Allowance::Granted(reserved) => granted.push((budget, lease, reserved)),
             Allowance::Wait(_) => {
                 let (task, queue) =

@@ -9,7 +9,7 @@ use crate::rules::Decision;
 use crate::state::ceiling::Ceiling;
 use crate::state::event::Change;
 use crate::state::hold::Answer;
-use crate::state::record::Key;
+use crate::state::record::{CallKind, Key};
 use crate::state::view::View;
 
 /// Rejects a decision that runs, feeds or permits something beyond the ceiling.
@@ -32,7 +32,9 @@ pub(crate) fn check(
         let steps = affected_steps(view, change)?;
         view.require(steps.iter().cloned().map(Key::Definition))?;
         for step in steps {
-            if let Some(why) = ceiling.tool_violation(&view.definition(&step)?.plan) {
+            if let Some(why) = ceiling.tool_violation(&view.definition(&step)?.plan)
+                && !view.definition(&step)?.is_call(CallKind::Value)
+            {
                 return reject(format!("this affects step `{step}`, and {why}"));
             }
         }

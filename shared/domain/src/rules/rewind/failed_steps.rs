@@ -28,7 +28,11 @@ pub(crate) fn require_failure(view: &View, filter: &FailureFilter) -> Result<(),
             let step = &definition.plan.id;
             let is_meant = filter.step.as_ref().is_none_or(|wanted| wanted == step);
             let is_main = definition.step_group() == StepGroup::Main;
-            if is_meant && is_main && filter.matches(&*view.step(step)?) {
+            if is_meant
+                && is_main
+                && filter.matches(&*view.step(step)?)
+                && !super::journals::is_handled(view, definition)?
+            {
                 return Ok(());
             }
         }

@@ -8,6 +8,7 @@
 //! A task that has completed or failed goes on by this. One that was stopped stays so.
 
 pub(crate) mod failed_steps;
+mod journals;
 pub(crate) mod redo;
 pub(crate) mod rewind_parts;
 pub(crate) mod rewind_scope;
@@ -54,6 +55,13 @@ pub enum RewindTarget {
     /// The steps that read these input fields, which get new values. The batch finds those steps
     /// and adds them to the set.
     Input(Value, BTreeSet<StepId>),
+}
+
+impl RewindTarget {
+    /// Returns the step whose output is replaced, if any.
+    fn corrected_step(&self) -> Option<&StepId> {
+        if let Self::Output(step, _) = self { Some(step) } else { None }
+    }
 }
 
 /// Names a step's effects: one of them, or all.
@@ -110,12 +118,8 @@ pub(super) fn decide(
     }
     let reopens = check_phase(view)?;
     let tree = StepTree::read(view)?;
-    let corrected = match &wanted.to {
-        RewindTarget::Output(step, _) => Some(step),
-        _ => None,
-    };
     let first = first_steps(view, &tree, &wanted.to, reopens)?;
-    let scope = rewind_scope::compute(view, &tree, first, corrected)?;
+    let scope = rewind_scope::compute(view, &tree, first, &wanted.to)?;
     view.require(scope.affected().cloned().map(Key::Claim))?;
     let effects = confirmed_effects(view, &wanted.undo, &scope)?;
     for step in scope.affected() {
@@ -129,7 +133,7 @@ pub(super) fn decide(
         let plan = Box::new(in_plan_order(view, plan)?);
         return Err(CommandRejection::RewindNotConfirmed(plan).into());
     }
-    let superseded = superseded::list(view, &tree, scope.steps.keys())?;
+    let superseded = superseded::list(view, scope.steps.keys(), &scope.added.withdrawn)?;
     let mut decision = open_round(view, wanted, scope, &plan, given)?;
     decision.changes.splice(0..0, superseded);
     Ok(decision)
@@ -219,6 +223,9 @@ fn plan(
     {
         // How many are open changes by itself.
         known.push(json!(tasks.iter().map(|it| (&it.step, it.choice)).collect::<Vec<_>>()));
+    }
+    if let Value::Array(known) = &mut known {
+        known.extend(scope.journals.starts.iter().map(|call| json!(call)));
     }
     let digest = digest_hex(&known);
     let withdrawn = scope.added.withdrawn.clone();
@@ -330,6 +337,7 @@ fn open_round(
     let corrected = corrected(view, &wanted.to)?;
     let rewinding = Rewinding { to, round, steps, reason, corrected, adopted, added, left };
     changes.push(Change::TaskRewound(rewinding));
+    changes.extend(scope.journals.changes.into_iter().map(Change::JournalChanged));
     changes.extend(part.children);
     changes.extend(undos.changes);
     payloads.extend(undos.payloads);

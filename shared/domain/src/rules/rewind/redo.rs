@@ -41,7 +41,8 @@ pub(crate) fn open_round(
     let message = format!("step `{by}` failed, and round {round} runs this one anew");
     let mut changes = interrupt_attempts(view, &message, ids.clone().filter(|step| **step != by))?;
     if header.order_chunks > 1 && header.effects + header.children > 0 {
-        changes.extend(superseded::list(view, &StepTree::read(view)?, ids)?);
+        let added = StepTree::read(view)?.descendants(ids.clone());
+        changes.extend(superseded::list(view, ids, added)?);
     }
     changes.push(Change::RoundOpened { by, from: from.clone(), round, steps });
     Ok(Decision { changes, payloads: vec![(Key::Failure(round), Record::Failure(why))] })

@@ -7,6 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::RewindTarget;
+use super::journals::{self, JournalCuts};
 use super::rewound_steps::{StepsToRun, count_waits, notifies};
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::StepId;
@@ -22,6 +24,7 @@ const AWAITS_MAX: usize = 100;
 pub(crate) struct RewindScope {
     pub steps: StepsToRun,
     pub added: AddedStepsReset,
+    pub journals: JournalCuts,
 }
 
 impl RewindScope {
@@ -60,15 +63,48 @@ impl Reached {
         }
         Ok(())
     }
+
+    /// Returns true if a function starts over, because it is the target or its input may change.
+    fn restarts(
+        &self,
+        view: &View,
+        function: &StepId,
+        target: &RewindTarget,
+    ) -> Result<bool, DecideError> {
+        let definition = view.definition(function)?;
+        for need in view.needs_of(definition)? {
+            if self.affected.contains(need)
+                || target.corrected_step() == Some(need)
+                || (self.waiters.contains(need) && notifies(view, need, definition)?)
+            {
+                return Ok(true);
+            }
+        }
+        Ok(match target {
+            RewindTarget::Step(step) => step == function,
+            RewindTarget::Input(_, readers) => readers.contains(function),
+            RewindTarget::Failed | RewindTarget::Steps(_) | RewindTarget::Output(..) => false,
+        })
+    }
+
+    /// Returns the affected calls, and the steps that affected handlers have added.
+    fn withdrawn<'v>(&self, view: &View, tree: &StepTree<'v>) -> BTreeSet<&'v StepId> {
+        let is_handler = |step: &&StepId| view.definition(step).is_ok_and(|it| !it.plan.function);
+        let mut withdrawn = tree.descendants(self.affected.iter().filter(is_handler));
+        let calls = tree.added.iter().filter(|it| it.call.is_some()).map(|it| &it.plan.id);
+        withdrawn.extend(calls.filter(|call| self.affected.contains(*call)));
+        withdrawn
+    }
 }
 
-/// Computes the scope. `corrected` is the step whose output is replaced, if any.
+/// Computes the scope.
 pub(crate) fn compute(
     view: &View,
     tree: &StepTree<'_>,
     mut first: BTreeSet<StepId>,
-    corrected: Option<&StepId>,
+    target: &RewindTarget,
 ) -> Result<RewindScope, DecideError> {
+    let corrected = target.corrected_step();
     let waiter = corrected.filter(|step| view.step(step).is_ok_and(|state| state.added_open > 0));
     let mut reached = Reached::default();
     loop {
@@ -77,7 +113,13 @@ pub(crate) fn compute(
             let why = format!("the steps that the undo `{undo}` added cannot run again");
             return Err(CommandRejection::RewindRefused(why).into());
         }
-        let withdrawn = tree.descendants(reached.affected.iter());
+        let restarts = |function: &StepId| reached.restarts(view, function, target);
+        let journals = journals::cut((view, tree), (&reached.affected, corrected), restarts)?;
+        if !journals.affected.is_subset(&reached.affected) {
+            first = journals.affected;
+            continue;
+        }
+        let withdrawn = reached.withdrawn(view, tree);
         let rerun = reached.affected.iter().filter(|step| !withdrawn.contains(step));
         // Open steps of an earlier round join in, since they only notify steps of their own round.
         let (mut steps, joins) = count_waits(view, &rerun.cloned().collect(), &reached.waiters)?;
@@ -99,7 +141,7 @@ pub(crate) fn compute(
             awaits: await_needs(view, tree, &mut steps, &withdrawn)?,
             withdrawn: withdrawn.into_iter().cloned().collect(),
         };
-        return Ok(RewindScope { steps, added });
+        return Ok(RewindScope { steps, added, journals });
     }
 }
 

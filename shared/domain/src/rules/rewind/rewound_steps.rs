@@ -76,7 +76,10 @@ fn named_step(view: &View, step: &StepId) -> Result<BTreeSet<StepId>, DecideErro
 }
 
 fn has_run(state: &StepState) -> bool {
-    state.is_settled() || state.attempts > 0 || state.status != StepStatus::Pending
+    state.is_settled()
+        || state.attempts > 0
+        || state.function.is_some()
+        || state.status != StepStatus::Pending
 }
 
 /// Only the output of a step that is done can be another one.
@@ -116,7 +119,9 @@ fn add_unfinished(
     for definition in view.definitions()? {
         let state = view.step(&definition.plan.id)?;
         let is_tolerated = definition.plan.on_failure == Some(OnFailure::Continue);
-        let failed = has_failed(&state) && (with_tolerated || !is_tolerated);
+        let failed = has_failed(&state)
+            && (with_tolerated || !is_tolerated)
+            && !super::journals::is_handled(view, definition)?;
         let cut_off = reopens && !state.is_settled();
         if (failed || cut_off) && definition.step_group() == StepGroup::Main {
             first.insert(definition.plan.id.clone());

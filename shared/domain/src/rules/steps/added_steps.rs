@@ -56,7 +56,15 @@ pub(crate) fn add_steps(
     if !errors.is_empty() {
         return Ok(Err(errors));
     }
-    let mut steps = define(view, by, then, info)?;
+    store(view, by, define(view, by, then, info)?)
+}
+
+/// Creates steps, or repeats those whose IDs exist.
+pub(crate) fn store(
+    view: &View,
+    by: &Definition,
+    mut steps: Vec<AddedStep>,
+) -> Result<Result<Decision, Vec<Fault>>, DecideError> {
     superseded::link_predecessors(view, &mut steps)?;
     let errors = repeated_steps::conflicts(view, &steps)?;
     if !errors.is_empty() {
@@ -85,6 +93,9 @@ fn validate(view: &View, by: &Definition, then: &[StepPlan]) -> Result<Vec<Fault
     if by.finally {
         let message = "a `finally` step adds no steps: the plan has ended before it";
         return Ok(vec![fault("/then", message)]);
+    }
+    if by.plan.function {
+        return Ok(vec![fault("/then", "a function cannot add steps; call them instead")]);
     }
     let too_many = || {
         let (most, found) = (format!("{ADDED_MAX} at a time and {STEPS_MAX} in all"), then.len());

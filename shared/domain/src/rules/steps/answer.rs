@@ -8,7 +8,7 @@ use crate::rules::approvals::ask;
 use crate::rules::effects::{superseded, undo};
 use crate::rules::tasks::verify;
 use crate::rules::{Decision, DecisionContext, approvals, children, digest, effects, leases, stop};
-use crate::state::event::{Change, EffectsSuperseded};
+use crate::state::event::{Change, EffectsSuperseded, JournalChange};
 use crate::state::hold::{Answer, Hold, HoldReason};
 use crate::state::outcome::truncate;
 use crate::state::record::{
@@ -74,6 +74,10 @@ pub(crate) fn decide(
             changes.extend(children::leave(view, step, children::LeaveReason::Skipped)?);
             changes.push(skipped(step, hold.reason));
             changes.extend(unpause(view, step)?);
+        }
+        (Some(step), Answer::Keep) if hold.reason == HoldReason::ReplayMismatch => {
+            changes.push(Change::JournalChanged(JournalChange::Kept { step: step.clone() }));
+            changes.extend(retry(view, step, given)?);
         }
         (Some(step), Answer::Keep | Answer::SendAlso) => {
             return resolve_changed_request(view, step, (&hold, answer), changes, given);

@@ -3,7 +3,9 @@
 use crate::ids::StepId;
 use crate::plan::{OnFailure, Uses};
 use crate::rules::children::usual_failure_policy;
+use crate::rules::functions;
 use crate::state::hold::Answer;
+use crate::state::outcome::FailureClass;
 use crate::state::record::{Definition, Header, StepState};
 
 /// What follows from an answer.
@@ -29,7 +31,8 @@ pub fn forecast(
     header: &Header,
     answer: Answer,
 ) -> Option<Forecast> {
-    let default = usual_failure_policy(header);
+    let default =
+        functions::raised(definition, FailureClass::Rejected).or(usual_failure_policy(header));
     let is_approval = matches!(definition.plan.uses, Uses::Approval(_));
     let without_step = if is_approval { Forecast::Branches } else { Forecast::Continues };
     Some(match answer {

@@ -229,7 +229,11 @@ fn beyond_lease(
     if let Some(held) = leases::forbidden(view, definition, given)? {
         return Ok(Some(held.into()));
     }
-    let call = call_digest(handler.as_str(), &digest(with.unwrap_or(&definition.plan.with)));
+    let input = match &definition.call {
+        Some(call) => call.fingerprint.clone(),
+        None => digest(with.unwrap_or(&definition.plan.with)),
+    };
+    let call = call_digest(handler.as_str(), &input);
     Ok(leases::repeated_too_often(view, definition, &call, given)?.map(Decision::from))
 }
 

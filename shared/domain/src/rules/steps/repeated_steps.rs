@@ -41,6 +41,8 @@ pub(crate) fn conflicts(view: &View, steps: &[AddedStep]) -> Result<Vec<Fault>, 
             }
         } else if !is_same_call(view.definition(id)?, &new.definition) {
             reject("id", format!("step `{id}` exists already and is defined otherwise"));
+        } else if new.definition.plan.function {
+            reject("id", format!("function `{id}` has already run"));
         } else if starts_tasks {
             reject("id", format!("step `{id}` has run its tasks already"));
         } else if !view.needs_of(view.definition(id)?)?.into_iter().eq(&new.needs) {

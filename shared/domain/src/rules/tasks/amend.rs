@@ -47,7 +47,8 @@ pub(crate) fn decide(view: &View, wanted: &AmendRequest) -> Result<Decision, Dec
     for (step, input) in &wanted.inputs {
         let (definition, state) = (view.definition(step)?, view.step(step)?);
         let is_work = matches!(definition.plan.uses, Uses::Handler(_));
-        let is_open = state.status == StepStatus::Pending && state.remaining > 0;
+        let is_open =
+            state.status == StepStatus::Pending && state.remaining > 0 && !state.is_suspended();
         if !is_work || !is_open || definition.step_group() != StepGroup::Main {
             let why = "only a handler step that is still waiting for its needs can be amended";
             let (step, why) = (step.clone(), why.to_owned());

@@ -4,8 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Amendment, ArtifactSummary, ClaimRenewal, EffectsSuperseded, EndedChildren, Forking, HandOver,
-    Inheriting, IntentRecord, LateResult, LeaseChange, ReceivedSignal, RepeatDecided, Rewinding,
-    SetResult, StepsRevised, StepsRewound, TakenSignal, TreeChange,
+    Inheriting, IntentRecord, JournalChange, LateResult, LeaseChange, ReceivedSignal,
+    RepeatDecided, Rewinding, SetResult, StepsRevised, StepsRewound, Suspension, TakenSignal,
+    TreeChange,
 };
 use crate::amounts::Amounts;
 use crate::ids::{Principal, Queue, StepId, TaskId, TaskKind, WorkerId};
@@ -224,6 +225,10 @@ pub enum Change {
     ChildBlocked(ChildPosition),
     /// A change passes between the task and its ancestors or descendants.
     TreeChanged(TreeChange),
+    /// A function is waiting for its calls.
+    FunctionSuspended(Suspension),
+    /// A function's journal was rewound, or does not match its code.
+    JournalChanged(JournalChange),
     /// An attempt is about to change something outside.
     EffectIntended {
         /// The step.

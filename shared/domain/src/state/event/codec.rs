@@ -11,14 +11,18 @@ use crate::plan::OnStop;
 use crate::state::hold::{Answer, Hold, HoldReason};
 use crate::state::outcome::FailureClass;
 use crate::state::record::{
-    CHILDREN_FORMAT, DecodeError, FIRST_FORMAT, FIRST_HASH, FORK_FORMAT, FORMAT, GUARDS_FORMAT,
-    LEASE_FORMAT, PEOPLE_FORMAT, RESULTS_FORMAT, SUSPENDED_TIMERS_FORMAT, SkipReason,
+    CHILDREN_FORMAT, DecodeError, FIRST_FORMAT, FIRST_HASH, FORK_FORMAT, FORMAT, FUNCTIONS_FORMAT,
+    GUARDS_FORMAT, LEASE_FORMAT, PEOPLE_FORMAT, RESULTS_FORMAT, SUSPENDED_TIMERS_FORMAT,
+    SkipReason,
 };
 
 impl Change {
     /// The lowest format that knows it.
     fn format(&self) -> u32 {
         match self {
+            Self::FunctionSuspended(_)
+            | Self::JournalChanged(_)
+            | Self::StepSkipped { reason: SkipReason::Cancelled, .. } => FUNCTIONS_FORMAT,
             Self::StepsRevised(_) | Self::EffectsSuperseded(_) | Self::RepeatDecided(_) => {
                 GUARDS_FORMAT
             }
@@ -73,6 +77,7 @@ impl Change {
                 | HoldReason::Input
                 | HoldReason::Signal
                 | HoldReason::Taken => PEOPLE_FORMAT,
+                HoldReason::ReplayMismatch => FUNCTIONS_FORMAT,
                 HoldReason::Task => CHILDREN_FORMAT,
                 _ => FIRST_FORMAT,
             },

@@ -1,10 +1,11 @@
 //! What people were asked about a step, and what they have said.
 
-use super::{owner, settle};
+use super::{functions, lease, owner, settle};
 use crate::error::DecideError;
 use crate::state::event::{Change, Event};
 use crate::state::hold::{Answer, HoldReason};
-use crate::state::record::{StepStatus, Vote};
+use crate::state::outcome::FailureClass;
+use crate::state::record::{CallKind, LastFailure, Rejection, StepStatus, Vote};
 use crate::state::view::View;
 
 pub(super) fn people_asked(view: &mut View, event: &Event) -> Result<(), DecideError> {
@@ -17,6 +18,20 @@ pub(super) fn people_asked(view: &mut View, event: &Event) -> Result<(), DecideE
 
 /// Counts an approval; of other answers, what follows has its own events.
 pub(super) fn hold_answered(view: &mut View, event: &Event) -> Result<(), DecideError> {
+    if let Change::HoldAnswered { step: Some(step), answer: Answer::Reject, note, .. } =
+        &event.change
+        && view.definition(step)?.call.is_some()
+    {
+        let failure = LastFailure {
+            class: FailureClass::Rejected,
+            message: String::new(),
+            error: None,
+            rejection: Some(Rejection { by: event.actor.clone(), note: note.clone() }),
+            attempt: view.step(step)?.attempt,
+            at: event.at,
+        };
+        return view.edit_step(step, |state| state.failure = Some(Box::new(failure)));
+    }
     let Change::HoldAnswered {
         step: Some(step),
         reason: HoldReason::Approval,
@@ -64,6 +79,10 @@ pub(super) fn step_answered(view: &mut View, event: &Event) -> Result<(), Decide
     let Change::StepAnswered { step, checkpoint, .. } = &event.change else { return Ok(()) };
     if let Some(name) = checkpoint {
         view.edit_header(|header| header.checkpoint = Some(name.clone()))?;
+        if view.definition(step)?.is_call(CallKind::Value) {
+            lease::count_idle(view, true)?;
+        }
     }
+    functions::call_answered(view, step)?;
     settle(view, step, StepStatus::Succeeded { at: event.at })
 }

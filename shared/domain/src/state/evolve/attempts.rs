@@ -1,11 +1,11 @@
 //! Changes of a step by its attempts: from the moment it may be claimed to what came of it.
 
 use super::lease::{AttemptResult, SpentAttempt};
-use super::{effects, enter_status, lease, leave_status, settle, superseded, timers};
+use super::{effects, enter_status, functions, lease, leave_status, settle, superseded, timers};
 use crate::amounts::{Amounts, USD};
 use crate::error::DecideError;
 use crate::ids::{Principal, StepId, WorkerId};
-use crate::state::event::{Change, ClaimRenewal, Event, LateResult};
+use crate::state::event::{Change, ClaimRenewal, Event, LateResult, Suspension};
 use crate::state::record::{
     Claim, EffectClass, Key, LastAttempt, LastFailure, MAIN_EFFECT, Record, StepStatus,
 };
@@ -48,7 +48,16 @@ pub(super) fn step_ready(view: &mut View, event: &Event) -> Result<(), DecideErr
         state.paused_ms = *paused_ms;
         timers::reset(state);
         state.start_by = *start_by;
-    })
+    })?;
+    functions::call_ready(view, step, event.at)
+}
+
+pub(super) fn suspended(view: &mut View, at: Time, event: &Suspension) -> Result<(), DecideError> {
+    let Suspension { step, attempt, worker, started_at } = event.clone();
+    let (taken_from, result) = (None, AttemptResult::Suspended);
+    let ran = FinishedAttempt { worker, started_at, attempt, taken_from, result };
+    attempt_ended(view, &step, (ran, at), &Amounts::default())?;
+    functions::suspend(view, &step, at)
 }
 
 /// Gives an attempt to a worker.
@@ -113,12 +122,15 @@ pub(super) fn step_failed(view: &mut View, event: &Event) -> Result<(), DecideEr
         return Ok(());
     };
     // What the last attempt told is why its step came to this, and tells who says it again.
-    if *unattempted && view.step(step)?.failure.is_none() {
+    // The code that made a call needs its final failure instead.
+    if *unattempted && (view.step(step)?.failure.is_none() || view.definition(step)?.call.is_some())
+    {
         let (class, message, at) = (*class, message.clone(), event.at);
         view.edit_step(step, |state| {
             let attempt = state.attempt;
+            let rejection = state.failure.take().and_then(|failure| failure.rejection);
             state.failure =
-                Some(Box::new(LastFailure { class, message, error: None, attempt, at }));
+                Some(Box::new(LastFailure { class, message, rejection, error: None, attempt, at }));
         })?;
     }
     settle(view, step, StepStatus::Failed { at: event.at, class: Some(*class) })
@@ -153,6 +165,7 @@ pub(super) fn attempt_failed(view: &mut View, event: &Event) -> Result<(), Decid
         class: *class,
         message: message.clone(),
         error: error.clone(),
+        rejection: None,
         attempt: *attempt,
         at: event.at,
     };
@@ -203,6 +216,7 @@ fn attempt_ended(
 ) -> Result<(), DecideError> {
     let FinishedAttempt { worker, started_at, attempt, taken_from, result } = ran;
     let cost_usd_micros = cost.get(USD);
+    let counts = result != AttemptResult::Suspended;
     let gate = view.gate()?;
     let last = LastAttempt {
         worker,
@@ -218,13 +232,13 @@ fn attempt_ended(
     lease::settle(view, step, &SpentAttempt { cost, started_at, ended_at, result })?;
     view.put(Key::Claim(step.clone()), None)?;
     view.edit_header(|header| {
-        header.attempts += 1;
-        header.attempts_lost += u64::from(result != AttemptResult::Succeeded);
+        header.attempts += u64::from(counts);
+        header.attempts_lost += u64::from(counts && result != AttemptResult::Succeeded);
         header.cost_usd_micros = header.cost_usd_micros.saturating_add(cost_usd_micros);
     })?;
     view.edit_step(step, |state| {
         state.last = Some(last);
-        state.attempts += 1;
+        state.attempts += u32::from(counts);
         state.cost_usd_micros = state.cost_usd_micros.saturating_add(cost_usd_micros);
     })
 }

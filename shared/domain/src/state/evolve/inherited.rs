@@ -18,6 +18,9 @@ pub(super) fn step_inherited(
     effects::inherit(view, step, &inherited.effects)?;
     view.edit_step(step, |state| {
         state.has_inherited = true;
+        if let (Some(function), Some(journal)) = (&mut state.function, &inherited.journal) {
+            function.kept_until = journal.kept_until.min(function.length);
+        }
         state.amended = state.amended.take().or(inherited.amended.map(Box::new));
     })?;
     let Some(result) =

@@ -30,6 +30,8 @@ pub(super) enum AttemptResult {
     Failed,
     /// It failed and is not charged.
     Uncharged,
+    /// A function was suspended.
+    Suspended,
 }
 
 /// A task is accepted: its lease begins.
@@ -165,7 +167,12 @@ pub(super) fn settle(
             spent.set(ATTEMPTS, ONE);
             spent.set(FAILURES, ONE);
         }
-        AttemptResult::Uncharged => {}
+        AttemptResult::Uncharged | AttemptResult::Suspended => {}
+    }
+    if view.step(step)?.function.is_some() {
+        // The calls of a function are counted in its place.
+        spent.set(SECONDS, 0);
+        spent.set(ATTEMPTS, 0);
     }
     for (task, reserved) in &above {
         view.edit_ancestor_lease(task, |lease| {
@@ -211,7 +218,9 @@ pub(super) fn count_call(
 ) -> Result<(), DecideError> {
     let plan = &view.definition(step)?.plan;
     let Uses::Handler(handler) = &plan.uses else { return Ok(()) };
-    let input_sha256 = input_sha256.map_or_else(|| digest_of(&plan.with), str::to_owned);
+    let fingerprint = view.definition(step)?.call.as_ref().map(|call| call.fingerprint.as_str());
+    let input_sha256 =
+        fingerprint.or(input_sha256).map_or_else(|| digest_of(&plan.with), str::to_owned);
     let call = call_digest(handler.as_str(), &input_sha256);
     view.edit_lease(|lease| lease.count_call(&call))
 }

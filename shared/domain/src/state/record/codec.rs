@@ -109,6 +109,9 @@ pub enum DecodeError {
 impl Record {
     /// The lowest format that knows all it holds, so that older programs read what they can.
     fn format(&self) -> u32 {
+        if self.needs_functions_format() {
+            return super::FUNCTIONS_FORMAT;
+        }
         if self.needs_guards_format() || self.needs_tree_format() {
             return GUARDS_FORMAT;
         }
@@ -341,9 +344,11 @@ impl Record {
             Key::Gate | Key::AncestorGate(_) => serde_json::from_slice(json).map(Self::Gate),
             Key::Meta | Key::Listing => serde_json::from_slice(json).map(Self::Meta),
             Key::Owner => serde_json::from_slice(json).map(Self::Owner),
-            Key::Order(_) | Key::Roots(_) | Key::Needs(..) | Key::SuspendedTimer(_) => {
-                serde_json::from_slice(json).map(Self::Names)
-            }
+            Key::Order(_)
+            | Key::Roots(_)
+            | Key::Journal(..)
+            | Key::Needs(..)
+            | Key::SuspendedTimer(_) => serde_json::from_slice(json).map(Self::Names),
             Key::Definition(_) => serde_json::from_slice(json).map(Self::Definition),
             Key::Dependents(..) => serde_json::from_slice(json).map(Self::Dependents),
             Key::Step(_) => serde_json::from_slice(json).map(Self::Step),

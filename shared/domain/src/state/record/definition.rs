@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{ApprovalGuard, ForkOrigin, ParentLink, is_zero};
+use super::{ApprovalGuard, Call, CallKind, ForkOrigin, ParentLink, is_zero};
 use crate::ids::{Principal, StepId, TaskKind};
 use crate::plan::{Deadline, EffectClass, StepPlan, present};
 use crate::state::ceiling::Ceiling;
@@ -220,6 +220,9 @@ pub struct Definition {
     /// The superseded step from whose child tasks its own inherit effects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<ParentStep>,
+    /// Set if `added_by` is a function, which called this step.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub call: Option<Call>,
 }
 
 /// What a run of an `undo` undoes.
@@ -264,7 +267,18 @@ impl Definition {
             revised: 0,
             follows_rerun: false,
             replaces: None,
+            call: None,
         }
+    }
+
+    /// Returns the function that called this step, if any.
+    pub fn called_by(&self) -> Option<&StepId> {
+        self.call.as_ref().and(self.added_by.as_ref())
+    }
+
+    /// Returns true for a call of this kind.
+    pub fn is_call(&self, kind: CallKind) -> bool {
+        self.call.as_ref().is_some_and(|call| call.kind == kind)
     }
 
     /// Returns the step whose dependents wait for this added step. Ancestors without dependents

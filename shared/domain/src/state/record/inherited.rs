@@ -48,6 +48,21 @@ pub struct InheritedStep {
     /// The input that a person had given it before it started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub amended: Option<GivenInput>,
+    /// For a function, its settled calls.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub journal: Option<InheritedJournal>,
+    /// For a settled call, its definition.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub call: Option<Box<Definition>>,
+}
+
+/// The journal that a function has at the start of a fork.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InheritedJournal {
+    /// The calls, in the order in which they settled.
+    pub calls: Vec<StepId>,
+    /// See [`FunctionState::kept_until`](super::FunctionState::kept_until).
+    pub kept_until: u32,
 }
 
 /// How a step had settled in another task.

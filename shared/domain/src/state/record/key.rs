@@ -72,6 +72,8 @@ pub enum Key {
     SuspendedTimer(u32),
     /// How one chunk of a step's children have ended.
     Children(StepId, u32),
+    /// One full chunk of a function's journal.
+    Journal(StepId, u32),
     /// What the step takes over from another task.
     Inherited(StepId),
     /// The superseded work that the task inherited when it was created.
@@ -150,6 +152,7 @@ impl Key {
             | Self::Effects(_)
             | Self::SuspendedTimer(_)
             | Self::Children(..)
+            | Self::Journal(..)
             | Self::Forks
             | Self::Superseded(_)
             | Self::ResultQueues
@@ -225,6 +228,7 @@ impl Key {
             Self::Confirmation(number) => format!("landing/{number}"),
             Self::SuspendedTimer(number) => format!("suspended/{number}"),
             Self::Children(step, chunk) => numbered("children/", step, *chunk),
+            Self::Journal(step, chunk) => numbered("journal/", step, *chunk),
             Self::Inherited(step) => ["inherited/", step.as_str()].concat(),
             Self::ResultQueues => "result-to".to_owned(),
             Self::InheritedEffects => "inherited-effects".to_owned(),

@@ -2,7 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{AskState, ChildrenState, Gate, Key, is_one, is_zero, is_zero_u64, one};
+use super::{
+    AskState, ChildrenState, FunctionState, Gate, Key, Rejection, is_one, is_zero, is_zero_u64, one,
+};
 use crate::amounts::Amounts;
 use crate::ids::{Principal, Queue, StepId, WorkerId};
 use crate::state::hold::Hold;
@@ -86,6 +88,8 @@ pub enum SkipReason {
     Expired,
     /// The step that added it was rewound.
     Withdrawn,
+    /// The function that called it no longer needs it.
+    Cancelled,
 }
 
 impl SkipReason {
@@ -97,6 +101,7 @@ impl SkipReason {
             Self::Answer => "answer",
             Self::Expired => "expired",
             Self::Withdrawn => "withdrawn",
+            Self::Cancelled => "cancelled",
         }
     }
 }
@@ -111,6 +116,9 @@ pub struct LastFailure {
     /// The exception that the handler raised.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<Box<ErrorDetails>>,
+    /// For a call, the rejection that failed it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rejection: Option<Rejection>,
     /// The attempt's number; of a step that failed before any, 1.
     pub attempt: u32,
     /// When.
@@ -296,6 +304,15 @@ pub struct StepState {
     /// The number of the last modified input, once `ask` and `amended` no longer hold it.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub inputs_given: u32,
+    /// For a function that has made calls, its progress.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub function: Option<Box<FunctionState>>,
+    /// For a settled call, its journal position when it settled. A rewind can move it forward.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub position: Option<u32>,
+    /// For a call, whether an operator kept it although the code has changed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_kept: bool,
 }
 
 impl StepState {
@@ -341,6 +358,9 @@ impl StepState {
             allowed_repeats: Vec::new(),
             renewed_in: 0,
             inputs_given: 0,
+            function: None,
+            position: None,
+            is_kept: false,
         }
     }
 
@@ -392,6 +412,11 @@ impl StepState {
         self.upstream_guards.retain(|guard| !guards.contains(guard));
         self.upstream_guards.splice(0..0, guards.iter().cloned());
         self.upstream_guards.truncate(super::GUARDS_MAX);
+    }
+
+    /// Returns true for a function that is waiting for its calls.
+    pub fn is_suspended(&self) -> bool {
+        self.function.as_ref().is_some_and(|function| function.is_suspended)
     }
 
     /// Returns true if a rewind withdrew the step and it was not added again.

@@ -101,6 +101,7 @@ fn slot_position(key: &Key) -> SlotPosition<'_> {
         | Key::Confirmation(_)
         | Key::SuspendedTimer(_)
         | Key::Children(..)
+        | Key::Journal(..)
         | Key::Inherited(_)
         | Key::InheritedEffects
         | Key::Superseded(_)

@@ -273,8 +273,8 @@ impl DomainHarness {
 }
 
 /// Decides by a seed what templates and checks give.
-struct SeededEvaluator {
-    seed: u64,
+pub struct SeededEvaluator {
+    pub seed: u64,
 }
 
 impl SeededEvaluator {

@@ -41,6 +41,7 @@ pub fn step(name: &str, needs: &[&str]) -> StepPlan {
         undo: None,
         approval: None,
         estimate: Default::default(),
+        function: false,
     }
 }
 

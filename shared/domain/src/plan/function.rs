@@ -1,0 +1,146 @@
+//! Durable functions in plans: the `function` field of a step, and submission by name.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Value, json};
+
+use super::faults::FaultCollector;
+use super::fields::ObjectFields;
+use super::{FREE_HANDLERS, Fault, Uses, values};
+use crate::ids::HandlerName;
+
+/// The input of a function whose step has none of its own.
+pub const TASK_INPUT: &str = "${{ input }}";
+/// The options of a function that apply to its step.
+const STEP_OPTIONS: [&str; 5] = ["queue", "retry", "timeout", "approval", "on_failure"];
+/// The plan fields for which a worker may announce defaults.
+const PLAN_OPTIONS: [&str; 9] = [
+    "kind",
+    "goal",
+    "lease",
+    "deadline",
+    "retention",
+    "labels",
+    "approvers",
+    "operators",
+    "viewers",
+];
+
+/// The default options of announced functions, by name.
+pub type Functions = BTreeMap<String, Map<String, Value>>;
+
+/// Reads a step's `function` field, and supplies the default input.
+pub(super) fn read(
+    step: &ObjectFields<'_>,
+    uses: &Uses,
+    with: &mut Value,
+    errors: &mut FaultCollector,
+) -> bool {
+    if step.read("function", errors, values::boolean) != Some(true) {
+        return false;
+    }
+    if !matches!(uses, Uses::Handler(name) if !FREE_HANDLERS.contains(&name.as_str())) {
+        errors.push(step.field_pointer("function"), "a built-in step cannot be a function");
+        return false;
+    }
+    for name in ["effect", "undo", "cost"].into_iter().filter(|name| step.has(name)) {
+        let message = format!("a function cannot have `{name}`; set it on the steps that it calls");
+        errors.push(step.field_pointer(name), message);
+    }
+    if !step.has("with") && !step.has("args") {
+        *with = TASK_INPUT.into();
+    }
+    true
+}
+
+/// Validates the functions that a worker announces together with its handlers.
+pub fn check_options(functions: &Functions, handlers: &[HandlerName]) -> Vec<Fault> {
+    let (known, mut errors) = ([&STEP_OPTIONS[..], &PLAN_OPTIONS].concat(), Vec::new());
+    for (name, options) in functions {
+        let mut reject = |field: &str, message| {
+            errors.push(Fault { pointer: format!("/functions/{name}{field}"), message });
+        };
+        if !handlers.iter().any(|handler| handler.as_str() == name) {
+            reject("", "a function must also be listed in `handlers`".to_owned());
+        } else if let Some(option) = options.keys().find(|it| !known.contains(&it.as_str())) {
+            reject("", format!("unknown option `{option}`; expected {}", known.join(", ")));
+        } else {
+            for error in super::read::read(&plan_of(name, options.clone())).faults {
+                reject(error.pointer.trim_start_matches("/steps/0"), error.message);
+            }
+        }
+    }
+    errors
+}
+
+/// Replaces `{function: NAME}` by a plan, and marks the steps that use announced functions.
+pub fn expand<'p>(plan: &'p Value, functions: &Functions) -> Cow<'p, Value> {
+    if let (Some(fields), Some(name)) = (plan.as_object(), plan["function"].as_str())
+        && !fields.contains_key("steps")
+    {
+        let mut options = functions.get(name).cloned().unwrap_or_default();
+        options.extend(fields.clone());
+        return Cow::Owned(plan_of(name, options));
+    }
+    let mut expanded = Cow::Borrowed(plan);
+    for list in ["steps", "finally"] {
+        if let Cow::Owned(steps) = expand_steps(&plan[list], functions) {
+            expanded.to_mut()[list] = steps;
+        }
+    }
+    expanded
+}
+
+/// Like [`expand`], for an array of steps.
+pub fn expand_steps<'s>(steps: &'s Value, functions: &Functions) -> Cow<'s, Value> {
+    let mut expanded = Cow::Borrowed(steps);
+    for (index, step) in steps.as_array().into_iter().flatten().enumerate() {
+        match step["uses"].as_str() {
+            Some("task") => {
+                if let Cow::Owned(plan) = expand(&step["with"]["plan"], functions) {
+                    let plan = with_allowed_retention(plan, step);
+                    expanded.to_mut()[index]["with"]["plan"] = plan;
+                }
+            }
+            Some(name) if functions.contains_key(name) && step.get("function").is_none() => {
+                let step = &mut expanded.to_mut()[index];
+                step["function"] = true.into();
+                for (option, value) in &functions[name] {
+                    if STEP_OPTIONS.contains(&option.as_str()) && step.get(option).is_none() {
+                        step[option] = value.clone();
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+    expanded
+}
+
+/// Drops a function's `retention` if it runs as a child task, which is kept as long as its parent.
+fn with_allowed_retention(mut plan: Value, step: &Value) -> Value {
+    if step["join"] != "none" && step["with"]["plan"].get("function").is_some() {
+        plan.as_object_mut().and_then(|plan| plan.remove("retention"));
+    }
+    plan
+}
+
+fn plan_of(name: &str, options: Map<String, Value>) -> Value {
+    let mut step = json!({ "id": "main", "uses": name, "function": true });
+    let mut plan = json!({ "kind": name });
+    for (field, value) in options.into_iter().filter(|(field, _)| field != "function") {
+        let owner = if STEP_OPTIONS.contains(&field.as_str()) { &mut step } else { &mut plan };
+        owner[field] = value;
+    }
+    // The allow-list is meant for the function's calls. One with only queues allows all handlers.
+    let is_handler = |tool: &Value| tool.as_str().is_some_and(|it| !it.starts_with("queue:"));
+    if let Some(Value::Array(tools)) = plan.pointer_mut("/lease/tools")
+        && (tools.is_empty() || tools.iter().any(is_handler))
+        && !tools.iter().any(|tool| tool == name)
+    {
+        tools.push(name.into());
+    }
+    plan["steps"] = json!([step]);
+    plan
+}

@@ -1,0 +1,70 @@
+//! Reads the results of a function's calls.
+
+use crate::error::DecideError;
+use crate::ids::StepId;
+use crate::state::outcome::FailureClass;
+use crate::state::record::{Key, LastFailure, Payload, SkipReason, StepStatus};
+use crate::state::view::View;
+
+/// The maximum number of entries in one page.
+const PAGE_ENTRIES_MAX: u32 = 128;
+
+/// A settled call. `O` is the type of its output.
+#[derive(Clone, Debug, PartialEq)]
+pub struct JournalEntry<O> {
+    /// The call.
+    pub step: StepId,
+    /// The fingerprint that the code must reproduce; `None` if any is accepted.
+    pub fingerprint: Option<String>,
+    /// Its output, or why it has none.
+    pub result: Result<O, CallError>,
+}
+
+/// Why a call has no output.
+#[derive(Clone, Debug, PartialEq)]
+pub enum CallError {
+    /// It failed, or was rejected.
+    Failed(Box<LastFailure>),
+    /// No approval, input or signal arrived in time.
+    Expired,
+    /// An operator skipped it.
+    Skipped,
+    /// Its function cancelled it.
+    Cancelled,
+}
+
+/// Returns the next entries between two positions. Timers have no output.
+pub fn page(
+    view: &View,
+    function: &StepId,
+    (from, to): (u32, u32),
+) -> Result<Vec<JournalEntry<Option<Payload>>>, DecideError> {
+    let calls = view.journal(function, from..to.min(from.saturating_add(PAGE_ENTRIES_MAX)))?;
+    view.require_steps(calls.iter().copied())?;
+    let outputs = calls.iter().map(|call| Ok(Key::Output((*call).clone(), view.step(call)?.round)));
+    view.require(outputs.collect::<Result<Vec<_>, DecideError>>()?)?;
+    let mut entries = Vec::with_capacity(calls.len());
+    for call in calls {
+        let state = view.step(call)?;
+        let result = match (&state.status, state.failure.clone()) {
+            (StepStatus::Succeeded { .. }, _) => Ok(view.output(call, state.round)?.cloned()),
+            (StepStatus::Failed { .. }, Some(failure))
+                if failure.class != FailureClass::Rejected || failure.rejection.is_some() =>
+            {
+                Err(CallError::Failed(failure))
+            }
+            (
+                StepStatus::Failed { .. } | StepStatus::Skipped { reason: SkipReason::Expired, .. },
+                _,
+            ) => Err(CallError::Expired),
+            (StepStatus::Skipped { reason: SkipReason::Answer, .. }, _) => Err(CallError::Skipped),
+            (StepStatus::Skipped { reason: SkipReason::Cancelled, .. }, _) => {
+                Err(CallError::Cancelled)
+            }
+            _ => break, // a rewind has withdrawn it since the journal was read
+        };
+        let fingerprint = view.expected_fingerprint(call)?.map(str::to_owned);
+        entries.push(JournalEntry { step: call.clone(), fingerprint, result });
+    }
+    Ok(entries)
+}

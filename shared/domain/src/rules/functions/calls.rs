@@ -1,0 +1,152 @@
+//! Adds the calls of a function as steps.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use super::{invalid, mismatch};
+use crate::error::DecideError;
+use crate::plan::read::STEPS_MAX;
+use crate::plan::{EffectClass, OnFailure, StepPlan, Uses};
+use crate::rules::approvals::ask;
+use crate::rules::steps::added_steps::{self, AddedStep};
+use crate::rules::{Decision, DecisionContext};
+use crate::state::record::{
+    Call, CallKind, Claim, Definition, Delta, Payload, StepState, StepVersion,
+};
+use crate::state::view::View;
+
+/// The maximum number of calls in one request. One commit adds, releases and claims them.
+pub const CALLS_MAX: usize = 25;
+/// The maximum number of open calls of a function, whose state lists them.
+const OPEN_MAX: usize = 1_000;
+/// The maximum length of a chain of deltas. Reading a call's arguments follows the chain.
+const DELTAS_MAX: u32 = 512;
+/// The maximum size of a fingerprint: a SHA-256 in hex.
+const FINGERPRINT_BYTES_MAX: usize = 64;
+
+/// A call that a function makes.
+#[derive(Clone, Debug, PartialEq)]
+pub struct NewCall {
+    /// The step.
+    pub plan: StepPlan,
+    /// Whether its `with` contains templates.
+    pub templated: bool,
+    /// Its place in the function.
+    pub call: Call,
+    /// Its arguments, if they extend those of an earlier call.
+    pub delta: Option<Delta>,
+}
+
+pub(super) fn add(
+    view: &View,
+    (function, claim): (&Definition, &Claim),
+    calls: &[NewCall],
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let ids: BTreeSet<_> = calls.iter().map(|call| &call.plan.id).collect();
+    if ids.len() < calls.len() {
+        return Err(invalid("two calls have the same ID".to_owned()));
+    }
+    view.require_steps(ids)?;
+    let mut new = Vec::new();
+    for call in calls {
+        let id = &call.plan.id;
+        if view.step(id).ok().is_none_or(|state| state.is_withdrawn()) {
+            new.push(call);
+        } else if view.definition(id)?.called_by() != Some(&function.plan.id) {
+            return Err(invalid(format!("the plan already has a step `{id}`; rename one of them")));
+        } else if view.expected_fingerprint(id)?.is_some_and(|it| it != call.call.fingerprint) {
+            return mismatch::changed(view, (function, claim), call, given);
+        }
+    }
+    check_limits(view, function, &new)?;
+    let mut steps = Vec::with_capacity(new.len());
+    for (index, call) in new.iter().enumerate() {
+        let version = StepVersion { definition: define(view, function, call)?, needs: Vec::new() };
+        steps.push(AddedStep { index, version, waits: 0 });
+    }
+    let mut decision = added_steps::store(view, function, steps)?
+        .map_err(|mut errors| invalid(errors.remove(0).message))?;
+    for NewCall { plan, .. } in new.into_iter().filter(|it| it.call.kind == CallKind::Value) {
+        // A repeated step belongs to the round that this decision opens.
+        let round = if view.step(&plan.id).is_ok() { view.header()?.round + 1 } else { 1 };
+        let state = StepState { round, ..StepState::pending(0) };
+        let output = Payload::Inline(plan.with.clone());
+        let recorded = ask::succeeded(&Definition::new(plan.clone()), &state, output);
+        decision.changes.extend(recorded.changes);
+        decision.payloads.extend(recorded.payloads);
+    }
+    Ok(decision)
+}
+
+fn check_limits(view: &View, function: &Definition, new: &[&NewCall]) -> Result<(), DecideError> {
+    let state = view.function(&function.plan.id)?;
+    let new_ids = new.iter().filter(|call| view.definition(&call.plan.id).is_err()).count();
+    if view.header()?.steps as usize + new_ids > STEPS_MAX {
+        return Err(invalid(format!(
+            "a task can have {STEPS_MAX} steps; use continue-as-new or child tasks for more"
+        )));
+    }
+    if state.open.len() + new.len() > OPEN_MAX {
+        return Err(invalid(format!("a function can have {OPEN_MAX} open calls")));
+    }
+    for NewCall { plan, call, .. } in new {
+        let error = if call.seen > state.length {
+            "`seen` exceeds the length of the journal"
+        } else if call.fingerprint.len() > FINGERPRINT_BYTES_MAX {
+            "`fingerprint` must have at most 64 bytes"
+        } else if !plan.needs.is_empty() || plan.condition.is_some() {
+            "a call cannot have `needs` or `if`; express them in code"
+        } else if plan.function {
+            "another function must be started as a child task"
+        } else if matches!(plan.uses, Uses::Approval(_)) {
+            "set `approval` on the step that needs it, so that it covers the arguments"
+        } else if matches!(plan.on_failure, Some(OnFailure::Pause | OnFailure::Redo { .. })) {
+            "`on_failure` must be `continue` or `fail`"
+        } else {
+            continue;
+        };
+        return Err(invalid(format!("`{}`: {error}", plan.id)));
+    }
+    Ok(())
+}
+
+fn define(view: &View, function: &Definition, new: &NewCall) -> Result<Definition, DecideError> {
+    let (mut plan, mut call) = (new.plan.clone(), new.call.clone());
+    let state = view.step(&function.plan.id)?;
+    if let Some(delta) = &new.delta {
+        let base = view.definition(&delta.base)?;
+        let is_own = base.called_by() == Some(&function.plan.id);
+        let (true, Some(earlier), Some(position)) =
+            (is_own, &base.call, view.step(&delta.base)?.position)
+        else {
+            return Err(invalid(format!("`base` must be a settled call, found `{}`", delta.base)));
+        };
+        // Approvals and the effect ledger compare whole inputs.
+        let is_compared = plan.approval.is_some()
+            || plan.effect_class() != EffectClass::None
+            || function.guards.len() + state.upstream_guards.len() > 0;
+        // A rewind that withdraws the base also withdraws the calls that have seen it.
+        if is_compared || position >= call.seen || earlier.deltas >= DELTAS_MAX {
+            plan.with = view.expand(delta.clone())?;
+        } else {
+            call.deltas = earlier.deltas + 1;
+            call.deltas_from = if earlier.deltas > 0 { earlier.deltas_from } else { position };
+            plan.with = json!(delta);
+        }
+    }
+    if call.kind == CallKind::Value {
+        plan.with = Value::Null;
+    }
+    Ok(Definition {
+        added_by: Some(function.plan.id.clone()),
+        templated: new.templated,
+        effects_allowed: function.effects_allowed.clone(),
+        approve: function.approve.clone(),
+        guards: function.guards.clone(),
+        follows_rerun: function.follows_rerun || function.inherits || state.round > 1,
+        call: Some(call),
+        ..Definition::new(plan)
+    })
+}

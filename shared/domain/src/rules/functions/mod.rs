@@ -1,0 +1,148 @@
+//! Durable functions: steps that stay open and call other steps.
+//!
+//! ```text
+//!   ready ──▶ running ──(returns)──▶ succeeded
+//!     ▲          │ └─(code differs from the journal)──▶ held
+//!     │          ▼
+//!     └───── suspended: until a call settles or an inline call becomes ready
+//! ```
+
+mod calls;
+pub(super) mod cancel;
+mod mismatch;
+
+use std::sync::Arc;
+
+pub use self::calls::{CALLS_MAX, NewCall};
+use super::attempts::{claim, end_attempt};
+use super::{Command, Decision, DecisionContext};
+use crate::error::{CommandRejection, DecideError};
+use crate::ids::StepId;
+use crate::plan::OnFailure;
+use crate::state::ceiling::Ceiling;
+use crate::state::event::{Change, Suspension};
+use crate::state::outcome::FailureClass;
+use crate::state::record::{Claim, ClaimRequestId, Definition, Phase, StepStatus};
+use crate::state::view::{Attempt, View};
+
+/// A request from a running function.
+#[derive(Clone, Debug, PartialEq)]
+pub struct FunctionRequest {
+    /// The function's attempt.
+    pub at: Attempt,
+    /// What the function does.
+    pub action: FunctionAction,
+    /// The calls to claim for its worker in the same commit, if they can start.
+    pub start: Vec<StepId>,
+    /// The ceiling of the worker's token.
+    pub ceiling: Arc<Ceiling>,
+}
+
+/// What a running function does.
+#[derive(Clone, Debug, PartialEq)]
+pub enum FunctionAction {
+    /// Makes calls. Idempotent.
+    Call(Vec<NewCall>),
+    /// Cancels calls that are not running.
+    Cancel(Vec<StepId>),
+    /// Cancels some waiting calls, because the code has returned.
+    Close,
+    /// Waits without a worker, having received this many journal entries.
+    Suspend(u32),
+    /// Reports that the code did not make a recorded call.
+    Missing(StepId),
+}
+
+impl FunctionRequest {
+    /// Identifies the claims of this attempt, so that a retried request returns them again.
+    pub fn claim_request(&self) -> ClaimRequestId {
+        claim_request(&self.at.step, self.at.attempt)
+    }
+
+    /// Returns the command that claims a call for the function's worker, if it may run there.
+    pub(crate) fn claim(&self, view: &View, step: &StepId) -> Result<Option<Command>, DecideError> {
+        let (held, call) = (claim::held_claim(view, &self.at)?, view.definition(step)?);
+        let is_local = call.called_by() == Some(&self.at.step)
+            && call.plan.queue == view.definition(&self.at.step)?.plan.queue
+            && matches!(view.step(step)?.status, StepStatus::Ready { .. })
+            && (self.ceiling.is_unlimited() || self.ceiling.tool_violation(&call.plan).is_none());
+        Ok(is_local.then(|| Command::ClaimStep {
+            step: step.clone(),
+            attempt: None,
+            worker: self.at.worker.clone(),
+            length: held.length,
+            handlers: None,
+            request: Some(self.claim_request()),
+        }))
+    }
+}
+
+pub(super) fn claim_request(function: &StepId, attempt: u32) -> ClaimRequestId {
+    ClaimRequestId { id: format!("{function}/{attempt}"), indexed: false }
+}
+
+pub(super) fn decide(
+    view: &View,
+    request: &FunctionRequest,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let at = &request.at;
+    let (header, _) = view.attempt(at)?;
+    let (function, claim) = (view.definition(&at.step)?, claim::held_claim(view, at)?);
+    if !function.plan.function {
+        return Err(invalid(format!("step `{}` needs `function: true` to make calls", at.step)));
+    }
+    if header.phase != Phase::Main {
+        return end_attempt::hand_back(view, at, "the task is ending", given);
+    }
+    match &request.action {
+        FunctionAction::Call(new) => calls::add(view, (function, claim), new, given),
+        FunctionAction::Cancel(calls) => cancel::named(view, &at.step, calls).map(Decision::from),
+        FunctionAction::Close => cancel::waits(view, &at.step).map(Decision::from),
+        FunctionAction::Suspend(received) => suspend(view, (at, claim), *received, given),
+        FunctionAction::Missing(call) => mismatch::missing(view, (function, claim), call, given),
+    }
+}
+
+/// Suspends a function, unless it has something to do that it does not know about yet.
+fn suspend(
+    view: &View,
+    (at, claim): (&Attempt, &Claim),
+    received: u32,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let function = view.function(&at.step)?;
+    if received != function.length || function.open.is_empty() {
+        return Ok(Decision::unchanged());
+    }
+    view.require(function.inline.iter().flat_map(super::step_keys))?;
+    for call in &function.inline {
+        if matches!(view.step(call)?.status, StepStatus::Ready { .. })
+            && view.claim(call)?.is_none()
+        {
+            // While the task is held, the function waits in its queue instead.
+            return match claim::forbidden_by_task(view, view.definition(call)?, &view.gate()?)? {
+                Some(_) => end_attempt::hand_back(view, at, "the task is held", given),
+                None => Ok(Decision::unchanged()),
+            };
+        }
+    }
+    let Attempt { step, attempt, worker, .. } = at.clone();
+    let started_at = claim.started_at;
+    Ok(Change::FunctionSuspended(Suspension { step, attempt, worker, started_at }).into())
+}
+
+/// Returns true for a call whose function has already ended. It is not retried.
+pub(super) fn is_abandoned(view: &View, step: &Definition) -> Result<bool, DecideError> {
+    step.called_by().map_or(Ok(false), |function| Ok(view.step(function)?.is_settled()))
+}
+
+/// Returns the default policy for a failure that is raised in the calling code.
+pub(super) fn raised(step: &Definition, class: FailureClass) -> Option<OnFailure> {
+    let is_final = matches!(class, FailureClass::Permanent | FailureClass::Rejected);
+    (step.call.is_some() && is_final).then_some(OnFailure::Continue)
+}
+
+fn invalid(message: String) -> DecideError {
+    CommandRejection::InvalidCall(message).into()
+}

@@ -1,0 +1,83 @@
+//! Cuts the journals of functions in a rewind.
+//!
+//! A rewound call is withdrawn, and so is every call that the code made after seeing its result.
+//! The function then replays the rest of its journal and makes those calls again.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::failed_steps::has_failed;
+use crate::error::DecideError;
+use crate::ids::StepId;
+use crate::plan::OnFailure;
+use crate::rules::steps::step_tree::StepTree;
+use crate::state::event::JournalChange;
+use crate::state::outcome::FailureClass;
+use crate::state::record::{Definition, SkipReason};
+use crate::state::view::View;
+
+/// What a rewind does to the functions of a task.
+#[derive(Default)]
+pub(crate) struct JournalCuts {
+    pub changes: Vec<JournalChange>,
+    /// The functions, and their withdrawn calls.
+    pub affected: BTreeSet<StepId>,
+    /// For each function, the first settled call that is withdrawn or corrected.
+    pub starts: Vec<StepId>,
+}
+
+/// Computes the cuts. `restarts` returns true for a function that runs from its beginning.
+pub(super) fn cut(
+    (view, tree): (&View, &StepTree<'_>),
+    (affected, corrected): (&BTreeSet<StepId>, Option<&StepId>),
+    restarts: impl Fn(&StepId) -> Result<bool, DecideError>,
+) -> Result<JournalCuts, DecideError> {
+    let mut functions: BTreeMap<&StepId, Vec<(&StepId, u32)>> = BTreeMap::new();
+    for step in &tree.added {
+        if let (Some(function), Some(call)) = (&step.added_by, &step.call) {
+            functions.entry(function).or_default().push((&step.plan.id, call.seen));
+        }
+    }
+    let is_changed = |step: &StepId| affected.contains(step) || corrected == Some(step);
+    let mut cuts = JournalCuts::default();
+    for (function, calls) in functions {
+        if !affected.contains(function) && !calls.iter().any(|(call, _)| is_changed(call)) {
+            continue;
+        }
+        let (journal, restarts) = (view.journal(function, 0..u32::MAX)?, restarts(function)?);
+        let unchanged = journal.iter().take_while(|call| !restarts && !is_changed(call)).count();
+        let (length, later) = (unchanged as u32, &journal[unchanged..]);
+        let dependent = calls
+            .into_iter()
+            .filter(|(call, seen)| restarts || *seen > length || affected.contains(*call));
+        cuts.affected.extend(dependent.map(|(call, _)| call).chain([function]).cloned());
+        for call in later {
+            // The code may have cancelled it because of a result that is now withdrawn.
+            if view.step(call)?.status.skip_reason() == Some(SkipReason::Cancelled) {
+                cuts.affected.insert((*call).clone());
+            }
+        }
+        let remains = |call: &&StepId| !cuts.affected.contains(*call);
+        let kept = later.iter().copied().filter(remains).cloned().collect();
+        let open = view.function(function)?.open.iter().filter(remains).cloned().collect();
+        cuts.starts.extend(later.first().copied().cloned());
+        cuts.changes.push(JournalChange::Cut { step: function.clone(), length, kept, open });
+    }
+    Ok(cuts)
+}
+
+/// Returns true for a failed call whose function handled the failure. If a function has failed
+/// permanently, its last failed call counts as the cause.
+pub(super) fn is_handled(view: &View, call: &Definition) -> Result<bool, DecideError> {
+    let Some(function) = call.called_by() else { return Ok(false) };
+    if !view.step(&call.plan.id)?.is_settled() || call.plan.on_failure == Some(OnFailure::Fail) {
+        return Ok(false);
+    }
+    let state = view.step(function)?;
+    let class = state.failure.as_ref().map(|failure| failure.class);
+    if !has_failed(&state) || class != Some(FailureClass::Permanent) {
+        return Ok(true);
+    }
+    let mut journal = view.journal(function, 0..u32::MAX)?.into_iter();
+    let last = journal.rfind(|call| view.step(call).is_ok_and(|state| has_failed(&state)));
+    Ok(last != Some(&call.plan.id))
+}

@@ -1,0 +1,48 @@
+//! Events of durable functions. Their calls use the events of ordinary steps.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{StepId, WorkerId};
+use crate::time::Time;
+
+/// A function's attempt ended without counting, because all its branches are waiting.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Suspension {
+    /// The function.
+    pub step: StepId,
+    /// The attempt number.
+    pub attempt: u32,
+    /// The worker that ran the attempt.
+    pub worker: WorkerId,
+    /// When the attempt started.
+    pub started_at: Time,
+}
+
+/// A change to a function's journal, other than a new entry.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", tag = "change")]
+pub enum JournalChange {
+    /// A rewind removed entries.
+    Cut {
+        /// The function.
+        step: StepId,
+        /// The number of leading entries that are unchanged.
+        length: u32,
+        /// The later entries that remain, because they did not depend on the removed ones.
+        kept: Vec<StepId>,
+        /// The calls that remain open.
+        open: Vec<StepId>,
+    },
+    /// The code did not repeat a recorded call.
+    Mismatch {
+        /// The function.
+        step: StepId,
+        /// The call.
+        call: StepId,
+    },
+    /// An operator accepted the journal for the changed code.
+    Kept {
+        /// The function.
+        step: StepId,
+    },
+}

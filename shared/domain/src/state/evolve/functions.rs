@@ -1,0 +1,138 @@
+//! Maintains the journals of functions, and wakes suspended functions.
+//!
+//! A call is journaled, and its function woken, by the same event that settles it. No wake-up can
+//! be lost between two commits.
+
+use super::{enter_status, leave_status, timers};
+use crate::error::DecideError;
+use crate::ids::StepId;
+use crate::plan::Uses;
+use crate::state::event::JournalChange;
+use crate::state::record::{
+    CallKind, FunctionState, JOURNAL_CHUNK, Key, Phase, Record, StepStatus,
+};
+use crate::state::view::{FollowUp, View};
+use crate::time::Time;
+
+fn edit(
+    view: &mut View,
+    function: &StepId,
+    edit: impl FnOnce(&mut FunctionState),
+) -> Result<(), DecideError> {
+    view.edit_step(function, |state| edit(state.function.get_or_insert_default()))
+}
+
+/// Lists a new or repeated step as open, if it is a call.
+pub(super) fn call_added(view: &mut View, step: &StepId) -> Result<(), DecideError> {
+    let definition = view.definition(step)?;
+    let Some(function) = definition.called_by().cloned() else { return Ok(()) };
+    let is_inline = definition.is_call(CallKind::Inline);
+    view.edit_step(step, |state| state.failure = None)?;
+    edit(view, &function, |function| {
+        function.open.push(step.clone());
+        function.inline.extend(is_inline.then(|| step.clone()));
+    })
+}
+
+/// Wakes the function of an inline call, since no other worker can run it.
+pub(super) fn call_ready(view: &mut View, step: &StepId, at: Time) -> Result<(), DecideError> {
+    let definition = view.definition(step)?;
+    match definition.called_by().filter(|_| definition.is_call(CallKind::Inline)).cloned() {
+        Some(function) => wake(view, &function, at),
+        None => Ok(()),
+    }
+}
+
+/// Notes that an operator supplied an output in place of a called handler.
+pub(super) fn call_answered(view: &mut View, step: &StepId) -> Result<(), DecideError> {
+    let definition = view.definition(step)?;
+    let is_manual =
+        matches!(definition.plan.uses, Uses::Handler(_)) && !definition.is_call(CallKind::Value);
+    match definition.called_by().filter(|_| is_manual).cloned() {
+        Some(function) => edit(view, &function, |function| function.has_manual_output = true),
+        None => Ok(()),
+    }
+}
+
+/// Journals a settled step, if it is a call.
+pub(super) fn call_settled(view: &mut View, step: &StepId, at: Time) -> Result<(), DecideError> {
+    let Some(function) = view.definition(step)?.called_by().cloned() else { return Ok(()) };
+    let position = view.function(&function)?.length;
+    view.edit_step(step, |state| state.position = Some(position))?;
+    append(view, &function, step)?;
+    view.edit_step(&function, |state| {
+        // Retries count from the last progress.
+        state.charged = 0;
+        state.first_ready_at = state.first_ready_at.and(Some(at));
+        let function = state.function.get_or_insert_default();
+        function.open.retain(|open| open != step);
+        function.inline.retain(|open| open != step);
+    })?;
+    let state = view.step(&function)?;
+    if state.status == StepStatus::Pending && state.remaining == 0 {
+        // A fork is restoring the journal, and SDKs assume that attempt 1 has none.
+        view.edit_step(&function, |state| state.attempt = state.attempt.max(2))?;
+        view.follow_ups.push_back(FollowUp::Release(function.clone()));
+    }
+    wake(view, &function, at)
+}
+
+fn append(view: &mut View, step: &StepId, call: &StepId) -> Result<(), DecideError> {
+    let mut full = None;
+    edit(view, step, |function| {
+        function.tail.push(call.clone());
+        if function.tail.len() == JOURNAL_CHUNK as usize {
+            full = Some((function.length / JOURNAL_CHUNK, std::mem::take(&mut function.tail)));
+        }
+        function.length += 1;
+    })?;
+    let Some((chunk, calls)) = full else { return Ok(()) };
+    view.put(Key::Journal(step.clone(), chunk), Some(Record::Names(calls)))
+}
+
+/// Makes a function wait for its calls. Its attempt has ended.
+pub(super) fn suspend(view: &mut View, step: &StepId, at: Time) -> Result<(), DecideError> {
+    leave_status(view, step, at)?;
+    enter_status(view, step, StepStatus::Pending)?;
+    view.edit_step(step, |state| {
+        timers::reset(state);
+        state.attempt += 1;
+        (state.remaining, state.start_by, state.failure) = (1, None, None);
+        state.function.get_or_insert_default().is_suspended = true;
+    })
+}
+
+fn wake(view: &mut View, step: &StepId, at: Time) -> Result<(), DecideError> {
+    if !view.step(step)?.is_suspended() || view.header()?.phase != Phase::Main {
+        return Ok(());
+    }
+    let plan = &view.definition(step)?.plan;
+    let (queue, start_by) = (plan.queue.clone(), plan.timeout.queue.map(|span| at.after(span)));
+    enter_status(view, step, StepStatus::Ready { since: at, queue })?;
+    view.edit_step(step, |state| (state.remaining, state.start_by) = (0, start_by))?;
+    edit(view, step, |function| function.is_suspended = false)
+}
+
+pub(super) fn journal_changed(view: &mut View, change: &JournalChange) -> Result<(), DecideError> {
+    match change {
+        JournalChange::Cut { step, length, kept, open } => {
+            let tail = view.journal(step, length - length % JOURNAL_CHUNK..*length)?;
+            let tail = tail.into_iter().cloned().collect();
+            edit(view, step, |function| {
+                (function.length, function.tail, function.open) = (*length, tail, open.clone());
+                function.inline.retain(|call| open.contains(call));
+                function.kept_until = function.kept_until.min(*length);
+            })?;
+            kept.iter().try_for_each(|call| append(view, step, call))
+        }
+        JournalChange::Mismatch { step, call } => {
+            edit(view, step, |function| function.mismatch = Some(call.clone()))
+        }
+        JournalChange::Kept { step } => {
+            if let Some(call) = view.function(step)?.mismatch.clone() {
+                view.edit_step(&call, |state| state.is_kept = true)?;
+            }
+            edit(view, step, |function| function.kept_until = function.length)
+        }
+    }
+}

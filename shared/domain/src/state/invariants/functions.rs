@@ -1,0 +1,61 @@
+//! Invariants of durable functions.
+
+use std::collections::BTreeSet;
+
+use super::Records;
+use crate::ids::StepId;
+use crate::state::record::{FunctionState, Header, JOURNAL_CHUNK, Key, Phase, Record, StepStatus};
+
+pub(super) fn check(records: &Records, header: &Header, errors: &mut Vec<String>) {
+    for (key, record) in records {
+        let (Key::Step(step), Record::Step(state)) = (key, record) else { continue };
+        let Some(function) = &state.function else { continue };
+        check_journal(records, step, function, errors);
+        let needs_function = |call: &StepId| {
+            let state = records.get(&Key::Step(call.clone()));
+            matches!(state, Some(Record::Step(it)) if matches!(it.status, StepStatus::Ready { .. }))
+                && !records.contains_key(&Key::Claim(call.clone()))
+        };
+        let has_work = function.open.is_empty() || function.inline.iter().any(needs_function);
+        if function.is_suspended && has_work && header.phase == Phase::Main {
+            errors.push(format!("function `{step}` is suspended, and nothing will wake it"));
+        }
+    }
+}
+
+/// Every call is either open or journaled once, after all entries that it has seen.
+fn check_journal(
+    records: &Records,
+    step: &StepId,
+    function: &FunctionState,
+    errors: &mut Vec<String>,
+) {
+    let chunks = (0..function.length / JOURNAL_CHUNK).flat_map(|chunk| {
+        match records.get(&Key::Journal(step.clone(), chunk)) {
+            Some(Record::Names(calls)) => calls.as_slice(),
+            _ => &[],
+        }
+    });
+    let journal: Vec<&StepId> = chunks.chain(&function.tail).collect();
+    let (mut settled, mut open) = (0, BTreeSet::new());
+    for record in records.values() {
+        let Record::Definition(definition) = record else { continue };
+        let (id, Some(call)) = (&definition.plan.id, &definition.call) else { continue };
+        let Some(Record::Step(state)) = records.get(&Key::Step(id.clone())) else { continue };
+        if definition.called_by() != Some(step) || state.is_withdrawn() {
+            continue;
+        }
+        settled += usize::from(state.is_settled());
+        open.extend((!state.is_settled()).then_some(id));
+        let unseen = journal.get(call.seen as usize..);
+        if unseen.is_none_or(|unseen| unseen.contains(&id) != state.is_settled()) {
+            errors.push(format!("call `{id}` is misplaced in the journal {journal:?}"));
+        }
+    }
+    if settled != journal.len()
+        || settled != function.length as usize
+        || open != function.open.iter().collect()
+    {
+        errors.push(format!("`{step}` has {settled} settled calls and {open:?}: {function:?}"));
+    }
+}
