@@ -28,6 +28,8 @@ pub enum WorkerMessage {
     Complete(AttemptRequest),
     /// Ends an attempt without an outcome.
     HandBack(AttemptRequest),
+    /// Makes the calls of a function, or suspends it.
+    Sync(AttemptRequest),
     /// Responds to a ping.
     Pong {
         /// The worker's monotonic clock, in milliseconds.

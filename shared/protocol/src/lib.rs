@@ -34,6 +34,7 @@ pub mod events;
 pub mod explain;
 mod fault;
 pub mod forks;
+pub mod functions;
 pub mod health;
 pub mod holds;
 pub mod logs;

@@ -108,6 +108,10 @@ pub const CLAIMS: &str = "/v1/claims";
 pub const HEARTBEAT: &str = "/v1/claims/{task}/{step}/heartbeat";
 /// Reserve what an attempt is about to cost.
 pub const RESERVE: &str = "/v1/claims/{task}/{step}/reserve";
+/// Makes the calls of a function and returns their results.
+pub const SYNC: &str = "/v1/claims/{task}/{step}/sync";
+/// The journal of a function.
+pub const JOURNAL: &str = "/v1/tasks/{id}/steps/{step}/journal";
 /// Waits for word that an attempt is to end.
 pub const CONTROL: &str = "/v1/claims/{task}/{step}/control";
 /// Ends an attempt with its outcome.

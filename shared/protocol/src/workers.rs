@@ -1,6 +1,9 @@
 //! Workers, as they announce themselves.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 use utoipa::ToSchema;
 
 use crate::amqp::StepMessage;
@@ -19,6 +22,10 @@ pub struct Announcement {
     pub queues: Vec<String>,
     /// Its handlers.
     pub handlers: Vec<AnnouncedHandler>,
+    /// The handlers that are durable functions, each with its default options.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schema(value_type = BTreeMap<String, Value>)]
+    pub functions: BTreeMap<String, Map<String, Value>>,
     /// The maximum number of concurrent attempts. Without it, the worker never counts as full.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub concurrency: Option<u32>,

@@ -201,6 +201,7 @@ impl From<CommandRejection> for ApiError {
                 ProblemKind::NotFound
             }
             CommandRejection::InvalidPlan(faults) => return invalid_plan(faults),
+            CommandRejection::InvalidCall(_) => return Self::invalid(refusal.to_string()),
             CommandRejection::IdempotencyKeyReused(_) => ProblemKind::KeyReused,
             CommandRejection::Fenced { .. } => ProblemKind::Fenced,
             CommandRejection::NotClaimable { .. }

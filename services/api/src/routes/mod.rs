@@ -26,10 +26,12 @@ use crate::routes::tasks::commands::{
     signals, stops, taking,
 };
 use crate::routes::tasks::queries::{
-    artifacts, checkpoints, children, events, explain, list, logs, questions, results, steps,
-    task_effects,
+    artifacts, checkpoints, children, events, explain, journal, list, logs, questions, results,
+    steps, task_effects,
 };
-use crate::routes::workers::{claims, connection, control, effects, polls, registration, uploads};
+use crate::routes::workers::{
+    claims, connection, control, effects, functions, polls, registration, uploads,
+};
 
 /// Derives the router and the OpenAPI description from one list. Each handler declares its request
 /// and response, and its extractor declares the permission.
@@ -62,6 +64,7 @@ routes! {
     paths::STEPS => get steps::list,
     paths::STEP => get steps::get,
     paths::CHILDREN => get children::list_children,
+    paths::JOURNAL => get journal::page,
     paths::STEP_LOG => get logs::log,
     paths::TASK_EFFECTS => get task_effects::effects,
     paths::ARTIFACTS => get artifacts::list,
@@ -112,6 +115,7 @@ routes! {
     paths::CLAIMS => post polls::claim,
     paths::HEARTBEAT => post claims::heartbeat,
     paths::RESERVE => post claims::reserve,
+    paths::SYNC => post functions::sync,
     paths::CONTROL => get control::control,
     paths::COMPLETE => post claims::complete,
     paths::HAND_BACK => post claims::hand_back,

@@ -14,7 +14,7 @@ use standfast_domain::ids::TaskId;
 use standfast_domain::json::PLAN_BYTES_MAX;
 use standfast_domain::rules::Command;
 use standfast_domain::state::record::{Header, Key, Record};
-use standfast_engine::commands::submission::{self, prepare_authorized};
+use standfast_engine::commands::submission::{self, Announced, prepare_authorized};
 use standfast_protocol::batches::BatchItem;
 use standfast_protocol::headers::{JSON, TRACEPARENT};
 use standfast_protocol::limits::{NOTE_BYTES_MAX, REQUEST_BYTES_MAX};
@@ -80,8 +80,9 @@ pub(crate) async fn submit_one(
     };
     let retention = api.settings().retention;
     let (who, handlers) = (&caller.identity, api.handlers());
-    let check =
-        |announced: &_| prepare_authorized(who, submitted.clone(), retention, handlers, announced);
+    let check = |announced: &dyn Announced| {
+        prepare_authorized(who, submitted.clone(), retention, handlers, announced)
+    };
     let submission = api.registry().check(check).await?.map_err(|unfit| rejected_plan(&unfit))?;
     let done = api.engine().submit_and_read(submission, vec![Key::Header]).await?;
     Ok(submitted_task(done.records.task(), done.changed, done.records.header().ok()))

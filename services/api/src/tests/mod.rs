@@ -14,6 +14,7 @@ mod connections;
 mod counted;
 mod effects;
 mod forks;
+mod functions;
 mod history;
 mod large;
 mod leases;

@@ -86,7 +86,7 @@ impl Scenario {
         claim
     }
 
-    async fn report(&self, claim: &Value, path: &str, fields: Value) -> Value {
+    pub async fn report(&self, claim: &Value, path: &str, fields: Value) -> Value {
         let body = json!({ "worker": "w", "attempt": claim["attempt"], "epoch": claim["epoch"] });
         self.ok("worker", &claim_path(claim, path), with(body, fields)).await
     }

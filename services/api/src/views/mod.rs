@@ -6,6 +6,7 @@ mod error_details;
 pub(crate) mod event;
 pub(crate) mod explain;
 pub(crate) mod hold;
+pub(crate) mod journal;
 pub(crate) mod lease;
 pub(crate) mod log;
 mod readable;

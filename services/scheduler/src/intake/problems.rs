@@ -35,6 +35,7 @@ pub(super) fn refusal_problem(refusal: &CommandRejection) -> IntakeError {
         | CommandRejection::LeaseRefused(_)
         | CommandRejection::RewindRefused(_)
         | CommandRejection::ForkRefused(_)
+        | CommandRejection::InvalidCall(_)
         | CommandRejection::NothingFailed => ProblemKind::NotApplicable,
         CommandRejection::NotAsked(_) | CommandRejection::Forbidden(_) => ProblemKind::Forbidden,
         CommandRejection::BudgetExhausted(_) => ProblemKind::LimitReached,

@@ -7,7 +7,9 @@ use standfast_domain::rules::permissions::Permission;
 use standfast_domain::rules::{Command, Submission};
 use standfast_domain::state::record::{Key, Record, ResultQueue};
 use standfast_engine::EngineError;
-use standfast_engine::commands::submission::{PlanRejection, SubmissionInput, prepare_authorized};
+use standfast_engine::commands::submission::{
+    Announced, PlanRejection, SubmissionInput, prepare_authorized,
+};
 use standfast_engine::installation::tokens::Identity;
 use standfast_engine::ports::Delivery;
 use standfast_engine::runtime::outbox::OutgoingMessage;
@@ -104,7 +106,7 @@ impl Intake {
             traceparent,
         };
         let (retention, handlers) = (self.retention, &*self.handlers);
-        let check = |announced: &_| {
+        let check = |announced: &dyn Announced| {
             prepare_authorized(who, submitted.clone(), retention, handlers, announced)
         };
         let checked = self.registry.check(check).await;

@@ -1,6 +1,7 @@
 //! Turns a submitted body into a [`Submission`], or into the list of all its faults: those of
 //! the grammar, of expressions, of what they refer to, and of handlers.
 
+mod announced;
 mod upstream;
 
 use std::borrow::Cow;
@@ -11,15 +12,16 @@ use standfast_domain::canonical::digest_hex;
 use standfast_domain::ids::{HandlerName, Principal, StepId};
 use standfast_domain::plan::faults::sort;
 use standfast_domain::plan::{
-    ChildrenPlan, EffectPlan, Fault, LiteralInput, Plan, StepPlan, UndoPlan, Uses, read,
+    ChildrenPlan, EffectPlan, Fault, LiteralInput, Plan, StepPlan, UndoPlan, Uses, function, read,
 };
 use standfast_domain::rules::permissions::Identity;
 use standfast_domain::rules::{AddedStepInfo, Submission};
 use standfast_domain::state::ceiling::Ceiling;
-use standfast_domain::state::record::EffectClass;
+use standfast_domain::state::record::{EffectClass, Meta};
 use standfast_domain::time::Span;
 use standfast_expressions::{Expression, References, find_faults_and_references};
 
+pub use self::announced::{Announced, AnnouncedHandlers};
 use self::upstream::UpstreamIndex;
 use crate::commands::answer_schema::schema_fault;
 use crate::commands::trace_context;
@@ -65,9 +67,9 @@ pub fn prepare_submission(
     submitted: SubmissionInput,
     retention: Span,
     handlers: &dyn HandlerCatalog,
-    announced: &BTreeSet<String>,
+    announced: &dyn Announced,
 ) -> Result<Submission, Vec<Fault>> {
-    let draft = read::read(&submitted.body);
+    let draft = read::read(&function::expand(&submitted.body, announced.functions()));
     let mut faults = draft.faults;
     let mut plan = draft.plan;
     let sha256 = digest_hex(&json!({ "plan": submitted.body, "dir": submitted.plan_dir }));
@@ -78,6 +80,7 @@ pub fn prepare_submission(
         plan_dir,
         has_each: false,
         added_by: None,
+        is_call: false,
         wait_for_handlers: plan.wait_for_handlers,
     };
     let expressions = check.plan(&mut plan, "", &mut faults);
@@ -121,7 +124,7 @@ pub fn prepare_authorized(
     submitted: SubmissionInput,
     retention: Span,
     handlers: &dyn HandlerCatalog,
-    announced: &BTreeSet<String>,
+    announced: &dyn Announced,
 ) -> Result<Submission, PlanRejection> {
     let body = submitted.body.clone();
     match prepare_submission(submitted, retention, handlers, announced) {
@@ -150,6 +153,8 @@ fn plan_rejection(mut faults: Vec<Fault>, forbidden: bool) -> PlanRejection {
 pub struct AddedStepsContext {
     /// The step whose outcome adds others.
     pub by: StepId,
+    /// Whether the steps are calls of a function. Their prompts are literal and may name anyone.
+    pub is_call: bool,
     /// True if the task has a plan file's folder.
     pub plan_dir: bool,
     /// True if it runs for an item of a list.
@@ -164,14 +169,32 @@ pub struct AddedStepsContext {
     pub people: BTreeSet<Principal>,
 }
 
+impl AddedStepsContext {
+    /// Creates the context of the steps that `by` adds.
+    pub fn new(by: &StepId, meta: &Meta) -> Self {
+        let named = [&meta.viewers, &meta.operators, &meta.approvers].into_iter().flatten();
+        Self {
+            by: by.clone(),
+            is_call: false,
+            plan_dir: meta.plan_dir.is_some(),
+            has_each: meta.parent.as_ref().is_some_and(|parent| parent.item.is_some()),
+            wait_for_handlers: meta.wait_for_handlers,
+            ceiling: meta.ceiling.clone(),
+            approve: meta.approve.clone(),
+            people: named.chain([&meta.owner, &meta.submitted_by]).cloned().collect(),
+        }
+    }
+}
+
 /// Checks the steps that an outcome adds; `then` is the raw array.
 pub fn prepare_added_steps(
     then: &Value,
     of: &AddedStepsContext,
     handlers: &dyn HandlerCatalog,
-    announced: &BTreeSet<String>,
+    announced: &dyn Announced,
 ) -> Result<(Vec<StepPlan>, Vec<AddedStepInfo>), Vec<Fault>> {
-    let (mut steps, mut faults) = read::read_added_steps(then, "/then");
+    let then = function::expand_steps(then, announced.functions());
+    let (mut steps, mut faults) = read::read_added_steps(&then, "/then");
     let (plan_dir, added_by) = (of.plan_dir, Some(of.by.clone()));
     let check = PlanChecker {
         handlers,
@@ -179,12 +202,13 @@ pub fn prepare_added_steps(
         plan_dir,
         has_each: of.has_each,
         added_by,
+        is_call: of.is_call,
         wait_for_handlers: of.wait_for_handlers,
     };
     let additions = check.steps(&steps, "/then", &mut faults);
     check.effects(&mut steps, "/then", &mut faults);
     add_approvals(&mut steps, &of.approve);
-    for (n, step) in steps.iter().enumerate() {
+    for (n, step) in steps.iter().enumerate().filter(|_| !of.is_call) {
         let unseeing = step.ask().into_iter().flat_map(|ask| ask.people());
         faults.extend(unseeing.filter(|one| !of.people.contains(one)).map(|one| {
             let message = format!("`{one}` cannot see the task: name it in `viewers` of the plan");
@@ -259,11 +283,12 @@ fn add_approvals(steps: &mut [StepPlan], approve: &BTreeSet<EffectClass>) {
 
 struct PlanChecker<'a> {
     handlers: &'a dyn HandlerCatalog,
-    announced: &'a BTreeSet<String>,
+    announced: &'a dyn Announced,
     plan_dir: bool,
     /// True in the plan of tasks that run for the items of a list.
     has_each: bool,
     added_by: Option<StepId>,
+    is_call: bool,
     wait_for_handlers: bool,
 }
 
@@ -307,7 +332,13 @@ impl PlanChecker<'_> {
             let Uses::Task(children) = &mut step.uses else { continue };
             children.plan.wait_for_handlers |= self.wait_for_handlers;
             let wait_for_handlers = children.plan.wait_for_handlers;
-            let check = PlanChecker { has_each, added_by: None, wait_for_handlers, ..*self };
+            let check = PlanChecker {
+                has_each,
+                added_by: None,
+                is_call: false,
+                wait_for_handlers,
+                ..*self
+            };
             let ChildrenPlan { plan, templated, named_in_if, .. } = &mut **children;
             let found = check.plan(plan, &format!("{base}/{n}/with/plan"), faults);
             (*templated, *named_in_if) = (found.templated, found.named_in_if);
@@ -406,7 +437,7 @@ impl PlanChecker<'_> {
                 ));
             }
         }
-        if let Some(ask) = step.ask() {
+        if let Some(ask) = step.ask().filter(|_| addition.templated || !self.is_call) {
             let place =
                 format!("{base}/{}", if step.approval.is_some() { "approval" } else { "with" });
             addition.templated |= standfast_expressions::has_templates(&ask.card);
@@ -549,7 +580,7 @@ impl PlanChecker<'_> {
             Some(found) => faults.extend(found.into_iter().map(|(pointer, message)| {
                 fault_at(format!("{base}{}", literal.locate(&pointer)), message)
             })),
-            None if self.wait_for_handlers || self.announced.contains(name) => {}
+            None if self.wait_for_handlers || self.announced.has_handler(name) => {}
             None => {
                 let message = format!(
                     "unknown handler `{name}`; known are the built-in ones (`exec`, `http`, \

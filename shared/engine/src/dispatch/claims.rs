@@ -3,6 +3,7 @@
 
 mod claimed_attempt;
 pub mod effects;
+pub mod functions;
 mod log;
 mod outcome;
 

@@ -1,7 +1,8 @@
 //! Workers that live and handlers that were ever announced.
 
-use std::collections::BTreeSet;
-use std::sync::Mutex;
+mod handlers;
+
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -10,6 +11,7 @@ use standfast_domain::ids::{HandlerName, Principal, Queue, WorkerId};
 use standfast_domain::state::record::StepState;
 use standfast_domain::time::{Span, Time};
 
+use crate::commands::submission::AnnouncedHandlers;
 use crate::ports::{BATCH_MAX, LoadRequest};
 use crate::{Engine, EngineError, retry_on_conflict};
 
@@ -137,7 +139,7 @@ type TimedCache<T> = Mutex<Option<(Duration, T)>>;
 /// Reads and writes announcements.
 pub struct WorkerRegistry {
     engine: Engine,
-    handlers: TimedCache<BTreeSet<String>>,
+    handlers: TimedCache<Arc<AnnouncedHandlers>>,
     workers: TimedCache<Vec<WorkerInfo>>,
 }
 
@@ -233,28 +235,6 @@ impl WorkerRegistry {
         let commit = commit.guard(&name, version).remove(name);
         let commit = commit.change_indexes([IndexChange::remove((WORKERS, worker))]);
         self.engine.commit_raw(commit).await
-    }
-
-    /// Checks something against the handlers that any worker has ever announced. What passes
-    /// may pass on a list that is seconds old; what fails is checked on a fresh one, so that a
-    /// handler announced a moment ago is known.
-    pub async fn check<T, F>(
-        &self,
-        check: impl Fn(&BTreeSet<String>) -> Result<T, F>,
-    ) -> Result<Result<T, F>, EngineError> {
-        if let Some(known) = self.cached(&self.handlers)
-            && let Ok(passed) = check(&known)
-        {
-            return Ok(Ok(passed));
-        }
-        Ok(check(&self.read_handlers().await?))
-    }
-
-    async fn read_handlers(&self) -> Result<BTreeSet<String>, EngineError> {
-        let known: BTreeSet<String> =
-            self.engine.installation_members(HANDLERS).await?.into_iter().collect();
-        self.store_cached(&self.handlers, known.clone());
-        Ok(known)
     }
 
     /// Gives the workers that live; may be seconds old. Those that died are cleaned up.

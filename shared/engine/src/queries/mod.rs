@@ -1,4 +1,5 @@
 //! Use cases that read tasks.
 
+pub mod journal;
 pub mod results;
 pub mod verify;

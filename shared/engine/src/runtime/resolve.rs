@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use standfast_domain::commit::batch::Evaluator;
 use standfast_domain::error::DecideError;
 use standfast_domain::ids::StepId;
+use standfast_domain::plan::function::TASK_INPUT;
 use standfast_domain::plan::read::timer_due;
 use standfast_domain::plan::{ChildrenInput, StepPlan, Uses};
 use standfast_domain::rules::{Resolution, StepReads, to_resolve};
@@ -87,6 +88,15 @@ fn resolve_step(view: &View, step: &StepId, now: Time) -> Result<Resolution, Dec
             Uses::Timer => timer(&definition.plan.with, now),
             Uses::Task(_) => children(&definition.plan.with, None),
         });
+    }
+    let plan = &definition.plan;
+    let takes_task_input = plan.function && plan.literal.is_none() && plan.with == TASK_INPUT;
+    if takes_task_input
+        && plan.condition.is_none()
+        && plan.approval.is_none()
+        && view.step(step)?.amended.is_none()
+    {
+        return Ok(Resolution::Run { with: Some(view.input()?.clone()), check: None, card: None });
     }
     evaluate(view, definition, now)
 }

@@ -5,12 +5,13 @@ use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::HeaderMap;
+use serde_json::{Value, json};
 use standfast_domain::ids::TaskId;
 use standfast_domain::state::record::Claim as StoredClaim;
 use standfast_domain::state::view::Attempt;
 use standfast_domain::time::Time;
 use standfast_engine::dispatch::claims::{
-    ChainedClaim, ClaimRenewal, ClaimedAttempt, ProgressUpdate,
+    ChainedClaim, ClaimRenewal, ClaimedAttempt, OutcomeReport, ProgressUpdate,
 };
 use standfast_protocol::claims::{
     Claim, EndAttemptResponse, HandBackRequest, HeartbeatBody, HeartbeatResponse, InputArtifact,
@@ -165,6 +166,8 @@ pub(crate) struct PushedClaim {
     pub chain: Option<ChainedClaim>,
     /// If false, the completion need not read the step's definition.
     pub expects_artifact: bool,
+    /// Whether its function claimed it, and needs its journal position.
+    pub is_call: bool,
 }
 
 /// Completes an attempt whose holder has been checked, and returns the chained claim, if any.
@@ -181,6 +184,30 @@ pub(crate) async fn store_outcome(
     let (actor, chain) = (caller.principal().clone(), pushed.and_then(|pushed| pushed.chain));
     let stored = api.claims().complete_and_claim_next(&task, at, report, actor, chain).await;
     found_or_fenced(place, stored)
+}
+
+/// Completes a call that its function claimed. A success returns the journal entry, so that the
+/// function can continue without another request.
+pub(crate) async fn store_call(
+    api: &Api,
+    caller: &Caller,
+    path: &PathParams,
+    (task, at): (TaskId, Attempt),
+    completion: Completion,
+    pushed: PushedClaim,
+) -> Result<Value, ApiError> {
+    let report = report(api, &task, &at, completion, pushed.expects_artifact).await?;
+    let output = match &report {
+        OutcomeReport::Succeeded { output, .. } => Some(output.clone()),
+        OutcomeReport::Failed { .. } => None,
+    };
+    let stored = api.claims().complete_call(&task, at, report, caller.principal().clone()).await;
+    Ok(match found_or_fenced(path, stored)?.zip(output) {
+        Some((position, output)) => {
+            Value::from_iter([("position", position.into()), ("output", output)])
+        }
+        None => json!({}),
+    })
 }
 
 /// Ends an attempt without an outcome; it is not charged.

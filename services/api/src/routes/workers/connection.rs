@@ -121,6 +121,7 @@ async fn receive(
             WorkerMessage::Heartbeat(request) => requests.start(Action::Heartbeat, request).await,
             WorkerMessage::Complete(request) => requests.start(Action::Complete, request).await,
             WorkerMessage::HandBack(request) => requests.start(Action::HandBack, request).await,
+            WorkerMessage::Sync(request) => requests.start(Action::Sync, request).await,
             WorkerMessage::Drain => {
                 session.drain();
                 session.withdraw().await;

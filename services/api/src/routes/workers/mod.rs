@@ -5,6 +5,7 @@ pub(crate) mod connection;
 pub(crate) mod control;
 pub(crate) mod effects;
 pub(crate) mod fence;
+pub(crate) mod functions;
 pub(crate) mod outcomes;
 pub(crate) mod polls;
 pub(crate) mod registration;

@@ -5,6 +5,7 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use standfast_domain::ids::{HandlerName, NameError, Principal, Queue, WorkerId};
+use standfast_domain::plan::function::{self, Functions};
 use standfast_engine::dispatch::registry::{
     ANNOUNCEMENT_TTL, WorkerAnnouncement, WorkerInfo, WorkerLoad, WorkerProcess,
 };
@@ -17,7 +18,7 @@ use standfast_protocol::workers::{Announcement, WorkerList, WorkerView};
 use crate::Api;
 use crate::middleware::auth::{Authorized, Caller, required};
 use crate::middleware::extract;
-use crate::middleware::problems::ApiError;
+use crate::middleware::problems::{ApiError, fault_views};
 use crate::views::text::line;
 
 /// The longest DNS name.
@@ -72,6 +73,7 @@ pub(crate) async fn announce(
         let _ = api.left_workers.send(registration.worker); // it may have no open poll here
     } else {
         registration.process.receives_referrals = api.dispatcher().is_polling(&registration.worker);
+        registration.define_functions(&api).await?;
         registration.announce(&api, load).await?;
     }
     Ok(Json(AnnounceResponse {
@@ -87,6 +89,7 @@ pub(crate) struct Registration {
     pub queues: Vec<Queue>,
     pub handlers: Vec<HandlerName>,
     pub process: WorkerProcess,
+    functions: Functions,
     principal: Principal,
 }
 
@@ -98,11 +101,13 @@ impl Registration {
         let handlers = request.handlers.into_iter().map(|handler| HandlerName::new(handler.name));
         let handlers = names.all("/handlers", handlers);
         let Some(worker) = worker else { return Err(names.into_fail()) };
+        let functions = request.functions;
+        names.0.extend(fault_views(&function::check_options(&functions, &handlers)));
         names.check()?;
         let host = request.host.map(|host| line(&host, HOST_CHARS_MAX));
         let process = WorkerProcess { host, pid: request.pid, ..WorkerProcess::default() };
         let principal = caller.principal().clone();
-        let registration = Self { worker, queues, handlers, process, principal };
+        let registration = Self { worker, queues, handlers, process, functions, principal };
         registration.require_within_ceiling(caller)?;
         Ok(registration)
     }
@@ -113,11 +118,15 @@ impl Registration {
     }
 
     pub async fn announce(&self, api: &Api, load: Option<WorkerLoad>) -> Result<(), ApiError> {
-        let Self { worker, queues, handlers, process, principal } = self;
+        let Self { worker, queues, handlers, process, principal, .. } = self;
         let unsubscribed = &[];
         let announcement =
             WorkerAnnouncement { worker, principal, queues, unsubscribed, handlers, load, process };
         api.registry().announce(announcement).await?.then_some(()).ok_or_else(|| self.id_in_use())
+    }
+
+    pub async fn define_functions(&self, api: &Api) -> Result<(), ApiError> {
+        Ok(api.registry().define_functions(&self.handlers, &self.functions).await?)
     }
 
     fn id_in_use(&self) -> ApiError {

@@ -17,6 +17,24 @@ impl ClaimService {
     pub(super) async fn assemble_attempt(
         &self,
         ask: &StepClaimRequest,
+        view: View,
+    ) -> Result<ClaimedAttempt, EngineError> {
+        let step = &ask.step;
+        let call = &view.definition(step).map_err(view_error)?.call;
+        let is_delta = call.as_ref().is_some_and(|call| call.deltas > 0)
+            && view.step(step).map_err(view_error)?.input_key(step).is_none();
+        let mut claimed = self.assemble_as_stored(ask, view).await?;
+        if is_delta {
+            let expand = |view: &View| Ok(view.defined_input(view.definition(step)?)?.into_owned());
+            claimed.with = Box::pin(self.engine.query(&ask.task, expand)).await?;
+        }
+        Ok(claimed)
+    }
+
+    /// Assembles an attempt without the arguments that a call shares with earlier ones.
+    pub(super) async fn assemble_as_stored(
+        &self,
+        ask: &StepClaimRequest,
         mut view: View,
     ) -> Result<ClaimedAttempt, EngineError> {
         let state = view.step(&ask.step).map_err(view_error)?;

@@ -1,7 +1,5 @@
 //! Takes what an attempt has come to, once it is checked.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use serde_json::Value;
 use standfast_domain::amounts::{Amounts, USD};
@@ -12,7 +10,6 @@ use standfast_domain::json::{DEPTH_MAX, OUTPUT_INLINE_BYTES_MAX, check_value};
 use standfast_domain::plan::faults::added_steps_message;
 use standfast_domain::plan::{Fault, StepPlan, nested_steps};
 use standfast_domain::rules::{AddedStepInfo, Command};
-use standfast_domain::state::ceiling::Ceiling;
 use standfast_domain::state::outcome::{
     ARTIFACTS_MAX, Artifact, ErrorDetails, Failure, FailureClass, Outcome, Success,
 };
@@ -22,9 +19,9 @@ use standfast_domain::time::{SPAN_MAX, Span};
 
 use super::effects::ReportedEffect;
 use super::{ClaimService, ClaimedAttempt, StepClaimRequest};
-use crate::EngineError;
-use crate::commands::submission::{AddedStepsContext, prepare_added_steps};
+use crate::commands::submission::{AddedStepsContext, Announced, prepare_added_steps};
 use crate::ports::StoreError;
+use crate::{EngineError, ExecutionResult};
 
 /// Bytes of an output that is kept as a blob.
 pub const OUTPUT_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -106,26 +103,8 @@ impl ClaimService {
         actor: Principal,
         stay: Option<ChainedClaim>,
     ) -> Result<Option<ClaimedAttempt>, EngineError> {
-        let (outcome, added, cost) = self.check_report(task, &at.step, report).await?;
-        let (outcome, usd_micros) = (Box::new(outcome), cost.get(USD));
-        let (step, attempt, worker) = (at.step.clone(), at.attempt, at.worker.clone());
-        let command = Command::CompleteAttempt { at, outcome, added, cost };
-        let wants = vec![Key::Step(step.clone())];
         let ask = stay.clone().map(|stay| (stay, task.clone()));
-        let mut done =
-            self.engine.execute_with_chained_claim(task, command, actor, wants, stay).await?;
-        if done.changed {
-            self.engine.counters().count_cost(usd_micros);
-        }
-        let last = match done.records.get(&Key::Step(step.clone())) {
-            Ok(Some(Record::Step(state))) => state.last.clone(),
-            _ => None,
-        };
-        let late =
-            |last: LastAttempt| last.late && last.attempt == attempt && last.worker == worker;
-        if last.is_some_and(late) {
-            return Err(CommandRejection::Fenced { step, attempt }.into());
-        }
+        let mut done = self.store_report(task, at, report, actor, stay).await?;
         let (Some((stay, task)), Some(step)) = (ask, done.chained_step.take()) else {
             return Ok(None);
         };
@@ -150,6 +129,36 @@ impl ClaimService {
                 Ok(None)
             }
         }
+    }
+
+    pub(super) async fn store_report(
+        &self,
+        task: &TaskId,
+        at: Attempt,
+        report: OutcomeReport,
+        actor: Principal,
+        stay: Option<ChainedClaim>,
+    ) -> Result<ExecutionResult, EngineError> {
+        let (outcome, added, cost) = self.check_report(task, &at.step, report).await?;
+        let (outcome, usd_micros) = (Box::new(outcome), cost.get(USD));
+        let (step, attempt, worker) = (at.step.clone(), at.attempt, at.worker.clone());
+        let command = Command::CompleteAttempt { at, outcome, added, cost };
+        let wants = vec![Key::Step(step.clone())];
+        let done =
+            self.engine.execute_with_chained_claim(task, command, actor, wants, stay).await?;
+        if done.changed {
+            self.engine.counters().count_cost(usd_micros);
+        }
+        let last = match done.records.get(&Key::Step(step.clone())) {
+            Ok(Some(Record::Step(state))) => state.last.clone(),
+            _ => None,
+        };
+        let late =
+            |last: LastAttempt| last.late && last.attempt == attempt && last.worker == worker;
+        if last.is_some_and(late) {
+            return Err(CommandRejection::Fenced { step, attempt }.into());
+        }
+        Ok(done)
     }
 
     /// Checks a report; what breaks a limit becomes a permanent failure that names it.
@@ -228,27 +237,19 @@ impl ClaimService {
         task: &TaskId,
         step: &StepId,
     ) -> Result<Result<(Vec<StepPlan>, Vec<AddedStepInfo>), String>, EngineError> {
+        let of =
+            self.engine.query(task, |view| Ok(AddedStepsContext::new(step, view.meta()?))).await?;
+        Ok(self.prepare_steps(then, &of).await?.map_err(|faults| added_steps_message(&faults)))
+    }
+
+    /// Validates steps that a running task adds, and declares their queues.
+    pub(super) async fn prepare_steps(
+        &self,
+        then: &Value,
+        of: &AddedStepsContext,
+    ) -> Result<Result<(Vec<StepPlan>, Vec<AddedStepInfo>), Vec<Fault>>, EngineError> {
         let handlers = &*self.handlers;
-        let meta = self.engine.read(task, &[Key::Meta]).await?.remove(&Key::Meta).flatten();
-        let mut of = AddedStepsContext {
-            by: step.clone(),
-            plan_dir: false,
-            has_each: false,
-            wait_for_handlers: false,
-            ceiling: Ceiling::default(),
-            approve: BTreeSet::new(),
-            people: BTreeSet::new(),
-        };
-        if let Some(Record::Meta(meta)) = meta {
-            of.plan_dir = meta.plan_dir.is_some();
-            of.approve.clone_from(&meta.approve);
-            let named = [&meta.viewers, &meta.operators, &meta.approvers].into_iter().flatten();
-            of.people = named.chain([&meta.owner, &meta.submitted_by]).cloned().collect();
-            of.has_each = meta.parent.is_some_and(|parent| parent.item.is_some());
-            of.wait_for_handlers = meta.wait_for_handlers;
-            of.ceiling = meta.ceiling;
-        }
-        let check = |announced: &_| prepare_added_steps(then, &of, handlers, announced);
+        let check = |announced: &dyn Announced| prepare_added_steps(then, of, handlers, announced);
         let mut prepared = self.registry.check(check).await?;
         if let Ok((steps, _)) = &prepared {
             let faults = self.engine.durability_faults(&nested_steps(steps, "/then")).await?;
@@ -259,7 +260,7 @@ impl ClaimService {
         if let Ok((steps, _)) = &prepared {
             self.engine.register_queues_of(steps).await?;
         }
-        Ok(prepared.map_err(|faults| added_steps_message(&faults)))
+        Ok(prepared)
     }
 
     pub(crate) async fn store_payload(

@@ -22,6 +22,7 @@ pub(super) fn is_folded(key: &Key) -> bool {
             | Key::Confirmation(_)
             | Key::SuspendedTimer(_)
             | Key::Children(..)
+            | Key::Journal(..)
             | Key::Notice
             | Key::ResultQueues
             | Key::Lease

@@ -26,6 +26,7 @@ pub(super) fn reply(batch: &mut TaskBatch, decided: Box<DecidedBatch>) {
             Ok(()) => {
                 let stayed = claim.and_then(claimed_step);
                 let own = wants.into_iter().chain(input_keys(view, &command));
+                let own = own.chain(started_calls(&command).iter().flat_map(claim_keys));
                 let records = match (claim, &stayed) {
                     (Some(claim), Some(step)) => {
                         let next = claim_keys(step).into_iter();
@@ -39,6 +40,10 @@ pub(super) fn reply(batch: &mut TaskBatch, decided: Box<DecidedBatch>) {
         };
         let _ = reply.send(answer); // whoever asked may have gone
     }
+}
+
+fn started_calls(command: &Command) -> &[StepId] {
+    if let Command::Function(request) = command { &request.start } else { &[] }
 }
 
 fn claimed_step(command: &Command) -> Option<StepId> {

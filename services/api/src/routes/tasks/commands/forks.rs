@@ -17,7 +17,9 @@ use standfast_domain::rules::permissions::Permission;
 use standfast_domain::state::record::ForkOrigin;
 use standfast_engine::EngineError;
 use standfast_engine::commands::fork::{ForkError, ForkPoint};
-use standfast_engine::commands::submission::{PlanRejection, SubmissionInput, prepare_authorized};
+use standfast_engine::commands::submission::{
+    Announced, PlanRejection, SubmissionInput, prepare_authorized,
+};
 use standfast_protocol::forks::{ForkPlan, ForkRequest, InheritedEffect};
 use standfast_protocol::paths;
 use standfast_protocol::tasks::SubmitResponse;
@@ -136,8 +138,9 @@ async fn submitted(
     let submitted = SubmissionInput { body, plan_dir, by, key: None, traceparent: None };
     let retention = api.settings().retention;
     let (who, handlers) = (&caller.identity, api.handlers());
-    let check =
-        |announced: &_| prepare_authorized(who, submitted.clone(), retention, handlers, announced);
+    let check = |announced: &dyn Announced| {
+        prepare_authorized(who, submitted.clone(), retention, handlers, announced)
+    };
     let submission = api.registry().check(check).await?.map_err(|unfit| rejected_plan(&unfit))?;
     Ok(Submission { idempotency_key: None, ..submission })
 }

@@ -7,6 +7,7 @@ pub(crate) mod children;
 pub(crate) mod events;
 pub(crate) mod explain;
 pub(crate) mod held_tasks;
+pub(crate) mod journal;
 pub(crate) mod list;
 pub(crate) mod logs;
 pub(crate) mod questions;

@@ -1,4 +1,4 @@
-//! Heartbeats, completions and hand-backs that arrive on a worker's connection.
+//! Requests about attempts that arrive on a worker's connection.
 
 use std::sync::Arc;
 
@@ -9,6 +9,7 @@ use standfast_engine::dispatch::claims::ClaimedAttempt;
 use standfast_protocol::claims::{HandBackRequest, HeartbeatBody};
 use standfast_protocol::completions::Completion;
 use standfast_protocol::connection::{AttemptId, AttemptRequest};
+use standfast_protocol::functions::SyncRequest;
 use standfast_protocol::problem::ProblemKind;
 use tokio::sync::Semaphore;
 
@@ -16,7 +17,7 @@ use super::session::Session;
 use crate::middleware::auth::Caller;
 use crate::middleware::extract::{PathParams, read_request};
 use crate::middleware::problems::ApiError;
-use crate::routes::workers::{claims, fence};
+use crate::routes::workers::{claims, fence, functions};
 
 /// Requests of one connection that run concurrently. Beyond that, the connection is not read.
 const CONCURRENT_MAX: u32 = 1_024;
@@ -26,6 +27,7 @@ pub(super) enum Action {
     Heartbeat,
     Complete,
     HandBack,
+    Sync,
 }
 
 /// Runs the requests of one connection.
@@ -81,12 +83,14 @@ impl Request {
         let response = match self.action {
             Action::Heartbeat => Box::pin(self.heartbeat(body)).await,
             Action::HandBack => Box::pin(self.hand_back(body)).await,
-            Action::Complete => self.complete(body).await.map(|claimed| {
+            Action::Complete => self.complete(body).await.map(|(response, claimed)| {
                 next = claimed.map(Box::new);
-                json!({})
+                response
             }),
+            Action::Sync => Box::pin(self.sync(body)).await,
         };
         let has_ended = match &response {
+            Ok(synced) if self.action == Action::Sync => synced["status"] != "running",
             Ok(_) => self.action != Action::Heartbeat,
             Err(error) => error.is(ProblemKind::Fenced),
         };
@@ -103,12 +107,35 @@ impl Request {
         Ok(json!(claims::renew(&self.session.api, &self.caller, &self.path, held, beat).await?))
     }
 
-    async fn complete(&self, body: Value) -> Result<Option<ClaimedAttempt>, ApiError> {
+    async fn complete(&self, body: Value) -> Result<(Value, Option<ClaimedAttempt>), ApiError> {
         let completion: Completion = read_request(body)?;
         let held = self.fence((&completion.worker, completion.attempt, completion.epoch)).await?;
         let pushed = self.session.take_pushed(&self.attempt, self.release);
-        let api = &self.session.api;
-        claims::store_outcome(api, &self.caller, &self.path, held, completion, pushed).await
+        let (api, caller, path) = (&self.session.api, &self.caller, &self.path);
+        Ok(match pushed {
+            Some(call) if call.is_call => {
+                (claims::store_call(api, caller, path, held, completion, call).await?, None)
+            }
+            _ => (
+                json!({}),
+                claims::store_outcome(api, caller, path, held, completion, pushed).await?,
+            ),
+        })
+    }
+
+    async fn sync(&self, body: Value) -> Result<Value, ApiError> {
+        let request: SyncRequest = read_request(body)?;
+        let held = self.fence((&request.worker, request.attempt, request.epoch)).await?;
+        let (api, context) = (&self.session.api, self.session.function_context(&self.attempt));
+        let synced =
+            functions::execute(api, &self.caller, &self.path, held, request, &context).await?;
+        for claim in &synced.claims {
+            let expects_artifact = claim.artifact.is_some();
+            let pushed = claims::PushedClaim { chain: None, expects_artifact, is_call: true };
+            self.session
+                .adopt(AttemptId::new(&claim.task, &claim.step, claim.attempt), Some(pushed));
+        }
+        Ok(json!(synced))
     }
 
     async fn hand_back(&self, body: Value) -> Result<Value, ApiError> {

@@ -9,12 +9,13 @@ use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::state::record::ClaimRequestId;
 use standfast_domain::state::view::Attempt;
 use standfast_engine::dispatch::claims::ClaimedAttempt;
+use standfast_engine::dispatch::claims::functions::FunctionContext;
 use standfast_engine::dispatch::registry::WorkerLoad;
 use standfast_engine::dispatch::{
     Assignment, Claimant, ConnectionClaims, FeedSettings, Finished, Worker,
 };
 use standfast_protocol::connection::{AttemptId, Hello, ServerMessage};
-use tokio::sync::{Notify, Semaphore, oneshot, watch};
+use tokio::sync::{Notify, OnceCell, Semaphore, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -66,6 +67,7 @@ struct OpenAttempt {
     /// Set from when this session claims the attempt until its first completion request.
     pushed: Option<PushedClaim>,
     renewed_at: Instant,
+    function: Option<Arc<OnceCell<FunctionContext>>>,
     ended: oneshot::Sender<Next>,
 }
 
@@ -105,11 +107,12 @@ impl Session {
             draining: CancellationToken::new(),
             attempts: Mutex::default(),
         });
+        session.registration.define_functions(&session.api).await?;
         session.registration.announce(&session.api, Some(session.load())).await?;
         let ping_ms = session.ping_interval().as_millis() as u64;
         let principal = caller.principal().to_string();
         session.writer.send(&ServerMessage::Welcome { principal, ping_ms });
-        session.earlier_attempts.iter().for_each(|id| session.adopt(id.clone()));
+        session.earlier_attempts.iter().for_each(|id| session.adopt(id.clone(), None));
         Ok(session)
     }
 
@@ -221,15 +224,24 @@ impl Session {
         }
     }
 
-    /// Forwards cancellations for an attempt that was claimed before this connection.
-    fn adopt(self: &Arc<Self>, id: AttemptId) {
+    /// Returns the cache for the context of a function's attempt.
+    pub fn function_context(&self, id: &AttemptId) -> Arc<OnceCell<FunctionContext>> {
+        let cached = |open: &mut OpenAttempt| open.function.get_or_insert_default().clone();
+        self.attempts().get_mut(id).map(cached).unwrap_or_default()
+    }
+
+    /// Forwards cancellations for an attempt that a function or an earlier connection claimed.
+    pub fn adopt(self: &Arc<Self>, id: AttemptId, pushed: Option<PushedClaim>) {
+        let was_disconnected = pushed.is_none();
         let (Ok(task), Ok(step)) = (TaskId::parse(&id.task), StepId::new(&id.step)) else { return };
         let ((ended, end), session) = (oneshot::channel(), self.clone());
-        let open = OpenAttempt { pushed: None, renewed_at: Instant::now(), ended };
+        let open = OpenAttempt { pushed, function: None, renewed_at: Instant::now(), ended };
         self.attempts().insert(id.clone(), open);
         tokio::spawn(async move {
             let listener = session.api.dispatcher().cancel_listener(&task, &step, id.attempt);
-            listener.notify.notify_one(); // a notice may have been missed while disconnected
+            if was_disconnected {
+                listener.notify.notify_one(); // a notice may have been missed
+            }
             session.forward_cancellations(id, &listener.notify, end).await;
         });
     }
@@ -283,13 +295,17 @@ impl Worker for Session {
         let Assignment { claimed, requested_at, cancel_notice, chain, .. } = assignment;
         let (task, at) = (claimed.task.clone(), claimed.at(&self.claimant.worker));
         let id = AttemptId::new(task.as_str(), at.step.as_str(), at.attempt);
-        let pushed = Some(PushedClaim { chain, expects_artifact: claimed.artifact.is_some() });
+        let pushed = Some(PushedClaim {
+            chain,
+            is_call: false,
+            expects_artifact: claimed.artifact.is_some(),
+        });
         // Read the worker's clock first, so that the claim's durations are lower bounds.
         let clock_ms = self.liveness.borrow().clock_ms;
         let now = self.api.engine().now().await.unwrap_or(claimed.started_at);
         let claim = ServerMessage::Claim { claim: Box::new(claim_view(*claimed, now)), clock_ms };
         let (ended, end) = oneshot::channel();
-        let open = OpenAttempt { pushed, renewed_at: Instant::now(), ended };
+        let open = OpenAttempt { pushed, function: None, renewed_at: Instant::now(), ended };
         if !self.push(&id, &claim, open) {
             Box::pin(self.hand_back(&task, at)).await;
         }

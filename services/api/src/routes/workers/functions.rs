@@ -1,0 +1,129 @@
+//! Requests from running functions. The HTTP route and the workers' connections share them.
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::HeaderMap;
+use standfast_domain::ids::{StepId, TaskId};
+use standfast_domain::rules::functions::{CALLS_MAX, FunctionAction, FunctionRequest};
+use standfast_domain::state::record::{Call, CallKind as Kind};
+use standfast_domain::state::view::Attempt;
+use standfast_engine::dispatch::claims::functions::{AttemptStatus, FunctionContext, RawCall};
+use standfast_protocol::functions::{
+    CallKind, FunctionCall, FunctionStatus, SyncRequest, SyncResponse,
+};
+use standfast_protocol::limits::COMPLETE_BYTES_MAX;
+use standfast_protocol::paths;
+use tokio::sync::OnceCell;
+
+use super::claims::claim_view;
+use super::fence::{fence, found_or_fenced};
+use crate::middleware::auth::{Authorized, Caller, required};
+use crate::middleware::extract::{self, PathParams, bad_parameter};
+use crate::middleware::problems::ApiError;
+use crate::{Api, views};
+
+/// Makes, starts or cancels the calls of a function, or suspends it. Returns new results.
+#[utoipa::path(post, path = paths::SYNC, tag = "claims", request_body = SyncRequest,
+    params(
+        ("task" = String, Path, description = "The task ID"),
+        ("step" = String, Path, description = "The function's step ID"),
+    ),
+    responses((status = 200, body = SyncResponse, description = "The function's state")))]
+pub(crate) async fn sync(
+    State(api): State<Api>,
+    caller: Authorized<required::Work>,
+    path: PathParams,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Json<SyncResponse>, ApiError> {
+    let request: SyncRequest = extract::json(&headers, body, COMPLETE_BYTES_MAX).await?;
+    let holder = (request.worker.as_str(), request.attempt, request.epoch);
+    let held = fence(&api, &caller, &path, holder).await?;
+    execute(&api, &caller, &path, held, request, &OnceCell::new()).await.map(Json)
+}
+
+/// Executes a request whose holder has been checked. `context` is cached for the attempt.
+pub(crate) async fn execute(
+    api: &Api,
+    caller: &Caller,
+    path: &PathParams,
+    (task, at): (TaskId, Attempt),
+    request: SyncRequest,
+    context: &OnceCell<FunctionContext>,
+) -> Result<SyncResponse, ApiError> {
+    let (claims, action) = (api.claims(), other_action(&request)?);
+    let read = || Box::pin(claims.function_context(&task, &at.step));
+    let context = found_or_fenced(path, context.get_or_try_init(read).await)?;
+    let SyncRequest { from, calls: sent, start, .. } = request;
+    let mut calls = Vec::with_capacity(sent.len());
+    for call in sent {
+        calls.push(claims.prepare_call(&task, context, raw_call(call)?).await?);
+    }
+    let request = FunctionRequest {
+        at,
+        action: action.unwrap_or(FunctionAction::Call(calls)),
+        start: start.iter().map(|id| step_id("/start", id)).collect::<Result<_, _>>()?,
+        ceiling: caller.identity.ceiling.clone(),
+    };
+    let synced = claims.sync(&task, request, from, caller.principal().clone()).await;
+    let (synced, now) = (found_or_fenced(path, synced)?, api.engine().now().await?);
+    let mut response = SyncResponse::default();
+    response.status = match synced.status {
+        AttemptStatus::Running => FunctionStatus::Running,
+        AttemptStatus::Suspended => FunctionStatus::Suspended,
+        AttemptStatus::Ended => FunctionStatus::Ended,
+    };
+    (response.run, response.length) = (synced.run, synced.length);
+    response.entries = synced.entries.into_iter().map(views::journal::entry).collect();
+    response.open = synced.open.iter().map(ToString::to_string).collect();
+    response.claims = synced.claims.into_iter().map(|it| claim_view(it, now)).collect();
+    response.is_root = context.is_root;
+    Ok(response)
+}
+
+/// Checks a request's limits, and returns its action unless that is making calls.
+fn other_action(request: &SyncRequest) -> Result<Option<FunctionAction>, ApiError> {
+    let SyncRequest { from, calls, start, cancel, close, suspend, missing, .. } = request;
+    let lengths = [("/calls", calls.len()), ("/start", start.len()), ("/cancel", cancel.len())];
+    if let Some((field, found)) = lengths.into_iter().find(|(_, length)| *length > CALLS_MAX) {
+        return Err(bad_parameter(field, format!("expected at most {CALLS_MAX}, found {found}")));
+    }
+    let cancel: Vec<_> =
+        cancel.iter().map(|id| step_id("/cancel", id)).collect::<Result<_, _>>()?;
+    let actions = [
+        (!cancel.is_empty()).then_some(FunctionAction::Cancel(cancel)),
+        close.then_some(FunctionAction::Close),
+        suspend.then_some(FunctionAction::Suspend(*from)),
+        missing
+            .as_ref()
+            .map(|id| step_id("/missing", id))
+            .transpose()?
+            .map(FunctionAction::Missing),
+    ];
+    if actions.iter().flatten().count() + usize::from(!calls.is_empty()) > 1 {
+        let fields = "`calls`, `cancel`, `close`, `suspend` and `missing`";
+        return Err(ApiError::invalid(format!("expected at most one of {fields}")));
+    }
+    Ok(actions.into_iter().flatten().next())
+}
+
+fn raw_call(sent: FunctionCall) -> Result<RawCall, ApiError> {
+    let FunctionCall { step, seen, fingerprint, kind, base, shared, .. } = sent;
+    extract::check_depth(&step, "/calls/step")?;
+    let kind = match kind {
+        CallKind::Inline => Kind::Inline,
+        CallKind::Value => Kind::Value,
+        _ => Kind::Step,
+    };
+    let extends = match base {
+        Some(base) => Some((step_id("/calls/base", &base)?, shared)),
+        None if shared.is_empty() => None,
+        None => return Err(bad_parameter("/calls/base", "required with `shared`")),
+    };
+    Ok(RawCall { step, call: Call { seen, fingerprint, kind, ..Call::default() }, extends })
+}
+
+fn step_id(pointer: &str, id: &str) -> Result<StepId, ApiError> {
+    StepId::new(id).map_err(|error| bad_parameter(pointer, error.to_string()))
+}

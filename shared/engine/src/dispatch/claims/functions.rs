@@ -1,0 +1,140 @@
+//! Handles the requests of running functions.
+
+mod calls;
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+use standfast_domain::commit::batch::claim_keys;
+use standfast_domain::ids::{Principal, StepId, TaskId};
+use standfast_domain::queries::journal::JournalEntry;
+use standfast_domain::rules::Command;
+use standfast_domain::rules::functions::{FunctionAction, FunctionRequest};
+use standfast_domain::state::record::{ClaimRequestId, Key};
+use standfast_domain::state::view::{Attempt, View};
+
+pub use self::calls::{FunctionContext, RawCall};
+use super::{ClaimService, ClaimedAttempt, OutcomeReport, StepClaimRequest, view_error};
+use crate::EngineError;
+use crate::queries::journal;
+
+/// Whether a function's attempt continues after a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AttemptStatus {
+    /// The worker still holds it.
+    Running,
+    /// It has ended, and the worker may cache the function.
+    Suspended,
+    /// It has ended for another reason.
+    Ended,
+}
+
+/// The state of a function after a request.
+#[derive(Clone, Debug)]
+pub struct Synced {
+    /// Whether the attempt continues.
+    pub status: AttemptStatus,
+    /// Identifies the journal. Within one run, it is append-only.
+    pub run: String,
+    /// The length of the journal.
+    pub length: u32,
+    /// The next entries that the worker has not received.
+    pub entries: Vec<JournalEntry<Value>>,
+    /// The calls that have not settled.
+    pub open: Vec<StepId>,
+    /// The calls that were claimed for the worker. Input that it has just sent is null.
+    pub claims: Vec<ClaimedAttempt>,
+}
+
+impl ClaimService {
+    /// Executes a function's request, and returns the journal entries that follow `from`.
+    pub async fn sync(
+        &self,
+        task: &TaskId,
+        request: FunctionRequest,
+        from: u32,
+        actor: Principal,
+    ) -> Result<Synced, EngineError> {
+        let (at, id, start) = (request.at.clone(), request.claim_request(), request.start.clone());
+        let suspends = matches!(request.action, FunctionAction::Suspend(_));
+        let mut sent = BTreeMap::new();
+        if let FunctionAction::Call(calls) = &request.action {
+            sent.extend(calls.iter().map(|it| (it.plan.id.clone(), it.call.fingerprint.clone())));
+        }
+        let wants = vec![Key::Header, Key::Step(at.step.clone())];
+        let command = Command::Function(Box::new(request));
+        let view = self.engine.execute(task, command, actor, wants).await?.records;
+        let state = view.step(&at.step).map_err(view_error)?;
+        let function = view.function(&at.step).map_err(view_error)?;
+        let mut synced = Synced {
+            status: match (state.attempt == at.attempt, suspends) {
+                (true, _) => AttemptStatus::Running,
+                (false, true) => AttemptStatus::Suspended,
+                (false, false) => AttemptStatus::Ended,
+            },
+            run: format!("{}.{}", view.header().map_err(view_error)?.created_at.0, state.round),
+            length: function.length,
+            entries: Vec::new(),
+            open: function.open.clone(),
+            claims: Vec::new(),
+        };
+        for step in start {
+            let sent = sent.get(&step).map(String::as_str);
+            synced.claims.extend(self.claimed_call(&view, step, &id, sent).await?);
+        }
+        if from < function.length && synced.status == AttemptStatus::Running {
+            let (store, range) = ((&self.engine, &self.blobs), (from, function.length));
+            synced.entries = Box::pin(journal::entries(store, task, &at.step, range)).await?;
+        }
+        Ok(synced)
+    }
+
+    /// Assembles the attempt of a call, if this request holds its claim.
+    async fn claimed_call(
+        &self,
+        view: &View,
+        step: StepId,
+        request: &ClaimRequestId,
+        sent_fingerprint: Option<&str>,
+    ) -> Result<Option<ClaimedAttempt>, EngineError> {
+        let claim = view.claim(&step).ok().flatten();
+        let Some(claim) = claim.filter(|claim| claim.request.as_ref() == Some(request)) else {
+            return Ok(None);
+        };
+        let call = view.definition(&step).map_err(view_error)?.call.as_ref();
+        let has_input = call.map(|call| call.fingerprint.as_str()) == sent_fingerprint
+            && view.step(&step).map_err(view_error)?.input_key(&step).is_none();
+        let records = view.subset(claim_keys(&step));
+        let ask = StepClaimRequest {
+            task: view.task().clone(),
+            step,
+            attempt: None,
+            worker: claim.worker.clone(),
+            principal: claim.principal.clone(),
+            length: claim.length,
+            handlers: None,
+            request: None,
+        };
+        Ok(Some(match has_input {
+            true => ClaimedAttempt {
+                with: Value::Null,
+                ..self.assemble_as_stored(&ask, records).await?
+            },
+            false => Box::pin(self.assemble_attempt(&ask, records)).await?,
+        }))
+    }
+
+    /// Completes the attempt of a call. Returns its journal position if this attempt succeeded.
+    pub async fn complete_call(
+        &self,
+        task: &TaskId,
+        at: Attempt,
+        report: OutcomeReport,
+        actor: Principal,
+    ) -> Result<Option<u32>, EngineError> {
+        let (step, attempt) = (at.step.clone(), at.attempt);
+        let done = self.store_report(task, at, report, actor, None).await?;
+        let state = done.records.step(&step).map_err(view_error)?;
+        Ok(state.position.filter(|_| done.changed && state.attempt == attempt))
+    }
+}

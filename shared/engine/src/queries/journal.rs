@@ -1,0 +1,85 @@
+//! Reads the journals of durable functions.
+
+use serde_json::Value;
+use standfast_domain::ids::{StepId, TaskId};
+use standfast_domain::queries::journal::{JournalEntry, page};
+use standfast_domain::state::record::{Payload, Record};
+use standfast_domain::state::view::View;
+
+use crate::blobs::BlobStore;
+use crate::ports::StoreError;
+use crate::{Engine, EngineError};
+
+/// No further entry is added to a page whose outputs have this many bytes.
+const PAGE_FULL_BYTES: usize = 4 << 20;
+
+/// A function's input and a page of its journal.
+#[derive(Clone, Debug)]
+pub struct Recording {
+    /// The function's name.
+    pub function: String,
+    /// Its input; null before it starts.
+    pub input: Value,
+    /// The length of the journal.
+    pub length: u32,
+    /// The requested entries.
+    pub entries: Vec<JournalEntry<Value>>,
+    /// The calls that have not settled.
+    pub open: Vec<StepId>,
+}
+
+/// Reads a page of a function's journal. Returns `None` for any other step.
+pub async fn recording(
+    (engine, blobs): (&Engine, &BlobStore),
+    task: &TaskId,
+    step: &StepId,
+    from: u32,
+) -> Result<Option<Recording>, EngineError> {
+    let read = |view: &View| {
+        view.require_steps([step])?;
+        let (definition, function) = (view.definition(step)?, view.function(step)?);
+        let input = match view.step(step)?.input_key(step).map(|key| view.get(&key)).transpose()? {
+            Some(Some(Record::Value(input))) => input,
+            _ if definition.templated => &Value::Null,
+            _ => &definition.plan.with,
+        };
+        Ok(definition.plan.function.then(|| Recording {
+            function: definition.plan.uses.as_str().to_owned(),
+            input: input.clone(),
+            length: function.length,
+            entries: Vec::new(),
+            open: function.open.clone(),
+        }))
+    };
+    let Some(recording) = engine.query(task, read).await? else { return Ok(None) };
+    let entries = entries((engine, blobs), task, step, (from, recording.length)).await?;
+    Ok(Some(Recording { entries, ..recording }))
+}
+
+/// Returns the first entries of a range of the journal, with their outputs.
+pub(crate) async fn entries(
+    (engine, blobs): (&Engine, &BlobStore),
+    task: &TaskId,
+    function: &StepId,
+    range: (u32, u32),
+) -> Result<Vec<JournalEntry<Value>>, EngineError> {
+    let (mut entries, mut bytes) = (Vec::new(), 0);
+    for entry in engine.query(task, |view| page(view, function, range)).await? {
+        let result = match entry.result {
+            Ok(Some(Payload::Blob { name, .. })) => {
+                let json = blobs.get(&name).await.map_err(StoreError::from)?;
+                let damaged = |error| StoreError::Corrupt(format!("blob `{name}`: {error}"));
+                Ok(serde_json::from_slice(&json).map_err(damaged)?)
+            }
+            Ok(Some(Payload::Inline(output))) => Ok(output),
+            Ok(None) => Ok(Value::Null),
+            Err(error) => Err(error),
+        };
+        bytes += result.as_ref().map_or(0, standfast_expressions::json_bytes);
+        entries.push(JournalEntry { step: entry.step, fingerprint: entry.fingerprint, result });
+        if bytes >= PAGE_FULL_BYTES {
+            break;
+        }
+    }
+    Ok(entries)
+}

@@ -1,0 +1,183 @@
+//! Durable functions. `docs/reference/function-protocol.md` describes the protocol.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use utoipa::ToSchema;
+
+use crate::claims::Claim;
+use crate::is_false;
+use crate::results::ErrorDetails;
+
+/// A request from a running function. It has at most one of `calls`, `cancel`, `close`, `suspend`
+/// and `missing`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+#[serde(deny_unknown_fields)]
+pub struct SyncRequest {
+    /// The worker's ID.
+    pub worker: String,
+    /// The function's attempt number.
+    pub attempt: u32,
+    /// The task's epoch.
+    pub epoch: u32,
+    /// The number of journal entries that the worker has received.
+    #[serde(default)]
+    pub from: u32,
+    /// New calls, in the order in which the code made them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub calls: Vec<FunctionCall>,
+    /// The IDs of calls to claim for this worker.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub start: Vec<String>,
+    /// The IDs of calls to cancel.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub cancel: Vec<String>,
+    /// Cancels waiting calls, because the code has returned.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub close: bool,
+    /// Ends the attempt until a call settles, unless the function has something to do.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub suspend: bool,
+    /// The ID of a recorded call that the code did not make.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub missing: Option<String>,
+}
+
+/// A call that a function makes.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+#[serde(deny_unknown_fields)]
+pub struct FunctionCall {
+    /// The step, written as in a plan.
+    pub step: Value,
+    /// The number of journal entries that had been delivered when the code made the call.
+    pub seen: u32,
+    /// A digest of the target and arguments.
+    pub fingerprint: String,
+    /// How the call is executed.
+    #[serde(default)]
+    pub kind: CallKind,
+    /// An earlier call whose arguments this one extends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub base: Option<String>,
+    /// By JSON Pointer, the number of leading items or bytes to take from `base`; null for all.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub shared: BTreeMap<String, Option<usize>>,
+}
+
+/// How a call is executed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum CallKind {
+    /// Like any other step.
+    #[default]
+    Step,
+    /// By a closure in the function's process.
+    Inline,
+    /// It succeeds immediately, with its `args` as the output.
+    Value,
+}
+
+/// The state of a function after a request.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct SyncResponse {
+    /// Whether the attempt continues.
+    pub status: FunctionStatus,
+    /// Changes when the function is rewound, which invalidates cached state.
+    pub run: String,
+    /// The length of the journal.
+    pub length: u32,
+    /// The next journal entries, starting at `from`.
+    pub entries: Vec<JournalEntry>,
+    /// The IDs of the calls that have not settled.
+    pub open: Vec<String>,
+    /// The calls that were claimed. `input` is null if the request already has it.
+    pub claims: Vec<Claim>,
+    /// Whether the function is the only planned step of a task without a parent.
+    pub is_root: bool,
+}
+
+/// Whether a function's attempt continues.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum FunctionStatus {
+    /// The worker still holds the attempt.
+    #[default]
+    Running,
+    /// The function is waiting for its calls.
+    Suspended,
+    /// The attempt has ended for another reason, such as a replay mismatch.
+    Ended,
+}
+
+/// A settled call.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct JournalEntry {
+    /// The call's step ID.
+    pub step: String,
+    /// The fingerprint that the code must reproduce. If absent, any is accepted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fingerprint: Option<String>,
+    /// How the call settled.
+    pub status: CallStatus,
+    /// The output of a successful call; otherwise null.
+    #[serde(default)]
+    pub output: Value,
+    /// The failure class, such as `permanent`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub class: Option<String>,
+    /// The error message.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
+    /// The exception that the handler raised.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<ErrorDetails>,
+    /// The approver who rejected the call.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub by: Option<String>,
+    /// That approver's note.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub note: Option<String>,
+}
+
+/// How a call settled.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum CallStatus {
+    /// It has an output.
+    #[default]
+    Succeeded,
+    /// It failed permanently.
+    Failed,
+    /// An approver rejected it.
+    Rejected,
+    /// No approval, input or signal arrived in time.
+    Expired,
+    /// An operator skipped it.
+    Skipped,
+    /// Its function cancelled it.
+    Cancelled,
+}
+
+/// A page of a function's journal, for replaying it against other code.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct JournalPage {
+    /// The function's name.
+    pub function: String,
+    /// Its input; null before it starts.
+    pub input: Value,
+    /// The length of the journal.
+    pub length: u32,
+    /// The next entries, starting at `from`.
+    pub entries: Vec<JournalEntry>,
+    /// The IDs of the calls that have not settled.
+    pub open: Vec<String>,
+}
