@@ -51,6 +51,7 @@ async fn resolve(client: &Client, task: usize, step: &str, hold: &Value) -> Opti
         "paused" => &["retry"],
         "verification" if client.world.chance(500) => return resolve_effect(client, task).await,
         "verification" | "undo_failed" => &["retry", "skip"],
+        "replay_mismatch" => &["keep", "keep", "retry"],
         "effect_changed" => &["keep", "send_also"],
         "uncertain_effect" if was_executed(client, task, &hold["effect"]) => &["happened"],
         "uncertain_effect" => &["not_happened"],
@@ -73,7 +74,8 @@ async fn widen_leases(client: &Client, task: usize) -> Option<()> {
         client.journal().ancestry(task).skip(1).map(|it| it.index).collect();
     for ancestor in ancestors.into_iter().rev() {
         let effects = ["idempotent", "checkable", "irreversible"];
-        let lease = json!({ "tools": ["work", "pay", "check", "refund"], "effects": effects });
+        let tools = ["work", "pay", "check", "refund", "flow", "inline"];
+        let lease = json!({ "tools": tools, "effects": effects });
         let body = json!({ "action": "renew", "lease": lease });
         client.send(client.begin(ancestor, "lease", body)).await?;
     }

@@ -72,13 +72,17 @@ table! {
     NoteFork: [Fork, ForkWithInput, ForkWithPlan] "event task_forked",
     Detach: [DetachChildren, DetachChildren] "event detached",
     Tree: [] "event tree_changed",
+    Function: [] "event function_suspended",
     Restricted: [] "denied by ceiling",
     IndexEntriesCleared: [] "event entries_cleared",
 }
 
 table! {
     STEP_TYPES: Uses => Block;
-    Handler: [Work, Redo, Payment, Payment, Payment, ApprovalField, ApprovalField] "succeeded pay",
+    Handler: [
+        Work, Redo, Payment, Payment, Payment, ApprovalField, ApprovalField,
+        Function, Function, Function, Function
+    ] "succeeded pay",
     Timer: [Timer] "succeeded timer",
     Task: [FanIn, ApprovalInChild] "succeeded tasks",
     Approval: [ApprovalStep, ApprovalStep, ApprovalStep, ApprovalStep, ApprovalBranch]
@@ -99,6 +103,11 @@ const COMBINATIONS: &[&str] = &[
     "answer not_happened",
     "answer grant",
     "skipped expired",
+    "skipped cancelled",
+    "succeeded inline",
+    "succeeded value",
+    "event journal_changed",
+    "hold replay_mismatch",
     "succeeded fallback",
     "hold limit",
     "hold lease",

@@ -12,6 +12,7 @@ use standfast_worker::handlers::{
     InputFault, SendOutcome,
 };
 
+use super::function::Function;
 use super::journal::{Event, Journal, Run, items};
 use super::plans::{ATTEMPT_COST, LARGE_BYTES, ROUND, role, stem};
 use crate::effects::{self, NamedEffect};
@@ -27,7 +28,7 @@ pub fn all(
     claims: &ClaimsSlot,
     journal: &Arc<Mutex<Journal>>,
 ) -> BuiltinHandlers {
-    BuiltinHandlers::new(["work", "pay", "check", "refund"].map(|name| {
+    BuiltinHandlers::new(["work", "pay", "check", "refund", "flow"].map(|name| {
         let (process, claims, journal) = (process.clone(), claims.clone(), journal.clone());
         Arc::new(RecordingHandler { name, process, claims, journal }) as Arc<dyn Handler>
     }))
@@ -60,6 +61,9 @@ impl Handler for RecordingHandler {
 
     async fn run(&self, mut job: HandlerJob) -> HandlerReport {
         self.process.checkpoint().await;
+        if self.name == "flow" {
+            return self.run_function(&job).await;
+        }
         let task = self.record(&job);
         if self.name == "check" {
             return self.find_payment(task, &job);
@@ -81,6 +85,24 @@ impl Handler for RecordingHandler {
 }
 
 impl RecordingHandler {
+    async fn run_function(&self, job: &HandlerJob) -> HandlerReport {
+        let (process, claims) = (&self.process, &self.claims.get().unwrap().upgrade().unwrap());
+        let attempt =
+            NamedEffect { process, claims, job, name: String::new(), class: EffectClass::None };
+        let Ok(at) = attempt.attempt().await else {
+            return failure(HandlerFailureClass::Cancelled);
+        };
+        match job.cancel.run_until_cancelled(Function::new(&attempt, at).run()).await {
+            Some(Ok(output)) => {
+                HandlerReport::Succeeded(HandlerSuccess { output, ..<_>::default() })
+            }
+            Some(Err(Some(error))) => {
+                HandlerFailure::new(HandlerFailureClass::Retryable, error.to_string()).into()
+            }
+            Some(Err(None)) | None => failure(HandlerFailureClass::Cancelled),
+        }
+    }
+
     /// Records the run and returns its task.
     fn record(&self, job: &HandlerJob) -> usize {
         let (process, handler) = (self.process.name.clone(), self.name);

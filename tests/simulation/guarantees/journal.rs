@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use standfast_domain::commit::{Commit, Scope};
 
-use super::plans::{Job, block};
+use super::plans::{Job, block, role};
 use crate::external_system::ReceivedRequest;
 use crate::process::SimulatedProcess;
 
@@ -141,8 +141,17 @@ impl Task {
         self.events.iter().filter(move |event| event.kind == kind)
     }
 
-    /// Returns the step that added `step`.
+    /// Returns the step whose rerun withdraws `step`. A function can resume and keep its calls.
     pub fn adder(&self, step: &str) -> Option<&str> {
+        self.added_by(self.caller(step).unwrap_or(step))
+    }
+
+    /// Returns the function that called `step`.
+    pub fn caller(&self, step: &str) -> Option<&str> {
+        self.added_by(step).filter(|by| role(by) == "flow")
+    }
+
+    fn added_by(&self, step: &str) -> Option<&str> {
         let added = self.all("steps_added").rfind(|event| event.steps().any(|id| id == step));
         added.map(|event| text(&event.data["by"]))
     }

@@ -7,6 +7,7 @@ mod actions;
 mod answers;
 mod client;
 pub mod coverage;
+mod function;
 mod handlers;
 mod journal;
 mod oracle;

@@ -51,6 +51,8 @@ pub enum Block {
     Input,
     Signal,
     FanIn,
+    /// A durable function that pays.
+    Function,
 }
 
 /// Plans at a size limit are expensive, so fixed seeds use them.
@@ -271,6 +273,10 @@ impl Generator {
                 pay["approval"] = self.approval();
                 vec![pay]
             }
+            Block::Function => {
+                let function = self.function(at);
+                self.with_reader(function, at)
+            }
             Block::ApprovalStep => self.approval_step(at),
             Block::ApprovalInChild => {
                 let ask = self.ask(&Position::default());
@@ -326,8 +332,37 @@ impl Generator {
             steps.push(self.timer(&next));
             next = next.after(&steps[1]);
         }
-        let payment = if self.random.chance(150) { Block::Redo } else { Block::Payment };
+        let payment = match self.random.below(7) {
+            0 => Block::Redo,
+            1 => Block::Function,
+            _ => Block::Payment,
+        };
         [steps, self.nest(payment, &next)].concat()
+    }
+
+    fn function(&mut self, at: &Position) -> Value {
+        let call = &Position { suffix: at.suffix.clone(), ..Position::default() };
+        let in_child = self.random.chance(200);
+        let mut pay = self.payment(&if in_child { Position::default() } else { call.clone() });
+        if !self.job.approvals.contains_key(&self.block) && self.random.chance(400) {
+            pay["approval"] = self.approval();
+        }
+        if in_child {
+            pay = self.children(vec![pay], 1, call);
+        }
+        let mut inline = self.work("inline", call);
+        inline["uses"] = json!("inline");
+        let mut stages = vec![
+            vec![self.work("work", call), self.timer(call), self.work("work", call)],
+            vec![inline, self.step("value", "value", Value::Null, call)],
+            vec![pay, self.step("signal", "signal", json!({ "name": "go" }), call)],
+            vec![self.work("work", call)],
+        ];
+        stages.iter_mut().for_each(|stage| stage.truncate(self.random.between(1, 3) as usize));
+        self.register(&stages.concat());
+        let mut function = self.step("flow", "flow", at.values(), at);
+        (function["function"], function["args"]) = (json!(true), json!({ "stages": stages }));
+        function
     }
 
     fn step(&mut self, role: &str, uses: &str, with: Value, at: &Position) -> Value {

@@ -33,7 +33,8 @@ impl Oracle<'_> {
             let message = text(&failure.data["message"]);
             let fork = self.journal.root(task.index).fork_call;
             let has_ceiling = fork.is_some_and(|call| self.journal.calls[call].user == RESTRICTED);
-            let holds = has_ceiling || !message.contains("/then");
+            let holds =
+                has_ceiling || !(message.contains("/then") || message.contains("invalid call"));
             self.require(Check::AddedStepsAreAccepted, holds, task, failure.moment, message);
         }
     }

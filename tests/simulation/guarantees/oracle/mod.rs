@@ -7,6 +7,7 @@ mod added_steps;
 mod approvals;
 mod data;
 mod effects;
+mod functions;
 mod guards;
 mod previews;
 
@@ -54,6 +55,9 @@ checks! {
     ReplacedStepDoesNotRun,
     AddedStepsAreAccepted,
     ReaderHasLatestOutput,
+    ReplayMatches,
+    SettledCallDoesNotRerun,
+    RewindKeepsEarlierCalls,
     DataIsUnchanged,
     LargeDataArrives,
     InputIsEvaluated,
@@ -86,6 +90,7 @@ pub fn check(journal: &Journal, world: &Simulation, data: &Value) -> Vec<String>
     oracle.check_added_steps();
     oracle.check_data(data);
     oracle.check_guards();
+    oracle.check_functions();
     oracle.violations.into_inner()
 }
 

@@ -49,7 +49,9 @@ impl Oracle<'_> {
             // What a listed step adds after the preview is withdrawn too.
             let is_withdrawn = withdrawn.contains(step)
                 || (was_added(task, step, call.began, rewind.moment)
-                    && with_adders(task, step).any(|adder| listed.contains(adder)));
+                    && with_adders(task, step)
+                        .chain(task.caller(step))
+                        .any(|adder| listed.contains(adder)));
             if !listed.contains(step) && !is_withdrawn && role(step) != "finally" {
                 let holds = !settled_again.contains(step)
                     && !after.clone().any(|event| event.kind == "claimed" && event.step == step);
@@ -59,7 +61,8 @@ impl Oracle<'_> {
     }
 
     fn check_rewound_effects(&self, task: &Task, rewind: &Event, preview: &Value) {
-        let (listed, settled) = (names(&preview["steps"]), settled_steps(task, rewind.moment));
+        let listed = &names(&preview["steps"]) | &names(&rewind.data["added"]["withdrawn"]);
+        let settled = settled_steps(task, rewind.moment);
         for (payment, run) in self.requests("pay").filter(|(_, run)| run.task == task.index) {
             if self.confirmation(payment).is_some_and(|event| event.moment < rewind.commit)
                 && self.refunds(payment).all(|refund| refund.moment > rewind.moment)
@@ -157,7 +160,8 @@ fn names(list: &Value) -> BTreeSet<&str> {
 fn settled_steps(task: &Task, moment: u64) -> BTreeSet<&str> {
     let mut settled = BTreeSet::<&str>::new();
     for event in task.between(0, moment) {
-        let reopened: BTreeSet<&str> = event.steps().collect();
+        let reopened: BTreeSet<&str> =
+            event.steps().chain(names(&event.data["added"]["withdrawn"])).collect();
         if !reopened.is_empty() {
             settled.retain(|step| !with_adders(task, step).any(|step| reopened.contains(step)));
         }

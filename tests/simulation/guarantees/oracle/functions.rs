@@ -1,0 +1,45 @@
+//! A function's journal stays consistent with its code, and its calls run once.
+
+use serde_json::Value;
+
+use super::{Check, Oracle};
+use crate::guarantees::journal::{Event, items, text};
+use crate::guarantees::plans::stem;
+
+fn withdraws(event: &Event, call: &str) -> bool {
+    items(&event.data["added"]["withdrawn"]).any(|withdrawn| withdrawn == call)
+}
+
+impl Oracle<'_> {
+    pub(super) fn check_functions(&self) {
+        // The code never changes, so only a replaced input can cause a mismatch.
+        for (task, event) in self.events("journal_changed") {
+            let has_new_input = task.fork_call.is_some()
+                || task.all("input_modified").any(|modified| modified.step == event.step);
+            let holds = event.data["change"] != "mismatch" || has_new_input;
+            self.require(Check::ReplayMatches, holds, task, event.moment, &event.data["call"]);
+        }
+        for (task, claim) in self.events("claimed").filter(|it| it.0.caller(&it.1.step).is_some()) {
+            let earlier = task.between(0, claim.moment).rev();
+            let mut current = earlier.take_while(|event| !withdraws(event, &claim.step));
+            let holds = !current.any(|event| event.step == claim.step && event.settles());
+            self.require(Check::SettledCallDoesNotRerun, holds, task, claim.moment, &claim.step);
+        }
+        for (task, rewind) in self.events("task_rewound") {
+            let target = text(&rewind.data["to"]);
+            let Some(function) = task.caller(target) else { continue };
+            // Reopening a failed task also repeats whatever failed or was cut off.
+            if task.all("task_failing").any(|failing| failing.moment < rewind.moment) {
+                continue;
+            }
+            let stages = items(&self.definition(task, function)["args"]["stages"]);
+            let is_target = |call: &Value| stem(text(&call["id"])) == stem(target);
+            for stage in stages.take_while(|stage| !items(stage).any(is_target)) {
+                let call = stem(text(&stage[0]["id"]));
+                let mut withdrawn = items(&rewind.data["added"]["withdrawn"]);
+                let holds = !withdrawn.any(|withdrawn| stem(text(withdrawn)) == call);
+                self.require(Check::RewindKeepsEarlierCalls, holds, task, rewind.moment, call);
+            }
+        }
+    }
+}
