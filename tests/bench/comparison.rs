@@ -1,4 +1,4 @@
-//! Runs the jobs in turn, ours and the least loop's, so that both meet the same machine.
+//! Alternates between Standfast and the baseline, so that both run under the same conditions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -134,7 +134,7 @@ async fn open_baseline(redis: &str, amqp: &str, in_flight: u16) -> anyhow::Resul
     for _ in 1..OPENINGS_MAX {
         match BaselineLoop::open(redis, amqp, in_flight).await {
             Ok(least) => return Ok(least),
-            Err(error) => eprintln!("least loop opened anew: {error}"),
+            Err(error) => eprintln!("reconnecting the baseline: {error}"),
         }
     }
     BaselineLoop::open(redis, amqp, in_flight).await

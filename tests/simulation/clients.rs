@@ -1,5 +1,4 @@
-//! Those who use an installation: clients that submit and stop, and a person who answers holds.
-//! They know what they were told, and ask again for as long as they were told nothing.
+//! Simulated clients and an operator who resolves holds. They retry until they get a response.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -254,7 +253,7 @@ async fn answer_effect(world: &Simulation, place: &HeldEffectEntry<'_>) {
     if told.is_ok() && ended {
         world.trace.count("truth told after the end");
     }
-    if told.as_ref().is_err_and(|refusal| refusal.to_string().contains("still be under way")) {
+    if told.as_ref().is_err_and(|refusal| refusal.to_string().contains("still be in flight")) {
         world.trace.count("truth told too early");
     }
     world.trace.record("person", format_args!("about {}: {}", effect.key, describe_answer(&told)));

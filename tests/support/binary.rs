@@ -1,12 +1,11 @@
-//! The `standfast` binary as a user starts it.
+//! Runs the `standfast` binary.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 
 use serde_json::Value;
 
-/// Gives the path of the binary: `STANDFAST_TEST_BINARY`, else the one beside the tests or beside
-/// this program.
+/// Returns `STANDFAST_TEST_BINARY`, or else the binary in this build's target directory.
 pub fn binary_path() -> PathBuf {
     if let Some(path) = std::env::var_os("STANDFAST_TEST_BINARY") {
         return path.into();
@@ -51,11 +50,25 @@ pub fn run_json(directory: &Path, arguments: &[&str], codes: &[i32]) -> Value {
     serde_json::from_str(&text).unwrap_or_else(|error| panic!("{arguments:?}: {error}: {text}"))
 }
 
-/// A process that is ended with the test.
+/// Starts `standfast dev` on a free port and waits until it is ready. It logs to the file `log`.
+pub async fn start_dev(directory: &Path, options: &[&str]) -> ChildProcess {
+    let mut command = command(directory);
+    command.args(["dev", "--listen", "127.0.0.1:0"]).args(options);
+    let log = directory.join("log");
+    let mut dev = ChildProcess::start(command, &log);
+    crate::wait::until("standfast dev to be ready", async || {
+        assert_eq!(dev.0.try_wait().unwrap(), None, "{:?}", std::fs::read_to_string(&log));
+        directory.join(".standfast/endpoint").exists().then_some(())
+    })
+    .await;
+    dev
+}
+
+/// A process that is killed when it is dropped.
 pub struct ChildProcess(pub Child);
 
 impl ChildProcess {
-    /// Starts one; its output goes to a file.
+    /// Starts a process and appends its output to `log`.
     pub fn start(mut command: Command, log: &Path) -> Self {
         let file = std::fs::File::options().create(true).append(true).open(log).unwrap();
         command.stdout(file.try_clone().unwrap()).stderr(file);
@@ -68,7 +81,7 @@ impl ChildProcess {
         let _ = self.0.wait();
     }
 
-    /// Sends SIGTERM and gives the exit code.
+    /// Sends SIGTERM and returns the exit code.
     pub fn terminate(&mut self) -> Option<i32> {
         let pid = self.0.id().to_string();
         assert!(Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
@@ -82,7 +95,7 @@ impl Drop for ChildProcess {
     }
 }
 
-/// Numbers that look random and are the same for the same seed; the seed is printed.
+/// A seeded random number generator that prints its seed.
 pub struct TestRng(u64);
 
 impl TestRng {
@@ -103,7 +116,7 @@ impl TestRng {
         Self(seed)
     }
 
-    /// Gives a number below `end`.
+    /// Returns a number below `end`.
     pub fn below(&mut self, end: u64) -> u64 {
         // SplitMix64, by Steele, Lea and Flood (2014).
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);

@@ -1,7 +1,7 @@
-//! Blobs: large outputs, artifacts and whole logs, shared by all processes of an installation.
+//! The shared store for large outputs, artifacts and full logs.
 //!
-//! A blob is named by its task and the SHA-256 of its content, so writing it twice changes
-//! nothing. A marker ties the place to one installation.
+//! Blobs are named by task and SHA-256, so writes are idempotent. A marker file ties the location
+//! to one installation.
 
 mod folder;
 mod records;
@@ -30,7 +30,7 @@ const CHUNK_BYTES: usize = 256 * 1024;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BlobError {
     /// The URL names no place that this program can use.
-    #[error("open blobs at `{url}`: {reason}")]
+    #[error("open the blob store at `{url}`: {reason}")]
     Url {
         /// What was given.
         url: String,
@@ -38,7 +38,9 @@ pub enum BlobError {
         reason: String,
     },
     /// The place belongs to another installation.
-    #[error("open blobs: they belong to installation {found}, not to {wanted}; check `--blobs`")]
+    #[error(
+        "open the blob store: it belongs to installation {found}, not {wanted}; check `--blobs`"
+    )]
     OtherInstallation {
         /// The installation that the store belongs to.
         wanted: String,
@@ -49,7 +51,7 @@ pub enum BlobError {
     #[error("find blob `{0}`")]
     Missing(String),
     /// Reading or writing failed; asking again may help.
-    #[error("reach the blobs: {0}")]
+    #[error("reach the blob store: {0}")]
     Unavailable(String),
 }
 
@@ -95,7 +97,7 @@ impl BlobStore {
         let path = match url.split_once("://") {
             Some(("file", path)) => path,
             Some(_) => {
-                return Err(fault("expected `file:///PATH`, a folder that all processes share"));
+                return Err(fault("expected `file:///PATH`, a directory shared by all processes"));
             }
             None => url,
         };

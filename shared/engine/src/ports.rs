@@ -1,7 +1,6 @@
-//! The ports: what the engine needs of a store, a broker, blobs and the local clock.
+//! The interfaces to the store, broker, clock and source of randomness.
 //!
-//! A store moves bytes and compares versions, a broker moves messages; neither knows a rule.
-//! Each method says what a crash or a lost answer means.
+//! Stores move bytes and compare versions, and brokers move messages. Neither contains rules.
 
 use std::time::Duration;
 
@@ -26,10 +25,10 @@ pub enum StoreError {
     #[error("write to the store: {0}")]
     ReadOnly(String),
     /// What is stored cannot be read; a person must look.
-    #[error("read what is stored: {0}")]
+    #[error("read stored data: {0}")]
     Corrupt(String),
     /// The same of a record that does not begin with its version; it holds what stands there.
-    #[error("read what is stored: expected a record to start with its version, found other bytes")]
+    #[error("read stored data: a record has no version prefix")]
     Unversioned(Vec<u8>),
 }
 

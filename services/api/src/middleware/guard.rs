@@ -1,10 +1,8 @@
-//! What every request passes: its host, its origin, its token; and what every response gets.
+//! Checks each request's host, origin and token, and adds security headers to the response.
 //!
-//! There is no CORS header, and the console's cookie goes only with requests of its own site, so
-//! no other web page can use somebody's rights or read an answer. Where requests need no token (a
-//! fresh installation on a loopback address), two checks take its place: the `Host` must be a
-//! loopback name, against pages whose own name resolves to this machine; and the `Origin` of a
-//! change must be the api itself.
+//! There are no CORS headers. While no token is required (a new installation on a loopback
+//! address), `Host` must be a loopback name to prevent DNS rebinding. Changes must come from the
+//! API's own origin.
 
 use std::panic::AssertUnwindSafe;
 
@@ -30,14 +28,15 @@ use crate::middleware::auth::{AuthMode, Caller};
 use crate::middleware::cookies;
 use crate::middleware::extract::bad_parameter;
 use crate::middleware::problems::{ApiError, RefusalDetails};
-use crate::routes::admin::health::READY;
 
-/// Paths that give away nothing and need no token.
+/// The path of the readiness check.
+pub const READY: &str = "/readyz";
+/// Paths that reveal nothing and need no token.
 pub(crate) const OPEN_PATHS: [&str; 3] = [paths::HEALTH, READY, paths::OPENAPI];
-/// Where a browser says where a request comes from.
+/// The header in which browsers report a request's origin.
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
-/// Lets a request through or refuses it; logs a refused change once.
+/// Authenticates a request, runs it and logs a rejection.
 pub(crate) async fn guard(State(api): State<Api>, request: Request, next: Next) -> Response {
     let (mut head, body) = request.into_parts();
     let (method, path) = (head.method.clone(), head.uri.path().to_owned());
@@ -63,7 +62,7 @@ pub(crate) async fn guard(State(api): State<Api>, request: Request, next: Next) 
     response
 }
 
-/// Logs what was refused: want of a right at warn, whatever was asked; else changes alone.
+/// Logs every permission error, and other errors of requests that make changes.
 fn note(
     api: &Api,
     actor: &str,
@@ -83,7 +82,7 @@ fn note(
         api.tokens().record_refusal(&refused);
     } else if !is_safe(method) {
         let status = status.as_u16();
-        tracing::info!(actor, %method, path, status, kind, detail, "refused");
+        tracing::info!(actor, %method, path, status, kind, detail, "request rejected");
     }
 }
 
@@ -94,13 +93,13 @@ async fn run(next: Next, request: Request) -> Response {
         Err(panic) => {
             let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
             let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
-            let cause = format!("a panic: {}", text.unwrap_or_default());
+            let cause = format!("the handler panicked: {}", text.unwrap_or_default());
             ApiError::internal(&cause).into_response()
         }
     }
 }
 
-/// Keeps browsers from guessing, keeping and running what is answered.
+/// Stops browsers from sniffing, caching or executing the response.
 fn harden(headers: &mut HeaderMap) {
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
@@ -144,7 +143,7 @@ async fn authenticate(api: &Api, head: &Head) -> Result<Caller, ApiError> {
                 Some(Caller { identity, credential: Some(credential) })
             }
             TokenStatus::Expired => {
-                let detail = "the token has expired; ask an admin for another";
+                let detail = "the token has expired; ask an admin for a new one";
                 return Err(ApiError::new(ProblemKind::Unauthorized, detail));
             }
             TokenStatus::Unknown => None,
@@ -159,15 +158,14 @@ async fn authenticate(api: &Api, head: &Head) -> Result<Caller, ApiError> {
     };
     let caller = caller.ok_or_else(unauthorized)?;
     if another.is_some() {
-        let detail = "acting for another is for the person of the embedded mode; use a token of \
-                      that principal";
+        let detail = "acting as another principal is only supported in embedded mode; use that \
+            principal's token";
         return Err(ApiError::new(ProblemKind::Forbidden, detail));
     }
     Ok(caller)
 }
 
-/// Gives the token of a browser that has signed in. Where none is needed, an old cookie does not
-/// stand in the way.
+/// Returns the session cookie's token. A stale cookie is ignored while no token is required.
 async fn session_token<'h>(
     api: &Api,
     headers: &'h HeaderMap,
@@ -179,8 +177,8 @@ async fn session_token<'h>(
 }
 
 fn unauthorized() -> ApiError {
-    let detail = "send `Authorization: Bearer TOKEN`; an admin makes one with \
-                  `standfast token create`";
+    let detail = "send `Authorization: Bearer TOKEN`; an admin can create a token with \
+        `standfast token create`";
     ApiError::new(ProblemKind::Unauthorized, detail)
 }
 
@@ -190,7 +188,7 @@ fn acting_as(headers: &HeaderMap) -> Result<Option<Principal>, ApiError> {
     let principal = Principal::from_input(value.to_str().unwrap_or(""))
         .map_err(|fault| bad_parameter(ACT_AS, fault.to_string()))?;
     if principal.is_group() || principal == Principal::system() {
-        let message = format!("`{principal}` never acts by itself");
+        let message = format!("cannot act as `{principal}`; expected a user, service or worker");
         return Err(bad_parameter(ACT_AS, message));
     }
     Ok(Some(principal))
@@ -210,12 +208,12 @@ pub(crate) fn bearer(headers: &HeaderMap) -> Result<Option<&str>, ApiError> {
 }
 
 fn bad_host() -> ApiError {
-    let detail = "this api answers to loopback names (`127.0.0.1`, `localhost`, `[::1]`) and to \
-                  those it was started with";
+    let detail = "the `Host` header must be a loopback name (`127.0.0.1`, `localhost`, `[::1]`) \
+        or one of the API's configured public hosts";
     ApiError::new(ProblemKind::BadHost, detail)
 }
 
-/// Gives host and port as the request names them.
+/// Returns the request's host and port.
 pub(crate) fn host(head: &Head) -> Result<&str, ApiError> {
     let header = head.headers.get(HOST).and_then(|value| value.to_str().ok());
     let named = header.or_else(|| head.uri.authority().map(|authority| authority.as_str()));
@@ -241,10 +239,10 @@ fn is_named(host: &str, own: &str) -> bool {
     name(host).eq_ignore_ascii_case(own)
 }
 
-/// Refuses changes that a page of another origin asks for.
+/// Rejects cross-origin requests.
 fn check_origin(headers: &HeaderMap, host: &str) -> Result<(), ApiError> {
     let foreign = || {
-        let detail = "changes are not taken from pages of another origin";
+        let detail = "cross-origin requests cannot make changes";
         ApiError::new(ProblemKind::Forbidden, detail)
     };
     if let Some(origin) = headers.get(ORIGIN) {

@@ -22,8 +22,8 @@ use crate::middleware::guard::guard;
 use crate::middleware::problems::ApiError;
 use crate::routes::admin::{console, health, queues, repairs, reports, session, webhooks};
 use crate::routes::tasks::commands::{
-    amend, answers, attempts, batches, bulk_rewinds, bulk_stops, forks, hand_over, leases, rewind,
-    signals, stops, taking,
+    amend, answers, assignment, attempts, batches, bulk_rewinds, bulk_stops, forks, hand_over,
+    leases, rewind, signals, stops,
 };
 use crate::routes::tasks::queries::{
     artifacts, checkpoints, children, events, explain, journal, list, logs, questions, results,
@@ -73,8 +73,8 @@ routes! {
     paths::TASK_ANSWERS => post answers::to_task,
     paths::STEP_ANSWERS => post answers::to_step,
     paths::QUESTION => get questions::question_of_step,
-    paths::TAKE => post taking::take,
-    paths::ESCALATE => post taking::escalate,
+    paths::TAKE => post assignment::take,
+    paths::ESCALATE => post assignment::escalate,
     paths::INBOX => get questions::inbox,
     paths::TASK_SIGNALS => post signals::to_task,
     paths::SIGNALS => post signals::to_all,
@@ -112,6 +112,7 @@ routes! {
     paths::WORKER_CONNECT => get connection::connect,
     paths::QUEUES => get queues::list,
     paths::REPORT => get reports::report,
+    paths::REPORT_TOTALS => get reports::report_totals,
     paths::CLAIMS => post polls::claim,
     paths::HEARTBEAT => post claims::heartbeat,
     paths::RESERVE => post claims::reserve,
@@ -178,10 +179,10 @@ async fn metrics(State(api): State<Api>, _: Authorized<required::Administer>) ->
 }
 
 async fn not_found(uri: Uri) -> ApiError {
-    ApiError::not_found(format!("there is no path {}; see {}", uri.path(), paths::OPENAPI))
+    ApiError::not_found(format!("unknown path {}; see {}", uri.path(), paths::OPENAPI))
 }
 
 async fn not_allowed() -> ApiError {
-    let detail = "the path exists, the method does not; see the `Allow` header";
+    let detail = "this path does not support the method; see the `Allow` header";
     ApiError::new(ProblemKind::MethodNotAllowed, detail)
 }

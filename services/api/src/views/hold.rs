@@ -1,4 +1,4 @@
-//! Holds as readers see them: who can end one, with which answers, and by which command.
+//! Renders holds with their possible answers and CLI commands.
 
 use standfast_domain::ids::StepId;
 use standfast_domain::plan::faults::added_step_faults;
@@ -6,16 +6,17 @@ use standfast_domain::rules::permissions::{Permission, TaskPrincipals};
 use standfast_domain::state::hold::{Answer, Hold, HoldClass as Class, HoldReason};
 use standfast_domain::state::record::{ChildrenState, MAIN_EFFECT};
 use standfast_domain::time::Time;
+use standfast_engine::queries::records::TaskRecords;
+use standfast_engine::queries::summary::BlockedChildren;
 use standfast_protocol::holds::{AnswerView, HeldEffectView, HoldClass, HoldView};
 
-use crate::middleware::problems::fault_views;
-use crate::routes::tasks::queries::task_records::{BlockedChildren, TaskRecords};
+use crate::views::error_details::fault_views;
 use crate::views::text::{plain, span};
 
-/// What is said of a wait for a span while its task is paused.
-const PAUSED_CLOCK: &str = "its clock stands still while the task is paused";
+/// The message of a relative timer in a paused task.
+const PAUSED_CLOCK: &str = "the timer is suspended while the task is paused";
 
-/// What an answer is about.
+/// The subject of an answer.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct AnswerTarget<'a> {
     /// The step; none: the task itself.
@@ -24,7 +25,7 @@ pub(crate) struct AnswerTarget<'a> {
     pub effect: Option<&'a str>,
 }
 
-/// Shows a hold of a step, or of the task itself.
+/// Renders a hold of a step or task.
 pub(crate) fn view(base: &TaskRecords, now: Time, step: Option<&StepId>, hold: &Hold) -> HoldView {
     let class = match hold.reason.class() {
         Class::Waiting => HoldClass::Waiting,
@@ -37,9 +38,9 @@ pub(crate) fn view(base: &TaskRecords, now: Time, step: Option<&StepId>, hold: &
     let ends_at = base.gate.hold_ends_at(hold, now);
     let deadline = ends_at.filter(|_| !still).map(Time::rfc3339);
     let message = match (ends_at, &deadline, hold.reason) {
-        (Some(at), None, _) => format!("{PAUSED_CLOCK}; {} are left", span(at.since(now))),
+        (Some(at), None, _) => format!("{PAUSED_CLOCK}; {} remaining", span(at.since(now))),
         // A pause has moved it since that was written.
-        (_, Some(deadline), HoldReason::Timer) => format!("waits until {deadline}"),
+        (_, Some(deadline), HoldReason::Timer) => format!("waiting until {deadline}"),
         (_, _, _) => plain(&hold.message),
     };
     let mut ends_by = match hold.asked.is_empty() {
@@ -74,12 +75,12 @@ pub(crate) fn view(base: &TaskRecords, now: Time, step: Option<&StepId>, hold: &
 /// Tasks that a hold names.
 const TASKS_SHOWN_MAX: usize = 3;
 
-/// Says how many of the tasks that a held step waits for have ended.
+/// Appends the counts of finished child tasks.
 pub(crate) fn add_children_counts(view: &mut HoldView, children: &ChildrenState) {
     let counts = [
         (children.completed, "completed"),
         (children.failed, "failed"),
-        (children.cancelled, "stopped"),
+        (children.cancelled, "cancelled"),
     ];
     let ended: Vec<String> = counts
         .into_iter()
@@ -103,7 +104,7 @@ pub(crate) fn add_blocked_children(view: &mut HoldView, found: &BlockedChildren)
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
     let needs = if found.tasks.len() == 1 { "needs" } else { "need" };
     let asked = format!(
-        "; {}{more} {needs} a person: standfast explain {}",
+        "; {}{more} {needs} attention: standfast explain {}",
         names.join(", "),
         found.tasks[0]
     );
@@ -131,7 +132,7 @@ pub(crate) fn child_question(
     Some(view)
 }
 
-/// Shows the answers to a hold.
+/// Renders the possible answers to a hold.
 pub(crate) fn answers(base: &TaskRecords, step: Option<&StepId>, hold: &Hold) -> Vec<AnswerView> {
     let effect = hold.effect.as_ref().map(|effect| effect.name.as_str());
     let about = AnswerTarget { step, effect: effect.filter(|name| *name != MAIN_EFFECT) };
@@ -143,7 +144,7 @@ pub(crate) fn answers(base: &TaskRecords, step: Option<&StepId>, hold: &Hold) ->
     hold.answers().iter().map(view).collect()
 }
 
-/// Names who is asked to end a hold.
+/// Returns the principals that a hold addresses.
 pub(crate) fn asked(base: &TaskRecords, hold: &Hold) -> Vec<String> {
     match hold.asked.is_empty() {
         true => ends_by(base, hold.reason),
@@ -151,7 +152,7 @@ pub(crate) fn asked(base: &TaskRecords, hold: &Hold) -> Vec<String> {
     }
 }
 
-/// Names who or what can end a hold; never nobody, since every task has an owner.
+/// Returns the principals and events that can end a hold. Always includes the owner.
 pub(crate) fn ends_by(base: &TaskRecords, reason: HoldReason) -> Vec<String> {
     let facts = reason.facts();
     let mut by: Vec<String> = facts.ended_by.map(str::to_owned).into_iter().collect();
@@ -160,7 +161,7 @@ pub(crate) fn ends_by(base: &TaskRecords, reason: HoldReason) -> Vec<String> {
     by
 }
 
-/// Shows an answer.
+/// Renders an answer.
 pub(crate) fn answer_view(
     base: &TaskRecords,
     about: AnswerTarget<'_>,
@@ -175,12 +176,12 @@ pub(crate) fn answer_view(
     }
 }
 
-/// Says of an answer that nothing follows from it: its step will not run again.
+/// Marks an answer as having no consequence, because its step will not run again.
 pub(crate) fn without_effect(view: AnswerView) -> AnswerView {
-    AnswerView { effect: "for the record: nothing more is sent".to_owned(), ..view }
+    AnswerView { effect: "only records the answer; nothing is sent".to_owned(), ..view }
 }
 
-/// Writes the command that gives an answer.
+/// Formats the CLI command for an answer.
 fn command(base: &TaskRecords, about: AnswerTarget<'_>, answer: Answer) -> String {
     let named = about.effect.map_or_else(String::new, |name| format!(" --effect {name}"));
     let rest = match answer {
@@ -233,7 +234,7 @@ mod tests {
         assert_eq!(view.message, "waits for the 9 tasks that it runs");
         let some = ChildrenState { completed: 4, cancelled: 1, ..ChildrenState::new(9) };
         add_children_counts(&mut view, &some);
-        assert_eq!(view.message, "waits for the 9 tasks that it runs: 4 completed, 1 stopped");
+        assert_eq!(view.message, "waits for the 9 tasks that it runs: 4 completed, 1 cancelled");
         let found = BlockedChildren {
             tasks: vec![base.task.clone()],
             is_stuck: true,
@@ -241,7 +242,7 @@ mod tests {
         };
         add_blocked_children(&mut view, &found);
         assert!(
-            view.message.ends_with(&format!("needs a person: standfast explain {}", base.task))
+            view.message.ends_with(&format!("needs attention: standfast explain {}", base.task))
         );
         assert_eq!(view.class, HoldClass::Blocked);
     }
@@ -288,7 +289,7 @@ mod tests {
         base.gate.paused_at = Some(Time(20_000));
         let paused = view(&base, Time(30_000), Some(&step), &for_a_span);
         assert_eq!((paused.deadline, paused.then), (None, None));
-        assert_eq!(paused.message, format!("{PAUSED_CLOCK}; 40 s are left"));
+        assert_eq!(paused.message, format!("{PAUSED_CLOCK}; 40 s remaining"));
         assert_eq!(paused.ends_by[0], "the timer, once the task is resumed");
         let fixed = view(&base, Time(30_000), Some(&step), &until);
         assert_eq!(fixed.deadline.as_deref(), Some("1970-01-01T00:01:00.000Z"));
@@ -296,6 +297,6 @@ mod tests {
         (base.gate.paused_at, base.gate.paused_ms) = (None, 15_000);
         let resumed = view(&base, Time(40_000), Some(&step), &for_a_span);
         assert_eq!(resumed.deadline.as_deref(), Some("1970-01-01T00:01:15.000Z"));
-        assert_eq!(resumed.message, "waits until 1970-01-01T00:01:15.000Z");
+        assert_eq!(resumed.message, "waiting until 1970-01-01T00:01:15.000Z");
     }
 }

@@ -1,4 +1,4 @@
-//! The JSON Schema that an answer must follow. It refers to nothing outside of itself.
+//! Validates answers against a self-contained JSON Schema.
 
 use jsonschema::{PatternOptions, Validator};
 use serde_json::Value;
@@ -13,7 +13,7 @@ fn validator(schema: &Value) -> Result<Validator, String> {
     options.build(schema).map_err(|error| {
         let place = error.instance_path().as_str();
         let place = if place.is_empty() { String::new() } else { format!("{place}: ") };
-        format!("expected a JSON Schema without references to elsewhere; {place}{error}")
+        format!("expected a JSON Schema without external references; {place}{error}")
     })
 }
 

@@ -1,13 +1,7 @@
-//! Tasks that steps of other tasks run: creates them, takes in their ends, joins them, and stops
-//! them where their parent does without them.
+//! Creates child tasks, collects their results and cancels those that are no longer needed.
 //!
-//! ```text
-//! parent:  step released ─▶ create 100, note it, create 100 … ─▶ take ends ─▶ write the output
-//! child:                       └─▶ runs ─▶ ends, with a notice in its parent's inbox ─▶┘
-//! ```
-//!
-//! Each part is found again by an index after a crash, and doing it twice changes nothing: a
-//! child's id follows from its place, and its place ends once.
+//! Children are created in batches, and leave a notice in their parent's inbox when they finish.
+//! Every stage is idempotent and has an index entry, so it resumes after a crash.
 
 mod below;
 mod budget;
@@ -31,6 +25,8 @@ use standfast_domain::state::record::{
 pub use self::below::TasksBelow;
 pub(crate) use self::drivers::ActiveDrivers;
 pub use self::results::ChildResult;
+use crate::commands::children::creation::start_children;
+use crate::commands::children::parting::part_with_children;
 use crate::ports::{BATCH_MAX, IndexRange};
 use crate::{Engine, EngineError};
 
@@ -73,7 +69,7 @@ impl Engine {
             let Some((_, definition)) = &planned else { return Ok(moved) };
             let goes_on = match (own.header.phase, own.children.join) {
                 (Phase::Main, JoinStatus::Waiting) => {
-                    self.start_children(task, definition, &own, &mut family).await?
+                    start_children(self, task, definition, &own, &mut family).await?
                 }
                 (Phase::Main, JoinStatus::Reached) => self.join_children(task, step, &own).await?,
                 (Phase::Main, JoinStatus::Left | JoinStatus::Stopping | JoinStatus::Detaching)
@@ -81,10 +77,10 @@ impl Engine {
                 {
                     // Whoever was creating some may still be at it: they must exist to be stopped.
                     self.command_children(task, step, ChildrenCommand::Cut).await?
-                        || self.start_children(task, definition, &own, &mut family).await?
+                        || start_children(self, task, definition, &own, &mut family).await?
                 }
                 (_, JoinStatus::Stopping | JoinStatus::Finishing | JoinStatus::Detaching) => {
-                    self.part_with_children(task, step, &own).await?;
+                    part_with_children(self, task, step, &own).await?;
                     return Ok(true); // they end by themselves; the sweep looks again
                 }
                 _ => self.command_children(task, step, ChildrenCommand::Leave).await?,

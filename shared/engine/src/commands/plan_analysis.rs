@@ -1,8 +1,6 @@
-//! Finds what is wrong in a plan that follows all rules: steps that can only fail, and what looks
-//! like a mistake.
+//! Finds steps that are certain to fail, and likely mistakes, in a valid plan.
 //!
-//! A submission is never refused for it, because a person may still help the task to its end. Who
-//! writes a plan should know it before.
+//! Findings never reject a submission, because an operator may still complete the task.
 
 use std::collections::BTreeSet;
 
@@ -39,6 +37,7 @@ pub fn analyze_plan(plan: &Plan, handlers: &dyn HandlerCatalog, now: Time) -> Pl
     let PlanAnalysis { mut faults, mut warnings } =
         analyze(plan, &plan.input, handlers, (true, ""));
     warnings.extend(present.warnings);
+    warnings.extend(plan.typo_warnings());
     // What a task that a step runs cannot do, that step may tolerate.
     for (at, child) in plan.with_nested().into_iter().skip(1) {
         let found = analyze(child, &Value::Object(Map::new()), handlers, (true, &at));
@@ -134,6 +133,9 @@ impl StepAnalyzer<'_> {
             let place = format!("{place}/effect/check/with");
             self.input(check.uses.as_str(), &check.with, &LiteralInput::None, &place, is_decisive);
         }
+        if let Some(labels) = step.effect_templates() {
+            self.templates(&labels, &format!("{place}/effect"), is_decisive);
+        }
         if let Some(undo) = &step.undo {
             let place = format!("{place}/undo");
             self.input(
@@ -145,7 +147,7 @@ impl StepAnalyzer<'_> {
             );
             if step.effect.is_none() && self.changes_nothing(handler, &step.with) {
                 let message =
-                    "expected an `effect` beside it: without one there is nothing to undo";
+                    "`undo` requires an `effect`; declare the step's side effect or remove `undo`";
                 self.add(false, [fault_at(place, message)]);
             }
         }

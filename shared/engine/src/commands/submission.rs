@@ -1,5 +1,5 @@
-//! Turns a submitted body into a [`Submission`], or into the list of all its faults: those of
-//! the grammar, of expressions, of what they refer to, and of handlers.
+//! Validates a plan's grammar, expressions, references and handlers, and returns a [`Submission`]
+//! or all errors.
 
 mod announced;
 mod upstream;
@@ -211,7 +211,7 @@ pub fn prepare_added_steps(
     for (n, step) in steps.iter().enumerate().filter(|_| !of.is_call) {
         let unseeing = step.ask().into_iter().flat_map(|ask| ask.people());
         faults.extend(unseeing.filter(|one| !of.people.contains(one)).map(|one| {
-            let message = format!("`{one}` cannot see the task: name it in `viewers` of the plan");
+            let message = format!("`{one}` cannot see the task; add it to the plan's `viewers`");
             fault_at(format!("/then/{n}"), message)
         }));
     }
@@ -233,7 +233,7 @@ fn reconcile_keys(
     if let (Some(outer), Some(inner)) = (&outer, &inner)
         && outer != inner
     {
-        let message = "differs from the key that the request or message carries";
+        let message = "differs from the idempotency key of the request or message";
         faults.push(fault_at("/idempotency_key", message));
     }
     let key = outer.or(inner);
@@ -427,14 +427,13 @@ impl PlanChecker<'_> {
         let check = step.effect.as_ref().and_then(|effect| effect.check.as_ref());
         let check = check.map(|check| (&check.with, format!("{base}/effect/check/with")));
         let templates = step.templates();
-        for (input, place) in [(&*templates, format!("{base}/with"))].into_iter().chain(check) {
+        let labels = step.effect_templates();
+        let effect = labels.iter().map(|labels| (labels, format!("{base}/effect"))).chain(check);
+        for (input, place) in [(&*templates, format!("{base}/with"))].into_iter().chain(effect) {
             addition.templated |= standfast_expressions::has_templates(input);
             let references = self.input(input, &place, reachable, faults);
             if references.effect {
-                faults.push(fault_at(
-                    &place,
-                    "`effect` is known only in an `undo`: it is what is undone",
-                ));
+                faults.push(fault_at(&place, "`effect` is only available in an `undo`"));
             }
         }
         if let Some(ask) = step.ask().filter(|_| addition.templated || !self.is_call) {
@@ -487,7 +486,9 @@ impl PlanChecker<'_> {
         };
         let check = undo.effect.as_ref().and_then(|effect| effect.check.as_ref());
         let check = check.map(|check| (&check.with, format!("{place}/effect/check/with")));
-        for (input, place) in [(&undo.with, format!("{place}/with"))].into_iter().chain(check) {
+        let labels = undo.effect.as_ref().and_then(EffectPlan::templates);
+        let effect = labels.iter().map(|labels| (labels, format!("{place}/effect"))).chain(check);
+        for (input, place) in [(&undo.with, format!("{place}/with"))].into_iter().chain(effect) {
             self.input(input, &place, &reachable, faults);
         }
         self.handler(undo.uses.as_str(), &undo.with, &LiteralInput::None, place, faults);
@@ -522,7 +523,7 @@ impl PlanChecker<'_> {
         match self.handlers.effect_class(handler.as_str(), with) {
             Ok(EffectClass::None) => {}
             Ok(class) => {
-                *effect = Some(EffectPlan { class, target: None, says: None, check: None });
+                *effect = Some(EffectPlan::new(class));
             }
             Err(why) => faults.push(fault_at(place, why)),
         }
@@ -547,8 +548,8 @@ impl PlanChecker<'_> {
         if !built_in {
             faults.push(fault_at(
                 place,
-                "only steps of built-in handlers have one: others check \
-                                   their effects themselves",
+                "`check` is only supported for built-in handlers; custom handlers check their \
+                 own side effects",
             ));
             return;
         }
@@ -583,9 +584,9 @@ impl PlanChecker<'_> {
             None if self.wait_for_handlers || self.announced.has_handler(name) => {}
             None => {
                 let message = format!(
-                    "unknown handler `{name}`; known are the built-in ones (`exec`, `http`, \
-                     `timer`) and those that a worker has announced: start a worker that has it, \
-                     or set `wait_for_handlers: true` in the plan"
+                    "unknown handler `{name}`: it is not built in (`exec`, `http`, `timer`) and \
+                     no worker has registered it; start a worker with this handler, or set \
+                     `wait_for_handlers: true` in the plan"
                 );
                 faults.push(fault_at(format!("{base}/uses"), message));
             }
@@ -607,12 +608,12 @@ impl PlanChecker<'_> {
             }
         }
         if references.each && !self.has_each {
-            let message = "`each` is known only in tasks that a step runs for the items of a list";
+            let message = "`each` is only available in child tasks that are created from a list";
             faults.push(fault_at(place, message));
         }
         if references.plan_dir && !self.plan_dir {
-            let message = "`plan.dir` exists only for plans submitted from a file on the machine \
-                           of a loopback api (`standfast run` and `standfast submit`)";
+            let message = "`plan.dir` is only available when `standfast run` or `standfast \
+                submit` sends a plan file to an API on a loopback address";
             faults.push(fault_at(place, message));
         }
     }

@@ -1,5 +1,4 @@
-//! Commands that were refused for want of a right: all are counted, and logged up to a limit,
-//! since whoever is refused may ask again a thousand times a second.
+//! Counts permission errors and logs them at a limited rate.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
@@ -53,7 +52,7 @@ impl RefusalLog {
         let Some(held_back) = self.take_line(now, refused.principal) else { return };
         let RefusedCommand { principal, right, task, command } = *refused;
         let command = truncate(command, COMMAND_BYTES_MAX);
-        tracing::warn!(principal, right, task, command, held_back, "command refused");
+        tracing::warn!(principal, right, task, command, held_back, "permission denied");
     }
 
     /// Gives the counts by right.

@@ -1,4 +1,4 @@
-//! What the lanes of one process share: ports, time, and what follows a commit.
+//! The state that a process's lanes share: ports, time and post-commit work.
 
 mod outbox_sender;
 mod webhook_deliveries;
@@ -227,7 +227,10 @@ impl EngineCore {
             core.pending_wakes.send_modify(|count| *count -= wakes.len());
             let failed = confirmed.iter().filter(|confirmed| !**confirmed).count();
             if failed > 0 {
-                tracing::debug!(failed, "step messages not confirmed; the sweep sends them again");
+                tracing::debug!(
+                    failed,
+                    "step messages not confirmed; a scheduler will resend them"
+                );
             }
         });
     }

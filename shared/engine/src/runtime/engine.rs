@@ -1,4 +1,4 @@
-//! The engine: the only way in which state changes, for api, scheduler and workers alike.
+//! The handle through which the API, schedulers and workers execute commands.
 
 mod deliveries;
 mod follow_ups;
@@ -112,7 +112,8 @@ impl Engine {
             chained_claim: stay,
             reply,
         };
-        let gone = || EngineError::Store(StoreError::Unavailable("the engine is ending".into()));
+        let gone =
+            || EngineError::Store(StoreError::Unavailable("the engine is shutting down".into()));
         self.lane(task).send(LaneMessage::Execute(Box::new(request))).map_err(|_| gone())?;
         answer.await.map_err(|_| gone())?
     }

@@ -1,19 +1,10 @@
-//! A lane: one actor through which all of this process's commands to its tasks go.
+//! An actor that executes all of a process's commands for a subset of tasks.
 //!
-//! It takes all that wait, decides them task by task on cached views, puts the commits of many
-//! tasks into one call of the store, and answers. So one task has one commit under way in a
-//! process, and a thousand commands cost a few round trips.
+//! It drains its queue, decides each task's commands on cached views and sends many commits in one
+//! call to the store. A task has at most one commit in flight per process.
 //!
-//! ```text
-//! commands ─▶ lane ─▶ load what is missing ─▶ decide ─▶ commit ─▶ answers, wakes
-//!               ▲                                │
-//!               └── refused: wait, gather, again ┘
-//! ```
-//!
-//! A task that other processes change at the same time is *contended*: its commands are parked
-//! for some milliseconds, gather, and go into one commit. The wait grows with each refusal and
-//! shrinks after some commits without one, so that most commits succeed however many processes
-//! change one task.
+//! If other processes also change a task, its commands wait a few milliseconds to share a commit.
+//! The wait grows with each conflict and shrinks after several successful commits.
 
 mod crash_points;
 mod follow_ups;
@@ -115,7 +106,7 @@ async fn run_with_restart(
         let lane = Lane { core, views: ViewCache::default(), parked: HashMap::new(), unpark };
         match AssertUnwindSafe(lane.run(&mut receiver)).catch_unwind().await {
             Ok(()) => break,
-            Err(_) => tracing::error!("a lane broke off and begins anew; please report this"),
+            Err(_) => tracing::error!("a lane panicked and was restarted; please report this bug"),
         }
     }
 }
@@ -378,7 +369,7 @@ impl Lane {
             }
             batch.loads += 1;
             if batch.loads > LOADS_MAX {
-                let error = StoreError::Corrupt("its records do not end".to_owned());
+                let error = StoreError::Corrupt("the task has too many records to read".to_owned());
                 broken.push((place, error.into()));
             }
         }
@@ -507,7 +498,7 @@ impl Lane {
         }
         batch.contention.record_conflict();
         if batch.conflicts > CONFLICTS_MAX {
-            let error = "the task changes faster than this process can follow".to_owned();
+            let error = "too many concurrent changes to the task; try again".to_owned();
             fail(batch, &StoreError::Unavailable(error).into());
         } else {
             self.park(batch);

@@ -1,4 +1,4 @@
-//! What the answers say of effects: why one needs a person, what is confirmed, what is open.
+//! The sections on confirmed and pending side effects.
 
 use standfast_domain::plan::Uses;
 use standfast_domain::state::outcome::FailureClass;
@@ -36,7 +36,7 @@ impl EffectDetails {
         }
     }
 
-    /// Says what was to be sent, as exactly as fits a line.
+    /// Describes the request in one line.
     fn request_text(&self) -> String {
         let request = match &self.payloads.request {
             Some(Payload::Inline(request)) => http_line(request),
@@ -48,7 +48,7 @@ impl EffectDetails {
             .unwrap_or_else(|| format!("effect `{}`", self.name))
     }
 
-    /// Gives the author's words.
+    /// Returns the plan's `says` and `target`.
     fn description(&self) -> Option<String> {
         let effect = &self.effect;
         let words: Vec<&str> =
@@ -61,8 +61,7 @@ impl EffectDetails {
     }
 }
 
-/// Says why a hold of an effect needs a person, what to look for, and the commands; nothing of
-/// other holds.
+/// Describes a hold on a side effect and how to resolve it. Returns `None` for other holds.
 pub(super) fn hold_lines(facts: &ExplainContext<'_>, hold: &HoldView) -> Option<Vec<String>> {
     let seen = facts.effects.held_effect(hold)?;
     let key = &hold.effect.as_ref()?.key;
@@ -70,23 +69,25 @@ pub(super) fn hold_lines(facts: &ExplainContext<'_>, hold: &HoldView) -> Option<
     let (mut lines, answers) = match seen.is_uncertain() {
         true => {
             let mut lines = uncertain_lines(facts, seen);
-            lines.push(format!("{by} can end it. Look for key {key}, then one of:"));
+            lines.push(format!(
+                "{by} can resolve this. Look up key {key} in the target system, then run one of:"
+            ));
             (lines, &seen.answers)
         }
         false => {
             let (_, since) = effect_status(&seen.effect);
             let lines = vec![
                 format!(
-                    "`{}` would now send another request than the one that happened at {}, under \
+                    "`{}` would send a request that differs from the one confirmed at {} with \
                      key {key}.",
                     hold.step.as_deref().unwrap_or_default(),
                     clock(since, facts.now())
                 ),
                 format!(
-                    "That was: {}. Nothing is sent by itself. No deadline.",
+                    "Earlier request: {}. Nothing is sent automatically. No deadline.",
                     seen.request_text()
                 ),
-                format!("{by} can end it; one of:"),
+                format!("{by} can resolve this with one of:"),
             ];
             (lines, &hold.answers)
         }
@@ -97,12 +98,12 @@ pub(super) fn hold_lines(facts: &ExplainContext<'_>, hold: &HoldView) -> Option<
         && matches!(handler, Some(Uses::Handler(name)) if name.as_str() == "http")
     {
         let shape = r#"{"status": 201, "body": …}"#;
-        lines.push(format!("the receipt is the answer as `http` gives it: {shape}"));
+        lines.push(format!("the receipt has the format of an `http` step's output: {shape}"));
     }
     Some(lines)
 }
 
-/// Says what was to be sent when, by whom, and what became of that attempt.
+/// Describes an uncertain request and how its attempt ended.
 fn uncertain_lines(facts: &ExplainContext<'_>, seen: &EffectDetails) -> Vec<String> {
     let (now, effect) = (facts.now(), &seen.effect);
     let state = facts
@@ -118,7 +119,7 @@ fn uncertain_lines(facts: &ExplainContext<'_>, seen: &EffectDetails) -> Vec<Stri
     let ended = clock(since, now);
     let end = match failure {
         Some(failure) if failure.class == FailureClass::Lost => {
-            format!("The worker fell silent and lost the attempt at {ended}")
+            format!("The worker stopped responding and the attempt expired at {ended}")
         }
         Some(failure) => {
             let message = line(&failure.message, MESSAGE_CHARS_MAX);
@@ -129,16 +130,16 @@ fn uncertain_lines(facts: &ExplainContext<'_>, seen: &EffectDetails) -> Vec<Stri
     let words = seen.description().map_or_else(String::new, |words| format!(" ({words})"));
     vec![
         format!(
-            "{} may have been sent from {} on (attempt {}, worker {}).",
+            "{} may have been sent at or after {} (attempt {}, worker {}).",
             seen.request_text(),
             clock(effect.intended_at, now),
             effect.attempt,
             effect.worker
         ),
-        format!("{end}, no answer kept."),
+        format!("{end}; no response was recorded."),
         format!(
-            "Whether it happened{words} cannot be known from here; it is not sent again by \
-             itself. No deadline."
+            "The outcome{words} is unknown, so the request is not retried automatically. No \
+             deadline."
         ),
     ]
 }
@@ -149,7 +150,7 @@ fn command_lines(answers: &[AnswerView]) -> Vec<String> {
     each.map(|answer| format!("  {:width$}  ({})", answer.command, answer.effect)).collect()
 }
 
-/// 4: what is confirmed.
+/// Renders confirmed side effects and artifacts.
 pub(super) fn confirmed_effects(facts: &ExplainContext<'_>) -> ConfirmedChanges {
     let now = facts.now();
     let seen = &facts.effects.confirmed;
@@ -168,10 +169,7 @@ pub(super) fn confirmed_effects(facts: &ExplainContext<'_>) -> ConfirmedChanges 
         0 => {}
         more => text.push(format!("and {more} more artifacts")),
     }
-    if text.is_empty() {
-        let elsewhere = "what handlers changed without declaring it stands in their logs";
-        text.push(format!("no effects, no artifacts; {elsewhere}"));
-    }
+
     let effects = seen.iter().map(|seen| confirmed_view(facts, seen)).collect();
     ConfirmedChanges { effects, artifacts: artifacts.to_vec(), text }
 }
@@ -179,12 +177,12 @@ pub(super) fn confirmed_effects(facts: &ExplainContext<'_>) -> ConfirmedChanges 
 fn confirmed_line(facts: &ExplainContext<'_>, seen: &EffectDetails, now: Time) -> String {
     let (_, at) = effect_status(&seen.effect);
     let receipt = match &seen.payloads.receipt {
-        Some(Payload::Inline(receipt)) if receipt.is_null() => "without a receipt".to_owned(),
+        Some(Payload::Inline(receipt)) if receipt.is_null() => "no receipt".to_owned(),
         Some(Payload::Inline(receipt)) => {
             format!("receipt {}", line(&receipt.to_string(), DESCRIPTION_CHARS_MAX))
         }
         Some(Payload::Blob { bytes: size, .. }) => format!("receipt of {}", bytes(*size)),
-        None => "its receipt is kept".to_owned(),
+        None => "receipt stored".to_owned(),
     };
     let undo = match seen.undone_at {
         Some(undone_at) => format!(", undone at {}", clock(undone_at, now)),
@@ -213,7 +211,7 @@ fn confirmed_view(facts: &ExplainContext<'_>, seen: &EffectDetails) -> Confirmed
     }
 }
 
-/// 5: what is staged, in flight or uncertain.
+/// Renders planned, in-flight and uncertain side effects.
 pub(super) fn open(facts: &ExplainContext<'_>, holds: &[HoldView]) -> UnresolvedEffects {
     let staged = staged(facts);
     let in_flight = in_flight(facts);
@@ -226,15 +224,17 @@ pub(super) fn open(facts: &ExplainContext<'_>, holds: &[HoldView]) -> Unresolved
         .collect();
     let pending = facts.summary.records.header.open as usize;
     let only = match pending > facts.staged_among && phase_is_main(facts) {
-        true => format!(" (of the next {} steps)", facts.staged_among),
+        true => format!(" (among the next {} steps)", facts.staged_among),
         false => String::new(),
     };
-    let mut text = vec![format!(
-        "staged: {}{only} · in flight: {} · uncertain: {}",
-        names(&staged),
-        names(&in_flight),
-        names(&uncertain)
-    )];
+    let groups = [
+        ("planned", &staged, &*only),
+        ("in flight", &in_flight, ""),
+        ("uncertain", &uncertain, ""),
+    ];
+    let groups = groups.iter().filter(|(_, list, _)| !list.is_empty());
+    let mut text: Vec<String> =
+        groups.map(|(label, list, note)| format!("{label}: {}{note}", names(list))).collect();
     text.extend(unresolved_lines(facts, holds));
     UnresolvedEffects { staged, in_flight, uncertain, text }
 }
@@ -267,7 +267,7 @@ fn sent_by_running_attempts(facts: &ExplainContext<'_>) -> Vec<String> {
     running.filter(|live| declares(&live.step)).map(|live| live.step.to_string()).collect()
 }
 
-/// Names what may be under way now.
+/// Lists the side effects that may be in flight.
 fn in_flight(facts: &ExplainContext<'_>) -> Vec<String> {
     let mut in_flight: Vec<String> = facts
         .effects
@@ -284,7 +284,7 @@ fn in_flight(facts: &ExplainContext<'_>) -> Vec<String> {
     in_flight
 }
 
-/// Effects that a person must settle and that no hold shows: their step goes no further.
+/// Describes uncertain side effects whose step has no hold because it will not run again.
 fn unresolved_lines(facts: &ExplainContext<'_>, holds: &[HoldView]) -> Vec<String> {
     let held = |seen: &&EffectDetails| {
         !holds.iter().any(|hold| hold.step.as_deref() == Some(seen.step.as_str()))
@@ -297,7 +297,11 @@ fn unresolved_lines(facts: &ExplainContext<'_>, holds: &[HoldView]) -> Vec<Strin
     {
         let task = &facts.summary.records.task;
         let key = seen.effect.key(task, &seen.step, &seen.name);
-        lines.push(format!("{}: {}; look for key {key}, then:", seen.label(), seen.request_text()));
+        lines.push(format!(
+            "{}: {}; look up key {key}, then run one of:",
+            seen.label(),
+            seen.request_text()
+        ));
         lines.extend(command_lines(&seen.answers));
     }
     lines

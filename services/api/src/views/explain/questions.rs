@@ -1,4 +1,4 @@
-//! What the answers say of a step that asks people: what it would do, and who has approved.
+//! Summarises a pending request for approval or input.
 
 use standfast_protocol::questions::Question;
 
@@ -6,21 +6,21 @@ use crate::views::text::{line, plain};
 
 /// Characters of a text of the plan, or of an input, within a line.
 const TEXT_CHARS_MAX: usize = 160;
-/// Hex digits of a digest that are shown: as many as an answer may give.
+/// Hex digits of a digest that are shown, enough to pass with an answer.
 const DIGEST_CHARS: usize = 16;
 
-/// Says what a question is about. The command that shows all of it stands last.
+/// Summarises a request, ending with the command that shows it in full.
 pub(super) fn lines(question: &Question) -> Vec<String> {
     let (asked, card) = (&question.asked, &question.asked.card);
     let mut lines = Vec::new();
-    for (name, field) in [("what", "says"), ("scope", "scope"), ("uncertain", "uncertain")] {
+    for (name, field) in [("action", "says"), ("scope", "scope"), ("uncertain", "uncertain")] {
         let text = card[field].as_str();
         lines.extend(text.map(|text| format!("  {name}: {}", line(text, TEXT_CHARS_MAX))));
     }
     let input = line(&asked.input.to_string(), TEXT_CHARS_MAX);
     let exactly = match question.reason.as_str() {
-        "input" => format!("  the answer: {input}"),
-        _ => format!("  runs exactly: {} {input}", plain(&asked.handler)),
+        "input" => format!("  requested input: {input}"),
+        _ => format!("  will run: {} {input}", plain(&asked.handler)),
     };
     lines.push(exactly);
     if question.quorum > 1 {
@@ -28,9 +28,9 @@ pub(super) fn lines(question: &Question) -> Vec<String> {
             true => "nobody".to_owned(),
             false => plain(&question.approved_by.join(", ")),
         };
-        lines.push(format!("  needs {} approvals, so far {so_far}", question.quorum));
+        lines.push(format!("  requires {} approvals; approved by {so_far}", question.quorum));
     }
     let digest = question.digest.get(..DIGEST_CHARS).unwrap_or(&question.digest);
-    lines.push(format!("  digest {digest}, in full: standfast inbox --json"));
+    lines.push(format!("  digest {digest}; full request: standfast inbox --json"));
     lines
 }

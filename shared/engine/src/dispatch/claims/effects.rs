@@ -1,6 +1,4 @@
-//! What a worker does about an effect: record its intent, tell what became of it, hear what an
-//! earlier attempt has left. The shipped worker and the api, for workers outside, both go
-//! through here.
+//! Records side effect intents and outcomes, and returns those of earlier attempts.
 
 use std::sync::Arc;
 
@@ -178,7 +176,7 @@ impl ClaimService {
                 EffectInstruction::Check { key }
             }
             EffectStatus::NotApplied { .. } => {
-                let why = "it was taken back at the same moment".to_owned();
+                let why = "the side effect was retracted concurrently".to_owned();
                 let (step, name) = (step.clone(), name.to_owned());
                 return Err(CommandRejection::EffectRejected { step, name, why }.into());
             }
@@ -260,7 +258,11 @@ impl ClaimService {
         if plan.class == EffectClass::None {
             return Ok(None);
         }
-        let keys = [Key::Effects(step.clone()), Key::Check(step.clone(), round)];
+        let keys = [
+            Key::Effects(step.clone()),
+            Key::Check(step.clone(), round),
+            Key::Card(step.clone(), round),
+        ];
         let mut records = self.engine().read(task, &keys).await?;
         let mut effects = match records.remove(&keys[0]).flatten() {
             Some(Record::Effects(effects)) => effects,
@@ -287,11 +289,15 @@ impl ClaimService {
             let with = resolved.unwrap_or_else(|| defined_with.clone());
             ClaimedEffectCheck { uses: check.uses.clone(), with, defined_with }
         });
+        let labels = match records.remove(&keys[2]).flatten() {
+            Some(Record::Value(card)) => plan.labels(&card).shortened(),
+            _ => plan.labels(&Value::Null),
+        };
         Ok(Some(ClaimedEffect {
             class: plan.class,
             key,
-            target: plan.target.clone(),
-            says: plan.says.clone(),
+            target: labels.target,
+            says: labels.says,
             receipt: kept,
             check,
             is_repeated,
@@ -348,7 +354,7 @@ impl Engine {
         let Some(why) = self.intent_refusal_reason().await? else { return Ok(Vec::new()) };
         let fault = |(pointer, step): (String, &StepPlan)| Fault {
             pointer,
-            message: format!("`{}` is refused: {why}", step.effect_class()),
+            message: format!("`{}` is not allowed: {why}", step.effect_class()),
         };
         Ok(affected.into_iter().map(fault).collect())
     }
@@ -362,7 +368,7 @@ impl Engine {
         let risks = self.durability_risks().await?;
         Ok((!risks.is_empty()).then(|| {
             format!(
-                "the store could lose its intent: {}; or accept the risk with \
+                "the store could lose the record of the side effect: {}; or accept the risk with \
                  `--accept-relaxed-durability`",
                 risks.join("; ")
             )
@@ -396,7 +402,10 @@ async fn store_effect_payload(
     let bytes = serde_json::to_vec(&value).expect("values are JSON");
     let fault = check_value(&value, DEPTH_MAX).first().map(|fault| fault.message.clone());
     let large = (bytes.len() > EFFECT_PAYLOAD_BYTES_MAX).then(|| {
-        format!("it has {} bytes; at most {EFFECT_PAYLOAD_BYTES_MAX} are kept", bytes.len())
+        format!(
+            "the payload has {} bytes, and the limit is {EFFECT_PAYLOAD_BYTES_MAX}",
+            bytes.len()
+        )
     });
     if let Some(why) = fault.or(large) {
         let (step, name) = (step.clone(), name.to_owned());

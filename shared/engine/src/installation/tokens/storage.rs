@@ -1,4 +1,4 @@
-//! Tokens as they are stored: a record for each, their count, and an index by id.
+//! Token storage: a record each, a counter and an index by ID.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -160,7 +160,7 @@ pub(super) fn encode(record: &impl Serialize) -> Vec<u8> {
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, EngineError> {
-    let corrupt = |error| StoreError::Corrupt(format!("a token's record: {error}"));
+    let corrupt = |error| StoreError::Corrupt(format!("invalid token record: {error}"));
     Ok(serde_json::from_slice(bytes).map_err(corrupt)?)
 }
 

@@ -1,8 +1,6 @@
-//! Looks at a task's claims, which the log does not have. A step that may start stands in its queue
-//! or has a claim, and the lease says what all claims have reserved.
+//! Checks claims, which the event log omits, against the ready index and the lease.
 //!
-//! Claims and indexes are read one after the other while workers go on. So what looks wrong is
-//! looked at once more, and counts if it is the same again.
+//! Workers keep running during the check, so a mismatch counts only if a second read confirms it.
 
 use std::collections::BTreeSet;
 
@@ -56,7 +54,7 @@ impl TaskCheck<'_> {
                 let (reason, is_replaceable) = match claim.content {
                     Err(damage) => (damage.reason, damage.is_replaceable),
                     Ok(None) if lost.contains(step) => {
-                        let reason = "it is missing: its step is neither in its queue nor claimed";
+                        let reason = "the claim is missing: the step is neither queued nor claimed";
                         (reason.to_owned(), true)
                     }
                     Ok(_) => continue,
@@ -125,7 +123,7 @@ impl TaskCheck<'_> {
     pub(super) async fn check_reserved(&mut self) -> Result<(), EngineError> {
         let first = self.wrongly_reserved().await?;
         if first.is_some() && self.wrongly_reserved().await? == first {
-            let reason = "it does not say what attempts that run have reserved";
+            let reason = "the lease does not match the reservations of running attempts";
             self.add_fault(&Key::Lease, reason.to_owned(), true);
         }
         Ok(())

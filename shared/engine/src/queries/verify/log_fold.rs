@@ -1,4 +1,4 @@
-//! Folds a task's log from its beginning, event by event, and keeps what that gives.
+//! Replays a task's event log to rebuild its records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -195,7 +195,7 @@ impl<'e> LogFold<'e> {
                     }
                 }
                 Err(DecideError::Rejected(refusal)) => {
-                    self.stop_at_event(format!("it does not follow: {refusal}"));
+                    self.stop_at_event(format!("cannot be replayed: {refusal}"));
                     return Ok(false);
                 }
             }

@@ -1,4 +1,4 @@
-//! What a task's commits have left to do: by its own process at once, or by a sweep.
+//! Continues work that did not fit into a commit, immediately or during a sweep.
 
 use std::time::Duration;
 
@@ -216,7 +216,7 @@ pub(super) async fn run_deferred_work(
                 }
             };
             if let Err(error) = done {
-                tracing::debug!(%error, ?next, "left to the sweeps");
+                tracing::debug!(%error, ?next, "follow-up work failed; a scheduler will retry it");
             }
             engine.core.pending_work.send_modify(|count| *count -= 1);
         });

@@ -1,7 +1,7 @@
 //! The values that a step's expressions read.
 //!
-//! What undoes an effect reads inputs and outputs as they were when the effect landed: one that was
-//! corrected since, or given anew in a later round, says nothing about what is to be undone.
+//! An `undo` sees inputs and outputs as they were when its side effect was confirmed, not later
+//! corrections or reruns.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -87,7 +87,7 @@ fn large_outputs(
     }
     if total > READ_BYTES_MAX {
         return Ok(Err(format!(
-            "the outputs that it reads have {total} bytes, and the limit is {READ_BYTES_MAX}; read \
+            "the referenced outputs have {total} bytes, and the limit is {READ_BYTES_MAX}; read \
              them in separate steps, or pass the data as artifacts"
         )));
     }

@@ -1,0 +1,77 @@
+// The page for submitting a JSON or YAML plan.
+
+import { useMemo, useState } from "preact/hooks";
+import { useLocation } from "preact-iso";
+import { Command, Failure, useChange, useTitle } from "../components/parts";
+import { client, unwrap } from "../lib/api";
+import { parseJson } from "../lib/text";
+
+const EXAMPLE = `kind: hello
+steps:
+  - id: hi
+    uses: exec
+    with:
+      command: [echo, hello]
+`;
+
+export function Submit() {
+  useTitle("Submit a plan");
+  const { route } = useLocation();
+  const [text, setText] = useState(EXAMPLE);
+  const { busy, error, run } = useChange();
+  // Resubmitting the same text returns the same task.
+  const key = useMemo(randomKey, [text]);
+  const submit = (event: Event) => {
+    event.preventDefault();
+    void run(async () => {
+      const body = await planOf(text);
+      const headers = { "Idempotency-Key": key };
+      const { id } = await unwrap(client.POST("/v1/tasks", { body, headers }));
+      route(`/tasks/${id}`);
+    });
+  };
+  const open = async (files: FileList | null) => {
+    const file = files?.[0];
+    if (file) setText(await file.text());
+  };
+  return (
+    <form onSubmit={submit}>
+      <h1>Submit a plan</h1>
+      <label>
+        Load from file
+        <input
+          type="file"
+          accept=".json,.yaml,.yml"
+          onChange={(event) => void open(event.currentTarget.files)}
+        />
+      </label>
+      <label>
+        Plan (YAML or JSON)
+        <textarea
+          rows={22}
+          value={text}
+          spellcheck={false}
+          onInput={(event) => setText(event.currentTarget.value)}
+        />
+      </label>
+      <Command text="standfast submit plan.yaml" />
+      <Failure error={error} />
+      <div class="buttons">
+        <button type="submit" class="primary" disabled={busy}>
+          Submit
+        </button>
+      </div>
+    </form>
+  );
+}
+
+async function planOf(text: string): Promise<never> {
+  if (/^\s*\{/.test(text)) return parseJson(text) as never;
+  const { parseYaml } = await import("../lib/yaml");
+  return parseYaml(text) as never;
+}
+
+function randomKey(): string {
+  const bytes = crypto.getRandomValues(new Uint8Array(16));
+  return Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
+}
