@@ -72,6 +72,9 @@ pub struct RewindPlan {
     /// Added steps that are withdrawn, because the step that added them runs again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub withdrawn: Vec<String>,
+    /// The functions among `steps` that keep their calls, except the `withdrawn` ones.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub resumed: Vec<String>,
     /// The number of unaffected steps.
     pub kept: u32,
     /// The confirmed side effects of `steps` and `withdrawn`.

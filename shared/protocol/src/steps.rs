@@ -23,7 +23,7 @@ pub struct StepView {
     pub queue: String,
     /// The step's current state.
     pub state: StepState,
-    /// Why it was skipped: `condition`, `need`, `answer`, `expired` or `withdrawn`.
+    /// Why it was skipped: `condition`, `need`, `answer`, `expired`, `withdrawn` or `cancelled`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub skip_reason: Option<String>,
     /// The round, which starts at 1 and increases with each `redo`.
@@ -90,6 +90,9 @@ pub struct StepView {
     /// Whether it is one of the plan's `finally` steps.
     #[serde(default, skip_serializing_if = "is_false")]
     pub finally: bool,
+    /// The durable function that called this step.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub called_by: Option<String>,
 }
 
 /// Query parameters for listing steps.

@@ -194,6 +194,9 @@ impl ExplainContext<'_> {
         while at < order.len() && order.len() <= SHOWN_MAX {
             // After the last added step come the dependents of the step that waits for it.
             let own = self.definitions.get(order[at]);
+            if let Some(function) = own.and_then(|it| it.called_by()) {
+                order.extend(seen.insert(function).then_some(function));
+            }
             let waiter = own.filter(|it| it.dependents.is_empty()).and_then(|it| it.waiter());
             let last = waiter.and_then(|waiter| self.definitions.get(waiter)).or(own);
             for dependent in last.into_iter().flat_map(|found| &found.dependents) {

@@ -145,6 +145,7 @@ pub(crate) fn view(parts: StepDetails<'_>) -> StepView {
         stalled: claim.as_ref().is_some_and(|claim| is_stalled(claim, now)),
         summary: match &claim {
             Some(claim) => claim.details.as_deref().map(plain),
+            None if record.is_suspended() => Some("waiting for its calls".to_owned()),
             None => record.details.as_deref().map(plain),
         },
         failure: record.failure.as_deref().map(failure),
@@ -162,6 +163,7 @@ pub(crate) fn view(parts: StepDetails<'_>) -> StepView {
         input: None,
         output: None,
         finally: definition.finally,
+        called_by: definition.called_by().map(ToString::to_string),
     }
 }
 

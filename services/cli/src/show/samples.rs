@@ -76,6 +76,7 @@ pub fn step(id: &str, state: StepState) -> StepView {
         input: None,
         output: None,
         finally: false,
+        called_by: None,
     }
 }
 

@@ -154,7 +154,7 @@ pub fn attempt_end(step: &StepView) -> Option<&str> {
 fn summary_text(step: &StepView, look: &OutputStyle) -> String {
     let summary = step.summary.as_deref().map(text::plain);
     match step.state {
-        StepState::Pending => String::new(),
+        StepState::Pending => summary.unwrap_or_default(),
         StepState::Ready => match step.waiting_for {
             Some(reason) => {
                 format!("waiting: {}", text::plain(&reason.message(&step.queue, &step.uses)))

@@ -123,7 +123,8 @@ function Undo({ effects, chosen, onChoose }: UndoProps) {
 
 /** Formats the preview. */
 function linesOf(plan: RewindPlan): string[] {
-  const { steps, withdrawn = [], kept, effects, tasks = [], reopens } = plan;
+  const { steps, resumed = [], withdrawn = [], kept, effects, tasks = [], reopens } = plan;
+  const rerun = steps.filter((step) => !resumed.includes(step));
   const [undone, stays] = [true, false].map((wanted) =>
     effects
       .filter((effect) => (effect.undone ?? false) === wanted)
@@ -131,7 +132,8 @@ function linesOf(plan: RewindPlan): string[] {
   );
   return [
     ...(undone ?? []).map((effect) => `Undo      ${effect} (may be sent again)`),
-    `Rerun     ${namesOf(steps)}`,
+    ...(resumed.length > 0 ? [`Resume    ${namesOf(resumed)}`] : []),
+    ...(rerun.length > 0 || resumed.length === 0 ? [`Rerun     ${namesOf(rerun)}`] : []),
     ...(withdrawn.length > 0 ? [`Withdraw  ${namesOf(withdrawn)}`] : []),
     ...(kept > 0 ? [`Keep      ${plural(kept, "step")}`] : []),
     ...(stays ?? []).map((effect) => `Keep      ${effect} (not sent again)`),

@@ -34,6 +34,7 @@ const REASONS = [
   "worker_died",
   "uncertain_effect",
   "effect_changed",
+  "replay_mismatch",
   "undo_failed",
   "lease",
   "limit",

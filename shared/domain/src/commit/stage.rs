@@ -160,9 +160,8 @@ fn add_guarded_keys(view: &View, change: &Change, keys: &mut Vec<Key>) {
         | Change::TimerPostponed { step, .. }
         | Change::TimerSuspended { step }
         | Change::StepFailed { step, .. } => keys.extend(known_claim(view, step)),
-        Change::RoundOpened { steps, .. } | Change::StepsRepeated { steps, .. } => {
-            keys.extend(known_claims(view, steps))
-        }
+        Change::RoundOpened { steps, .. } => keys.extend(known_claims(view, steps)),
+        Change::StepsRepeated { steps, .. } => keys.extend(known_claims(view, steps)),
         Change::TaskRewound(part) => keys.extend(rewound_claims(view, &part.steps, &part.added)),
         Change::StepsRewound(part) => keys.extend(rewound_claims(view, &part.steps, &part.added)),
         Change::StepReady { .. }

@@ -11,6 +11,8 @@ pub struct RewindPlan {
     pub steps: Vec<StepId>,
     /// Added steps that are withdrawn. The steps that run again may add them again.
     pub withdrawn: Vec<StepId>,
+    /// The functions among `steps` that keep their other calls.
+    pub resumed: Vec<StepId>,
     /// How many steps are unaffected.
     pub kept: u32,
     /// Effects of these steps that have happened.

@@ -6,7 +6,7 @@ use standfast_domain::rules::permissions::Identity;
 use standfast_domain::state::record::{Key, TaskState};
 use standfast_domain::time::Span;
 
-use crate::commands::submission::{HandlerCatalog, SubmissionInput, prepare_authorized};
+use crate::commands::submission::{Announced, HandlerCatalog, SubmissionInput, prepare_authorized};
 use crate::dispatch::registry::WorkerRegistry;
 use crate::{Engine, ExecutionResult, RequestError};
 
@@ -58,7 +58,7 @@ impl Submitter<'_> {
             let message = "is accepted only by an API on a loopback address";
             return Err(RequestError::invalid("/plan_dir", message));
         }
-        let check = |announced: &_| {
+        let check = |announced: &dyn Announced| {
             prepare_authorized(self.caller, input.clone(), self.retention, self.handlers, announced)
         };
         self.registry.check(check).await?.map_err(RequestError::Plan)

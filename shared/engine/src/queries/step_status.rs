@@ -3,7 +3,7 @@
 use standfast_domain::plan::Uses;
 use standfast_domain::state::hold::Hold;
 use standfast_domain::state::record::{
-    Definition, Header, Phase, StepGroup, StepState, StepStatus,
+    CallKind, Definition, Header, Phase, StepGroup, StepState, StepStatus,
 };
 
 use crate::EngineError;
@@ -44,6 +44,9 @@ pub fn step_wait_reason(
     else {
         return None;
     };
+    if definition.is_call(CallKind::Inline) {
+        return None; // it waits for its function, which has its own reason
+    }
     let workers = workers.iter().filter(|worker| !worker.has_approved(state));
     wait_reason(workers, queue, handler)
 }

@@ -8,6 +8,7 @@ use standfast_domain::state::outcome::Artifact;
 use standfast_domain::state::record::{
     Claim, Definition, Key, LIST_CHUNK, Record, StepState, StepStatus,
 };
+use standfast_domain::state::view::View;
 use standfast_domain::time::Time;
 
 use crate::blobs::BlobStore;
@@ -246,26 +247,25 @@ async fn input(
     base: &TaskRecords,
     step: &StepId,
 ) -> Result<Option<Value>, RequestError> {
-    let keys = vec![Key::Definition(step.clone()), Key::Step(step.clone())];
-    let mut records = read_task_records(engine, &base.task, keys).await?;
-    let Some(Record::Step(state)) = records.remove(&Key::Step(step.clone())) else {
-        return Ok(None);
+    let read = |view: &View| {
+        view.require_steps([step])?;
+        let state = view.step(step)?;
+        if state.status == StepStatus::Pending && !state.is_suspended() {
+            return Ok(None);
+        }
+        Ok(match state.input_key(step).map(|key| view.get(&key)).transpose()? {
+            Some(Some(Record::Value(input))) => Some(input.clone()),
+            Some(_) => None,
+            // The call that a withdrawn one shares its arguments with may have been replaced.
+            None if state.is_withdrawn()
+                && view.definition(step)?.call.as_ref().is_some_and(|it| it.deltas > 0) =>
+            {
+                None
+            }
+            None => Some(view.defined_input(view.definition(step)?)?.into_owned()),
+        })
     };
-    if state.status == StepStatus::Pending {
-        return Ok(None);
-    }
-    let Some(key) = state.input_key(step) else {
-        let definition = records.remove(&Key::Definition(step.clone()));
-        return Ok(match definition {
-            Some(Record::Definition(definition)) => Some(definition.plan.with),
-            _ => None,
-        });
-    };
-    let mut records = read_task_records(engine, &base.task, vec![key.clone()]).await?;
-    Ok(match records.remove(&key) {
-        Some(Record::Value(input)) => Some(input),
-        _ => None,
-    })
+    Ok(engine.query(&base.task, read).await?)
 }
 
 #[cfg(test)]

@@ -26,6 +26,7 @@ fn id(name: &str) -> StepId {
 
 fn definition(name: &str, dependents: &[&str]) -> (StepId, Definition) {
     let plan = StepPlan {
+        function: false,
         literal: Default::default(),
         id: id(name),
         uses: Uses::Handler(HandlerName::new("exec").unwrap()),

@@ -32,7 +32,7 @@ pub(super) fn why(facts: &ExplainContext<'_>, view: &TaskView) -> TaskBlockers {
     text.extend(view.holds.iter().flat_map(shown));
     for (live, word, since) in facts.current().into_iter().take(SHOWN_MAX) {
         match word {
-            StepState::Running => text.push(running_line(live, now)),
+            StepState::Running => text.push(running_line(facts, live, now)),
             StepState::Ready | StepState::Retrying => {
                 let found = not_starting(facts, live, since);
                 text.extend(not_starting_lines(facts, live, since, &found));
@@ -77,13 +77,20 @@ fn idle_line(open_children: u32) -> String {
     }
 }
 
-fn running_line(live: &ActiveStep, now: Time) -> String {
+fn running_line(facts: &ExplainContext<'_>, live: &ActiveStep, now: Time) -> String {
     let name = &live.step;
     let Some(claim) = &live.claim else { return format!("`{name}` is running") };
     let details = claim
         .details
         .as_deref()
         .map_or_else(String::new, |details| format!(": {}", line(details, MESSAGE_CHARS_MAX)));
+    if facts.definitions.get(name).is_some_and(|it| it.plan.function) {
+        return format!(
+            "function `{name}` is running on worker {}{}",
+            claim.worker,
+            stalled(claim, now)
+        );
+    }
     let watched =
         claim.heartbeat.map_or_else(String::new, |most| format!(", heartbeat timeout {most}"));
     format!(
@@ -149,7 +156,7 @@ fn approving_worker(facts: &ExplainContext<'_>, live: &ActiveStep) -> Option<Pri
 fn budget_lines(facts: &ExplainContext<'_>, live: &ActiveStep) -> Option<(String, Option<String>)> {
     let definition =
         facts.definitions.get(&live.step).filter(|_| live.step_group == StepGroup::Main);
-    let (need, name) = (definition?.plan.need(), &live.step);
+    let (need, name) = (definition.filter(|it| !it.plan.function)?.plan.need(), &live.step);
     let own = facts.summary.lease.iter().map(|lease| (lease, "the"));
     let above = facts.summary.ancestor_leases.iter().map(|lease| (lease, "a parent task's"));
     own.chain(above).find_map(|(lease, whose)| match lease.allowance_of(&need, is_shared) {

@@ -1,12 +1,14 @@
 //! `standfast approve` and `standfast reject`: answer a pending approval.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use clap::Args;
 use standfast_domain::state::hold::HoldReason;
 use standfast_protocol::children::ChildQuery;
 use standfast_protocol::limits::PAGE_LIMIT_MAX;
 use standfast_protocol::questions::{AnswerBody, Question};
+use standfast_protocol::tasks::TaskState;
 use standfast_sdk::Client;
 
 use super::answer::print_answered;
@@ -20,6 +22,8 @@ use crate::values::split;
 
 /// The search through child tasks ends once it has found this many approvals.
 const CANDIDATES_MAX: usize = 20;
+/// The poll interval of `--wait`.
+const WAIT_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The arguments of `standfast approve`.
 #[derive(Args, Debug)]
@@ -62,6 +66,9 @@ struct DecisionArgs {
     /// Reason to record in the task's history
     #[arg(long, alias = "reason")]
     note: Option<String>,
+    /// If no approval is pending yet, wait for one
+    #[arg(long)]
+    wait: bool,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -94,6 +101,9 @@ async fn decide(
 ) -> Result<Exit, CliError> {
     let connection = connect(&args.server, IfMissing::Refuse).await?;
     let client = &connection.client;
+    if args.wait && connection.embedded.is_none() {
+        wait_for_approval(client, &args.target).await?;
+    }
     let question = find_question(client, &args.target, &args.server, answer).await?;
     let card = questions::lines(&question, &OutputStyle::for_stdout());
     card.iter().for_each(|line| output::note(line));
@@ -103,6 +113,22 @@ async fn decide(
     let has_workers = connection.embedded.is_none();
     connection.close().await;
     print_answered(&answered, args.json, has_workers, &args.server)
+}
+
+/// Waits until an approval is pending, or the task is blocked or has ended.
+async fn wait_for_approval(client: &Client, target: &str) -> Result<(), CliError> {
+    let (task, step) = split(target);
+    loop {
+        let state = client.get(task).await?.state;
+        let is_pending = match step.filter(|step| !step.is_empty()) {
+            Some(step) => client.question(task, step).await.is_ok(),
+            None => !pending_approvals(client, vec![task.to_owned()]).await?.is_empty(),
+        };
+        if is_pending || state == TaskState::Blocked || state.is_ended() {
+            return Ok(());
+        }
+        tokio::time::sleep(WAIT_INTERVAL).await;
+    }
 }
 
 /// Finds the pending approval that `TASK[/STEP]` means, which may be in a child task.

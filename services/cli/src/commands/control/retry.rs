@@ -94,14 +94,27 @@ async fn retry(client: &Client, args: &RetryArgs) -> Result<(TaskView, Vec<Strin
         Some(step) => step.state == StepState::Failed,
         None => task.state == TaskState::Failed,
     };
-    let retried = match has_failed {
-        true => rewind(client, args).await?,
-        false => answer_holds(client, task.clone(), args).await?,
-    };
+    let retried =
+        match has_failed || (step.is_none() && has_uncaught_failure(client, &task).await?) {
+            true => rewind(client, args).await?,
+            false => answer_holds(client, task.clone(), args).await?,
+        };
     if retried.is_empty() {
         return Err(nothing_to_retry(&task, step.as_ref(), &args.server.arguments()));
     }
     Ok((client.get(id).await?, retried))
+}
+
+/// Returns true if a function is blocked by a failed call. Replaying it would raise the same error.
+async fn has_uncaught_failure(client: &Client, task: &TaskView) -> Result<bool, CliError> {
+    let holds = task.holds.iter().filter(|hold| hold.reason == HoldReason::Failures.as_str());
+    let blocked: Vec<&String> = holds.filter_map(|hold| hold.step.as_ref()).collect();
+    if blocked.is_empty() || task.steps.failed == 0 {
+        return Ok(false);
+    }
+    let steps = all_steps(client, &task.id).await?;
+    let mut failed = steps.iter().filter(|step| step.state == StepState::Failed);
+    Ok(failed.any(|step| step.called_by.as_ref().is_some_and(|by| blocked.contains(&by))))
 }
 
 /// Retries the steps that failures have blocked in a task and its descendants.
@@ -130,7 +143,12 @@ async fn answer_holds(
                     }
                 }
                 Some(HoldReason::Failures | HoldReason::WorkerDied) if is_cancelled(&task) => {}
-                Some(HoldReason::Failures | HoldReason::WorkerDied | HoldReason::UndoFailed) => {
+                Some(
+                    HoldReason::Failures
+                    | HoldReason::WorkerDied
+                    | HoldReason::UndoFailed
+                    | HoldReason::ReplayMismatch,
+                ) => {
                     client.respond(&task.id, Some(step), &body).await.map_err(|error| {
                         let done = retried.iter().map(|step| format!("already retrying {step}"));
                         CliError::from(error).with_fault_lines(done)

@@ -157,7 +157,15 @@ pub(super) fn lines(plan: &RewindPlan) -> Vec<String> {
         let (step, name) = (text::plain(&effect.step), text::plain(&effect.name));
         lines.push(format!("undo        side effect `{name}` of `{step}`: may then be repeated"));
     }
-    lines.push(format!("rerun       {}", named(&plan.steps)));
+    let rerun = plan.steps.iter().filter(|step| !plan.resumed.contains(step));
+    let rerun: Vec<String> = rerun.cloned().collect();
+    if !plan.resumed.is_empty() {
+        lines
+            .push(format!("resume      {}: replays the calls that are kept", named(&plan.resumed)));
+    }
+    if !rerun.is_empty() || plan.resumed.is_empty() {
+        lines.push(format!("rerun       {}", named(&rerun)));
+    }
     if !plan.withdrawn.is_empty() {
         lines.push(format!("remove      {}", named(&plan.withdrawn)));
     }
@@ -220,6 +228,7 @@ mod tests {
         let plan = RewindPlan {
             steps,
             withdrawn: Vec::new(),
+            resumed: Vec::new(),
             kept: 3,
             effects,
             tasks,

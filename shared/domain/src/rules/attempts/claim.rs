@@ -8,7 +8,7 @@ use crate::error::{CommandRejection, DecideError};
 use crate::ids::{HandlerName, StepId, WorkerId};
 use crate::plan::Uses;
 use crate::rules::steps::release;
-use crate::rules::{Decision, DecisionContext, functions, leases};
+use crate::rules::{Decision, DecisionContext, functions, leases, step_keys};
 use crate::state::event::{Change, ClaimRenewal};
 use crate::state::record::{
     CallKind, Claim, ClaimRequestId, Definition, Gate, Key, OVERRUN, Phase, StepGroup, StepState,
@@ -43,11 +43,7 @@ pub(crate) fn claim(
 ) -> Result<Decision, DecideError> {
     let step = ask.step;
     view.require([Key::Header, Key::Gate])?;
-    view.require([
-        Key::Step(step.clone()),
-        Key::Claim(step.clone()),
-        Key::Definition(step.clone()),
-    ])?;
+    view.require(step_keys(step))?;
     let claimed = view.claim(step)?;
     if claimed.is_some_and(|claim| ask.is_answered_by(claim, given)) {
         return Ok(Decision::unchanged());

@@ -23,6 +23,8 @@ pub(crate) struct JournalCuts {
     pub affected: BTreeSet<StepId>,
     /// For each function, the first settled call that is withdrawn or corrected.
     pub starts: Vec<StepId>,
+    /// The functions that do not start over.
+    pub resumed: Vec<StepId>,
 }
 
 /// Computes the cuts. `restarts` returns true for a function that runs from its beginning.
@@ -59,6 +61,7 @@ pub(super) fn cut(
         let remains = |call: &&StepId| !cuts.affected.contains(*call);
         let kept = later.iter().copied().filter(remains).cloned().collect();
         let open = view.function(function)?.open.iter().filter(remains).cloned().collect();
+        cuts.resumed.extend((!restarts).then(|| function.clone()));
         cuts.starts.extend(later.first().copied().cloned());
         cuts.changes.push(JournalChange::Cut { step: function.clone(), length, kept, open });
     }

@@ -229,7 +229,8 @@ fn plan(
     }
     let digest = digest_hex(&known);
     let withdrawn = scope.added.withdrawn.clone();
-    Ok(RewindPlan { steps, withdrawn, kept, effects, tasks, reopens, digest })
+    let resumed = scope.journals.resumed.clone();
+    Ok(RewindPlan { steps, resumed, withdrawn, kept, effects, tasks, reopens, digest })
 }
 
 /// Puts the steps and effects in the order that the task lists them in.

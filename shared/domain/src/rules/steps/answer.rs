@@ -75,10 +75,6 @@ pub(crate) fn decide(
             changes.push(skipped(step, hold.reason));
             changes.extend(unpause(view, step)?);
         }
-        (Some(step), Answer::Keep) if hold.reason == HoldReason::ReplayMismatch => {
-            changes.push(Change::JournalChanged(JournalChange::Kept { step: step.clone() }));
-            changes.extend(retry(view, step, given)?);
-        }
         (Some(step), Answer::Keep | Answer::SendAlso) => {
             return resolve_changed_request(view, step, (&hold, answer), changes, given);
         }
@@ -196,7 +192,7 @@ fn effect_finding(
     }
 }
 
-/// What follows when a person has said what becomes of a changed request.
+/// Applies the answer to a changed effect request or function call.
 fn resolve_changed_request(
     view: &View,
     step: &StepId,
@@ -204,6 +200,10 @@ fn resolve_changed_request(
     mut changes: Vec<Change>,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
+    if hold.reason == HoldReason::ReplayMismatch {
+        changes.push(Change::JournalChanged(JournalChange::Kept { step: step.clone() }));
+        return Ok([changes, retry(view, step, given)?].concat().into());
+    }
     view.require([Key::Effects(step.clone())])?;
     let Some(held) = &hold.effect else { return Ok(changes.into()) };
     let own = view.effects(step)?.remove(&held.name);

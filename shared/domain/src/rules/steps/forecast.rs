@@ -44,6 +44,7 @@ pub fn forecast(
             }
             Some(OnFailure::Redo { .. } | OnFailure::Pause) | None => Forecast::Blocks,
         },
+        Answer::Keep if definition.plan.function => Forecast::Runs,
         Answer::Skip => without_step,
         Answer::Approve | Answer::Modify if is_approval => Forecast::Continues,
         _ if answer.runs_again()? => Forecast::Runs,

@@ -35,8 +35,23 @@ pub struct RawCall {
 pub struct FunctionContext {
     /// Whether it is the only planned step of a task without a parent.
     pub is_root: bool,
+    name: String,
+    labels: BTreeMap<String, String>,
     queue: Queue,
     steps: AddedStepsContext,
+}
+
+impl FunctionContext {
+    /// Keeps the queue and labels of a function that continues as a new task.
+    fn pass_on_options(&self, step: &mut Value) {
+        if step["join"] == "none"
+            && step["with"]["plan"]["function"] == self.name
+            && let Value::Object(plan) = &mut step["with"]["plan"]
+        {
+            plan.entry("queue").or_insert_with(|| json!(self.queue));
+            plan.entry("labels").or_insert_with(|| json!(self.labels));
+        }
+    }
 }
 
 impl ClaimService {
@@ -52,6 +67,8 @@ impl ClaimService {
                 let meta = view.meta()?;
                 Ok(FunctionContext {
                     is_root: !meta.was_child() && view.names(&Key::Order(0))? == [step.clone()],
+                    name: view.definition(step)?.plan.uses.as_str().to_owned(),
+                    labels: meta.labels.clone(),
                     queue: view.definition(step)?.plan.queue.clone(),
                     steps: AddedStepsContext {
                         is_call: true,
@@ -76,6 +93,7 @@ impl ClaimService {
             let plan = value_step(&id, step, context)?;
             return Ok(NewCall { plan, templated: false, call, delta: None });
         }
+        context.pass_on_options(&mut step);
         let uses = step["uses"].as_str().unwrap_or_default();
         let is_wait = WAITS.contains(&uses);
         let is_built_in = is_wait || self.handlers.check(uses, &Value::Null).is_some();
