@@ -102,10 +102,7 @@ class Control(FunctionTest):
         def stop() -> None:
             self.runs.append("stop")
             first.stop()
-            until(
-                "the shutdown",
-                lambda: all(self.queue not in w["queues"] for w in self.client.workers()),
-            )
+            until("the shutdown", lambda: first._active and first._active[1]._stopping.is_set())
 
         @self.app.task(retry=1)
         def deploys() -> None:

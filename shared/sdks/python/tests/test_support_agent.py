@@ -1,7 +1,8 @@
 """Runs examples/support-agent, and kills its worker at every boundary.
 
 To use an existing installation instead of `standfast dev`, set STANDFAST_TEST_URL and an admin's
-STANDFAST_TEST_TOKEN. The tests leave their tasks and the queues `kill-N` behind.
+STANDFAST_TEST_TOKEN. Its Redis needs `appendfsync always`. The tests leave their tasks and the
+queues `kill-N` behind.
 """
 
 from __future__ import annotations
@@ -49,8 +50,9 @@ class SupportAgent(unittest.TestCase):
             "REFUND_LEDGER": str(self.refunds),
             "STEP_LEDGER": str(self.steps),
         }
-        #: The answers given for uncertain refunds.
-        self.resolved: set[str] = set()
+        #: The tasks with an uncertain refund that is in the ledger, and with one that is not.
+        self.confirmed: set[str] = set()
+        self.unsent: set[str] = set()
 
     def python(self, *arguments: str | Path) -> Any:
         process = subprocess.Popen(
@@ -74,19 +76,25 @@ class SupportAgent(unittest.TestCase):
         receipts = map(json.loads, self.refunds.read_text().splitlines())
         return [receipt for receipt in receipts if receipt["reference"].startswith(f"{prefix}/")]
 
-    def operate(self, *tasks: str) -> bool:
-        """Approves refunds and looks up uncertain ones. Returns whether the tasks completed."""
+    def operate(self, task: str) -> bool:
+        """Approves refunds and looks up uncertain ones. Returns whether the task is done."""
         for item in self.client.inbox():
-            task, step, reason = item["task"], item["hold"].get("step"), item["hold"]["reason"]
-            if task in tasks and reason == "uncertain_effect":
-                receipt = next(iter(self.receipts(f"{task}/{step}")), None)
-                answer = "happened" if receipt else "not_happened"
-                self.client.answer(task, answer, step, receipt=receipt)
-                self.resolved.add(answer)
-            elif task in tasks:
+            if item["task"] != task:
+                continue
+            step, reason = item["hold"].get("step"), item["hold"]["reason"]
+            if reason == "uncertain_effect":
+                # `not_happened` is accepted only after the step's timeout of 30 minutes.
+                if receipts := self.receipts(f"{task}/{step}"):
+                    self.client.answer(task, "happened", step, receipt=receipts[0])
+                    self.confirmed.add(task)
+                else:
+                    self.unsent.add(task)
+            else:
                 self.assertEqual(reason, "approval", item)
                 self.client.answer(task, "approve", step, digest=item["question"]["digest"])
-        return all(self.client.status(task)["status"] == "completed" for task in tasks)
+        if task in self.unsent:
+            return len(self.client.journal(task)["open"]) == 1
+        return self.client.status(task)["status"] == "completed"
 
     def test_the_example_runs_as_written(self) -> None:
         self.python(EXAMPLE / "agent.py")
@@ -128,15 +136,21 @@ class SupportAgent(unittest.TestCase):
 
         queues = " ".join(f"kill-{n + 1}" for n in range(len(completed)))
         workers.stdin.write(f"0 {queues}\n".encode())
-        until("the recovery", partial(self.operate, *completed))
+        for task in completed:
+            until(f"the recovery of {task}", partial(self.operate, task))
 
         reruns = set(self.steps.read_text().split()[runs_before:])
         reply = "Refunded $19.99 for order 17. Refunded $19.99 for order 18."
         for boundary, (task, steps) in enumerate(completed.items(), 1):
             with self.subTest(boundary=boundary):
                 self.assertFalse(reruns & {f"{task}/{step}" for step in steps})
-                self.assertEqual(sorted(r["order"] for r in self.receipts(task)), ["17", "18"])
-                self.assertEqual(self.client.task(task).result(0), reply)
+                orders = [receipt["order"] for receipt in self.receipts(task)]
+                if task in self.unsent:
+                    [uncertain] = self.client.journal(task)["open"]
+                    orders.append(self.client.step(task, uncertain)["input"]["order"])
+                else:
+                    self.assertEqual(self.client.task(task).result(0), reply)
+                self.assertEqual(sorted(orders), ["17", "18"])
                 self.assertTrue(self.client.verify(task)["ok"])
         self.assertGreater(len(completed), 24)
-        self.assertEqual(self.resolved, {"happened", "not_happened"})
+        self.assertTrue(self.confirmed and self.unsent)

@@ -52,6 +52,8 @@ log = logging.getLogger("standfast")
 class RunningAttempt(AttemptState):
     """A claimed attempt. It occupies a slot until its handler has really returned."""
 
+    _SILENCE = "the handler reported no progress within `timeout.heartbeat`"
+
     def __init__(
         self,
         link: Link,
@@ -206,7 +208,7 @@ class RunningAttempt(AttemptState):
             own = body.get("outcome", {}).get("message", "the handler was not started")
             messages = {
                 "deadline": f"the attempt timed out: {own}",
-                "silence": "the handler reported no progress within `timeout.heartbeat`",
+                "silence": self._SILENCE,
                 "cancelled": own,
                 "outcome_refused": f"the server rejected the outcome: {self._rejection}",
             }

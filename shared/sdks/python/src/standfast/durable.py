@@ -230,14 +230,11 @@ def scope(name: str) -> Iterator[None]:
 def continue_as_new(*args: Any, **kwargs: Any) -> Pending[NoReturn]:
     """Ends this task and starts its function again with these arguments and an empty journal.
 
-    Handles follow the new task. It has the options of the definition, not those of `start`.
+    Handles follow the new task. It inherits this task's queue, labels and lease.
     """
     execution = execution_for("continue_as_new")
     task = execution.definition
-    fields = {
-        **task.defaults,
-        "queue": execution.attempt.claim.get("queue", task.defaults["queue"]),
-    }
+    fields = {k: v for k, v in task.defaults.items() if k not in ("queue", "labels", "lease")}
     start = child_call(task.name, fields, task.arguments(args, kwargs), str, detached=True)
     start.id, start.needs_root = execution.ids.next(*scopes.get(), task.name), True
 

@@ -29,6 +29,8 @@ _PROGRESS = {"type": "progress", "details": True}
 class RunningFunction(RunningAttempt):
     """A function's attempt. It keeps its slot until its local calls have ended."""
 
+    _SILENCE = "the task's own code exceeded its `timeout`; raise it, or move slow work into steps"
+
     def __init__(
         self,
         link: Link,
