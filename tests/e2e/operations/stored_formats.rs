@@ -371,3 +371,32 @@ async fn tasks_continue_from_redis_in_format_8() {
         assert!(results.iter().any(|result| result["stdout"] == expected), "{results:?}");
     }
 }
+
+/// Wakes a rewound function and its fork, which wait for a signal, and settles them manually.
+fn wake_functions(run: impl Fn(&[&str]) -> String) -> Vec<String> {
+    let page: Value = serde_json::from_str(&run(&["list", "--json"])).unwrap();
+    let tasks = page["tasks"].as_array().unwrap().iter();
+    let ids: Vec<String> = tasks.map(|task| task["id"].as_str().unwrap().to_owned()).collect();
+    assert_eq!(ids.len(), 2);
+    for id in &ids {
+        run(&["signal", "go", "--task", id]);
+        let page: Value = serde_json::from_str(&run(&["steps", id, "--json"])).unwrap();
+        assert_eq!(page["steps"][0]["state"], "ready", "{page}");
+        run(&["rewind", &format!("{id}/count-20"), "--yes"]);
+        run(&["take", &format!("{id}/main")]);
+        run(&["settle", &format!("{id}/main"), "--output", "9"]);
+        assert_eq!(run(&["result", id]).trim(), "9");
+        assert!(run(&["verify", id]).contains("the hash chain is intact"));
+    }
+    ids
+}
+
+#[test]
+fn tasks_continue_from_a_data_directory_in_format_9() {
+    wake_functions(runner("format-9/embedded"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tasks_continue_from_redis_in_format_9() {
+    assert_eq!(check_redis("format-9", |run| wake_functions(run)).await, [9, 9]);
+}

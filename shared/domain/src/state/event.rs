@@ -1,4 +1,4 @@
-//! What has happened: the facts a task's log is made of, and three that are not logged.
+//! The events in a task's log, and the three changes that are not logged.
 
 mod change;
 mod codec;
@@ -15,6 +15,7 @@ pub use change::Change;
 pub use function::{JournalChange, Suspension};
 pub use parts::AmendedInput;
 pub use parts::Amendment;
+pub use parts::ChildCount;
 pub use parts::ClaimRenewal;
 pub use parts::CorrectedValue;
 pub use parts::EndedChildren;

@@ -1,7 +1,7 @@
-//! The only place where a task's records change: one match over what has happened.
+//! Applies a change to a task's records. No other code modifies them.
 //!
-//! Live running, recovery and `verify` all use it. It halts with `Need` where a record that
-//! the change touches is not known, so a decision and its evolution ask for the same records.
+//! Live execution, recovery and `verify` all use it. Like a decision, it returns `Need` when a
+//! required record is not loaded.
 
 mod added;
 mod amend;
@@ -108,7 +108,7 @@ fn apply_change(view: &mut View, event: &Event, at: Time) -> Result<(), DecideEr
         Change::ChildrenPlanned { .. } => children::planned(view, event),
         Change::ChildrenRestarted { .. } => children::restarted(view, event),
         Change::ChildrenStarted { .. } => children::started(view, event),
-        Change::ChildrenCut { step, count } => children::cut(view, step, *count),
+        Change::ChildrenCut(cut) => children::cut(view, &cut.step, cut.count),
         Change::ChildrenEnded { .. } => children::ended(view, event),
         Change::ChildrenLeft { .. } => children::left(view, event),
         Change::ChildrenDetached { step } => children::detached(view, step),

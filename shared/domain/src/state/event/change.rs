@@ -1,4 +1,4 @@
-//! Each thing that can happen to a task.
+//! Every kind of change to a task.
 
 use serde::{Deserialize, Serialize};
 
@@ -342,12 +342,7 @@ pub enum Change {
         detached: bool,
     },
     /// The rest of the step's tasks will not be created.
-    ChildrenCut {
-        /// The step.
-        step: StepId,
-        /// How many there are.
-        count: u32,
-    },
+    ChildrenCut(super::ChildCount),
     /// Tasks of the step have ended.
     ChildrenEnded {
         /// The step.

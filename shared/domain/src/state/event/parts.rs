@@ -1,4 +1,4 @@
-//! What several events are made of.
+//! Types shared by several events.
 
 use serde::{Deserialize, Serialize};
 
@@ -339,4 +339,13 @@ pub struct TakenSignal {
     pub step: StepId,
     /// The signal's number.
     pub number: u32,
+}
+
+/// The number of a step's child tasks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChildCount {
+    /// The step.
+    pub step: StepId,
+    /// The number of child tasks.
+    pub count: u32,
 }
