@@ -1,8 +1,8 @@
 """Runs examples/support-agent, and kills its worker at every boundary.
 
-To use an existing installation instead of `standfast dev`, set STANDFAST_TEST_URL and an admin's
-STANDFAST_TEST_TOKEN. Its Redis needs `appendfsync always`. The tests leave their tasks and the
-queues `kill-N` behind.
+To use an existing installation instead of `standfast dev`, set STANDFAST_TEST_URL, an admin's
+STANDFAST_TEST_TOKEN, and STANDFAST_TEST_WORKER_TOKEN, since a step never runs as its approver.
+Redis needs `appendfsync always`. The tests leave their tasks and the queues `kill-N` behind.
 """
 
 from __future__ import annotations
@@ -31,13 +31,15 @@ EXAMPLE = Path(__file__).resolve().parents[4] / "examples" / "support-agent"
 class SupportAgent(unittest.TestCase):
     def setUp(self) -> None:
         url, token = os.getenv("STANDFAST_TEST_URL"), os.getenv("STANDFAST_TEST_TOKEN", "")
-        if not url:
+        if url:
+            worker_token = os.environ["STANDFAST_TEST_WORKER_TOKEN"]
+        else:
             server = Server()
             self.addCleanup(server.close)
             with mock.patch.dict(os.environ, STANDFAST_CLAIM_LENGTH="3s"):
                 server.start()
-            url, token = server.url, server.token
-        self.client = Client(url, token)
+            url, token, worker_token = server.url, server.token, server.token
+        self.client, self.token = Client(url, token), token
         self.addCleanup(self.client.close)
         directory = tempfile.TemporaryDirectory()
         self.addCleanup(directory.cleanup)
@@ -46,7 +48,7 @@ class SupportAgent(unittest.TestCase):
         self.steps.touch()
         self.environment = os.environ | {
             "STANDFAST_URL": url,
-            "STANDFAST_TOKEN": token,
+            "STANDFAST_TOKEN": worker_token,
             "REFUND_LEDGER": str(self.refunds),
             "STEP_LEDGER": str(self.steps),
         }
@@ -54,10 +56,10 @@ class SupportAgent(unittest.TestCase):
         self.confirmed: set[str] = set()
         self.unsent: set[str] = set()
 
-    def python(self, *arguments: str | Path) -> Any:
+    def python(self, *arguments: str | Path, **variables: str) -> Any:
         process = subprocess.Popen(
             [sys.executable, "-B", *arguments],
-            env=self.environment,
+            env=self.environment | variables,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             bufsize=0,
@@ -98,7 +100,7 @@ class SupportAgent(unittest.TestCase):
 
     def test_the_example_runs_as_written(self) -> None:
         self.python(EXAMPLE / "agent.py")
-        ticket = self.python(EXAMPLE / "ticket.py")
+        ticket = self.python(EXAMPLE / "ticket.py", STANDFAST_TOKEN=self.token)
         task = ticket.stdout.readline().decode().partition("/")[0].split()[-1]
         until("the task", partial(self.operate, task))
         self.assertEqual(ticket.stdout.read().decode(), f"{task} Refunded $19.99 for order 17.\n")
