@@ -41,20 +41,22 @@ export async function startDetached(
 
 /**
  * Ends this task and continues in a new one with an empty journal. Handles follow it. The new task
- * has the options of the definition, unless you replace them.
+ * inherits this task's queue, labels and lease, unless you replace them.
  *
  * @example return continueAsNew({ cursor });
  */
 export async function continueAsNew(input?: object, options: TaskOptions = {}): Promise<never> {
   const { execution, prefix } = requireTask("continueAsNew");
-  const call = spec(execution.definition, input, options, "none");
+  // The server supplies the inherited options when they are omitted.
+  const { queue, labels, lease, ...defaults } = execution.definition.options;
+  const call = spec({ name: execution.definition.name, options: defaults }, input, options, "none");
   const id = await execution.call(prefix, { ...call, needsRoot: true });
   execution.end({ output: { [CONTINUED_AS]: id } });
   return new Promise(() => {});
 }
 
 function spec(
-  { name, options: defaults }: TaskDefinition,
+  { name, options: defaults }: Pick<TaskDefinition, "name" | "options">,
   input: unknown,
   options: TaskOptions,
   join: "settled" | "none",

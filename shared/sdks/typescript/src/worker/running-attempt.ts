@@ -421,7 +421,8 @@ export class RunningAttempt implements AttemptBackend, CallListener {
     const message = own?.status === "failed" ? own.message : "the handler did not start";
     const messages = {
       deadline: `the attempt timed out: ${message}`,
-      silence: "the handler reported no progress within the step's `timeout.heartbeat`",
+      silence:
+        "the handler reported no progress within the step's `timeout.heartbeat`, or a function's `timeout`",
       cancelled: message,
       outcome_refused: `the outcome was rejected: ${this.rejection}`,
     };
