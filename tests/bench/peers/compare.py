@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs the same jobs on Standfast's SDKs and on Celery, BullMQ and Restate.
+"""Runs the same jobs on Standfast's SDKs and on Celery, DBOS, BullMQ and Restate.
 
 Prints one JSON line per run, then the medians. docs/PERFORMANCE.md describes the method.
 """
@@ -8,48 +8,42 @@ import argparse
 import json
 import shutil
 import statistics
-import subprocess
-import sys
 from pathlib import Path
 
+from packages import ROOT, install
 from servers import Servers
 
 HERE = Path(__file__).resolve().parent
-ROOT = HERE.parents[2]
-SYSTEMS = ["standfast-py", "celery", "standfast-ts", "restate", "bullmq"]
-PYTHON_PEERS = ["celery", "redis"]
+SYSTEMS = ["standfast-py", "celery", "dbos", "standfast-ts", "restate", "bullmq"]
+PYTHON_PEERS = ["celery", "redis", "dbos"]
 NODE_PEERS = ["bullmq", "ioredis", "@restatedev/restate-server", "@restatedev/restate-sdk"]
 MEMORY_SAMPLES = 10
-
-
-def install(home: Path) -> None:
-    """Installs the peers, and this checkout's SDKs from their packages."""
-
-    def call(*command: str | Path, cwd: Path = home) -> None:
-        subprocess.run(command, cwd=cwd, check=True, stdout=subprocess.DEVNULL)
-
-    home.mkdir(parents=True, exist_ok=True)
-    sdks = ROOT / "shared/sdks"
-    call(sys.executable, "-m", "venv", "venv")
-    call("venv/bin/pip", "install", "--disable-pip-version-check", *PYTHON_PEERS, sdks / "python")
-    call("npm", "ci", cwd=sdks / "typescript")
-    call("npm", "pack", "--silent", "--pack-destination", home, cwd=sdks / "typescript")
-    (home / "package.json").write_text("{}")
-    call("npm", "install", "--ignore-scripts", *NODE_PEERS, *home.glob("standfast-*.tgz"))
+COLUMNS = {
+    "single": "tasks/s",
+    "chain": "chained steps/s",
+    "function": "function steps/s",
+    "fanout": "children/s",
+    "latency": "idle latency (ms)",
+}
+BROKERLESS = ("dbos", "restate")
 
 
 def start(servers: Servers, system: str, home: Path, binary: Path) -> list[str | Path]:
     """Starts a system with its worker, and returns the command that runs its jobs."""
-    servers.start_redis_and_vhost()
+    if system not in BROKERLESS:
+        servers.start_redis_and_vhost()
     if system.startswith("standfast"):
         servers.start_standfast(binary)
+    elif system == "dbos":
+        servers.start_postgres()
     elif system == "restate":
         servers.start_restate(next(home.glob("node_modules/@restatedev/*/bin/restate-server")))
     jobs: list[str | Path] = [home / "venv/bin/python", HERE / "jobs.py", system]
-    if system not in ("standfast-py", "celery"):
+    if system not in ("standfast-py", "celery", "dbos"):
         # Node resolves packages relative to the script.
         jobs = ["node", shutil.copy(HERE / "jobs.mjs", home), system]
-    servers.start("worker", *jobs, "worker")
+    if system != "dbos":  # DBOS runs workflows in the caller's process.
+        servers.start("worker", *jobs, "worker")
     return jobs
 
 
@@ -64,11 +58,15 @@ def measure_memory(servers: Servers, jobs: list[str | Path], tasks: int) -> dict
 
 
 def print_medians(runs: dict[str, list[dict[str, float]]]) -> None:
-    print("\n| | tasks/s | chained steps/s | children/s | idle latency |\n" + "| --- " * 5 + "|")
+    jobs = [job for job in COLUMNS if any(job in figures[0] for figures in runs.values())]
+    print(f"\n| | {' | '.join(COLUMNS[job] for job in jobs)} |\n{'| --- ' * (len(jobs) + 1)}|")
     for system, figures in runs.items():
-        jobs = ("single", "chain", "fanout", "latency")
-        *rates, latency = (statistics.median(run[job] for run in figures) for job in jobs)
-        print(f"| {system} | {' | '.join(f'{rate:,.0f}' for rate in rates)} | {latency:.1f} ms |")
+        cells = []
+        for job in jobs:
+            values = [run[job] for run in figures if job in run]
+            digits = 1 if job == "latency" else 0
+            cells.append(f"{statistics.median(values):,.{digits}f}" if values else "n/a")
+        print(f"| {system} | {' | '.join(cells)} |")
 
 
 def main() -> None:
@@ -78,12 +76,15 @@ def main() -> None:
     parser.add_argument("--repeats", type=int, default=3)
     parser.add_argument("--memory", type=int, metavar="TASKS", help="measure memory instead")
     parser.add_argument("--no-install", action="store_true", help="reuse the installed packages")
+    parser.add_argument("--home", type=Path, default=ROOT / "target/peers", help="packages, logs")
+    parser.add_argument("--jobs", nargs="+", choices=list(COLUMNS), default=list(COLUMNS))
+    parser.add_argument("--seconds", type=float, default=4, help="duration of a throughput job")
     options = parser.parse_args()
-    home, binary = ROOT / "target/peers", options.binary.resolve()
+    home, binary = options.home.resolve(), options.binary.resolve()
     if not binary.exists():
         parser.error(f"{binary} does not exist: run `cargo build --release`")
     if not options.no_install:
-        install(home)
+        install(home, PYTHON_PEERS, NODE_PEERS)
     if options.memory:
         for system in (name for name in options.systems if name.startswith("standfast")):
             with Servers(home / f"{system}.log") as servers:
@@ -94,8 +95,10 @@ def main() -> None:
     runs: dict[str, list[dict[str, float]]] = {}
     for system in options.systems * options.repeats:
         with Servers(home / f"{system}.log") as servers:
-            figures = json.loads(servers.output(*start(servers, system, home, binary), "client"))
-            figures["messages_left"] = servers.messages_left()
+            client = [*start(servers, system, home, binary), "client", str(options.seconds)]
+            figures = json.loads(servers.output(*client, *options.jobs))
+            if system not in BROKERLESS:
+                figures["messages_left"] = servers.messages_left()
         print(json.dumps({"system": system, **figures}), flush=True)
         runs.setdefault(system, []).append(figures)
     print_medians(runs)

@@ -1,6 +1,8 @@
-// The Node.js workers and clients. Usage: node jobs.mjs SYSTEM (worker | client | load TASKS)
+// The Node.js workers and clients.
+// Usage: node jobs.mjs SYSTEM (worker | client SECONDS JOB... | load TASKS)
 //
-// Each system has `work()`, and `connect()`, which returns the jobs `chain(length)` and `fanout()`.
+// Each system has `work()`, and `connect()`, which returns the jobs `chain(length)`, `fanout()`
+// and, if it has durable functions, `function(length)`.
 
 import assert from "node:assert/strict";
 import { createServer } from "node:http2";
@@ -12,16 +14,26 @@ const CHILDREN = 500;
 
 const range = (length) => [...Array(length).keys()];
 
+async function standfastApp() {
+  const { App } = await import("standfast");
+  const app = new App();
+  const increment = app.step("increment", async (input) => ({ n: input.n + 1 }));
+  const count = app.task("count", async ({ length }) => {
+    let value = { n: 0 };
+    for (const _ of range(length)) value = await increment(value);
+    return value.n;
+  });
+  return { app, count };
+}
+
 const standfast = {
   async work() {
-    const { Worker } = await import("standfast");
-    const worker = new Worker({ concurrency: IN_FLIGHT });
-    worker.handler("increment", async (input) => ({ n: input.n + 1 }));
-    await worker.run();
+    const { app } = await standfastApp();
+    await app.run({ concurrency: IN_FLIGHT });
   },
   async connect() {
-    const { Client } = await import("standfast");
-    const client = new Client();
+    const { app, count } = await standfastApp();
+    const { client } = app;
     const input = (n) =>
       n === 0
         ? { args: { n } }
@@ -36,6 +48,7 @@ const standfast = {
     await client.startPlan({ ...plan(1), wait_for_handlers: true }).result();
     return {
       chain: async (length) => (await start(length).result()).n,
+      function: (length) => count.start({ length }).result(),
       fanout: async () => (await client.startPlan({ kind: "fanout", steps }).result()).completed,
     };
   },
@@ -108,7 +121,8 @@ const restate = {
     const deployment = { uri: `http://127.0.0.1:${servicePort}` };
     while (!(await post(adminPort, "deployments", deployment)).ok) await delay(200);
     const call = async (name, value) => (await post(ingressPort, `jobs/${name}`, value)).json();
-    return { chain: (length) => call("chain", length), fanout: () => call("fanout", CHILDREN) };
+    const chain = (length) => call("chain", length);
+    return { chain, function: chain, fanout: () => call("fanout", CHILDREN) };
   },
 };
 
@@ -129,15 +143,25 @@ async function rate(job, size, callers, seconds) {
   return Math.round((calls.flat().length * size * 1000) / (performance.now() - start));
 }
 
-async function measure(jobs) {
+async function measure(jobs, seconds, names) {
+  const throughput = async (job, size) => {
+    await rate(job, size, IN_FLIGHT, seconds / 4); // Warms up.
+    return rate(job, size, IN_FLIGHT, seconds);
+  };
+  const measurements = {
+    single: () => throughput(jobs.chain, 1),
+    chain: () => throughput(jobs.chain, CHAIN_STEPS),
+    function: () => jobs.function && throughput(jobs.function, CHAIN_STEPS),
+    fanout: () => rate(jobs.fanout, CHILDREN, 1, seconds / 4),
+    async latency() {
+      const idle = (await durations(jobs.chain, 1, seconds / 2)).toSorted((a, b) => a - b);
+      return Number(idle[Math.floor(idle.length / 2)].toFixed(1));
+    },
+  };
   await jobs.chain(1); // Waits for the worker.
-  await rate(jobs.chain, 1, IN_FLIGHT, 1); // Warms up.
-  const single = await rate(jobs.chain, 1, IN_FLIGHT, 4);
-  const chain = await rate(jobs.chain, CHAIN_STEPS, IN_FLIGHT, 4);
-  const fanout = await rate(jobs.fanout, CHILDREN, 1, 1);
-  const idle = (await durations(jobs.chain, 1, 2)).toSorted((a, b) => a - b);
-  const latency = Number(idle[Math.floor(idle.length / 2)].toFixed(1));
-  console.log(JSON.stringify({ single, chain, fanout, latency }));
+  const figures = {};
+  for (const name of names) figures[name] = await measurements[name]();
+  console.log(JSON.stringify(figures));
 }
 
 async function load(jobs, tasks) {
@@ -148,12 +172,12 @@ async function load(jobs, tasks) {
   await Promise.all(range(IN_FLIGHT).map(caller));
 }
 
-const [name, role, tasks] = process.argv.slice(2);
+const [name, role, amount, ...names] = process.argv.slice(2);
 const system = { "standfast-ts": standfast, bullmq, restate }[name];
 if (role === "worker") {
   await system.work();
 } else {
   const jobs = await system.connect();
-  await (role === "load" ? load(jobs, Number(tasks)) : measure(jobs));
+  await (role === "load" ? load(jobs, Number(amount)) : measure(jobs, Number(amount), names));
   process.exit(0);
 }

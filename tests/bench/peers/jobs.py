@@ -1,4 +1,7 @@
-"""The Python workers and clients. Usage: jobs.py SYSTEM (worker | client | load TASKS)"""
+"""The Python workers and clients.
+
+Usage: jobs.py SYSTEM (worker | client SECONDS JOB... | load TASKS)
+"""
 
 import asyncio
 import json
@@ -7,6 +10,8 @@ import statistics
 import sys
 import time
 from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from typing import Any
 
 IN_FLIGHT = 32
@@ -18,14 +23,25 @@ class Standfast:
     callers = IN_FLIGHT
 
     def __init__(self) -> None:
-        from standfast import AsyncClient
+        from standfast import App, AsyncClient
 
-        self.client = AsyncClient()
+        self.app, self.client = App(), AsyncClient()
+
+        @self.app.step
+        async def add_one(n: int) -> int:
+            return n + 1
+
+        @self.app.task
+        async def count(length: int) -> int:
+            value = 0
+            for _ in range(length):
+                value = await add_one(value)
+            return value
+
+        self.count = count
 
     def work(self) -> None:
-        from standfast import Worker
-
-        worker = Worker(concurrency=IN_FLIGHT)
+        worker = self.app.worker(concurrency=IN_FLIGHT)
 
         @worker.handler
         async def increment(input: dict[str, int]) -> dict[str, int]:
@@ -48,6 +64,11 @@ class Standfast:
             else:
                 task = await self.client.start_plan(self.plan(length))
             assert await task.result() == {"n": length}
+
+    async def functions(self, length: int, count: int) -> None:
+        for _ in range(count):
+            task = await self.count.start_async(length)
+            assert await task.result() == length
 
     async def fanout(self) -> None:
         children = {"each": list(range(CHILDREN)), "plan": self.plan(1)}
@@ -98,6 +119,53 @@ class Celery:
         assert self.celery.chord(children, self.total.s()).delay().get() == CHILDREN
 
 
+class Dbos:
+    """Calls workflows directly from threads, which avoids the polling delay of DBOS's queues."""
+
+    callers = IN_FLIGHT
+
+    def __init__(self) -> None:
+        from dbos import DBOS
+
+        DBOS(
+            config={
+                "name": "bench",
+                "system_database_url": os.environ["BENCH_POSTGRES"],
+                "sys_db_pool_size": IN_FLIGHT + 8,
+                "run_admin_server": False,
+                "log_level": "ERROR",
+            }
+        )
+
+        def add_one(n: int) -> int:
+            return n + 1
+
+        def count(length: int) -> int:
+            value = 0
+            for _ in range(length):
+                value = step(value)
+            return value
+
+        def parent() -> int:
+            children = [DBOS.start_workflow(self.count, 1) for _ in range(CHILDREN)]
+            return sum(child.get_result() for child in children)
+
+        step = DBOS.step()(add_one)
+        self.count, self.parent = DBOS.workflow()(count), DBOS.workflow()(parent)
+        self.threads = ThreadPoolExecutor(IN_FLIGHT)
+        self.close = DBOS.destroy
+        DBOS.launch()
+
+    async def chains(self, length: int, count: int) -> None:
+        for _ in range(count):
+            assert await asyncio.wrap_future(self.threads.submit(self.count, length)) == length
+
+    functions = chains
+
+    async def fanout(self) -> None:
+        assert await asyncio.wrap_future(self.threads.submit(self.parent)) == CHILDREN
+
+
 async def durations(call: Callable[[], Awaitable[None]], seconds: float) -> list[float]:
     """Repeats a call for some time, and returns how long each took."""
     taken: list[float] = []
@@ -114,31 +182,46 @@ async def rate(call: Callable[[], Awaitable[None]], callers: int, seconds: float
     return sum(map(len, calls)) / (time.perf_counter() - start)
 
 
-async def measure(system: Standfast | Celery) -> None:
-    async def steps_per_second(length: int, seconds: float) -> int:
+async def measure(system: Standfast | Celery | Dbos, seconds: float, jobs: list[str]) -> None:
+    async def throughput(job: Callable[[int, int], Awaitable[None]], length: int) -> int:
         count = IN_FLIGHT // system.callers
-        calls = await rate(lambda: system.chains(length, count), system.callers, seconds)
+        await rate(lambda: job(length, count), system.callers, seconds / 4)  # Warms up.
+        calls = await rate(lambda: job(length, count), system.callers, seconds)
         return round(calls * count * length)
 
     await system.chains(1, 1)  # Waits for the worker.
-    await steps_per_second(1, 1)  # Warms up.
-    figures: dict[str, float] = {
-        "single": await steps_per_second(1, 4),
-        "chain": await steps_per_second(CHAIN_STEPS, 4),
-        "fanout": round(await rate(system.fanout, 1, 1) * CHILDREN),
-    }
-    latency = statistics.median(await durations(lambda: system.chains(1, 1), 2))
-    print(json.dumps({**figures, "latency": round(latency * 1000, 1)}))
+    figures: dict[str, float] = {}
+    if "single" in jobs:
+        figures["single"] = await throughput(system.chains, 1)
+    if "chain" in jobs:
+        figures["chain"] = await throughput(system.chains, CHAIN_STEPS)
+    if "function" in jobs and not isinstance(system, Celery):
+        figures["function"] = await throughput(system.functions, CHAIN_STEPS)
+    if "fanout" in jobs:
+        figures["fanout"] = round(await rate(system.fanout, 1, seconds / 4) * CHILDREN)
+    if "latency" in jobs:
+        idle = await durations(lambda: system.chains(1, 1), seconds / 2)
+        figures["latency"] = round(statistics.median(idle) * 1000, 1)
+    print(json.dumps(figures))
 
 
 async def load(system: Standfast | Celery, tasks: int) -> None:
     await asyncio.gather(*(system.chains(1, -(-tasks // IN_FLIGHT)) for _ in range(IN_FLIGHT)))
 
 
-if __name__ == "__main__":
-    name, role, *rest = sys.argv[1:]
-    chosen = Celery() if name == "celery" else Standfast()
+def main(name: str, role: str, amount: str = "0", *jobs: str) -> None:
+    if name == "dbos":
+        with closing(Dbos()) as dbos:
+            asyncio.run(measure(dbos, float(amount), list(jobs)))
+        return
+    system = Celery() if name == "celery" else Standfast()
     if role == "worker":
-        chosen.work()
+        system.work()
+    elif role == "load":
+        asyncio.run(load(system, int(amount)))
     else:
-        asyncio.run(load(chosen, int(rest[0])) if role == "load" else measure(chosen))
+        asyncio.run(measure(system, float(amount), list(jobs)))
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,6 +1,7 @@
-"""The processes of one benchmark run: a private Redis, a RabbitMQ virtual host and the system."""
+"""The processes of one benchmark run: private databases, a RabbitMQ virtual host and the system."""
 
 import os
+import shutil
 import signal
 import socket
 import subprocess
@@ -13,6 +14,13 @@ STARTUP_SECONDS = 60
 JOB_SECONDS = 300
 # RabbitMQ refreshes the message counts of quorum queues every five seconds.
 STATISTICS_SECONDS = 6
+KEY_BYTES = """
+local bytes = 0
+for _, key in ipairs(redis.call('KEYS', '*')) do
+    bytes = bytes + redis.call('MEMORY', 'USAGE', key, 'SAMPLES', 0)
+end
+return bytes
+"""
 
 
 def free_port() -> int:
@@ -39,13 +47,14 @@ class Servers(ExitStack):
         self._data = Path(self.enter_context(tempfile.TemporaryDirectory()))
         self._vhost = f"standfast-bench-{os.getpid()}"
         self._env = {k: v for k, v in os.environ.items() if not k.startswith("STANDFAST_")}
+        self._worker_env: dict[str, str] = {}
         self._pids: dict[str, int] = {}
 
     def start(self, name: str, *command: str | Path) -> None:
         process = subprocess.Popen(
             command,
             cwd=self._data,
-            env=self._env,
+            env=self._env | (self._worker_env if name == "worker" else {}),
             stdout=self._log,
             stderr=self._log,
             start_new_session=True,
@@ -69,17 +78,48 @@ class Servers(ExitStack):
         self.callback(rabbitmqctl, "delete_vhost", self._vhost)
         rabbitmqctl("set_permissions", "-p", self._vhost, "guest", ".*", ".*", ".*")
         self._env["STANDFAST_REDIS"] = f"redis://127.0.0.1:{port}"
-        self._env["STANDFAST_AMQP"] = f"amqp://guest:guest@127.0.0.1:5672/{self._vhost}"
+        broker = os.environ.get("RABBITMQ_NODE_PORT", "5672")
+        self._env["STANDFAST_AMQP"] = f"amqp://guest:guest@127.0.0.1:{broker}/{self._vhost}"
         self._wait_for(port)
 
     def start_standfast(self, binary: Path) -> None:
         port = free_port()
         self._env["STANDFAST_BLOBS"] = (self._data / "blobs").as_uri()
-        token = self.output(binary, "token", "create", "--role=admin", "--principal=user:bench")
+        token = self._create_tokens(binary)
         self.start("api", binary, "api", "--listen", f"127.0.0.1:{port}")
         self.start("scheduler", binary, "scheduler")
         self._env |= {"STANDFAST_TOKEN": token, "STANDFAST_URL": f"http://127.0.0.1:{port}"}
         self._wait_for(port)
+
+    def start_dev(self, binary: Path) -> None:
+        port = free_port()
+        self._env["STANDFAST_DATA"] = str(self._data / "dev")
+        token = self._create_tokens(binary)
+        self.start("api", binary, "dev", "--listen", f"127.0.0.1:{port}")
+        self._env |= {"STANDFAST_TOKEN": token, "STANDFAST_URL": f"http://127.0.0.1:{port}"}
+        self._wait_for(port)
+
+    def start_postgres(self) -> None:
+        """Starts a private cluster. Like the Redis above, it flushes commits in the background."""
+        # Debian keeps the server's programs outside PATH.
+        packaged = Path("/usr/lib/postgresql").glob("*/bin/initdb")
+        initdb = shutil.which("initdb") or max(packaged, default=None)
+        if initdb is None:
+            raise SystemExit("DBOS needs PostgreSQL: install it and add `initdb` to PATH")
+        data, port = self.enter_context(tempfile.TemporaryDirectory()), free_port()
+        user = "nobody" if os.getuid() == 0 else None  # PostgreSQL does not run as root.
+        if user:
+            shutil.chown(data, user)
+
+        def control(*arguments: str) -> None:
+            command = [str(Path(initdb).with_name("pg_ctl")), "-D", data, *arguments]
+            log = self._log
+            subprocess.run(command, cwd=data, user=user, stdout=log, stderr=log, check=True)
+
+        control("init", "-o", "--username bench --auth trust --encoding UTF8 --no-sync")
+        control("start", "-o", f"-h 127.0.0.1 -p {port} -k '' -c synchronous_commit=off")
+        self.callback(control, "stop", "--mode", "immediate")
+        self._env["BENCH_POSTGRES"] = f"postgresql://bench@127.0.0.1:{port}/postgres"
 
     def start_restate(self, binary: Path) -> None:
         node, ingress, admin, service = (free_port() for _ in range(4))
@@ -99,6 +139,25 @@ class Servers(ExitStack):
 
     def resident_mib(self, name: str) -> int:
         return int(self.output("ps", "-o", "rss=", "-p", str(self._pids[name]))) // 1024
+
+    def peak_mib(self, name: str) -> int:
+        """Returns the highest resident memory of a process so far. Needs Linux."""
+        status = Path(f"/proc/{self._pids[name]}/status").read_text()
+        return int(status.split("VmHWM:")[1].split()[0]) // 1024
+
+    def stored_bytes(self) -> int:
+        """Returns the memory of Redis's keys plus the disk usage of blobs or the data directory."""
+        files = [*self._data.glob("blobs/**/*"), *self._data.glob("dev/**/*")]
+        size = sum(file.stat().st_blocks * 512 for file in files if file.is_file())
+        if url := self._env.get("STANDFAST_REDIS"):
+            size += int(self.output("redis-cli", "-u", url, "EVAL", KEY_BYTES, "0"))
+        return size
+
+    def _create_tokens(self, binary: Path) -> str:
+        """Returns the client's token. The worker gets its own, since approvers cannot run steps."""
+        create = (binary, "token", "create", "--role=admin")
+        self._worker_env["STANDFAST_TOKEN"] = self.output(*create, "--principal=service:worker")
+        return self.output(*create, "--principal=user:bench")
 
     def _wait_for(self, port: int) -> None:
         deadline = time.monotonic() + STARTUP_SECONDS
