@@ -80,12 +80,12 @@ function Card({ question }: { question: Schemas["Question"] }) {
   const card = record(asked.card);
   const effect = record(asked.effect);
   const rows: [string, unknown][] = [
-    ["Action", card.says],
+    ["Summary", card.says],
     ["Target", effect.target],
     ["Effect class", effect.class],
     ["Scope", card.scope],
     ["Evidence", card.evidence],
-    ["Uncertainties", card.uncertain],
+    ["Unknowns", card.uncertain],
     ["Consequences", card.consequences],
     ["Undo", asked.effect && (question.undo ?? "Not available")],
     ["Artifacts", card.artifacts],
@@ -97,7 +97,7 @@ function Card({ question }: { question: Schemas["Question"] }) {
     <dl class="card">
       {rows.map(([name, value]) => value != null && <Row key={name} name={name} value={value} />)}
       {question.reason === "approval" && (
-        <Row name="Handler and input" value={`${asked.handler} ${json(asked.input)}`} exact />
+        <Row name="Will run" value={`${asked.handler} ${json(asked.input)}`} exact />
       )}
       {question.quorum > 1 && <Row name="Approvals" value={quorum} />}
     </dl>
