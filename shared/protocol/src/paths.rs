@@ -114,6 +114,10 @@ pub const CLAIMS: &str = "/v1/claims";
 pub const HEARTBEAT: &str = "/v1/claims/{task}/{step}/heartbeat";
 /// Reserves budget for an attempt.
 pub const RESERVE: &str = "/v1/claims/{task}/{step}/reserve";
+/// Makes the calls of a function and returns their results.
+pub const SYNC: &str = "/v1/claims/{task}/{step}/sync";
+/// The journal of a function.
+pub const JOURNAL: &str = "/v1/tasks/{id}/steps/{step}/journal";
 /// Long-polls for an attempt's cancellation.
 pub const CONTROL: &str = "/v1/claims/{task}/{step}/control";
 /// Ends an attempt with its outcome.

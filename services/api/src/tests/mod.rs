@@ -15,6 +15,7 @@ mod counted;
 mod effects;
 mod explain;
 mod forks;
+mod functions;
 mod history;
 mod large;
 mod leases;

@@ -6,6 +6,7 @@ pub(crate) mod event;
 mod event_data;
 pub(crate) mod explain;
 pub(crate) mod hold;
+pub(crate) mod journal;
 pub(crate) mod lease;
 pub(crate) mod question;
 pub(crate) mod result;

@@ -2,6 +2,7 @@
 
 mod change;
 mod codec;
+mod function;
 mod parts;
 mod tree;
 
@@ -11,8 +12,10 @@ use crate::ids::Principal;
 use crate::time::Time;
 
 pub use change::Change;
+pub use function::{JournalChange, Suspension};
 pub use parts::AmendedInput;
 pub use parts::Amendment;
+pub use parts::ChildCount;
 pub use parts::ClaimRenewal;
 pub use parts::CorrectedValue;
 pub use parts::EndedChildren;

@@ -4,6 +4,7 @@
 mod ancestors;
 mod effect_labels;
 mod follow_up;
+mod functions;
 mod inherited;
 mod slots;
 mod steps;

@@ -1,6 +1,8 @@
 //! Validates a plan's grammar, expressions, references and handlers, and returns a [`Submission`]
 //! or all errors.
 
+mod added_steps;
+mod announced;
 mod upstream;
 
 use std::borrow::Cow;
@@ -9,9 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 use standfast_domain::canonical::digest_hex;
 use standfast_domain::ids::{HandlerName, Principal, StepId};
-use standfast_domain::plan::faults::sort;
 use standfast_domain::plan::{
-    ChildrenPlan, EffectPlan, Fault, LiteralInput, Plan, StepPlan, UndoPlan, Uses, read,
+    ChildrenPlan, EffectPlan, Fault, LiteralInput, Plan, StepPlan, UndoPlan, Uses, function, read,
 };
 use standfast_domain::rules::permissions::Identity;
 use standfast_domain::rules::{AddedStepInfo, Submission};
@@ -20,6 +21,8 @@ use standfast_domain::state::record::EffectClass;
 use standfast_domain::time::Span;
 use standfast_expressions::{Expression, References, find_faults_and_references};
 
+pub use self::added_steps::{AddedStepsContext, prepare_added_steps};
+pub use self::announced::{Announced, AnnouncedHandlers};
 use self::upstream::UpstreamIndex;
 use crate::commands::answer_schema::schema_fault;
 use crate::commands::trace_context;
@@ -65,9 +68,9 @@ pub fn prepare_submission(
     submitted: SubmissionInput,
     retention: Span,
     handlers: &dyn HandlerCatalog,
-    announced: &BTreeSet<String>,
+    announced: &dyn Announced,
 ) -> Result<Submission, Vec<Fault>> {
-    let draft = read::read(&submitted.body);
+    let draft = read::read(&function::expand(&submitted.body, announced.functions()));
     let mut faults = draft.faults;
     let mut plan = draft.plan;
     let sha256 = digest_hex(&json!({ "plan": submitted.body, "dir": submitted.plan_dir }));
@@ -78,6 +81,7 @@ pub fn prepare_submission(
         plan_dir,
         has_each: false,
         added_by: None,
+        is_call: false,
         wait_for_handlers: plan.wait_for_handlers,
     };
     let expressions = check.plan(&mut plan, "", &mut faults);
@@ -121,7 +125,7 @@ pub fn prepare_authorized(
     submitted: SubmissionInput,
     retention: Span,
     handlers: &dyn HandlerCatalog,
-    announced: &BTreeSet<String>,
+    announced: &dyn Announced,
 ) -> Result<Submission, PlanRejection> {
     let body = submitted.body.clone();
     match prepare_submission(submitted, retention, handlers, announced) {
@@ -143,62 +147,6 @@ fn plan_rejection(mut faults: Vec<Fault>, forbidden: bool) -> PlanRejection {
     faults.sort();
     faults.dedup();
     PlanRejection { faults, forbidden }
-}
-
-/// What is known of the task whose plan grows.
-#[derive(Clone, Debug)]
-pub struct AddedStepsContext {
-    /// The step whose outcome adds others.
-    pub by: StepId,
-    /// True if the task has a plan file's folder.
-    pub plan_dir: bool,
-    /// True if it runs for an item of a list.
-    pub has_each: bool,
-    /// Whether its plan accepts handlers that no worker has announced.
-    pub wait_for_handlers: bool,
-    /// What its submitter may not go beyond.
-    pub ceiling: Ceiling,
-    /// Classes of effects that a person must approve.
-    pub approve: BTreeSet<EffectClass>,
-    /// Who can see the task: nobody else can be asked.
-    pub people: BTreeSet<Principal>,
-}
-
-/// Checks the steps that an outcome adds; `then` is the raw array.
-pub fn prepare_added_steps(
-    then: &Value,
-    of: &AddedStepsContext,
-    handlers: &dyn HandlerCatalog,
-    announced: &BTreeSet<String>,
-) -> Result<(Vec<StepPlan>, Vec<AddedStepInfo>), Vec<Fault>> {
-    let (mut steps, mut faults) = read::read_added_steps(then, "/then");
-    let (plan_dir, added_by) = (of.plan_dir, Some(of.by.clone()));
-    let check = PlanChecker {
-        handlers,
-        announced,
-        plan_dir,
-        has_each: of.has_each,
-        added_by,
-        wait_for_handlers: of.wait_for_handlers,
-    };
-    let additions = check.steps(&steps, "/then", &mut faults);
-    check.effects(&mut steps, "/then", &mut faults);
-    add_approvals(&mut steps, &of.approve);
-    for (n, step) in steps.iter().enumerate() {
-        let unseeing = step.ask().into_iter().flat_map(|ask| ask.people());
-        faults.extend(unseeing.filter(|one| !of.people.contains(one)).map(|one| {
-            let message = format!("`{one}` cannot see the task; add it to the plan's `viewers`");
-            fault_at(format!("/then/{n}"), message)
-        }));
-    }
-    check.children(&mut steps, "/then", &mut faults);
-    faults.extend(of.ceiling.step_violations(&steps, "/then"));
-    faults.extend(of.ceiling.owner_violations(&steps, "/then", &of.people));
-    if faults.is_empty() {
-        return Ok((steps, additions));
-    }
-    sort(&mut faults);
-    Err(faults)
 }
 
 fn reconcile_keys(
@@ -259,11 +207,12 @@ fn add_approvals(steps: &mut [StepPlan], approve: &BTreeSet<EffectClass>) {
 
 struct PlanChecker<'a> {
     handlers: &'a dyn HandlerCatalog,
-    announced: &'a BTreeSet<String>,
+    announced: &'a dyn Announced,
     plan_dir: bool,
     /// True in the plan of tasks that run for the items of a list.
     has_each: bool,
     added_by: Option<StepId>,
+    is_call: bool,
     wait_for_handlers: bool,
 }
 
@@ -307,7 +256,13 @@ impl PlanChecker<'_> {
             let Uses::Task(children) = &mut step.uses else { continue };
             children.plan.wait_for_handlers |= self.wait_for_handlers;
             let wait_for_handlers = children.plan.wait_for_handlers;
-            let check = PlanChecker { has_each, added_by: None, wait_for_handlers, ..*self };
+            let check = PlanChecker {
+                has_each,
+                added_by: None,
+                is_call: false,
+                wait_for_handlers,
+                ..*self
+            };
             let ChildrenPlan { plan, templated, named_in_if, .. } = &mut **children;
             let found = check.plan(plan, &format!("{base}/{n}/with/plan"), faults);
             (*templated, *named_in_if) = (found.templated, found.named_in_if);
@@ -405,7 +360,7 @@ impl PlanChecker<'_> {
                 faults.push(fault_at(&place, "`effect` is only available in an `undo`"));
             }
         }
-        if let Some(ask) = step.ask() {
+        if let Some(ask) = step.ask().filter(|_| addition.templated || !self.is_call) {
             let place =
                 format!("{base}/{}", if step.approval.is_some() { "approval" } else { "with" });
             addition.templated |= standfast_expressions::has_templates(&ask.card);
@@ -550,7 +505,7 @@ impl PlanChecker<'_> {
             Some(found) => faults.extend(found.into_iter().map(|(pointer, message)| {
                 fault_at(format!("{base}{}", literal.locate(&pointer)), message)
             })),
-            None if self.wait_for_handlers || self.announced.contains(name) => {}
+            None if self.wait_for_handlers || self.announced.has_handler(name) => {}
             None => {
                 let message = format!(
                     "unknown handler `{name}`: it is not built in (`exec`, `http`, `timer`) and \

@@ -8,6 +8,7 @@ pub mod children;
 pub mod effects;
 pub mod events;
 pub mod explanation;
+pub mod journal;
 pub mod listing;
 pub mod logs;
 pub mod questions;

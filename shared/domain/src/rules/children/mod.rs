@@ -25,7 +25,7 @@ use crate::ids::StepId;
 use crate::plan::{
     CHILDREN_MAX, ChildrenPlan, Join, OnChildFailure, OnFailure, OnStop, TREE_DEPTH_MAX, Uses,
 };
-use crate::state::event::{Change, EndedChildren};
+use crate::state::event::{Change, ChildCount, EndedChildren};
 use crate::state::hold::{Hold, HoldReason};
 use crate::state::outcome::{FailureClass, MESSAGE_BYTES_MAX, truncate};
 use crate::state::record::{
@@ -294,7 +294,7 @@ fn cut(view: &View, step: &StepId) -> Result<Decision, DecideError> {
     if count >= children.total || is_wanted {
         return Ok(Decision::unchanged());
     }
-    let mut changes = vec![Change::ChildrenCut { step: step.clone(), count }];
+    let mut changes = vec![Change::ChildrenCut(ChildCount { step: step.clone(), count })];
     changes.extend(go_on_after(view, step, &ChildrenState { total: count, ..children })?);
     Ok(changes.into())
 }

@@ -8,7 +8,7 @@ use crate::rules::approvals::ask;
 use crate::rules::effects::{superseded, undo};
 use crate::rules::tasks::verify;
 use crate::rules::{Decision, DecisionContext, approvals, children, digest, effects, leases, stop};
-use crate::state::event::{Change, EffectsSuperseded};
+use crate::state::event::{Change, EffectsSuperseded, JournalChange};
 use crate::state::hold::{Answer, Hold, HoldReason};
 use crate::state::outcome::truncate;
 use crate::state::record::{
@@ -194,7 +194,7 @@ fn effect_finding(
     }
 }
 
-/// What follows when a person has said what becomes of a changed request.
+/// Applies the answer to a changed effect request or function call.
 fn resolve_changed_request(
     view: &View,
     step: &StepId,
@@ -202,6 +202,10 @@ fn resolve_changed_request(
     mut changes: Vec<Change>,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
+    if hold.reason == HoldReason::ReplayMismatch {
+        changes.push(Change::JournalChanged(JournalChange::Kept { step: step.clone() }));
+        return Ok([changes, retry(view, step, given)?].concat().into());
+    }
     view.require([Key::Effects(step.clone())])?;
     let Some(held) = &hold.effect else { return Ok(changes.into()) };
     let own = view.effects(step)?.remove(&held.name);

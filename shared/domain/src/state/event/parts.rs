@@ -340,3 +340,12 @@ pub struct TakenSignal {
     /// The signal's number.
     pub number: u32,
 }
+
+/// The number of a step's child tasks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChildCount {
+    /// The step.
+    pub step: StepId,
+    /// The number of child tasks.
+    pub count: u32,
+}

@@ -6,6 +6,7 @@ pub(crate) mod checkpoints;
 pub(crate) mod children;
 pub(crate) mod events;
 pub(crate) mod explain;
+pub(crate) mod journal;
 pub(crate) mod list;
 pub(crate) mod logs;
 pub(crate) mod questions;
