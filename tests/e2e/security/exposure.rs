@@ -61,7 +61,7 @@ async fn services_listen_on_loopback_and_log_no_tokens() {
     let right = client.post(url("")).bearer_auth(&own.token).json(&json!({}));
     assert_eq!(right.send().await.unwrap().status(), 422);
     let log = wait::until("the refusals in the log", async || {
-        Some(own.log("api")).filter(|log| log.matches("refused").count() >= 2)
+        Some(own.log("api")).filter(|log| log.matches("request rejected").count() >= 2)
     })
     .await;
     let (start, _) = own.token.split_at(12);

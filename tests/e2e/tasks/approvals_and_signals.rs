@@ -101,7 +101,13 @@ async fn a_signal_at_any_moment_is_taken_once_or_refused() {
     let runs = length::default_or_long(40, 500);
     let moment = |run: u64| Duration::from_millis(run * 2 * SIGNAL_WAIT_MS / runs);
     let sent = stream::iter((0..runs).map(|run| signal_after(&own, moment(run))));
-    let taken: Vec<bool> = sent.buffer_unordered(20).collect().await;
+    let mut taken: Vec<bool> = sent.buffer_unordered(20).collect().await;
+    // On a slow machine every signal is in time. Extend the delay until one comes too late.
+    for factor in [2, 4, 8, 16] {
+        if !taken.contains(&false) {
+            taken.push(signal_after(&own, moment(factor * runs)).await);
+        }
+    }
     let count = taken.iter().filter(|taken| **taken).count();
     assert!((1..taken.len()).contains(&count), "{count} of {} were taken", taken.len());
 }

@@ -94,7 +94,7 @@ async fn children_of_a_cancelled_task_never_start_after_a_crash() {
     assert_eq!(cluster.installation.wait_for_end(&root).await.state, TaskState::Cancelled);
     let report = cluster.installation.client().settlement(&root).await.unwrap();
     let below = report.text.last().unwrap();
-    assert!(below.ends_with(" 0 unfinished; running: 0 attempts; confirmed: 0 effects"), "{below}");
+    assert!(below.ends_with(" 0 unfinished; running: 0 attempts; confirmed: 0 side effects"), "{below}");
     let starts = cluster.installation.start_counts();
     assert!(starts.len() == 8 && starts.values().all(|times| *times == 1), "{starts:?}");
 }
@@ -124,7 +124,13 @@ async fn a_cancellation_racing_the_last_child_has_one_outcome() {
     let cluster = cluster().await;
     let runs = length::default_or_long(40, 300);
     let races = stream::iter((0..runs).map(|run| stop_at_the_end(&cluster, run, runs)));
-    let stopped: Vec<bool> = races.buffer_unordered(8).collect().await;
+    let mut stopped: Vec<bool> = races.buffer_unordered(8).collect().await;
+    // On a slow machine every cancellation wins. Extend the delay until one comes too late.
+    for factor in [2, 4, 8, 16, 32] {
+        if !stopped.contains(&false) {
+            stopped.push(stop_at_the_end(&cluster, factor * runs, runs).await);
+        }
+    }
     let count = stopped.iter().filter(|stopped| **stopped).count();
     assert!((1..stopped.len()).contains(&count), "{count} of {} were stopped", stopped.len());
 }

@@ -145,7 +145,7 @@ async fn a_worker_survives_its_handlers_and_runs_a_chain() -> Result<(), ResultE
     let worker = dev.worker().handler("bad", misbehave).handler("count", count_down);
     let worker = Running::start(worker, &dev.client).await;
     for (input, expected) in [
-        (json!("panic"), "rust_sdk::worker::misbehave"),
+        (json!("panic"), "sdks::rust::worker::misbehave"),
         (json!("huge"), "the outcome was rejected"),
         (json!("deep"), "the outcome was rejected"),
         (json!("verbose"), "üüü"),
