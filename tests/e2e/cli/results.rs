@@ -37,7 +37,10 @@ async fn results_and_stack_traces_are_shown() {
     let (stdout, stderr) = cli(&dev, &format!("result {task}"), &[], 4);
     assert!(stdout.is_empty() && stderr.contains("dev_server.rs:"), "{stdout}{stderr}");
     for line in ["explain", "steps --stack"] {
-        assert!(cli(&dev, &format!("{line} {task}"), &[], 0).0.contains("dev_server.rs:"), "{line}");
+        assert!(
+            cli(&dev, &format!("{line} {task}"), &[], 0).0.contains("dev_server.rs:"),
+            "{line}"
+        );
     }
     let task = cli(&dev, "submit -", &[&signal_plan()], 0).0;
     assert_eq!(cli(&dev, &format!("result {task} --timeout 0.05"), &[], 124).0, "");

@@ -94,7 +94,10 @@ async fn children_of_a_cancelled_task_never_start_after_a_crash() {
     assert_eq!(cluster.installation.wait_for_end(&root).await.state, TaskState::Cancelled);
     let report = cluster.installation.client().settlement(&root).await.unwrap();
     let below = report.text.last().unwrap();
-    assert!(below.ends_with(" 0 unfinished; running: 0 attempts; confirmed: 0 side effects"), "{below}");
+    assert!(
+        below.ends_with(" 0 unfinished; running: 0 attempts; confirmed: 0 side effects"),
+        "{below}"
+    );
     let starts = cluster.installation.start_counts();
     assert!(starts.len() == 8 && starts.values().all(|times| *times == 1), "{starts:?}");
 }
