@@ -14,6 +14,7 @@ use standfast_protocol::problem::ProblemKind;
 use standfast_protocol::results::ErrorDetails;
 
 use crate::error::Error;
+use crate::functions::CallError;
 use crate::trace::{Trace, catch_panic, shorten};
 use crate::worker::Context;
 
@@ -24,7 +25,7 @@ const CAUSES_MAX: usize = 32;
 ///
 /// Any [`std::error::Error`] converts into a retryable failure, so `?` works in a handler. Its
 /// type, sources and location are stored with the step. That conversion is also why this type
-/// cannot implement the trait itself.
+/// cannot implement the trait itself. A [`CallError`] converts into a permanent failure.
 #[derive(Clone, Debug, PartialEq)]
 pub struct HandlerError {
     class: FailureClass,
@@ -170,7 +171,13 @@ impl<E: std::error::Error + 'static> From<E> for HandlerError {
         let own = (&error as &dyn std::error::Error).downcast_ref::<Error>();
         let precedes_effect =
             matches!(own.and_then(Error::problem), Some(ProblemKind::LimitReached));
-        Self { precedes_effect, ..Self::from_chain(Some(std::any::type_name::<E>()), &error) }
+        let is_replayed = (&error as &dyn std::error::Error).is::<CallError>();
+        let class = if is_replayed { FailureClass::Permanent } else { FailureClass::Retryable };
+        Self {
+            class,
+            precedes_effect,
+            ..Self::from_chain(Some(std::any::type_name::<E>()), &error)
+        }
     }
 }
 

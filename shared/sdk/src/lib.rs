@@ -1,4 +1,4 @@
-//! The Rust SDK for Standfast. Start with [`Worker`] and [`Client`].
+//! The Rust SDK for Standfast. Start with [`functions`], [`Worker`] and [`Client`].
 //!
 #![doc = include_str!("../README.md")]
 
@@ -15,6 +15,7 @@ mod handler;
 mod trace;
 mod worker;
 
+pub mod functions;
 pub mod testing;
 
 mod backoff;
@@ -28,6 +29,7 @@ pub use standfast_protocol::effects::EffectClass;
 pub use crate::client::{Client, Start, TaskHandle};
 pub use crate::error::Error;
 pub use crate::events::EventStream;
+pub use crate::functions::{App, CallError, Step, StepOptions, Task, TaskOptions};
 pub use crate::handler::HandlerError;
 pub use crate::publisher::AmqpPublisher;
 pub use crate::result::ResultError;

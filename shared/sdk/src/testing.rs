@@ -1,4 +1,5 @@
-//! Utilities for unit testing handlers without a server.
+//! Utilities for testing without a server: [`TestTask`] and [`replay()`] for durable functions, and
+//! [`run_handler`] for handlers.
 //!
 //! ```
 //! use standfast_sdk::{Context, HandlerError, testing};
@@ -16,6 +17,11 @@
 //! # }
 //! ```
 
+mod functions;
+mod memory_journal;
+mod memory_task;
+pub(crate) mod replay;
+
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -32,6 +38,8 @@ use standfast_protocol::effects::{
 };
 use standfast_protocol::results::ErrorDetails;
 
+pub use self::functions::{Decision, TaskRun, TestError, TestTask, TestedCall};
+pub use self::replay::replay;
 pub use crate::deprecated::testing::*;
 use crate::handler::{HandlerError, erase};
 use crate::worker::{Context, ContextBackend, flatten_result, to_outcome};
@@ -117,6 +125,18 @@ impl Default for TestAttempt {
 }
 
 impl TestAttempt {
+    fn of(task: &str, step: &str, attempt: u32, input: Value) -> Self {
+        let (task, step, default) = (task.to_owned(), step.to_owned(), Self::default());
+        Self { claim: Claim { task, step, attempt, input, ..default.claim }, ..default }
+    }
+
+    pub(crate) fn context(&self) -> Context {
+        let backend = ContextBackend::Mock(self.api.clone());
+        let context = Context::new(self.claim.clone(), Instant::now(), "test".to_owned(), backend);
+        context.driver().handle(Input::HandlerReady);
+        context
+    }
+
     /// Provides an artifact from one of the step's dependencies.
     pub fn input_artifact(self, step: &str, name: &str, bytes: impl Into<Bytes>) -> Self {
         self.api.lock().inputs.insert((step.to_owned(), name.to_owned()), bytes.into());
@@ -163,9 +183,7 @@ impl TestAttempt {
         F: Fn(Context, I) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<O, HandlerError>> + Send + 'static,
     {
-        let backend = ContextBackend::Mock(self.api.clone());
-        let context = Context::new(self.claim, Instant::now(), "test".to_owned(), backend);
-        context.driver().handle(Input::HandlerReady);
+        let context = self.context();
         if self.cancelled {
             context.cancellation().cancel();
         }
@@ -241,6 +259,20 @@ impl MockApi {
             EffectResult::Landed(receipt) => effect.receipt = Some(receipt),
             EffectResult::NotLanded(how) => effect.not_landed = Some(how),
         }
+    }
+
+    /// Returns the requests that an attempt sent, and keeps their receipts for the next attempt.
+    fn take_sent_effects(&self) -> BTreeMap<String, Value> {
+        let (mut state, mut sent) = (self.lock(), BTreeMap::new());
+        for (name, effect) in std::mem::take(&mut state.effects) {
+            if !state.answers.contains_key(&name) {
+                sent.insert(name.clone(), effect.request);
+            }
+            if let Some(receipt) = effect.receipt {
+                state.answers.insert(name, IntentResponse::Kept { receipt });
+            }
+        }
+        sent
     }
 
     pub(crate) fn save_artifact(&self, name: &str, bytes: Bytes) {

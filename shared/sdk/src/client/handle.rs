@@ -1,6 +1,7 @@
 //! A typed handle to one task.
 
 use std::marker::PhantomData;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde::Serialize;
@@ -9,24 +10,32 @@ use serde_json::Value;
 use standfast_protocol::results::TaskResult;
 use standfast_protocol::signals::{SignalRequest, SignalTaskResponse};
 use standfast_protocol::tasks::{
-    PauseRequest, PauseResponse, StopMode, StopRequest, StopResponse, TaskView,
+    PauseRequest, PauseResponse, StopMode, StopRequest, StopResponse, TaskState, TaskView,
 };
 
 use super::{Client, new_key};
 use crate::error::Error;
+use crate::functions::continuation;
+use crate::lock;
 use crate::result::{ResultError, decode};
 
 /// A task whose result has the type `O`. Dropping the handle does not affect the task.
+///
+/// After [`continue_as_new`](crate::functions::continue_as_new), it acts on the new task.
 pub struct TaskHandle<O = Value> {
     client: Client,
     id: String,
+    /// The ID of the last known continuation, or else `id`.
+    latest: Arc<Mutex<String>>,
     output: PhantomData<fn() -> O>,
 }
 
 impl Client {
     /// Returns a handle to an existing task, without sending a request.
     pub fn task<O>(&self, id: impl Into<String>) -> TaskHandle<O> {
-        TaskHandle { client: self.clone(), id: id.into(), output: PhantomData }
+        let id: String = id.into();
+        let latest = Arc::new(Mutex::new(id.clone()));
+        TaskHandle { client: self.clone(), id, latest, output: PhantomData }
     }
 }
 
@@ -46,7 +55,7 @@ impl<O> TaskHandle<O> {
     {
         decode(match timeout.into() {
             None => self.wait().await?,
-            Some(Duration::ZERO) => self.client.result(&self.id).await?,
+            Some(Duration::ZERO) => self.last_result(false).await?,
             Some(timeout) => tokio::time::timeout(timeout, self.wait())
                 .await
                 .map_err(|_| ResultError::Timeout { task: self.id.clone() })??,
@@ -55,18 +64,23 @@ impl<O> TaskHandle<O> {
 
     /// Waits like [`TaskHandle::result`], but returns the API's description of any outcome.
     pub async fn wait(&self) -> Result<TaskResult, Error> {
-        self.client.wait_for_result(&self.id).await
+        self.last_result(true).await
     }
 
     /// Returns the task's current state, holds and cost.
     pub async fn status(&self) -> Result<TaskView, Error> {
-        self.client.get(&self.id).await
+        loop {
+            let view = self.client.get(&self.latest()).await?;
+            if view.state != TaskState::Completed || !self.follow_task(&view.id).await? {
+                return Ok(view);
+            }
+        }
     }
 
     /// Cancels the task and its running attempts. [`Client::stop`] has other modes.
     pub async fn cancel(&self) -> Result<StopResponse, Error> {
-        let request = StopRequest { mode: StopMode::Halt, reason: None, digest: None };
-        self.client.stop(&self.id, &request).await
+        let request = &StopRequest { mode: StopMode::Halt, reason: None, digest: None };
+        self.command(|id| async move { self.client.stop(&id, request).await }).await
     }
 
     /// Sends a signal, which is stored until a step waits for it.
@@ -76,24 +90,73 @@ impl<O> TaskHandle<O> {
         payload: impl Serialize,
     ) -> Result<SignalTaskResponse, Error> {
         let (id, payload) = (Some(new_key()), Some(serde_json::to_value(payload)?));
-        let signal = SignalRequest { name: name.to_owned(), key: None, id, payload };
-        self.client.signal(&self.id, &signal).await
+        let signal = &SignalRequest { name: name.to_owned(), key: None, id, payload };
+        self.command(|id| async move { self.client.signal(&id, signal).await }).await
     }
 
     /// Pauses the task: no new attempt starts.
     pub async fn pause(&self) -> Result<PauseResponse, Error> {
-        self.client.pause(&self.id, &PauseRequest::default()).await
+        let request = &PauseRequest::default();
+        self.command(|id| async move { self.client.pause(&id, request).await }).await
     }
 
     /// Resumes the task.
     pub async fn resume(&self) -> Result<PauseResponse, Error> {
-        self.client.resume(&self.id, &PauseRequest::default()).await
+        let request = &PauseRequest::default();
+        self.command(|id| async move { self.client.resume(&id, request).await }).await
+    }
+
+    fn latest(&self) -> String {
+        lock(&self.latest).clone()
+    }
+
+    async fn last_result(&self, should_wait: bool) -> Result<TaskResult, Error> {
+        loop {
+            let result = match should_wait {
+                true => self.client.wait_for_result(&self.latest()).await?,
+                false => self.client.result(&self.latest()).await?,
+            };
+            if !self.follow(&result) {
+                return Ok(result);
+            }
+        }
+    }
+
+    /// Sends a command, and repeats it for the continuation of a task that has ended.
+    async fn command<T, Fut>(&self, send: impl Fn(String) -> Fut) -> Result<T, Error>
+    where
+        Fut: Future<Output = Result<T, Error>>,
+    {
+        loop {
+            let id = self.latest();
+            let response = send(id.clone()).await;
+            let is_conflict = matches!(&response, Err(Error::Problem(it)) if it.status == 409);
+            if !is_conflict || !self.follow_task(&id).await? {
+                return response;
+            }
+        }
+    }
+
+    async fn follow_task(&self, id: &str) -> Result<bool, Error> {
+        match self.client.result(id).await {
+            Ok(result) => Ok(self.follow(&result)),
+            Err(error) if error.is_passing() => Err(error),
+            // The caller may be allowed to send signals, but not to read results.
+            Err(_) => Ok(false),
+        }
+    }
+
+    /// Moves the handle to a result's continuation, and returns whether there is one.
+    fn follow(&self, result: &TaskResult) -> bool {
+        let Some(next) = continuation(&result.output) else { return false };
+        *lock(&self.latest) = next.to_owned();
+        true
     }
 }
 
 impl<O> Clone for TaskHandle<O> {
     fn clone(&self) -> Self {
-        self.client.task(&self.id)
+        Self { latest: Arc::clone(&self.latest), ..self.client.task(&self.id) }
     }
 }
 

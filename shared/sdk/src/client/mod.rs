@@ -3,6 +3,7 @@
 mod background;
 mod batches;
 mod handle;
+mod journal;
 mod result_streams;
 mod start;
 
@@ -53,6 +54,7 @@ use standfast_protocol::workers::WorkerList;
 use self::background::Background;
 pub use self::handle::TaskHandle;
 pub use self::start::Start;
+pub(crate) use self::start::merge;
 use crate::checked_bytes::checked;
 use crate::error::Error;
 use crate::events::EventStream;

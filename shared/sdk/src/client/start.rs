@@ -1,4 +1,4 @@
-//! Starts a task that calls one handler.
+//! Starts a task that calls one handler or durable function.
 
 use std::marker::PhantomData;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use super::batches::batch_item;
 use super::{Client, TaskHandle};
 use crate::error::Error;
+use crate::functions::{task_id, task_input};
 
 impl Client {
     /// Starts a task that calls a handler whose output has the type `O`. Await the returned
@@ -28,9 +29,26 @@ impl Client {
     pub fn start<O>(&self, handler: &str, input: impl Serialize) -> Start<O> {
         Start {
             client: self.clone(),
-            input: serde_json::to_value(input),
+            input: serde_json::to_value(input).map_err(Error::from),
             plan: json!({ "kind": handler }),
-            step: json!({ "id": "main", "uses": handler }),
+            step: Some(json!({ "id": "main", "uses": handler })),
+            key: None,
+            output: PhantomData,
+        }
+    }
+
+    /// Starts a durable function by name. Its input must serialize to a JSON object, and each
+    /// option replaces the function's default. [`Task::start`](crate::Task::start) is typed.
+    pub fn start_function<O>(&self, name: &str, input: impl Serialize) -> Start<O> {
+        let input = match task_id() {
+            Some(_) => Err("replay would start it again; use `Task::start_detached`".to_owned()),
+            None => task_input(name, input).map_err(|error| error.to_string()),
+        };
+        Start {
+            client: self.clone(),
+            input: input.map_err(|why| Error::Setup(format!("start `{name}`: {why}"))),
+            plan: json!({ "function": name }),
+            step: None,
             key: None,
             output: PhantomData,
         }
@@ -42,14 +60,15 @@ impl Client {
     }
 }
 
-/// The options of [`Client::start`].
+/// The options of [`Client::start`] and [`Client::start_function`].
 #[derive(Debug)]
 #[must_use = "the task is not submitted until this is awaited"]
 pub struct Start<O> {
     client: Client,
-    input: serde_json::Result<Value>,
+    input: Result<Value, Error>,
     plan: Value,
-    step: Value,
+    /// `None` for a function, whose step options are fields of the plan.
+    step: Option<Value>,
     key: Option<String>,
     output: PhantomData<fn() -> O>,
 }
@@ -99,7 +118,7 @@ impl<O> Start<O> {
     /// Sets any field of the step, such as `retry`, `approval`, `effect`, `undo` or `cost`. An
     /// object is merged into the field's current value.
     pub fn step_field(mut self, name: &str, value: impl Into<Value>) -> Self {
-        merge(&mut self.step[name], value.into());
+        merge(&mut self.step.as_mut().unwrap_or(&mut self.plan)[name], value.into());
         self
     }
 
@@ -116,10 +135,14 @@ impl<O: 'static> IntoFuture for Start<O> {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let Self { client, input, mut plan, mut step, key, .. } = self;
+        let Self { client, input, mut plan, step, key, .. } = self;
         Box::pin(async move {
-            step["args"] = input?;
-            plan["steps"] = Value::Array(vec![step]);
+            if let Some(mut step) = step {
+                step["args"] = input?;
+                plan["steps"] = Value::Array(vec![step]);
+            } else {
+                plan["input"] = input?;
+            }
             let mut item = batch_item(plan);
             item.idempotency_key = key;
             Ok(client.task(client.submit_item(item).await?.id))
@@ -127,7 +150,7 @@ impl<O: 'static> IntoFuture for Start<O> {
     }
 }
 
-fn merge(field: &mut Value, value: Value) {
+pub(crate) fn merge(field: &mut Value, value: Value) {
     match (field, value) {
         (Value::Object(current), Value::Object(added)) => current.extend(added),
         (field, value) => *field = value,

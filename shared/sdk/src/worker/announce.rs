@@ -99,6 +99,8 @@ pub(super) fn announcement(worker: &RunningWorker) -> Announcement {
     body.worker = worker.id.clone();
     body.queues = worker.queues.clone();
     body.handlers = handlers.map(|name| AnnouncedHandler { name }).collect();
+    let functions = worker.functions.definitions.values();
+    body.functions = functions.map(|it| (it.name.clone(), it.fields.clone())).collect();
     body.concurrency = Some(u32::try_from(worker.concurrency).unwrap_or(u32::MAX));
     body.running = Some(worker.running());
     (body.host, body.pid) = (host_name(), Some(std::process::id()));

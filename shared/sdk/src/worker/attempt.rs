@@ -13,12 +13,14 @@ use standfast_protocol::connection::AttemptId;
 use standfast_protocol::results::ErrorDetails;
 use tokio::sync::Notify;
 use tokio::task::{JoinError, JoinHandle};
+use tokio_util::sync::DropGuard;
 
 use super::RunningWorker;
 use super::context::{Context, ContextBackend};
-use super::declared_effect;
-use super::link::Slot;
+use super::link::{HeldAttempt, Slot};
 use super::report::AttemptReporter;
+use super::{declared_effect, functions};
+use crate::functions::runtime::StoredOutput;
 use crate::handler::{ErasedHandler, HandlerError};
 
 /// A claim and the time at which it was requested.
@@ -53,32 +55,68 @@ pub(super) fn start_driver(claim: &Claim, requested_at: Instant) -> AttemptDrive
 /// The future returns whether the API knows the outcome, so that a message may be acknowledged.
 pub(super) fn start(
     worker: &Arc<RunningWorker>,
-    ReceivedClaim { claim, requested_at }: ReceivedClaim,
+    received: ReceivedClaim,
     slot: Option<Slot>,
     cancel_notice: Arc<Notify>,
 ) -> impl Future<Output = bool> + Send + use<> {
+    let (context, guards) = hold(worker, received, cancel_notice);
+    let worker = Arc::clone(worker);
+    async move {
+        let _guards = (guards, worker.track_attempt());
+        let name = &context.claim().handler;
+        let handler =
+            worker.handlers.get(name).cloned().or_else(|| functions::handler(&worker, name));
+        if handler.is_none() {
+            tracing::error!(handler = name, "received a claim for an unregistered handler");
+        }
+        if handler.is_none() || slot.is_none() || worker.shutdown.drain.is_cancelled() {
+            context.driver().handle(Input::Shutdown); // hands the attempt back
+        }
+        run(&worker, &context, handler.as_ref(), slot).await.is_reported
+    }
+}
+
+/// Like [`start`], for a call that runs in the slot of its function.
+pub(super) fn start_call(
+    worker: &Arc<RunningWorker>,
+    received: ReceivedClaim,
+    handler: ErasedHandler,
+    cancel_notice: Arc<Notify>,
+) -> impl Future<Output = Option<StoredOutput>> + Send + use<> {
+    let (context, guards) = hold(worker, received, cancel_notice);
+    let worker = Arc::clone(worker);
+    async move {
+        let _guards = guards;
+        run(&worker, &context, Some(&handler), None).await.stored
+    }
+}
+
+/// Renews a claim until the guards are dropped.
+fn hold(
+    worker: &RunningWorker,
+    ReceivedClaim { claim, requested_at }: ReceivedClaim,
+    cancel_notice: Arc<Notify>,
+) -> (Context, (HeldAttempt, DropGuard)) {
     let id = AttemptId::new(&claim.task, &claim.step, claim.attempt);
     let held = worker.transport.link.hold(id, Arc::clone(&cancel_notice));
     let backend = ContextBackend::Api(worker.transport.http.clone());
     let context = Context::new(claim, requested_at, worker.id.clone(), backend);
     let renewed = worker.heartbeats.keep(&context, cancel_notice);
-    let worker = Arc::clone(worker);
-    async move {
-        let _guards = (held, renewed, worker.track_attempt());
-        run(&worker, &context, slot).await
-    }
+    (context, (held, renewed))
 }
 
-async fn run(worker: &RunningWorker, context: &Context, mut slot: Option<Slot>) -> bool {
+struct AttemptEnd {
+    is_reported: bool,
+    stored: Option<StoredOutput>,
+}
+
+async fn run(
+    worker: &RunningWorker,
+    context: &Context,
+    handler: Option<&ErasedHandler>,
+    mut slot: Option<Slot>,
+) -> AttemptEnd {
     let attempt = context.driver();
-    let handler = worker.handlers.get(&context.claim().handler);
-    if handler.is_none() {
-        let name = &context.claim().handler;
-        tracing::error!(handler = name, "received a claim for an unregistered handler");
-    }
-    if handler.is_none() || slot.is_none() || worker.shutdown.drain.is_cancelled() {
-        attempt.handle(Input::Shutdown); // what cannot start here is handed back
-    }
     attempt.handle(Input::HandlerReady);
     let mut reporter = AttemptReporter::new(&worker.transport, context);
     let mut is_reported = false;
@@ -87,6 +125,10 @@ async fn run(worker: &RunningWorker, context: &Context, mut slot: Option<Slot>) 
             AttemptStep::StartHandler => {
                 if let Some(handler) = handler {
                     let result = run_or_abandon(context, handler, &mut slot).await;
+                    if context.is_report_skipped() {
+                        return AttemptEnd { is_reported: true, stored: None };
+                    }
+                    attempt.handle(Input::HandlerEnded { result: classify(&result) });
                     if let (Err(error), false) = (&result, worker.has_older_api()) {
                         reporter.error = error_details(error.clone()).await;
                     }
@@ -98,7 +140,7 @@ async fn run(worker: &RunningWorker, context: &Context, mut slot: Option<Slot>) 
             AttemptStep::End { acknowledge } => is_reported = acknowledge,
         }
     }
-    is_reported
+    AttemptEnd { is_reported, stored: reporter.stored }
 }
 
 async fn error_details(error: HandlerError) -> Option<ErrorDetails> {
@@ -118,7 +160,7 @@ async fn run_or_abandon(
     let input = context.claim().input.clone();
     let call = handler(context.clone(), input);
     let mut running = tokio::spawn(declared_effect::run(context.clone(), call));
-    let result = tokio::select! {
+    tokio::select! {
         biased;
         ended = &mut running => flatten_result(ended),
         () = context.driver().handler_abandoned() => {
@@ -127,8 +169,11 @@ async fn run_or_abandon(
             let why = "the handler ignored cancellation and was aborted";
             Err(HandlerError::new(FailureClass::Cancelled, why))
         }
-    };
-    let ended = match &result {
+    }
+}
+
+fn classify(result: &Result<Value, HandlerError>) -> HandlerResult {
+    match result {
         Ok(_) => HandlerResult::Succeeded,
         Err(error) => HandlerResult::Failed {
             class: match error.class() {
@@ -139,9 +184,7 @@ async fn run_or_abandon(
                 FailureClass::Cancelled => HandlerFailureClass::Cancelled,
             },
         },
-    };
-    context.driver().handle(Input::HandlerEnded { result: ended });
-    result
+    }
 }
 
 /// An abort takes effect at the handler's next await. Until then it counts against the concurrency.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -47,6 +47,7 @@ struct ContextInner {
     log: LogBuffer,
     cost_usd_micros: AtomicU64,
     progress: Mutex<HandlerProgress>,
+    is_report_skipped: AtomicBool,
 }
 
 /// Where artifacts come from and go to.
@@ -94,6 +95,7 @@ impl Context {
             log: LogBuffer::default(),
             cost_usd_micros: AtomicU64::new(0),
             progress: Mutex::default(),
+            is_report_skipped: AtomicBool::new(false),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -314,6 +316,15 @@ impl Context {
     /// Returns the attempt's state machine.
     pub(crate) fn driver(&self) -> &AttemptDriver {
         &self.inner.attempt
+    }
+
+    /// Notes that the server has already ended the attempt, as when a function is suspended.
+    pub(super) fn skip_report(&self) {
+        self.inner.is_report_skipped.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_report_skipped(&self) -> bool {
+        self.inner.is_report_skipped.load(Ordering::Relaxed)
     }
 
     pub(super) fn handler_intent(&self) -> &HandlerIntent {

@@ -15,6 +15,7 @@ mod declared_effect;
 mod deliveries;
 mod effect;
 mod effect_exchange;
+mod functions;
 mod handler_intent;
 mod heartbeat;
 mod link;
@@ -25,7 +26,7 @@ mod requests;
 mod shutdown;
 mod socket;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -41,10 +42,13 @@ use tokio_util::task::TaskTracker;
 
 use crate::amqp::parse_uri;
 use crate::error::Error;
+use crate::functions::App;
+use crate::functions::runtime::Cache;
 use crate::handler::{ErasedHandler, HandlerError, erase};
 use crate::http::HttpClient;
 
 use cancel_notices::CancelNoticeReceiver;
+use functions::Functions;
 use heartbeat::HeartbeatThread;
 use link::Link;
 use requests::Transport;
@@ -73,6 +77,9 @@ pub struct Worker {
     grace: Duration,
     broker: Result<Option<AMQPUri>, Error>,
     handlers: BTreeMap<String, ErasedHandler>,
+    functions: Functions,
+    /// The queues to consume if `queues` is empty.
+    default_queues: BTreeSet<String>,
 }
 
 impl std::fmt::Debug for Worker {
@@ -95,6 +102,7 @@ pub(crate) struct RunningWorker {
     queues: Vec<String>,
     concurrency: usize,
     handlers: BTreeMap<String, ErasedHandler>,
+    functions: Functions,
     heartbeats: HeartbeatThread,
     cancel_notices: Arc<CancelNoticeReceiver>,
     /// The number of running attempts.
@@ -117,10 +125,13 @@ impl Worker {
             grace: GRACE,
             broker: Ok(None),
             handlers: BTreeMap::new(),
+            functions: Functions::default(),
+            default_queues: BTreeSet::new(),
         })
     }
 
-    /// Adds a queue to consume. If none is added, the worker consumes `default`.
+    /// Adds a queue to consume. If none is added, the worker consumes the queues of its tasks and
+    /// steps, and `default` for plain handlers.
     pub fn queue(mut self, queue: impl Into<String>) -> Self {
         self.queues.push(queue.into());
         self
@@ -155,6 +166,26 @@ impl Worker {
         Fut: Future<Output = Result<O, HandlerError>> + Send + 'static,
     {
         self.handlers.insert(name.into(), erase(handler));
+        self.default_queues.insert(DEFAULT_QUEUE.to_owned());
+        self
+    }
+
+    /// Registers an app's tasks and steps. A task uses one slot while it runs, together with up to
+    /// 16 of its steps, and none while it waits.
+    pub fn app(mut self, app: App) -> Self {
+        for definition in app.tasks.values().chain(app.steps.values()) {
+            let queue = definition.fields.get("queue").and_then(|queue| queue.as_str());
+            self.default_queues.insert(queue.unwrap_or(DEFAULT_QUEUE).to_owned());
+        }
+        self.handlers.extend(app.steps.into_iter().map(|(name, step)| (name, step.body)));
+        self.functions.definitions.extend(app.tasks);
+        self
+    }
+
+    /// Limits the waiting functions that stay in memory, and the size of their inputs and results.
+    /// Others are replayed when they resume. The defaults are 1,000 and 64 MiB.
+    pub fn function_cache(mut self, functions: usize, bytes: usize) -> Self {
+        self.functions.cache = Mutex::new(Cache::new(functions, bytes));
         self
     }
 
@@ -185,13 +216,17 @@ impl Worker {
     }
 
     async fn run_with_shutdown(mut self, shutdown: Shutdown) -> Result<(), Error> {
-        if self.handlers.is_empty() {
+        let tasks = &self.functions.definitions;
+        if let Some(name) = tasks.keys().find(|name| self.handlers.contains_key(*name)) {
+            return Err(Error::Setup(format!("register `{name}` as both a task and a handler")));
+        }
+        if self.handlers.is_empty() && tasks.is_empty() {
             return Err(Error::Setup(
                 "run a worker without handlers; add one with `Worker::handler`".to_owned(),
             ));
         }
         if self.queues.is_empty() {
-            self.queues.push(DEFAULT_QUEUE.to_owned());
+            self.queues.extend(self.default_queues);
         }
         let (broker, grace) = (self.broker?, self.grace);
         let transport = Transport { http: self.http, link: Link::new(self.concurrency) };
@@ -205,6 +240,7 @@ impl Worker {
             queues: self.queues,
             concurrency: self.concurrency,
             handlers: self.handlers,
+            functions: self.functions,
             running: AtomicU32::new(0),
             load_changed: Notify::new(),
             attempts: TaskTracker::new(),
@@ -269,7 +305,7 @@ impl RunningWorker {
     }
 
     fn handler_names(&self) -> Vec<String> {
-        self.handlers.keys().cloned().collect()
+        self.handlers.keys().chain(self.functions.definitions.keys()).cloned().collect()
     }
 }
 

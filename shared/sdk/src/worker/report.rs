@@ -18,15 +18,20 @@ use super::heartbeat::send_log;
 use super::link::Slot;
 use super::requests::{COMPLETE, HAND_BACK, Route, Transport};
 use crate::error::Error;
+use crate::functions::runtime::StoredOutput;
 
 /// How long the rest of a log may hold up a result.
 const FINAL_LOG_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The response to a report. It is empty on the WebSocket connection.
+/// The response to a report.
 #[derive(Deserialize)]
 struct Reported {
     #[serde(default)]
     errors: Vec<Fault>,
+    /// The journal position and stored output of a function's call.
+    position: Option<u32>,
+    #[serde(default)]
+    output: Value,
 }
 
 /// Reports the end of one attempt.
@@ -36,6 +41,7 @@ pub(super) struct AttemptReporter<'a> {
     /// The handler's outcome, or `None` if it never started.
     pub(super) outcome: Option<Outcome>,
     pub(super) error: Option<ErrorDetails>,
+    pub(super) stored: Option<StoredOutput>,
     /// Why the API rejected the outcome.
     refusal: Option<String>,
     is_log_sent: bool,
@@ -43,7 +49,15 @@ pub(super) struct AttemptReporter<'a> {
 
 impl<'a> AttemptReporter<'a> {
     pub(super) fn new(transport: &'a Transport, context: &'a Context) -> Self {
-        Self { transport, context, error: None, outcome: None, refusal: None, is_log_sent: false }
+        Self {
+            transport,
+            context,
+            error: None,
+            outcome: None,
+            stored: None,
+            refusal: None,
+            is_log_sent: false,
+        }
     }
 
     /// Reports the outcome, or the failure that takes its place.
@@ -95,7 +109,8 @@ impl<'a> AttemptReporter<'a> {
         };
         let meaning = report_answer(&answer);
         match answer {
-            Ok(Reported { errors }) => {
+            Ok(Reported { errors, position, output }) => {
+                self.stored = position.map(|position| StoredOutput { position, output });
                 for Fault { pointer, message } in errors {
                     let (task, step) = (self.context.task(), self.context.step());
                     tracing::error!(task, step, pointer, message, "an added step was rejected");

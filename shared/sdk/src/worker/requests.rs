@@ -31,6 +31,8 @@ pub(super) const HEARTBEAT: Route =
     Route { message_type: "heartbeat", path: paths::HEARTBEAT, timeout: Duration::from_secs(10) };
 pub(super) const COMPLETE: Route =
     Route { message_type: "complete", path: paths::COMPLETE, timeout: ANSWER_TIMEOUT };
+pub(super) const SYNC: Route =
+    Route { message_type: "sync", path: paths::SYNC, timeout: ANSWER_TIMEOUT };
 pub(super) const HAND_BACK: Route =
     Route { message_type: "hand_back", path: paths::HAND_BACK, timeout: ANSWER_TIMEOUT };
 

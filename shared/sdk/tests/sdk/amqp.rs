@@ -129,7 +129,7 @@ async fn a_publisher_connects_again_after_its_channel_broke() {
     assert!(error.is_passing(), "no such exchange: {error}");
     declare_exchange(&channel, &exchange).await;
     let error = publisher.submit(json!({})).await.unwrap_err();
-    assert!(error.to_string().contains("no queue takes submissions"), "{error}");
+    assert!(error.to_string().contains("no queue is bound"), "{error}");
     intake(&channel, &exchange).await;
     assert!(publisher.submit(json!({})).await.is_ok());
 }

@@ -11,6 +11,7 @@ mod worker;
 mod amqp;
 mod attempts;
 mod former_names;
+mod functions;
 mod testing;
 
 mod support;

@@ -2,5 +2,6 @@
 
 mod amqp;
 mod client;
+mod functions;
 mod proxy;
 mod worker;

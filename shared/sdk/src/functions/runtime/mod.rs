@@ -1,0 +1,17 @@
+//! Replays and runs functions, as `docs/reference/function-protocol.md` describes.
+
+mod cache;
+mod driver;
+mod execution;
+pub(crate) mod identity;
+mod journal;
+pub(crate) mod sharing;
+mod spec;
+#[cfg(test)]
+mod vectors;
+
+pub(crate) use cache::Cache;
+pub(crate) use driver::{Exit, Host, StoredOutput, drive, ended};
+pub(crate) use execution::{Execution, Scope};
+pub(crate) use journal::Journal;
+pub(crate) use spec::{CallSpec, Target};
