@@ -46,7 +46,9 @@ impl StepOptions {
 
     /// Reserves budget before the step runs, in a meter such as `usd` or `tokens`.
     pub fn cost(self, meter: &str, amount: impl Into<Value>) -> Self {
-        self.field("cost", json!({ meter: amount.into() }))
+        let mut estimate = self.0.get("cost").map_or(Value::Null, |cost| cost["estimate"].clone());
+        merge(&mut estimate, json!({ meter: amount.into() }));
+        self.field("cost", json!({ "estimate": estimate }))
     }
 
     /// Sets the step that reverses the effect. [`Step::undo`] also checks its type.

@@ -17,6 +17,7 @@ use super::attempt::{self, ReceivedClaim};
 use super::requests::SYNC;
 use super::{Context, RunningWorker};
 use crate::backoff::Backoff;
+use crate::error::Error;
 use crate::functions::Definition;
 use crate::functions::runtime::{Cache, Execution, Exit, Host, StoredOutput, drive, ended};
 use crate::handler::{ErasedHandler, HandlerError};
@@ -101,8 +102,8 @@ impl WorkerHost {
             let error = match (report_answer(&response), response) {
                 (_, Ok(response)) => return Ok(response),
                 (ReportAnswer::Fenced, _) => return Ok(ended()),
-                (ReportAnswer::Refused, Err(error)) => {
-                    let message = format!("the server rejected a call: failed to {error}");
+                (ReportAnswer::Refused, Err(Error::Problem(problem))) => {
+                    let message = format!("the server rejected a call: {problem}");
                     return Err(HandlerError::permanent(message));
                 }
                 (ReportAnswer::Unreachable, Err(error)) => error,

@@ -176,7 +176,9 @@ impl<'a> AttemptReporter<'a> {
         let message = match failure.cause {
             FailureCause::Deadline => format!("the attempt timed out: {own}"),
             FailureCause::Silence => {
-                "the handler reported no progress within the step's `timeout.heartbeat`".to_owned()
+                "the handler reported no progress within the step's `timeout.heartbeat`, or a \
+                 function's `timeout`"
+                    .to_owned()
             }
             FailureCause::Cancelled => own.to_owned(),
             FailureCause::OutcomeRefused => {

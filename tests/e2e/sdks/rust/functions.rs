@@ -116,7 +116,9 @@ async fn approvals_reach_a_function_that_resumes_on_another_worker() {
     let rig = Rig::start().await;
     let support = Task::new("support", |()| async {
         think((TEMPLATE, now().await?, random().await?, uuid().await?)).await?;
-        let cents: u32 = request_input(TEMPLATE, InputOptions::new().suggested(1)).await?;
+        let options = InputOptions::new().schema(json!({ "type": "integer" })).suggested(1);
+        let cents: u32 =
+            request_input(TEMPLATE, options.by(&["user:local"]).timeout(WAIT_MAX)).await?;
         let refund = || call::<Value>("act", json!({ "cents": cents }), irreversible().approval());
         let (approved, modified, rejected) = tokio::join!(refund(), refund(), refund());
         let Err(CallError::Rejected { note, by: Some(_), .. }) = rejected else {
@@ -240,14 +242,16 @@ async fn budget_pause_and_undo_apply_to_calls() {
             context.add_cost(1_000_000);
             ready(Ok(()))
         };
-        run_step("spend", spend, StepOptions::new().cost("usd", 1)).await?;
+        run_step("spend", spend, StepOptions::new().cost("usd", 1).attempt_timeout(WAIT_MAX))
+            .await?;
         let revert = Step::new("revert", |_, _: Undo<Value>| ready(Ok(())));
         for item in ["car", "hotel"] {
             call::<Value>("act", item, irreversible().undo(revert.clone())).await?;
         }
         Ok(go().await?)
     });
-    let (task, _worker) = rig.launch(job.options(TaskOptions::new().limit("usd", 1))).await;
+    let options = TaskOptions::new().queue("trips").label("team", "travel").limit("usd", 1);
+    let (task, _worker) = rig.launch(job.options(options.attempt_timeout(WAIT_MAX))).await;
     assert_eq!(rig.held(&task, None).await.hold.reason, "limit");
     task.pause().await.unwrap();
     rig.answer(&task, None, json!({ "answer": "grant" })).await;
