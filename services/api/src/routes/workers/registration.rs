@@ -19,7 +19,8 @@ use standfast_protocol::workers::{Announcement, WorkerList, WorkerView};
 use crate::Api;
 use crate::middleware::auth::{Authorized, Caller, required};
 use crate::middleware::extract;
-use crate::middleware::problems::{ApiError, fault_views};
+use crate::middleware::problems::ApiError;
+use crate::views::error_details::fault_views;
 use crate::views::text::line;
 
 /// The longest DNS name.
