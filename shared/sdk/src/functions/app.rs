@@ -36,7 +36,8 @@ impl App {
         self
     }
 
-    /// Adds a step. It is also an ordinary handler, which plans can use.
+    /// Adds a step. It is also an ordinary handler, which plans can use. Its approval, effect and
+    /// undo options apply there too.
     ///
     /// # Panics
     ///
@@ -80,6 +81,13 @@ impl Definition {
             body(context, if is_unit { Value::Null } else { input })
         });
         Self { name, fields: Map::new(), body }
+    }
+
+    /// Returns the options of a step that the server applies to every use of its handler.
+    pub fn step_defaults(&self) -> Map<String, Value> {
+        let mut defaults = self.fields.clone();
+        defaults.retain(|name, _| ["approval", "effect", "undo"].contains(&name.as_str()));
+        defaults
     }
 }
 

@@ -60,7 +60,7 @@ where
     /// Runs the task as a child of the current one, and returns its result.
     pub fn call(&self, input: impl Borrow<I>) -> Call<O> {
         let input: &I = input.borrow();
-        Call::new(task_call(&self.definition, input, "settled", Target::BuiltIn), read_result)
+        Call::new(task_call(&self.definition, input, "all", Target::BuiltIn), read_result)
     }
 
     /// Starts the task from the current one without waiting for it, and returns its ID.
@@ -130,20 +130,22 @@ struct Children {
 struct Child {
     task: String,
     #[serde(default)]
-    status: String,
-    #[serde(default)]
     output: Value,
-    #[serde(default)]
-    error: Value,
 }
 
 fn read_child(entry: JournalEntry) -> Result<Child, CallError> {
     match read_output::<Children>(entry) {
         Err(CallError::StepFailed { step, message, .. }) => {
-            Err(CallError::ChildFailed { step, task: None, message })
+            Err(CallError::ChildFailed { step, task: failed_child(&message), message })
         }
         children => Ok(children?.results.0),
     }
+}
+
+/// Reads the child's ID from the server's message, `task ID, 1 of 1, failed: …`.
+fn failed_child(message: &str) -> Option<String> {
+    let (id, _) = message.strip_prefix("task ")?.split_once(", 1 of 1, ")?;
+    Some(id.to_owned())
 }
 
 fn read_id(entry: JournalEntry) -> Result<String, CallError> {
@@ -152,10 +154,5 @@ fn read_id(entry: JournalEntry) -> Result<String, CallError> {
 
 fn read_result<O: DeserializeOwned>(entry: JournalEntry) -> Result<O, CallError> {
     let step = entry.step.clone();
-    let Child { task, status, output, error } = read_child(entry)?;
-    if status == "completed" {
-        return decode_output(&step, output);
-    }
-    let message = error.as_str().or(error["message"].as_str()).map_or(status, str::to_owned);
-    Err(CallError::ChildFailed { step, task: Some(task), message })
+    decode_output(&step, read_child(entry)?.output)
 }

@@ -86,6 +86,9 @@ pub enum TestError {
     /// On replay, the code omitted this call or changed its arguments.
     #[error("replay did not repeat the call {0}; keep the code deterministic, or use `patched`")]
     Mismatch(String),
+    /// The name of a fake or decision matches no step that was defined or called.
+    #[error("no step named `{0}` was defined or called; check the name of the fake or decision")]
+    UnknownStep(String),
     /// A crash changed the task's result or calls.
     #[error("{0}")]
     Diverged(String),
@@ -147,6 +150,9 @@ impl TestTask {
     ) -> TaskRun<O> {
         let baseline = World::new(self);
         let expected = run_in(&baseline, &task.definition, &input).await;
+        if matches!(expected.result, Err(TestError::UnknownStep(_))) {
+            return expected.decoded();
+        }
         let boundaries = lock(&baseline).boundaries;
         for boundary in 1..=boundaries {
             let world = World::new(self);
@@ -182,7 +188,10 @@ async fn run_in(world: &Mutex<World>, task: &Definition, input: impl Serialize) 
         let next = result.as_ref().ok().and_then(continuation);
         match next.and_then(|next| world.detached.remove_entry(next)) {
             Some(next) => (id, input) = next,
-            None => return TaskRun { result, calls: std::mem::take(&mut world.calls), elapsed },
+            None => {
+                let result = world.unknown_name().map(TestError::UnknownStep).map_or(result, Err);
+                return TaskRun { result, calls: std::mem::take(&mut world.calls), elapsed };
+            }
         }
     }
 }

@@ -62,6 +62,17 @@ impl MemoryJournal {
         if let Some(base) = &sent.base {
             restore(&self.calls[base].sent.step["args"], &mut sent.step["args"], &sent.shared);
         }
+        let handler = text(&sent.step["uses"]).to_owned();
+        if sent.kind == CallKind::Step
+            && let Some(step) = world.script.app.steps.get(&handler)
+        {
+            for (field, value) in step.step_defaults() {
+                if sent.step[field.as_str()].is_null() {
+                    sent.step[field.as_str()] = value;
+                }
+            }
+        }
+        world.called.extend([id.clone(), handler]);
         let state = match sent.kind {
             CallKind::Value => self.value(format!("{task}/{id}"), &sent, world),
             _ => self.initial_state(&sent.step, world),
@@ -108,7 +119,9 @@ impl MemoryJournal {
                 wait(script.signals.get_mut(text(&with["name"])).and_then(|it| it.pop_front()))
             }
             "input" => wait(script.inputs.pop_front()),
-            _ if step["approval"].is_null() => CallState::Ready(step["args"].clone()),
+            _ if matches!(step["approval"], Value::Null | Value::Bool(false)) => {
+                CallState::Ready(step["args"].clone())
+            }
             name => match script.decisions.get(text(&step["id"])).or(script.decisions.get(name)) {
                 None => CallState::Idle,
                 Some(Decision::Approve) => CallState::Ready(step["args"].clone()),

@@ -1,6 +1,6 @@
 //! Acts as the server and the workers for a function under test.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -25,6 +25,8 @@ const ATTEMPTS_DEFAULT: u64 = 3;
 pub(super) struct World {
     pub script: TestTask,
     pub calls: Vec<TestedCall>,
+    /// The IDs and handlers of all calls, including those that never ran.
+    pub called: BTreeSet<String>,
     /// Random values by task and call, so that another run can repeat them.
     pub values: HashMap<String, Value>,
     /// The inputs of detached tasks by ID.
@@ -36,8 +38,19 @@ pub(super) struct World {
 
 impl World {
     pub fn new(script: &TestTask) -> Mutex<Self> {
-        let (script, (calls, values, detached)) = (script.clone(), Default::default());
-        Mutex::new(Self { script, calls, values, detached, boundaries: 0, crash_at: None })
+        let (script, (calls, called, values, detached)) = (script.clone(), Default::default());
+        Mutex::new(Self { script, calls, called, values, detached, boundaries: 0, crash_at: None })
+    }
+
+    /// Returns the name of a fake or decision that matches no step that was defined or called.
+    pub fn unknown_name(&self) -> Option<String> {
+        let is_known =
+            |name: &str| self.called.contains(name) || self.script.app.steps.contains_key(name);
+        let is_call_id = |id: &str| {
+            id.rsplit_once('-').is_some_and(|(name, n)| n.parse::<u32>().is_ok() && is_known(name))
+        };
+        let decided = self.script.decisions.keys().filter(|name| !is_call_id(name.as_str()));
+        self.script.fakes.keys().chain(decided).find(|name| !is_known(name.as_str())).cloned()
     }
 }
 
@@ -111,11 +124,17 @@ impl<'a> MemoryTask<'a> {
                 return self.block(id, format!("add the task `{name}` to the app"));
             };
             let result;
-            (result, clock) =
-                MemoryTask::new(self.world, task, clock, false).run(&definition, input).await;
+            (result, clock) = MemoryTask::new(self.world, task.clone(), clock, false)
+                .run(&definition, input)
+                .await;
             match result {
-                Ok(output) => (child["status"], child["output"]) = ("completed".into(), output),
-                Err(TestError::Failed(error)) => child["error"] = error.message().into(),
+                Ok(output) => child["output"] = output,
+                Err(TestError::Failed(error)) => {
+                    let mut failed = entry(CallStatus::Failed, Value::Null);
+                    failed.class = Some("permanent".to_owned());
+                    failed.message = Some(format!("task {task}, 1 of 1, failed: {error}"));
+                    return lock(&self.journal).set_state(id, CallState::Due(clock, failed));
+                }
                 Err(TestError::Waiting(_)) => {
                     return lock(&self.journal).set_state(id, CallState::Idle);
                 }

@@ -101,6 +101,7 @@ pub(super) fn announcement(worker: &RunningWorker) -> Announcement {
     body.handlers = handlers.map(|name| AnnouncedHandler { name }).collect();
     let functions = worker.functions.definitions.values();
     body.functions = functions.map(|it| (it.name.clone(), it.fields.clone())).collect();
+    body.steps.clone_from(&worker.functions.step_defaults);
     body.concurrency = Some(u32::try_from(worker.concurrency).unwrap_or(u32::MAX));
     body.running = Some(worker.running());
     (body.host, body.pid) = (host_name(), Some(std::process::id()));

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
-use serde_json::Value;
+use serde_json::{Map, Value};
 use standfast_attempt::{Input, ReportAnswer};
 use standfast_protocol::claims::Claim;
 use standfast_protocol::functions::{SyncRequest, SyncResponse};
@@ -32,6 +32,8 @@ const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct Functions {
     pub definitions: BTreeMap<String, Definition>,
+    /// The announced options of the steps that have any.
+    pub step_defaults: BTreeMap<String, Map<String, Value>>,
     pub cache: Mutex<Cache<Execution>>,
     /// The running attempts. A function's next claim can overtake the response to its suspension.
     active: Mutex<HashMap<(String, u32), CancellationToken>>,
@@ -40,7 +42,12 @@ pub(super) struct Functions {
 impl Default for Functions {
     fn default() -> Self {
         let cache = Mutex::new(Cache::new(CACHED_FUNCTIONS, CACHED_BYTES));
-        Self { definitions: BTreeMap::new(), cache, active: Mutex::default() }
+        Self {
+            definitions: BTreeMap::new(),
+            step_defaults: BTreeMap::new(),
+            cache,
+            active: Mutex::default(),
+        }
     }
 }
 

@@ -177,7 +177,11 @@ impl Worker {
             let queue = definition.fields.get("queue").and_then(|queue| queue.as_str());
             self.default_queues.insert(queue.unwrap_or(DEFAULT_QUEUE).to_owned());
         }
-        self.handlers.extend(app.steps.into_iter().map(|(name, step)| (name, step.body)));
+        for (name, step) in app.steps {
+            self.functions.step_defaults.insert(name.clone(), step.step_defaults());
+            self.handlers.insert(name, step.body);
+        }
+        self.functions.step_defaults.retain(|_, defaults| !defaults.is_empty());
         self.functions.definitions.extend(app.tasks);
         self
     }

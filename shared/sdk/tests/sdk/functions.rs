@@ -12,6 +12,8 @@ use standfast_sdk::protocol::claims::FailureClass;
 use standfast_sdk::testing::{Decision, TestError, TestTask};
 use standfast_sdk::{Context, EffectClass, HandlerError};
 
+use crate::worker::{api, plain, run_until, worker};
+
 const DAY: Duration = Duration::from_secs(86_400);
 
 fn double() -> Step<u32, u32> {
@@ -172,4 +174,35 @@ async fn misuse_fails_permanently_with_an_explanation() {
         assert!(error.message().contains(expected), "{error}");
     }
     assert_eq!(double().run(2).await, Ok(4));
+}
+
+#[tokio::test]
+async fn a_worker_announces_the_options_of_its_steps() {
+    let options = StepOptions::new().approval().effect(EffectClass::Irreversible).max_attempts(2);
+    let pay: Step<u32, u32> = Step::new("pay", |_, n: u32| async move { Ok(n) });
+    let app = App::new().step(double()).step(pay.options(options));
+    let api = api(plain, |_| None);
+    let requests = run_until(&api, worker(&api).app(app), "/workers", 1).await;
+    let expected = json!({ "pay": { "approval": {}, "effect": { "class": "irreversible" } } });
+    assert_eq!(requests[0].json()["steps"], expected);
+}
+
+#[tokio::test]
+async fn a_call_by_name_needs_the_steps_approval_unless_it_turns_it_off() {
+    let task = Task::new("job", |()| async {
+        call::<u32>("double", 1, StepOptions::new().without_approval()).await?;
+        Ok(call::<u32>("double", 1, StepOptions::new()).await?)
+    });
+    let app = App::new().step(double().options(StepOptions::new().approval()));
+    let run = TestTask::new(app).run(&task, ()).await;
+    assert_eq!(run.result, Err(TestError::Waiting(vec!["double-2".to_owned()])));
+}
+
+#[tokio::test]
+async fn a_misspelled_fake_or_decision_is_rejected() {
+    let fake = kit().fake("duoble", |_, n: u32| ready(Ok(n)));
+    for test in [fake, kit().decide("duoble", Decision::Approve)] {
+        let run = test.run(&countdown(), json!({ "n": 0 })).await;
+        assert_eq!(run.result, Err(TestError::UnknownStep("duoble".to_owned())));
+    }
 }
