@@ -26,6 +26,10 @@ pub struct Announcement {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(value_type = BTreeMap<String, Value>)]
     pub functions: BTreeMap<String, Map<String, Value>>,
+    /// The default `approval`, `effect` and `undo` of other handlers, for steps that omit them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schema(value_type = BTreeMap<String, Value>)]
+    pub steps: BTreeMap<String, Map<String, Value>>,
     /// The maximum number of concurrent attempts. Without it, the worker never counts as full.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub concurrency: Option<u32>,

@@ -14,6 +14,8 @@ use crate::ids::HandlerName;
 pub const TASK_INPUT: &str = "${{ input }}";
 /// The options of a function that apply to its step.
 const STEP_OPTIONS: [&str; 5] = ["queue", "retry", "timeout", "approval", "on_failure"];
+/// The options that a worker may announce for a handler that is not a function.
+const GUARDS: [&str; 3] = ["approval", "effect", "undo"];
 /// The plan fields for which a worker may announce defaults.
 const PLAN_OPTIONS: [&str; 9] = [
     "kind",
@@ -27,7 +29,7 @@ const PLAN_OPTIONS: [&str; 9] = [
     "viewers",
 ];
 
-/// The default options of announced functions, by name.
+/// The default options of announced handlers, by name. Those of a step include `function: false`.
 pub type Functions = BTreeMap<String, Map<String, Value>>;
 
 /// Reads a step's `function` field, and supplies the default input.
@@ -54,33 +56,54 @@ pub(super) fn read(
     true
 }
 
-/// Validates the functions that a worker announces together with its handlers.
-pub fn check_options(functions: &Functions, handlers: &[HandlerName]) -> Vec<Fault> {
-    let (known, mut errors) = ([&STEP_OPTIONS[..], &PLAN_OPTIONS].concat(), Vec::new());
-    for (name, options) in functions {
-        let mut reject = |field: &str, message| {
-            errors.push(Fault { pointer: format!("/functions/{name}{field}"), message });
-        };
-        if !handlers.iter().any(|handler| handler.as_str() == name) {
-            reject("", "a function must also be listed in `handlers`".to_owned());
-        } else if let Some(option) = options.keys().find(|it| !known.contains(&it.as_str())) {
-            reject("", format!("unknown option `{option}`; expected {}", known.join(", ")));
-        } else {
-            for error in super::read::read(&plan_of(name, options.clone())).faults {
-                reject(error.pointer.trim_start_matches("/steps/0"), error.message);
+/// Validates and combines the default options that a worker announces for its handlers.
+pub fn read_defaults(
+    functions: Functions,
+    steps: Functions,
+    handlers: &[HandlerName],
+) -> (Functions, Vec<Fault>) {
+    let function_options = [&STEP_OPTIONS[..], &PLAN_OPTIONS].concat();
+    let (mut all, mut errors) = (Functions::new(), Vec::new());
+    for (list, announced, known) in
+        [("functions", functions, &function_options[..]), ("steps", steps, &GUARDS)]
+    {
+        for (name, mut options) in announced {
+            let mut reject = |field: &str, message| {
+                errors.push(Fault { pointer: format!("/{list}/{name}{field}"), message });
+            };
+            if !handlers.iter().any(|handler| handler.as_str() == name) {
+                reject("", "must also be listed in `handlers`".to_owned());
+            } else if let Some(option) = options.keys().find(|it| !known.contains(&it.as_str())) {
+                reject("", format!("unknown option `{option}`; expected {}", known.join(", ")));
+            } else {
+                options.extend((list == "steps").then(|| ("function".to_owned(), false.into())));
+                for error in super::read::read(&plan_of(&name, options.clone())).faults {
+                    reject(error.pointer.trim_start_matches("/steps/0"), error.message);
+                }
+                if all.insert(name.clone(), options).is_some() {
+                    reject("", "is also listed in `functions`".to_owned());
+                }
             }
         }
     }
-    errors
+    (all, errors)
 }
 
-/// Replaces `{function: NAME}` by a plan, and marks the steps that use announced functions.
+fn is_function(options: &Map<String, Value>) -> bool {
+    !options.contains_key("function")
+}
+
+fn is_step_field(name: &str) -> bool {
+    STEP_OPTIONS.contains(&name) || GUARDS.contains(&name)
+}
+
+/// Replaces `{function: NAME}` by a plan, and applies announced defaults to its steps.
 pub fn expand<'p>(plan: &'p Value, functions: &Functions) -> Cow<'p, Value> {
     if let (Some(fields), Some(name)) = (plan.as_object(), plan["function"].as_str())
         && !fields.contains_key("steps")
     {
         let mut options = functions.get(name).cloned().unwrap_or_default();
-        options.extend(fields.clone());
+        options.extend(fields.clone().into_iter().filter(|(field, _)| field != "function"));
         return Cow::Owned(plan_of(name, options));
     }
     let mut expanded = Cow::Borrowed(plan);
@@ -103,12 +126,13 @@ pub fn expand_steps<'s>(steps: &'s Value, functions: &Functions) -> Cow<'s, Valu
                     expanded.to_mut()[index]["with"]["plan"] = plan;
                 }
             }
-            Some(name) if functions.contains_key(name) && step.get("function").is_none() => {
-                let step = &mut expanded.to_mut()[index];
-                step["function"] = true.into();
+            Some(name) if functions.contains_key(name) => {
+                if is_function(&functions[name]) && step.get("function").is_none() {
+                    expanded.to_mut()[index]["function"] = true.into();
+                }
                 for (option, value) in &functions[name] {
-                    if STEP_OPTIONS.contains(&option.as_str()) && step.get(option).is_none() {
-                        step[option] = value.clone();
+                    if is_step_field(option) && step.get(option).is_none() {
+                        expanded.to_mut()[index][option] = value.clone();
                     }
                 }
             }
@@ -127,10 +151,15 @@ fn with_allowed_retention(mut plan: Value, step: &Value) -> Value {
 }
 
 fn plan_of(name: &str, options: Map<String, Value>) -> Value {
-    let mut step = json!({ "id": "main", "uses": name, "function": true });
+    let mut step = match is_function(&options) {
+        true => json!({ "id": "main", "uses": name, "function": true }),
+        false => {
+            json!({ "id": "main", "uses": name, "args": options.get("input").unwrap_or(&json!({})) })
+        }
+    };
     let mut plan = json!({ "kind": name });
     for (field, value) in options.into_iter().filter(|(field, _)| field != "function") {
-        let owner = if STEP_OPTIONS.contains(&field.as_str()) { &mut step } else { &mut plan };
+        let owner = if is_step_field(&field) { &mut step } else { &mut plan };
         owner[field] = value;
     }
     // The allow-list is meant for the function's calls. One with only queues allows all handlers.

@@ -104,8 +104,9 @@ impl Registration {
         let handlers = request.handlers.into_iter().map(|handler| HandlerName::new(handler.name));
         let handlers = names.all("/handlers", handlers);
         let Some(worker) = worker else { return Err(names.into_fail()) };
-        let functions = request.functions;
-        names.0.extend(fault_views(&function::check_options(&functions, &handlers)));
+        let (functions, errors) =
+            function::read_defaults(request.functions, request.steps, &handlers);
+        names.0.extend(fault_views(&errors));
         names.check()?;
         let host = request.host.map(|host| line(&host, HOST_CHARS_MAX));
         let process = WorkerProcess { host, pid: request.pid, ..WorkerProcess::default() };
