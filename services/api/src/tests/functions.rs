@@ -181,3 +181,37 @@ async fn starting_by_name_applies_the_announced_options() {
     task.make(&main, call("a", 0, Value::Null)).await;
     assert_eq!(task.status("a").await, "lease");
 }
+
+#[tokio::test]
+async fn an_announced_approval_applies_however_the_step_is_started() {
+    let (task, main) = start().await;
+    let worker = json!({ "worker": "w", "queues": ["default"], "handlers": [{ "name": "refund" }],
+        "steps": { "refund": { "approval": true, "effect": "irreversible" } } });
+    task.ok("worker", "/v1/workers", worker).await;
+    let mut refund = call("refund", 0, json!({}));
+    refund["step"]["uses"] = "refund".into();
+    task.make(&main, refund).await;
+    assert_eq!(task.status("refund").await, "approval");
+    for body in [
+        json!({ "function": "refund", "input": { "usd": 10 } }),
+        json!({ "kind": "k", "steps": [{ "id": "main", "uses": "refund" }] }),
+    ] {
+        let other = task.of(&task.ok("own", "/v1/tasks", body).await["id"]);
+        assert_eq!(other.status("main").await, "approval");
+    }
+}
+
+#[tokio::test]
+async fn retrying_a_function_reruns_the_failed_calls_that_it_did_not_handle() {
+    let (task, main) = start().await;
+    let failure = json!({ "status": "failed", "class": "permanent", "message": "no" });
+    for (id, seen) in [("handled", 0), ("a", 1), ("b", 1)] {
+        task.make(&main, call(id, seen, Value::Null)).await;
+        task.run(id, failure.clone()).await;
+    }
+    task.complete(&main, failure).await;
+    task.answer("own", "main", "retry").await;
+    assert_eq!(task.journal().await, ["handled"]);
+    task.complete(&task.claim("main").await, json!({})).await;
+    task.assert_state("completed").await;
+}

@@ -15,7 +15,7 @@ use standfast_domain::commit::batch::{
 use standfast_domain::commit::stage::StagedCommit;
 use standfast_domain::error::DecideError;
 use standfast_domain::ids::{Principal, TaskId};
-use standfast_domain::plan::StepPlan;
+use standfast_domain::plan::{Retry, StepPlan};
 use standfast_domain::rules::functions::{FunctionAction, FunctionRequest, NewCall};
 use standfast_domain::rules::{Command, TimerKind};
 use standfast_domain::state::invariants::{Records, violations};
@@ -27,7 +27,7 @@ use stateright::{Checker, Model, Property};
 
 use crate::model::drive::{claim_command, failure, success};
 use crate::model::harness::SeededEvaluator;
-use crate::model::plans::{id, plan, step, submission};
+use crate::model::plans::{self, id, plan, submission};
 use crate::model::store::ModelStore;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -207,9 +207,13 @@ impl std::fmt::Debug for State {
     }
 }
 
+fn step(name: &str) -> StepPlan {
+    StepPlan { retry: Retry::default(), ..plans::step(name, &[]) }
+}
+
 fn call((name, kind): (&str, CallKind)) -> NewCall {
     let call = Call { kind, ..Call::default() };
-    NewCall { plan: step(name, &[]), templated: false, call, delta: None }
+    NewCall { plan: step(name), templated: false, call, delta: None }
 }
 
 fn sync(at: &Attempt, action: FunctionAction, start: &[&str]) -> Command {
@@ -225,7 +229,7 @@ impl Model for Suspension {
     type Action = (Process, Option<Command>);
 
     fn init_states(&self) -> Vec<State> {
-        let main = StepPlan { function: true, ..step("main", &[]) };
+        let main = StepPlan { function: true, ..step("main") };
         let submit = Command::Submit(Box::new(submission(plan(vec![main], Vec::new()))));
         let decided = State::default().decide(Process::Worker, submit);
         vec![decided.and_then(|state| state.commit(Process::Worker)).expect("the task is new")]

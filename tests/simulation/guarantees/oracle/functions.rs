@@ -7,7 +7,7 @@ use crate::guarantees::journal::{Event, items, text};
 use crate::guarantees::plans::stem;
 
 fn withdraws(event: &Event, call: &str) -> bool {
-    items(&event.data["added"]["withdrawn"]).any(|withdrawn| withdrawn == call)
+    items(&event.data["withdrawn"]).any(|withdrawn| withdrawn == call)
 }
 
 impl Oracle<'_> {
@@ -36,7 +36,7 @@ impl Oracle<'_> {
             let is_target = |call: &Value| stem(text(&call["id"])) == stem(target);
             for stage in stages.take_while(|stage| !items(stage).any(is_target)) {
                 let call = stem(text(&stage[0]["id"]));
-                let mut withdrawn = items(&rewind.data["added"]["withdrawn"]);
+                let mut withdrawn = items(&rewind.data["withdrawn"]);
                 let holds = !withdrawn.any(|withdrawn| stem(text(withdrawn)) == call);
                 self.require(Check::RewindKeepsEarlierCalls, holds, task, rewind.moment, call);
             }

@@ -61,7 +61,7 @@ impl Oracle<'_> {
     }
 
     fn check_rewound_effects(&self, task: &Task, rewind: &Event, preview: &Value) {
-        let listed = &names(&preview["steps"]) | &names(&rewind.data["added"]["withdrawn"]);
+        let listed = &names(&preview["steps"]) | &names(&rewind.data["withdrawn"]);
         let settled = settled_steps(task, rewind.moment);
         for (payment, run) in self.requests("pay").filter(|(_, run)| run.task == task.index) {
             if self.confirmation(payment).is_some_and(|event| event.moment < rewind.commit)
@@ -161,7 +161,7 @@ fn settled_steps(task: &Task, moment: u64) -> BTreeSet<&str> {
     let mut settled = BTreeSet::<&str>::new();
     for event in task.between(0, moment) {
         let reopened: BTreeSet<&str> =
-            event.steps().chain(names(&event.data["added"]["withdrawn"])).collect();
+            event.steps().chain(names(&event.data["withdrawn"])).collect();
         if !reopened.is_empty() {
             settled.retain(|step| !with_adders(task, step).any(|step| reopened.contains(step)));
         }

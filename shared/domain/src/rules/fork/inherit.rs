@@ -9,8 +9,13 @@ use crate::ids::{StepId, TaskId};
 use crate::rules::tasks::submit::definition_records;
 use crate::rules::{Decision, digest};
 use crate::state::event::{Change, Forking, Inheriting, SettledState};
-use crate::state::record::{Definition, InheritedResult, InheritedStep, Key, Record, StepState};
+use crate::state::record::{
+    Definition, InheritedJournal, InheritedResult, InheritedStep, Key, Record, StepState,
+};
 use crate::state::view::View;
+
+/// The number of calls whose records are loaded in one round trip.
+const PREFETCH_CALLS: usize = 64;
 
 /// Gives how the step had settled, if that counts here. In a later round it runs.
 fn result_to_take<'v>(
@@ -48,7 +53,7 @@ pub(crate) fn take_over(
     }
     let Some(inherited) = view.inherited(step)? else { return Ok(None) };
     if let Some(journal) = inherited.journal.as_ref().filter(|_| state.round == 1)
-        && let Some(next) = super::journals::restore(view, step, journal)?
+        && let Some(next) = restore_call(view, step, journal)?
     {
         return Ok(Some(next));
     }
@@ -90,4 +95,32 @@ pub(crate) fn note_fork(
         return Ok(Decision::unchanged());
     }
     Ok(Change::TaskForked(Forking { task: task.clone(), checkpoint }).into())
+}
+
+/// Adds the next inherited call of a function. Returns `None` once all have settled.
+fn restore_call(
+    view: &View,
+    function: &StepId,
+    journal: &InheritedJournal,
+) -> Result<Option<Decision>, DecideError> {
+    let state = view.function(function)?;
+    let position = state.length as usize;
+    let Some(step) = journal.calls.get(position) else { return Ok(None) };
+    if !state.open.is_empty() {
+        return Ok(Some(Decision::unchanged()));
+    }
+    let page = journal.calls[position..].iter().take(PREFETCH_CALLS - position % PREFETCH_CALLS);
+    let keys = [Key::Inherited, Key::Step, Key::Effects];
+    view.require(page.flat_map(|call| keys.map(|key| key(call.clone()))))?;
+    let Some(definition) = view.inherited(step)?.and_then(|it| it.call.clone()) else {
+        return Ok(None);
+    };
+    let mut payloads = vec![(Key::Definition(step.clone()), Record::Definition(definition))];
+    let added = Change::StepsAdded {
+        by: function.clone(),
+        steps: vec![(step.clone(), 0)],
+        definitions_sha256: RecordsDigest::of(&payloads),
+    };
+    payloads.push((Key::Order(view.header()?.order_chunks), Record::Names(vec![step.clone()])));
+    Ok(Some(Decision { changes: vec![added], payloads }))
 }

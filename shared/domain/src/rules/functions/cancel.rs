@@ -45,7 +45,8 @@ fn cancel(view: &View, calls: Vec<&StepId>) -> Result<Vec<Change>, DecideError> 
         let is_under_way = view.claim(call)?.is_some()
             || state.effects_unresolved > 0
             || plan.uses.children().is_some_and(|children| children.join == Join::None)
-            || matches!(&state.status, StepStatus::Held { hold } if hold.reason == HoldReason::Taken);
+            || matches!(&state.status,
+                StepStatus::Held { hold } if hold.reason == HoldReason::Taken);
         cancellable.extend((!is_under_way).then_some(call));
     }
     let mut changes = Vec::new();

@@ -121,9 +121,12 @@ fn suspend(
             && view.claim(call)?.is_none()
         {
             // While the task is held, the function waits in its queue instead.
-            return match claim::forbidden_by_task(view, view.definition(call)?, &view.gate()?)? {
+            let (definition, state) = (view.definition(call)?, view.step(call)?);
+            return match claim::forbidden_by_task(view, definition, &view.gate()?)? {
                 Some(_) => end_attempt::hand_back(view, at, "the task is held", given),
-                None => Ok(Decision::unchanged()),
+                // No other claim of this call would report that an ancestor's budget is used up.
+                None => super::leases::permit_start(view, definition, &state, given)
+                    .map(|_| Decision::unchanged()),
             };
         }
     }

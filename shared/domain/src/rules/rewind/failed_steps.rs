@@ -24,6 +24,7 @@ pub(crate) fn require_failure(view: &View, filter: &FailureFilter) -> Result<(),
     let header = view.header()?;
     // Without a step that has failed for good or is held, none needs to be read.
     if header.failed + header.blocked > 0 {
+        let mut causes = super::journals::FailureCauses::default();
         for definition in view.definitions()? {
             let step = &definition.plan.id;
             let is_meant = filter.step.as_ref().is_none_or(|wanted| wanted == step);
@@ -31,7 +32,7 @@ pub(crate) fn require_failure(view: &View, filter: &FailureFilter) -> Result<(),
             if is_meant
                 && is_main
                 && filter.matches(&*view.step(step)?)
-                && !super::journals::is_handled(view, definition)?
+                && !causes.is_handled(view, definition)?
             {
                 return Ok(());
             }

@@ -12,7 +12,7 @@ use crate::plan::OnFailure;
 use crate::rules::steps::step_tree::StepTree;
 use crate::state::event::JournalChange;
 use crate::state::outcome::FailureClass;
-use crate::state::record::{Definition, SkipReason};
+use crate::state::record::{Definition, SkipReason, StepStatus};
 use crate::state::view::View;
 
 /// What a rewind does to the functions of a task.
@@ -68,19 +68,52 @@ pub(super) fn cut(
     Ok(cuts)
 }
 
-/// Returns true for a failed call whose function handled the failure. If a function has failed
-/// permanently, its last failed call counts as the cause.
-pub(super) fn is_handled(view: &View, call: &Definition) -> Result<bool, DecideError> {
-    let Some(function) = call.called_by() else { return Ok(false) };
-    if !view.step(&call.plan.id)?.is_settled() || call.plan.on_failure == Some(OnFailure::Fail) {
-        return Ok(false);
+/// The failed calls that made their functions fail, by function.
+#[derive(Default)]
+pub(super) struct FailureCauses(BTreeMap<StepId, BTreeSet<StepId>>);
+
+impl FailureCauses {
+    /// Returns true for a failed call whose function handled the failure.
+    pub fn is_handled(&mut self, view: &View, call: &Definition) -> Result<bool, DecideError> {
+        let Some(function) = call.called_by() else { return Ok(false) };
+        if !view.step(&call.plan.id)?.is_settled() || call.plan.on_failure == Some(OnFailure::Fail)
+        {
+            return Ok(false);
+        }
+        if !self.0.contains_key(function) {
+            self.0.insert(function.clone(), causes(view, function)?);
+        }
+        Ok(!self.0[function].contains(&call.plan.id))
     }
+}
+
+/// Returns the calls that made a function fail: the failed ones that no later call has seen.
+///
+/// An uncaught exception of a call is a permanent failure. Cleanup calls may have followed it, so
+/// the last failed call counts in any case. After any other exception, rejections remain in force.
+pub(super) fn causes(view: &View, function: &StepId) -> Result<BTreeSet<StepId>, DecideError> {
     let state = view.step(function)?;
-    let class = state.failure.as_ref().map(|failure| failure.class);
-    if !has_failed(&state) || class != Some(FailureClass::Permanent) {
-        return Ok(true);
+    let is_uncaught =
+        match state.failure.as_ref().filter(|_| state.function.is_some() && has_failed(&state)) {
+            Some(failure) if failure.class == FailureClass::Permanent => true,
+            Some(failure) if failure.class == FailureClass::Retryable => false,
+            _ => return Ok(BTreeSet::new()),
+        };
+    let calls = view.definitions()?.into_iter().filter(|it| it.called_by() == Some(function));
+    let (mut seen, mut failed) = (0, BTreeMap::new());
+    for call in calls {
+        if !view.step(&call.plan.id)?.is_withdrawn() {
+            seen = call.call.as_ref().map_or(seen, |call| seen.max(call.seen));
+        }
     }
-    let mut journal = view.journal(function, 0..u32::MAX)?.into_iter();
-    let last = journal.rfind(|call| view.step(call).is_ok_and(|state| has_failed(&state)));
-    Ok(last != Some(&call.plan.id))
+    for (call, position) in view.journal(function, 0..u32::MAX)?.into_iter().zip(0..) {
+        if let StepStatus::Failed { class, .. } = &view.step(call)?.status
+            && (is_uncaught || *class != Some(FailureClass::Rejected))
+        {
+            failed.insert(position, call.clone());
+        }
+    }
+    let last = failed.keys().next_back().filter(|_| is_uncaught);
+    let first = last.map_or(seen, |last| seen.min(*last));
+    Ok(failed.split_off(&first).into_values().collect())
 }

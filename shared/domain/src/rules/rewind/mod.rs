@@ -31,7 +31,7 @@ use crate::error::{CommandRejection, DecideError};
 use crate::ids::StepId;
 use crate::queries::rewind_plan::{RewindPlan, RewoundEffect};
 use crate::state::event::{Change, CorrectedValue, Rewinding, StepsRewound};
-use crate::state::hold::{Hold, HoldReason};
+use crate::state::hold::{Answer, Hold, HoldReason};
 use crate::state::outcome::{FailureClass, truncate};
 use crate::state::record::{Key, Payload, Phase, Record, RoundFailure, TaskOutcome};
 use crate::state::view::View;
@@ -136,6 +136,34 @@ pub(super) fn decide(
     let mut decision = open_round(view, wanted, scope, &plan, given)?;
     decision.changes.splice(0..0, superseded);
     Ok(decision)
+}
+
+/// Rewinds the calls that made a function fail, if any. A plain retry would replay their failures.
+pub(super) fn retry_calls(
+    view: &View,
+    function: &StepId,
+    reason: Option<&str>,
+    given: &DecisionContext,
+) -> Result<Option<Decision>, DecideError> {
+    let causes = journals::causes(view, function)?;
+    if causes.is_empty() {
+        return Ok(None);
+    }
+    let reason = reason.map(str::to_owned);
+    let request = RewindRequest { to: RewindTarget::Steps(causes), reason, ..Default::default() };
+    match decide(view, &request, given) {
+        // Confirmed effects need a preview.
+        Err(DecideError::Rejected(CommandRejection::RewindNotConfirmed(plan)))
+            if plan.effects.is_empty() =>
+        {
+            decide(view, &RewindRequest { digest: Some(plan.digest), ..request }, given).map(Some)
+        }
+        Err(DecideError::Rejected(CommandRejection::RewindNotConfirmed(_))) => {
+            let why = "calls with confirmed effects would rerun; rewind the task instead".into();
+            Err(CommandRejection::AnswerNotApplicable { answer: Answer::Retry, why }.into())
+        }
+        other => other.map(Some),
+    }
 }
 
 fn last_confirmed(view: &View) -> Result<Option<String>, DecideError> {

@@ -118,12 +118,13 @@ fn add_unfinished(
     reopens: bool,
     first: &mut BTreeSet<StepId>,
 ) -> Result<(), DecideError> {
+    let mut causes = super::journals::FailureCauses::default();
     for definition in view.definitions()? {
         let state = view.step(&definition.plan.id)?;
         let is_tolerated = definition.plan.on_failure == Some(OnFailure::Continue);
         let failed = has_failed(&state)
             && (with_tolerated || !is_tolerated)
-            && !super::journals::is_handled(view, definition)?;
+            && !causes.is_handled(view, definition)?;
         let cut_off = reopens && !state.is_settled();
         if (failed || cut_off) && definition.step_group() == StepGroup::Main {
             first.insert(definition.plan.id.clone());

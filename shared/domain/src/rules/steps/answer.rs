@@ -7,7 +7,9 @@ use crate::ids::StepId;
 use crate::rules::approvals::ask;
 use crate::rules::effects::{superseded, undo};
 use crate::rules::tasks::verify;
-use crate::rules::{Decision, DecisionContext, approvals, children, digest, effects, leases, stop};
+use crate::rules::{
+    Decision, DecisionContext, approvals, children, digest, effects, leases, rewind, stop,
+};
 use crate::state::event::{Change, EffectsSuperseded, JournalChange};
 use crate::state::hold::{Answer, Hold, HoldReason};
 use crate::state::outcome::truncate;
@@ -42,11 +44,7 @@ pub(crate) fn decide(
     if matches!(header.phase, Phase::Ended { .. }) {
         return Err(CommandRejection::TaskEnded(header.state).into());
     }
-    let unwanted = match step {
-        Some(step) => is_abandoned(view, step)?,
-        None => false,
-    };
-    if unwanted {
+    if step.map_or(Ok(false), |step| is_abandoned(view, step))? {
         return ending(view, answer);
     }
     let note = said.note.map(|note| truncate(note, stop::NOTE_BYTES_MAX));
@@ -67,6 +65,9 @@ pub(crate) fn decide(
             changes.extend(stop::decide(view, reason, StopMode::Halt)?.changes);
         }
         (Some(step), Answer::Retry) => {
+            if let Some(rewind) = rewind::retry_calls(view, step, said.note, given)? {
+                return Ok(rewind);
+            }
             changes.extend(retry(view, step, given)?);
             changes.extend(unpause(view, step)?);
         }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 use standfast_domain::commit::batch::claim_keys;
+use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{Principal, StepId, TaskId};
 use standfast_domain::queries::journal::JournalEntry;
 use standfast_domain::rules::Command;
@@ -61,9 +62,7 @@ impl ClaimService {
         if let FunctionAction::Call(calls) = &request.action {
             sent.extend(calls.iter().map(|it| (it.plan.id.clone(), it.call.fingerprint.clone())));
         }
-        let wants = vec![Key::Header, Key::Step(at.step.clone())];
-        let command = Command::Function(Box::new(request));
-        let view = self.engine.execute(task, command, actor, wants).await?.records;
+        let view = self.execute_request(task, request, actor).await?;
         let state = view.step(&at.step).map_err(view_error)?;
         let function = view.function(&at.step).map_err(view_error)?;
         let mut synced = Synced {
@@ -87,6 +86,28 @@ impl ClaimService {
             synced.entries = Box::pin(journal::entries(store, task, &at.step, range)).await?;
         }
         Ok(synced)
+    }
+
+    async fn execute_request(
+        &self,
+        task: &TaskId,
+        request: FunctionRequest,
+        actor: Principal,
+    ) -> Result<View, EngineError> {
+        let execute = |request: FunctionRequest| {
+            let wants = vec![Key::Header, Key::Step(request.at.step.clone())];
+            self.engine.execute(task, Command::Function(Box::new(request)), actor.clone(), wants)
+        };
+        let suspension =
+            matches!(request.action, FunctionAction::Suspend(_)).then(|| request.clone());
+        match (execute(request).await, suspension) {
+            // An ancestor's lease blocks an inline call. The next suspension finds its hold.
+            (Err(EngineError::Refused(CommandRejection::NotClaimable { .. })), Some(request)) => {
+                let action = FunctionAction::Cancel(Vec::new());
+                Ok(Box::pin(execute(FunctionRequest { action, ..request })).await?.records)
+            }
+            (result, _) => Ok(result?.records),
+        }
     }
 
     /// Assembles the attempt of a call, if this request holds its claim.
