@@ -187,3 +187,62 @@ class Control(FunctionTest):
                     version = "old" if remedy == "retry" else version
                     self.answer(handle, "main", remedy)
                 self.assertEqual(self.finish(handle), expected)
+
+    def test_step_options_apply_everywhere_unless_a_call_overrides_them(self) -> None:
+        @self.app.step(approval=True, effect="irreversible", undo=self.echo)
+        def pay() -> bool:
+            return bool(sync.current_attempt().effect_key)
+
+        @self.app.task
+        def pays() -> bool:
+            return pay.options(approval=False)() and sync.call("pay")
+
+        early = self.client.start(pay, wait_for_handlers=True)
+        self.answer(early, "main", "approve")
+        self.serve()
+        named, called = self.client.start("pay", queue=self.queue), pays.start()
+        self.answer(named, "main", "approve")
+        self.answer(called, "pay-2", "approve")
+        for handle in (early, named, called, self.client.start(pay.options(approval=False))):
+            self.assertTrue(self.finish(handle))
+
+    def test_a_rewind_to_the_failure_reruns_a_failed_child(self) -> None:
+        @self.app.task
+        def fragile() -> str:
+            if is_down:
+                raise sf.Permanent("down")
+            return "up"
+
+        @self.app.task
+        def batch() -> str:
+            return fragile()
+
+        is_down = True
+        self.serve()
+        handle = batch.start()
+        self.assertEqual(self.blocked(handle).type, "ChildFailed")
+        self.assertEqual(self.statuses(handle), {"fragile-1": "failed"})
+        is_down = False
+        self.rewind(handle)
+        self.assertEqual(self.finish(handle), "up")
+
+    def test_a_reached_limit_is_logged_without_a_traceback(self) -> None:
+        @self.app.task(lease={"limits": {"usd": 1}})
+        def overspends() -> None:
+            sync.run_step("spend", lambda: sync.current_attempt().reserve(usd=2))
+
+        self.serve()
+        with self.assertLogs("standfast", "WARNING") as logs:
+            overspends.start()
+            until("the warning", lambda: logs.output)
+        self.assertIn("reached a limit", logs.output[0])
+        self.assertIsNone(logs.records[0].exc_info)
+
+    def test_a_continuation_keeps_its_queue_and_labels(self) -> None:
+        @self.app.task(labels={"team": "default"})
+        def moves(n: int) -> str:
+            return sync.continue_as_new(n - 1) if n else sync.current_attempt().task
+
+        self.serve(queues="moved")
+        last = self.finish(moves.options(queue="moved", labels={"team": "billing"}).start(2))
+        self.assertEqual(self.client.get(last)["labels"], {"team": "billing"})

@@ -243,3 +243,35 @@ class Kit(unittest.TestCase):
             version = "patched"
             replay(flow, saved)
         self.assertEqual(crash_test(flow).elapsed.seconds, 1)
+
+    def test_patched_is_decided_per_scope_and_is_true_outside_a_task(self) -> None:
+        @task
+        async def flow() -> None:
+            for name in "aab":
+                with sf.scope(name):
+                    self.assertTrue(await sf.patched("v2"))
+
+        markers = [entry["step"] for entry in crash_test(flow).journal["entries"]]
+        self.assertEqual(markers, ["a.patched.v2-1", "b.patched.v2-1"])
+        asyncio.run(flow())
+        self.assertIs(sync.patched("v2"), True)
+
+    def test_misspelled_fakes_and_approvals_are_rejected(self) -> None:
+        flow = task(lambda: sync.call("remote"))
+        self.assertEqual(run_task(flow, fakes={"remote": 1}, approvals={"pay-2": True}).output, 1)
+        with self.assertRaisesRegex(ValueError, "`fakes` has 'remtoe'"):
+            run_task(flow, fakes={"remtoe": 1})
+        with self.assertRaisesRegex(ValueError, "`approvals` has 'pya'"):
+            run_task(flow, fakes={"remote": 1}, approvals={"pya": True})
+
+    def test_a_call_by_name_has_the_options_of_the_step(self) -> None:
+        flow = task(lambda **options: sync.call("pay", {"amount": 1}, **options))
+        self.assertRaises(sf.Expired, run_task, flow)
+        self.assertEqual(len(run_task(flow, {"approval": False}).effects), 1)
+
+    def test_a_failed_child_fails_its_call(self) -> None:
+        child = task(lambda: 1 / 0)
+        run = run_task(task(lambda: child()), check=False)
+        assert isinstance(run.error, sf.ChildFailed)
+        self.assertEqual(run.error.task, f"test-{child.name}-1")
+        self.assertEqual(run.journal["entries"][0]["status"], "failed")

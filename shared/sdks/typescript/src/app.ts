@@ -6,6 +6,7 @@ import { copy } from "./codec.js";
 import { callChild, startDetached } from "./functions/children.js";
 import { activeTask, asStep, callingTask } from "./functions/context.js";
 import {
+  checkOneInput,
   type Registry,
   type Result,
   type StepFunction,
@@ -21,6 +22,7 @@ import {
 } from "./functions/definitions.js";
 import { BUILT_IN, call, runPlain } from "./functions/operations.js";
 import type { Handler } from "./handler.js";
+import { STEP_FIELDS } from "./plan.js";
 import { checkName } from "./worker/attempt.js";
 import { Worker, type WorkerOptions } from "./worker/worker.js";
 
@@ -44,11 +46,14 @@ export class App {
     options: StepOptions<Result<NoInfer<Output>>> = {},
   ): StepFunction<Input, Output> {
     this.check("step", name, body);
-    stepFields(options);
-    const step = { name, options, run: asStep(body) as Handler<unknown> };
+    // Outside a function, no code could handle the step's failure.
+    const { on_failure: _, ...fields } = stepFields(options);
+    const step = { name, options, run: asStep(body) as Handler<unknown>, [STEP_FIELDS]: fields };
     this.registry.steps.set(name, step);
-    const invoke = (input: unknown, overrides?: object) =>
-      activeTask() ? call(step, input, overrides) : runPlain(name, step.run, input);
+    const invoke = (input: unknown, overrides?: object) => {
+      if (activeTask()) return call(step, input, overrides);
+      return runPlain(name, step.run, input, overrides);
+    };
     return callable(invoke, step);
   }
 
@@ -66,6 +71,7 @@ export class App {
     const task: TaskDefinition = { name, options, body, registry: this.registry };
     this.registry.tasks.set(name, task);
     const start = (input: object, overrides: TaskStartOptions = {}) => {
+      checkOneInput(`${name}.start`, overrides);
       const parent = activeTask();
       if (parent) return this.client.task(startDetached(parent, task, input, overrides));
       const all = { waitForHandlers: true, ...options, ...overrides };
@@ -81,7 +87,7 @@ export class App {
     if (definitions.length === 0) throw new Error("the app is empty; define a task or step first");
     const queues = definitions.map(({ options }) => options.queue ?? "default");
     const worker = new Worker({ ...this.#options, queues, ...options });
-    for (const [name, { run }] of steps) worker.handler(name, run);
+    for (const step of steps.values()) worker.handler(step);
     for (const task of tasks.values()) worker.task(task);
     return worker;
   }
@@ -105,6 +111,7 @@ export class App {
 
 function invokeTask(task: TaskDefinition, input: unknown, options = {}): Promise<unknown> {
   try {
+    checkOneInput(task.name, options);
     const parent = callingTask(task.name);
     if (parent) return callChild(parent, task, input, options);
     const context = { id: `local-${randomUUID()}`, signal: new AbortController().signal };

@@ -64,7 +64,7 @@ export interface StartOptions {
       };
   /** A duration limits each attempt. */
   timeout?: string | { attempt?: string; heartbeat?: string; queue?: string; total?: string };
-  /** Requires approval before the handler runs. */
+  /** Requires approval before the handler runs. `false` overrides the definition. */
   approval?: boolean | Record<string, unknown>;
   effect?: Schemas["EffectClass"] | { class: Schemas["EffectClass"]; [field: string]: unknown };
   undo?: { uses: string; [field: string]: unknown };
@@ -86,25 +86,29 @@ export type CallArguments<T, Options> =
     ? [input?: InputOf<T>, options?: Options]
     : [input: InputOf<T>, options?: Options];
 
-const STEP_OPTIONS = ["queue", "retry", "timeout", "effect", "undo", "cost"];
+const STEP_OPTIONS = ["queue", "retry", "timeout", "approval", "effect", "undo", "cost"];
 export const PLAN_OPTIONS = ["goal", "labels", "lease", "deadline", "retention", "approvers"];
-const OPTIONS = ["key", "approval", "waitForHandlers", ...STEP_OPTIONS, ...PLAN_OPTIONS];
+const OPTIONS = ["key", "waitForHandlers", ...STEP_OPTIONS, ...PLAN_OPTIONS];
+
+/** The property of an `app.step` that holds its plan fields for use outside a function. */
+export const STEP_FIELDS = Symbol("step fields");
 
 /** Returns the plan that calls one handler with literal input. */
 export function callPlan(
-  handler: string | { name: string },
+  handler: string | { name: string; [STEP_FIELDS]?: object },
   input: unknown,
   options: StartOptions = {},
 ): Plan {
   const name = typeof handler === "string" ? handler : handler?.name;
   if (!name) throw new TypeError("handler: expected a name or the result of defineHandler()");
   checkOptions(options, OPTIONS);
-  const step: Step = { id: "main", uses: name };
+  const defaults = typeof handler === "string" ? {} : handler[STEP_FIELDS];
+  const step: Step = { id: "main", uses: name, ...defaults };
   const plan: Plan = { kind: name, steps: [step] };
   if (input !== undefined) step.args = new Snapshot(input, "input");
-  if (options.approval) step.approval = expand("approval", options.approval);
   if (options.waitForHandlers) plan.wait_for_handlers = true;
   for (const [option, value] of Object.entries(options)) {
+    if (value === undefined || value === null) continue;
     if (STEP_OPTIONS.includes(option)) step[option] = expand(option, value);
     if (PLAN_OPTIONS.includes(option)) plan[option] = expand(option, value);
   }
@@ -114,7 +118,7 @@ export function callPlan(
 /** Converts the short forms of a step's options to their plan fields. */
 export function expandStep(step: Step): Step {
   let expanded = step;
-  for (const option of ["approval", ...STEP_OPTIONS]) {
+  for (const option of STEP_OPTIONS) {
     const value = expand(option, step?.[option]);
     if (value !== step?.[option]) expanded = { ...expanded, [option]: value };
   }
@@ -126,7 +130,6 @@ export function expand(option: string, value: unknown): unknown {
   if (value === undefined || (typeof value === "object" && !(value instanceof Date))) return value;
   switch (option) {
     case "approval":
-      if (value === false) return undefined;
       return value === true ? {} : value;
     case "approvers":
       return [value];

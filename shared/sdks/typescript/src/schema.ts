@@ -115,7 +115,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Ends an attempt with its outcome. The same outcome told twice is answered twice. */
+        /** Completes an attempt with its outcome. Idempotent. */
         post: operations["claims_complete"];
         delete?: never;
         options?: never;
@@ -203,7 +203,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Ends an attempt without an outcome; it is not charged. */
+        /** Hands an attempt back without counting it against the step's retries. */
         post: operations["claims_hand_back"];
         delete?: never;
         options?: never;
@@ -220,7 +220,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Keeps a claim, and says whether the attempt should end. */
+        /** Renews a claim, and returns whether the attempt should stop. */
         post: operations["claims_heartbeat"];
         delete?: never;
         options?: never;
@@ -254,11 +254,25 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /**
-         * Reserves what an attempt is about to cost, and keeps its claim. 409 `limit_reached`: the lease
-         *     of the task has no room for it.
-         */
+        /** Reserves budget and renews the claim. Returns 409 `limit_reached` if the budget is too low. */
         post: operations["claims_reserve"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/claims/{task}/{step}/sync": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Makes, starts or cancels the calls of a function, or suspends it. Returns new results. */
+        post: operations["claims_sync"];
         delete?: never;
         options?: never;
         head?: never;
@@ -326,8 +340,25 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Summarises outcomes and costs by task kind. Add up the pages for the totals. */
+        /** Summarises outcomes and costs by task kind, for one page of tasks. */
         get: operations["tasks_report"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/report/totals": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Summarises the outcomes and costs of all matching tasks, by kind and in total. */
+        get: operations["tasks_report_totals"];
         put?: never;
         post?: never;
         delete?: never;
@@ -473,7 +504,11 @@ export interface paths {
          */
         get: operations["tasks_list"];
         put?: never;
-        /** Submits a plan, alone or in an envelope. The same principal, key and body give the same task. */
+        /**
+         * Submits a task.
+         * @description The body is a plan, optionally in an envelope. The same principal, idempotency key and body
+         *     return the same task.
+         */
         post: operations["tasks_submit"];
         delete?: never;
         options?: never;
@@ -556,7 +591,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Lists the artifacts of a task's settled steps. */
+        /** Lists the artifacts of a task's finished steps. */
         get: operations["artifacts_list"];
         put?: never;
         post?: never;
@@ -607,7 +642,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Lists the effects of a task, in the order of the plan and by name. */
+        /** Lists a task's side effects in plan order, then by name. */
         get: operations["tasks_effects"];
         put?: never;
         post?: never;
@@ -881,7 +916,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Lists a task's steps in the order of the plan: added ones after it, `finally` ones last. */
+        /** Lists a task's steps in plan order, followed by added steps and `finally` steps. */
         get: operations["steps_list"];
         put?: never;
         post?: never;
@@ -973,6 +1008,23 @@ export interface paths {
         put?: never;
         /** Adds an approver to a step. Only its approvers and admins may do this. */
         post: operations["answers_escalate"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/tasks/{id}/steps/{step}/journal": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the results of a function's calls, in the order in which they settled. */
+        get: operations["steps_journal"];
+        put?: never;
+        post?: never;
         delete?: never;
         options?: never;
         head?: never;
@@ -1176,55 +1228,55 @@ export interface paths {
 export type webhooks = Record<string, never>;
 export interface components {
     schemas: {
-        /** @description Body of a request that adds a webhook. */
+        /** @description A request to create a webhook. */
         AddWebhookRequest: {
             /**
-             * @description What it is told: `hold.opened`, `hold.reminded`, `task.completed`, `task.failed`,
-             *     `task.cancelled`; without any, all of them.
+             * @description The event types to deliver: `hold.opened`, `hold.reminded`, `task.completed`, `task.failed`
+             *     or `task.cancelled`. Defaults to all.
              */
             events?: string[];
-            /** @description Its name: letters, digits, `.`, `_` and `-`. */
+            /** @description The webhook's name, made of letters, digits, `.`, `_` and `-`. */
             name: string;
             /**
              * Format: uri
-             * @description Where it is told: `https://…` or `http://…`.
+             * @description The HTTP or HTTPS URL that receives events.
              */
             url: string;
         };
         /** @description A new webhook. */
         AddWebhookResponse: {
-            /** @description The key of its signatures, in the form of Standard Webhooks: `whsec_…`. It is shown once. */
+            /** @description The signing secret, in Standard Webhooks format (`whsec_…`). It is returned only once. */
             secret: string;
             /** @description The webhook. */
             webhook: components["schemas"]["WebhookView"];
         };
-        /** @description Says that the process answers. */
+        /** @description The response of the liveness check. */
         Alive: {
             /** @description Always true. */
             ok: boolean;
             /** @description Version of the server. */
             version: string;
         };
-        /** @description Body of a change of what is still to come; what is not named stays. */
+        /** @description A request to change a task's remaining work. Omitted fields are unchanged. */
         AmendRequest: {
-            /** @description The new deadline: a span from now such as `48h`, or a time. */
+            /** @description The new deadline: a duration from now, such as `48h`, or a timestamp. */
             deadline?: string | null;
-            /** @description The new goal, at most 1024 bytes. */
+            /** @description The new goal. At most 4 KiB. */
             goal?: string | null;
-            /** @description Whole inputs, without templates, by the names of steps that still wait for others. */
+            /** @description Complete replacement inputs for pending steps, by step ID. They cannot contain templates. */
             inputs?: {
                 [key: string]: unknown;
             };
-            /** @description The reason, stored in the history; at most 1024 bytes. */
+            /** @description The reason to record in the task's history. At most 1 KiB. */
             reason?: string | null;
         };
-        /** @description What a change came to. */
+        /** @description The result of amending a task. */
         AmendResponse: {
-            /** @description False if all was so already. */
+            /** @description Whether the request changed anything. */
             changed: boolean;
-            /** @description Its deadline, if it has one. */
+            /** @description The task's deadline, if any. */
             deadline?: string | null;
-            /** @description The task's id. */
+            /** @description The task's ID. */
             id: string;
             /** @description The task's state. */
             state: components["schemas"]["TaskState"];
@@ -1236,7 +1288,11 @@ export interface components {
              * @description The maximum number of concurrent attempts. Without it, the worker never counts as full.
              */
             concurrency?: number | null;
-            /** @description Its handlers. */
+            /** @description The handlers that are durable functions, each with its default options. */
+            functions?: {
+                [key: string]: unknown;
+            };
+            /** @description The worker's handlers. */
             handlers: components["schemas"]["AnnouncedHandler"][];
             /** @description The name of the worker's host. */
             host?: string | null;
@@ -1247,13 +1303,17 @@ export interface components {
              * @description The worker's process ID.
              */
             pid?: number | null;
-            /** @description The queues that it takes steps from. */
+            /** @description The queues that the worker consumes. */
             queues: string[];
             /**
              * Format: int32
              * @description The number of running attempts. The default is 0.
              */
             running?: number | null;
+            /** @description The default `approval`, `effect` and `undo` of other handlers, for steps that omit them. */
+            steps?: {
+                [key: string]: unknown;
+            };
             /** @description The worker's ID. A worker chooses a new one each time its process starts. */
             worker: string;
         };
@@ -1264,112 +1324,112 @@ export interface components {
              * @description How long until the worker should announce itself again, in milliseconds.
              */
             again_ms: number;
-            /** @description The principal of the token. */
+            /** @description The authenticated principal. */
             principal: string;
             /** @description Whether the API accepts WebSocket connections from workers. */
             websocket?: boolean;
         };
-        /** @description A handler that a worker has. */
+        /** @description A handler registered on a worker. */
         AnnouncedHandler: {
-            /** @description Its name, as `uses` gives it. */
+            /** @description The handler name, which steps refer to in `uses`. */
             name: string;
         };
         /** @description An answer to a hold. Later versions may add optional fields. */
         AnswerRequest: {
             /**
-             * @description One of the hold's answers: `approve`, `reject`, `retry`, `skip`, `stop` and others. One that
-             *     does not fit is refused with `not_applicable` and the answers that do.
+             * @description One of the hold's answers, such as `approve`, `reject`, `retry`, `skip` or `stop`. Any other
+             *     value fails with `not_applicable` and a list of the accepted answers.
              */
             answer: string;
             /**
-             * @description With `approve` and `modify`: the digest of what you were shown, or at least its first 8
+             * @description For `approve` and `modify`: the reviewed request's digest, or at least its first 8
              *     characters.
              */
             digest?: string | null;
-            /** @description With `happened` or `not_happened`: which effect, where several are uncertain. */
+            /** @description For `happened` and `not_happened`: the effect's name, if several effects are uncertain. */
             effect?: string | null;
-            /** @description With `modify`: the whole new input. With `respond`: the output. */
+            /** @description For `modify`: the complete new input. For `respond`: the step's output. */
             input?: unknown;
-            /** @description The reason, stored in the history; at most 1024 bytes. */
+            /** @description The reason to record in the task's history. At most 1 KiB. */
             note?: string | null;
-            /** @description With `happened`: what the outside world answered; later steps read it as the output. */
+            /** @description For `happened`: the response from the external system, which becomes the step's output. */
             receipt?: unknown;
         };
         /** @description One possible answer to a hold. */
         AnswerView: {
-            /** @description The word to answer, such as `retry`. */
+            /** @description The answer, such as `retry`. */
             answer: string;
-            /** @description The command that gives it, ready to run. */
+            /** @description The CLI command that submits this answer. */
             command: string;
-            /** @description What will then happen, in a sentence. */
+            /** @description A description of what the answer does. */
             effect: string;
         };
-        /** @description What an answer led to. */
+        /** @description The result of answering a hold. */
         Answered: {
-            /** @description The answer that was taken. */
+            /** @description The accepted answer. */
             answer: string;
-            /** @description The task's state after it. */
+            /** @description The task's current state. */
             state: components["schemas"]["TaskState"];
-            /** @description The step whose hold ended; absent for a hold of the task. */
+            /** @description The step's ID. Absent for a task-level hold. */
             step?: string | null;
             step_state?: components["schemas"]["StepState"] | null;
-            /** @description The task's id. */
+            /** @description The task's ID. */
             task: string;
         };
-        /** @description All artifacts of a task's settled steps, by step and name. */
+        /** @description The artifacts of a task's finished steps, ordered by step and name. */
         ArtifactPage: {
             /** @description The artifacts. */
             artifacts: components["schemas"]["ArtifactView"][];
         };
-        /** @description One artifact; its bytes are immutable. */
+        /** @description An immutable file produced by a step. */
         ArtifactView: {
             /**
              * Format: int64
-             * @description Its size in bytes.
+             * @description The size in bytes.
              */
             bytes: number;
-            /** @description Its name within the step; set by the plan or the handler. */
+            /** @description The artifact's name, unique within the step. */
             name: string;
-            /** @description SHA-256 of the bytes, in 64 lower-case hex digits. */
+            /** @description The SHA-256 digest of the content, in lowercase hex. */
             sha256: string;
-            /** @description The step that left it. */
+            /** @description The step that produced the artifact. */
             step: string;
-            /** @description Path of the bytes on this api. */
+            /** @description The API path from which to download the artifact. */
             url: string;
         };
-        /** @description Exactly what would run, and what is said of it. */
+        /** @description The exact operation under review, with its description. */
         Asked: {
             /**
-             * @description In the plan's words: `says`, `scope`, `evidence`, `uncertain`, `consequences`; and
-             *     `modified_by` if a person has changed the input. What the plan does not say is absent.
-             *     `artifacts` has the digests of the files that the step receives. `reason` explains why an
-             *     approval upstream does not cover the step.
+             * @description Context for the approver. `says`, `scope`, `evidence`, `uncertain` and `consequences` come
+             *     from the plan, if set. `modified_by` identifies who edited the input. `artifacts` has the
+             *     digests of the step's input files. `reason` explains why an upstream approval does not cover
+             *     the step.
              */
             card: unknown;
             /** @description The effect that the step declares: its `class`, and its `target` if the plan names one. */
             effect?: unknown;
-            /** @description The handler; `approval` or `input` for a step that only asks. */
+            /** @description The handler name, or `approval` or `input` for a step without a handler. */
             handler: string;
             /**
-             * @description Its whole input, templates resolved. Of `input`: the `schema` of the answer, and what is
-             *     `suggested`.
+             * @description The resolved input. For an `input` step, it holds the answer's `schema` and the `suggested`
+             *     value.
              */
             input: unknown;
         };
-        /** @description Response to a stop of one attempt. */
+        /** @description The result of cancelling an attempt. */
         AttemptStopped: {
             /**
              * Format: int32
-             * @description The attempt that was named.
+             * @description The attempt number.
              */
             attempt: number;
-            /** @description Where the step stands now. */
+            /** @description The step's current state. */
             state: components["schemas"]["StepState"];
-            /** @description The step. */
+            /** @description The step's ID. */
             step: string;
-            /** @description True if this call ended it; false if it was over already. */
+            /** @description Whether this call cancelled the attempt. False if it had already ended. */
             stopped: boolean;
-            /** @description The task's id. */
+            /** @description The task's ID. */
             task: string;
         };
         /** @description One task of a batch. */
@@ -1401,147 +1461,154 @@ export interface components {
             /** @description The task was rejected. */
             problem: components["schemas"]["Problem"];
         };
-        /** @description A value that is kept in the blobs. */
+        /** @description A reference to a value in blob storage. */
         BlobView: {
             /**
              * Format: int64
-             * @description Its size in bytes.
+             * @description The size in bytes.
              */
             bytes: number;
             /** @description The blob's name. */
             name: string;
-            /** @description SHA-256 of its bytes, in 64 lower-case hex digits. */
+            /** @description The SHA-256 digest of the content, in lowercase hex. */
             sha256: string;
         };
-        /** @description Body of a change of a lease. */
+        /**
+         * @description How a call is executed.
+         * @enum {string}
+         */
+        CallKind: "step" | "inline" | "value";
+        /**
+         * @description How a call settled.
+         * @enum {string}
+         */
+        CallStatus: "succeeded" | "failed" | "rejected" | "expired" | "skipped" | "cancelled";
+        /** @description A request to change a lease. */
         ChangeLeaseRequest: {
-            /** @description What is to be done. */
+            /** @description The type of lease change. */
             action: components["schemas"]["LeaseAction"];
             /**
-             * @description The new terms, as a plan's `lease` has them: `for`, `tools`, `effects`, `limits`. What is
-             *     not there stays.
+             * @description The new terms, in the format of a plan's `lease`: `for`, `tools`, `effects` and `limits`.
+             *     Omitted terms are unchanged.
              */
             lease?: {
                 [key: string]: unknown;
             };
-            /** @description The reason, stored in the history; at most 1024 bytes. */
+            /** @description The reason to record in the task's history. At most 1 KiB. */
             reason?: string | null;
         };
-        /** @description An artifact as the history names it. A later round may have put another in its place. */
+        /** @description An artifact recorded in the history. A later round may have replaced it. */
         CheckpointArtifact: {
             /**
              * Format: int64
-             * @description Its size in bytes.
+             * @description The size in bytes.
              */
             bytes: number;
-            /** @description Its name within the step. */
+            /** @description The artifact's name, unique within the step. */
             name: string;
-            /** @description SHA-256 of the bytes, in 64 lower-case hex digits. */
+            /** @description The SHA-256 digest of the content, in lowercase hex. */
             sha256: string;
         };
-        /**
-         * @description One page of the checkpoints of a task, the first one first. It may be short, even empty, and
-         *     still have a `next_cursor`.
-         */
+        /** @description A page of checkpoints, oldest first. Even a short or empty page may have a `next_cursor`. */
         CheckpointPage: {
             /** @description The checkpoints. */
             checkpoints: components["schemas"]["CheckpointView"][];
-            /** @description Cursor of the next page; absent on the last one. */
+            /** @description The cursor for the next page. Absent on the last page. */
             next_cursor?: string | null;
         };
-        /** @description A point that a task has passed: a step of its plan has settled. */
+        /** @description A point in a task's history at which a step finished. */
         CheckpointView: {
-            /** @description What the step has left. */
+            /** @description The artifacts that the step produced. */
             artifacts?: components["schemas"]["CheckpointArtifact"][];
-            /** @description When. */
+            /** @description When the step finished. */
             at: string;
             /**
              * Format: int64
-             * @description Effects of the task that had happened by then.
+             * @description The number of side effects confirmed up to this point.
              */
             effects_landed: number;
-            /** @description The checkpoint's name, if the plan or the handler gives it one. */
+            /** @description The checkpoint's name, if the plan or handler set one. */
             name?: string | null;
-            /** @description What came next, up to the next checkpoint: the first five events that moved the task. */
+            /** @description Up to five events that advanced the task before the next checkpoint. */
             next?: components["schemas"]["NextEvent"][];
             /**
              * Format: int32
-             * @description The round that the task was in: it rises whenever steps run again.
+             * @description The task's round, which increases whenever steps are rerun.
              */
             round: number;
             /**
              * Format: int64
-             * @description The number of the event that settled the step. It names the checkpoint.
+             * @description The sequence number of the event that finished the step. It identifies the checkpoint.
              */
             sequence: number;
-            /** @description How it has settled: `succeeded`, `failed` or `skipped`. */
+            /** @description The step's final state: `succeeded`, `failed` or `skipped`. */
             state: components["schemas"]["StepState"];
-            /** @description The step. */
+            /** @description The step's ID. */
             step: string;
         };
-        /** @description How many tasks of a step stand where; they add up to `total`. */
+        /** @description The number of a step's child tasks in each state. The counts add up to `total`. */
         ChildCounts: {
             /**
              * Format: int64
-             * @description Those that were stopped.
+             * @description Cancelled child tasks.
              */
             cancelled?: number;
             /**
              * Format: int64
-             * @description Those that completed.
+             * @description Completed child tasks.
              */
             completed?: number;
             /**
              * Format: int64
-             * @description Those that failed.
+             * @description Failed child tasks.
              */
             failed?: number;
             /**
              * Format: int64
-             * @description Those that have not ended, or were not created yet.
+             * @description Child tasks that are unfinished or not yet created.
              */
             open?: number;
             /**
              * Format: int64
-             * @description All that it runs, or is to run.
+             * @description All child tasks, including those not yet created.
              */
             total: number;
         };
-        /** @description One page of the tasks of a step, in the order of their items. */
+        /** @description A page of a step's child tasks, in item order. */
         ChildPage: {
-            /** @description The tasks; those that are not created yet are left out. */
+            /** @description The child tasks created so far. */
             children: components["schemas"]["ChildView"][];
-            /** @description Cursor of the next page; absent on the last one. */
+            /** @description The cursor for the next page. Absent on the last page. */
             next_cursor?: string | null;
         };
-        /** @description One task that a step runs. */
+        /** @description A child task. */
         ChildView: {
-            /** @description Why it failed, or was stopped. */
+            /** @description Why the task failed or was cancelled. */
             error?: string | null;
-            /** @description Its id. */
+            /** @description The task's ID. */
             id: string;
             /**
              * Format: int64
-             * @description Its place among the tasks of the step, from 0.
+             * @description The zero-based index among the step's child tasks.
              */
             index: number;
-            /** @description What its last step gave, once it has completed; absent if that is kept by reference. */
+            /** @description The output of the completed task. Absent if it is too large to store inline. */
             output?: unknown;
-            /** @description Where it stands. */
+            /** @description The task's current state. */
             state: components["schemas"]["TaskState"];
         };
-        /** @description An attempt that the worker now holds. */
+        /** @description An attempt claimed by a worker. */
         Claim: {
-            /** @description The artifact that the plan expects; an attempt that succeeds must have put it. */
+            /** @description The artifact that the attempt must upload in order to succeed. */
             artifact?: string | null;
             /**
              * Format: int32
-             * @description The attempt's number: the fence.
+             * @description The attempt number, which is part of the fencing token.
              */
             attempt: number;
             /**
              * Format: int64
-             * @description How long the attempt may take from now, in milliseconds; absent without such a limit.
+             * @description The time until the attempt times out, in milliseconds. Absent if there is no timeout.
              */
             attempt_deadline_ms?: number | null;
             effect?: components["schemas"]["DeclaredEffect"] | null;
@@ -1552,12 +1619,12 @@ export interface components {
             epoch: number;
             /**
              * Format: int64
-             * @description How long the claim holds without a heartbeat, from now, in milliseconds.
+             * @description The time until the claim expires unless it is renewed, in milliseconds.
              */
             expires_ms: number;
             /**
-             * @description In a round after the first: the failure that led to the `redo`, as `failure` in
-             *     expressions; absent otherwise.
+             * @description The failure that triggered a `redo`, available as `failure` in expressions. Absent in the
+             *     first round.
              */
             failure?: unknown;
             /** @description The handler to run. */
@@ -1569,28 +1636,24 @@ export interface components {
             heartbeat_ms: number;
             /**
              * Format: int64
-             * @description How long the handler may be silent, in milliseconds; absent without such a limit. Only a
-             *     heartbeat with `details` is a sign of life; the worker should end an attempt that gives
-             *     none for longer, as a failure of class `timeout`.
+             * @description The maximum interval between progress reports, in milliseconds, if any. Only heartbeats with
+             *     `details` count. When it is exceeded, the worker should fail the attempt as `timeout`.
              */
             heartbeat_timeout_ms?: number | null;
-            /** @description The step's `with`, its templates resolved. */
+            /** @description The step's `with` value, with templates resolved. */
             input: unknown;
-            /** @description Artifacts of the steps that this one needs. */
+            /** @description The artifacts produced by the step's dependencies. */
             inputs?: components["schemas"]["InputArtifact"][];
-            /**
-             * @description What the attempt before this one last told of its progress; absent in a round's first
-             *     attempt, and when nothing was told.
-             */
+            /** @description The last progress reported by the previous attempt in this round, if any. */
             last_details?: string | null;
             /**
              * Format: int32
              * @description The step's round.
              */
             round: number;
-            /** @description The step. */
+            /** @description The step's ID. */
             step: string;
-            /** @description The task. */
+            /** @description The task's ID. */
             task: string;
             /** @description W3C trace context to continue. */
             traceparent?: string | null;
@@ -1639,194 +1702,188 @@ export interface components {
             /** @description The worker's ID. */
             worker: string;
         };
-        /** @description Response to a wait for word. */
+        /** @description The response to a cancellation long poll. */
         ControlAnswer: {
-            /** @description Whether the attempt is to end. If so send a heartbeat now, whose answer is what counts. */
+            /** @description Whether the attempt may have been cancelled. If true, send a heartbeat to confirm. */
             stop: boolean;
         };
-        /** @description What a step should have given. */
+        /** @description A replacement for a step's output. */
         CorrectedOutput: {
-            /** @description The step. */
+            /** @description The step's ID. */
             step: string;
-            /** @description Its output from now on. */
+            /** @description The new output. */
             value: unknown;
         };
-        /** @description Body of a question: what would taking back these tasks do? */
+        /** @description A request to preview a bulk rewind. */
         CountRewindsRequest: {
             /**
-             * @description In which a step has failed like this: `retryable`, `permanent`, `rate_limited`, `timeout`,
-             *     `cancelled`, `lost` or `rejected`.
+             * @description Only tasks with a failure of this class: `retryable`, `permanent`, `rate_limited`,
+             *     `timeout`, `cancelled`, `lost` or `rejected`.
              */
             class?: string | null;
-            /** @description `next_cursor` of the previous page, with all else as it was. */
+            /** @description The `next_cursor` of the previous page. Keep the other parameters unchanged. */
             cursor?: string | null;
-            /** @description Which tasks. With `as_of`, something had failed in them at this time already. */
+            /** @description The tasks to rewind. If `as_of` is set, later failures are ignored. */
             filter: components["schemas"]["StopFilter"];
-            /** @description In which this step has failed. */
+            /** @description Only tasks in which this step failed. */
             step?: string | null;
         };
-        /** @description One page of a count. */
+        /** @description One page of a bulk rewind preview. */
         CountRewindsResponse: {
             /**
              * Format: int64
-             * @description Effects of these steps that have happened and stay.
+             * @description The number of confirmed side effects of those steps, which would be kept.
              */
             effects: number;
             /**
              * Format: int64
-             * @description Tasks of these that have ended and would go on.
+             * @description The number of those tasks that have finished and would be reopened.
              */
             ended: number;
-            /** @description Cursor of the next page; absent on the last one. */
+            /** @description The cursor for the next page. Absent on the last page. */
             next_cursor?: string | null;
-            /** @description The server's time. As `as_of` of the rewind it leaves out what failed later. */
+            /** @description The server time. Pass it as `as_of` to exclude tasks that fail after the preview. */
             now: string;
-            /** @description Tasks of this page that match and cannot be taken back, or not by the caller. */
+            /** @description Matching tasks that cannot be rewound, or that the caller may not rewind. */
             refused?: components["schemas"]["StopRefused"][];
             /**
              * Format: int64
-             * @description Steps of them that would run again.
+             * @description The number of steps that would run again.
              */
             steps: number;
             /**
              * Format: int64
-             * @description Tasks of this page that can be taken back.
+             * @description The number of tasks on this page that can be rewound.
              */
             tasks: number;
         };
-        /** @description Body of a question: how many tasks would a stop mean? */
+        /** @description A request to preview a bulk cancellation. */
         CountStopsRequest: {
-            /** @description `next_cursor` of the previous page, with the same filter and mode. */
+            /** @description The `next_cursor` of the previous page. Keep the other parameters unchanged. */
             cursor?: string | null;
-            /** @description Which tasks. */
+            /** @description The tasks to cancel. */
             filter: components["schemas"]["StopFilter"];
-            /** @description As it would be stopped: those that were stopped this way already do not count. */
+            /** @description The cancellation mode. Tasks already cancelled in this mode are not counted. */
             mode?: components["schemas"]["StopMode"];
         };
-        /** @description A step that is at work or could be. */
+        /** @description An active step. */
         CurrentStep: {
             /**
              * Format: int32
-             * @description The number of its last attempt.
+             * @description The latest attempt number.
              */
             attempt: number;
             /**
              * Format: int64
-             * @description Its place in the plan, from 1.
+             * @description The step's position in the plan, starting at 1.
              */
             number: number;
-            /** @description Since when. */
+            /** @description When the step entered this state. */
             since: string;
-            /** @description Its state. */
+            /** @description The step's current state. */
             state: components["schemas"]["StepState"];
-            /** @description The step. */
+            /** @description The step's ID. */
             step: string;
-            /** @description The worker that runs it. */
+            /** @description The worker running the step. */
             worker?: string | null;
         };
         /**
-         * @description The one effect that a step declares in its plan, as a claim hands it over. It is named
-         *     `main`. If it is `idempotent` the claim is its intent and the completion its receipt.
+         * @description The side effect that a step declares in the plan, always named `main`. For an `idempotent`
+         *     effect, the claim records the intent and the completion records the receipt.
          */
         DeclaredEffect: {
-            /** @description Its class. */
+            /** @description The effect class. */
             class: components["schemas"]["EffectClass"];
             /**
-             * @description Its receipt, if it has happened already: it is not sent again. Absent otherwise; a
-             *     receipt may be null.
+             * @description The stored receipt, which may be `null`. If this field is present, the effect was already
+             *     applied and must not be sent again.
              */
             kept?: unknown;
-            /** @description The key under which the outside world may know it, the same on every repeat. */
+            /** @description The idempotency key for the external system. It is stable across retries. */
             key: string;
-            /** @description What it does, in the plan's words. */
+            /** @description A description of the side effect. */
             says?: string | null;
-            /** @description Whom or what it touches, in the plan's words. */
+            /** @description The resource or recipient that the side effect affects. */
             target?: string | null;
         };
         /**
-         * @description What an acknowledged write survives.
+         * @description The durability of acknowledged writes.
          * @enum {string}
          */
         Durability: "full" | "relaxed";
         /**
-         * @description What may be done about an effect of which it is not known whether it has happened.
+         * @description How to recover a side effect whose outcome is unknown.
          * @enum {string}
          */
         EffectClass: "idempotent" | "checkable" | "irreversible";
-        /** @description What a failed attempt tells of the effect that its step declares. */
+        /** @description The outcome of a declared side effect, as reported by a failed attempt. */
         EffectEnd: {
-            /** @description It has not happened. */
+            /** @description The effect was not applied. */
             not_landed: components["schemas"]["NotLanded"];
         } | {
-            /** @description It has happened all the same; this is the receipt. */
+            /** @description The effect was applied despite the failure. Contains the receipt. */
             landed: unknown;
         };
-        /** @description One page of effects, in the order of the plan and by name. It may hold fewer than `limit`. */
+        /** @description A page of side effects, in plan order and then by name. It may be shorter than `limit`. */
         EffectPage: {
             /** @description The effects. */
             effects: components["schemas"]["EffectView"][];
-            /** @description Cursor of the next page; absent on the last one. */
+            /** @description The cursor for the next page. Absent on the last page. */
             next_cursor?: string | null;
         };
         /**
-         * @description Where an effect stands.
+         * @description The state of the side effect.
          * @enum {string}
          */
         EffectStanding: "in_flight" | "uncertain" | "landed" | "not_landed";
-        /** @description One change to the outside world, in its newest generation. */
+        /** @description The latest generation of a side effect. */
         EffectView: {
             /**
-             * @description What may be answered, with the commands; only when `uncertain`, and not while an attempt
-             *     runs that may still find out.
+             * @description The answers that resolve an `uncertain` effect. Empty while a running attempt may still
+             *     determine the outcome.
              */
             answers?: components["schemas"]["AnswerView"][];
             /**
              * Format: int32
-             * @description The attempt that did.
+             * @description The attempt that recorded the intent.
              */
             attempt: number;
-            /**
-             * @description What may be done while it is not known whether it has happened: `none`, `idempotent`,
-             *     `checkable`, `irreversible`.
-             */
+            /** @description The effect class: `none`, `idempotent`, `checkable` or `irreversible`. */
             class: string;
             /**
              * Format: int32
-             * @description Rises each time a person lets it be sent additionally; the first is 1.
+             * @description Starts at 1 and increases each time an operator allows the effect to be repeated.
              */
             generation: number;
-            /**
-             * @description How it is known that it has not happened: `not_sent`, `refused`, `checked`, `answered`;
-             *     present when `not_landed`.
-             */
+            /** @description The evidence for `not_landed`: `not_sent`, `refused`, `checked` or `answered`. */
             how?: string | null;
             /** @description When its intent was recorded. */
             intended_at: string;
-            /** @description The key under which the outside world may know it. */
+            /** @description The idempotency key for the external system. It is stable across retries. */
             key: string;
-            /** @description Its name within the step; the one that a plan declares is `main`. */
+            /** @description The effect's name within the step. An effect declared in the plan is named `main`. */
             name: string;
             receipt?: components["schemas"]["Exchange"] | null;
             request?: components["schemas"]["Exchange"] | null;
-            /** @description Digest of the exact request. */
+            /** @description The SHA-256 digest of the side effect's request. */
             request_sha256: string;
-            /** @description What it does, in the author's words. */
+            /** @description A description of the side effect. */
             says?: string | null;
-            /** @description Nothing is sent after this. */
+            /** @description The end of the send window. */
             send_before: string;
-            /** @description The task that has sent it, or may have, if that is the one from which this one was forked. */
+            /** @description The source task, if the effect was inherited through a fork. */
             sent_by?: string | null;
-            /** @description No check and no repeat comes before this. */
+            /** @description The earliest time at which the effect may be checked or retried. */
             settled_by: string;
-            /** @description Since when it stands there. */
+            /** @description When the effect entered its state. */
             since: string;
-            /** @description Where it stands. */
+            /** @description The state of the side effect. */
             standing: components["schemas"]["EffectStanding"];
-            /** @description The step that makes it. */
+            /** @description The step that the side effect belongs to. */
             step: string;
-            /** @description Whom or what it touches, in the author's words. */
+            /** @description The resource or recipient that the side effect affects. */
             target?: string | null;
-            /** @description When its undo was done; only when `landed`, and only if a stop has undone it. */
+            /** @description When the effect was undone, if it was. */
             undone_at?: string | null;
             /** @description The worker that recorded the intent. */
             worker: string;
@@ -1840,180 +1897,207 @@ export interface components {
             /** @description The exception's type, such as `KeyError`. */
             type?: string | null;
         };
-        /** @description Body of an escalation: somebody else is asked too. */
+        /** @description A request to add an approver to a step. */
         EscalateRequest: {
-            /** @description The reason, stored in the history; at most 1024 bytes. */
+            /** @description The reason to record in the task's history. At most 1 KiB. */
             reason?: string | null;
-            /** @description Who: `user:ben`, `group:finance`. */
+            /** @description The principal to add, such as `user:ben` or `group:finance`. */
             to: string;
         };
-        /** @description A part of a task's history. */
+        /** @description A page of a task's history. */
         EventPage: {
-            /** @description Whether the task has ended and no event will come after these. */
+            /** @description Whether the task has finished and these are its last events. */
             ended?: boolean;
             /** @description The events, oldest first. */
             events: components["schemas"]["EventView"][];
-            /** @description Cursor to ask with next: after the last of these events, or the one asked with. */
+            /** @description The cursor to pass as `after` in the next request. */
             next: string;
         };
-        /** @description One event of a task's history; never changed once written. */
+        /** @description An immutable event in a task's history. */
         EventView: {
-            /** @description The principal who acted; `service:standfast` for clocks and sweeps. */
+            /** @description The principal that caused the event, or `service:standfast` for timers and maintenance. */
             actor: string;
-            /** @description When it was decided; never before the event before it. */
+            /** @description When the event occurred. Timestamps never decrease within a task. */
             at: string;
-            /** @description What else is known; its fields depend on the type. */
+            /** @description Additional fields, which depend on the event type. */
             data?: unknown;
             /**
              * Format: int64
-             * @description Its number within the task, from 1, without gaps.
+             * @description The sequence number within the task. Numbers start at 1 and have no gaps.
              */
             sequence: number;
-            /** @description The step it is about; absent for events of the task. */
+            /** @description The step's ID. Absent for task-level events. */
             step?: string | null;
-            /** @description What happened, in the past tense, such as `step_succeeded`. */
+            /** @description The event type, such as `step_succeeded`. */
             type: string;
         };
-        /** @description A request or a receipt. What fits inline has its `value`, what does not has its `blob`. */
+        /** @description A request or receipt: either an inline `value` or a `blob` reference. */
         Exchange: {
             blob?: components["schemas"]["BlobView"] | null;
-            /** @description The value itself. Secrets in it are references, as in the plan. */
+            /** @description The value, with secrets shown as references. */
             value?: unknown;
         };
-        /** @description Answers to the six questions about one task. */
+        /** @description An explanation of a task's current state, derived from stored data. */
         Explain: {
             below?: components["schemas"]["TasksBelow"] | null;
-            /** @description 4: what has landed in the outside world. */
+            /** @description Confirmed side effects and artifacts. */
             landed: components["schemas"]["Landed"];
-            /** @description 3: what comes next. */
+            /** @description The next steps and timers. */
             next: components["schemas"]["Next"];
-            /** @description 5: what is only staged, in flight or uncertain. */
+            /** @description Planned, in-flight and uncertain side effects. */
             open: components["schemas"]["Open"];
-            /** @description 1: where it stands. */
+            /** @description The task's status and progress. */
             stands: components["schemas"]["Stands"];
-            /** @description 6: what happens if it is stopped now. */
+            /** @description A preview of cancelling the task now. */
             stop_now: components["schemas"]["StopNow"];
-            /** @description Which task this is. */
+            /** @description The task's identity. */
             task: components["schemas"]["ExplainedTask"];
-            /** @description 2: why it is not moving. */
+            /** @description The reasons the task is not making progress. */
             why: components["schemas"]["Why"];
         };
-        /** @description Which task is explained, and as of when. */
+        /** @description The task that an explanation describes. */
         ExplainedTask: {
-            /** @description When the answers were true, by the store's clock. */
+            /** @description The time of this snapshot, by the store's clock. */
             at: string;
             forked_from?: components["schemas"]["ForkOriginView"] | null;
-            /** @description The tasks that were forked from it, the last 100. */
+            /** @description The 100 most recent forks of this task. */
             forks?: components["schemas"]["ForkView"][];
-            /** @description Its goal. */
+            /** @description The task's goal. */
             goal: string;
-            /** @description The task's id. */
+            /** @description The task's ID. */
             id: string;
-            /** @description What it is for. */
+            /** @description The task's kind. */
             kind: string;
-            /** @description The principal who owns it. */
+            /** @description The principal that owns the task. */
             owner: string;
-            /** @description The head: kind, id, state and its reason, since when, owner. */
+            /** @description The heading, as lines of text. */
             text: string[];
         };
         /**
-         * @description Whether a failed attempt is tried again, as its worker sees it.
+         * @description The failure class, which determines whether the step is retried.
          * @enum {string}
          */
         FailureClass: "retryable" | "permanent" | "rate_limited" | "timeout" | "cancelled";
-        /** @description Why a step's attempt, a step or a task failed. */
+        /** @description The failure of an attempt, step or task. */
         FailureView: {
-            /** @description When. */
+            /** @description When the failure occurred. */
             at: string;
             /**
-             * @description The class: `retryable`, `permanent`, `rate_limited`, `timeout`, `cancelled`, `lost`,
-             *     `rejected`, or one that a later version adds.
+             * @description The failure class: `retryable`, `permanent`, `rate_limited`, `timeout`, `cancelled`, `lost`
+             *     or `rejected`. New values may be added.
              */
             class: string;
             error?: components["schemas"]["ErrorDetails"] | null;
-            /** @description What the handler or the engine said, without control characters. */
+            /** @description The error message, without control characters. */
             message: string;
-            /** @description The step that failed; in a step's own view absent. */
+            /** @description The step that failed. Omitted within a step's own details. */
             step?: string | null;
         };
-        /** @description One fault of a request. */
+        /** @description A validation error in a request. */
         Fault: {
-            /** @description What is wrong there. */
+            /** @description A description of the error. */
             message: string;
             /**
-             * @description JSON Pointer (RFC 6901) into the plan or body, such as `/steps/2/needs/0`; empty for
-             *     the whole. For a query parameter, `?name`.
+             * @description A JSON Pointer (RFC 6901) into the plan or body, such as `/steps/2/needs/0`. Empty for the
+             *     whole document, and `?name` for a query parameter.
              */
             pointer: string;
         };
-        /** @description Where a task was forked from another one. */
+        /** @description The origin of a forked task. */
         ForkOriginView: {
             /**
              * Format: int64
-             * @description The number of its checkpoint; 0: the beginning.
+             * @description The checkpoint number in the source task. 0 is the start of the task.
              */
             checkpoint: number;
-            /** @description The other task. */
+            /** @description The source task's ID. */
             id: string;
-            /** @description The step that had settled there. */
+            /** @description The step that finished at the checkpoint. */
             step?: string | null;
         };
-        /** @description What a fork would take over. */
+        /** @description A preview of a fork. */
         ForkPlan: {
             /**
              * Format: int64
-             * @description The number of the checkpoint; 0: the beginning.
+             * @description The checkpoint number in the source task. 0 is the start of the task.
              */
             checkpoint: number;
-            /** @description Whether the first task goes on as well: both do what is still to come. */
+            /** @description Whether the source task is still active, in which case both tasks run the remaining steps. */
             continues?: boolean;
             /**
-             * @description Effects of `steps` that have happened, or may have. The same request is not sent again, and
-             *     with another one the step is held (`effect_changed`).
+             * @description Confirmed or uncertain side effects of `steps`. An identical request is not sent again; a
+             *     different request holds the step with `effect_changed`.
              */
             effects: components["schemas"]["InheritedEffect"][];
-            /** @description Steps that settle as they had, without running. */
+            /** @description Steps whose results are copied from the source task. */
             kept: string[];
-            /** @description Steps that run. */
+            /** @description Steps that run in the fork. */
             steps: string[];
         };
         /** @description Forks a task. An `Idempotency-Key` header makes it safe to repeat. */
         ForkRequest: {
             /**
-             * @description The checkpoint from which the new task goes on, by its number or name; or a step, which
-             *     means the last time that it settled. `0` is the beginning. By default all that has settled
-             *     by now is kept.
+             * @description The checkpoint to continue from: a number, a name, or a step ID for that step's latest
+             *     checkpoint. `0` is the start of the task. By default, all finished steps are kept.
              */
             from?: string | null;
-            /** @description New values of fields of the input: what still runs reads them. */
+            /** @description Input fields to override for the steps that run in the fork. */
             input?: {
                 [key: string]: unknown;
             } | null;
-            /** @description Another plan. What had settled is kept where it has a step of that name. */
+            /** @description A replacement plan. Finished steps are kept if it has a step with the same ID. */
             plan?: unknown;
             /**
-             * @description Folder of the plan's file, absolute, for `${{ plan.dir }}`; accepted by an api on a loopback
-             *     address alone.
+             * @description The absolute path of the plan file's directory, used for `${{ plan.dir }}`. Only an API on a
+             *     loopback address accepts it.
              */
             plan_dir?: string | null;
         };
         /** @description A task that was forked from this one. */
         ForkView: {
-            /** @description When. */
+            /** @description When the fork was created. */
             at: string;
             /**
              * Format: int64
-             * @description The number of the checkpoint; 0: the beginning.
+             * @description The checkpoint number in the source task. 0 is the start of the task.
              */
             checkpoint: number;
-            /** @description The new task; it may have been removed since. */
+            /** @description The fork's task ID. The task may have been deleted since. */
             id: string;
         };
-        /** @description Ends an attempt without an outcome: it is not charged, and the step is ready again. */
+        /** @description A call that a function makes. */
+        FunctionCall: {
+            /** @description An earlier call whose arguments this one extends. */
+            base?: string | null;
+            /** @description A digest of the target and arguments. */
+            fingerprint: string;
+            /** @description How the call is executed. */
+            kind?: components["schemas"]["CallKind"];
+            /**
+             * Format: int32
+             * @description The number of journal entries that had been delivered when the code made the call.
+             */
+            seen: number;
+            /** @description By JSON Pointer, the number of leading items or bytes to take from `base`; null for all. */
+            shared?: {
+                [key: string]: number | null;
+            };
+            /** @description The step, written as in a plan. */
+            step: unknown;
+        };
+        /**
+         * @description Whether a function's attempt continues.
+         * @enum {string}
+         */
+        FunctionStatus: "running" | "suspended" | "ended";
+        /**
+         * @description Releases a claim without an outcome. The step becomes ready again, and the attempt does not
+         *     count against its retry limit.
+         */
         HandBack: {
             /**
              * Format: int32
-             * @description The attempt's number.
+             * @description The attempt number.
              */
             attempt: number;
             /**
@@ -2021,47 +2105,44 @@ export interface components {
              * @description The task's epoch.
              */
             epoch: number;
-            /**
-             * @description Why, for the history, such as `the worker is shutting down`; at most
-             *     1024 bytes.
-             */
+            /** @description The reason to record in the history, such as `the worker is shutting down`. At most 1 KiB. */
             reason?: string | null;
-            /** @description The worker's id. */
+            /** @description The worker's ID. */
             worker: string;
         };
-        /** @description Body of a hand-over. */
+        /** @description A request to transfer a task to another owner. */
         HandOverRequest: {
-            /** @description Why, for the history. */
+            /** @description The reason to record in the task's history. */
             reason?: string | null;
-            /** @description The principal who is to own the task, such as `user:ben` or `group:finance`. */
+            /** @description The new owner, such as `user:ben` or `group:finance`. */
             to: string;
         };
-        /** @description Response to a hand-over. A second one to the same owner is answered like the first. */
+        /** @description The response to an ownership transfer. The request is idempotent. */
         HandedOver: {
-            /** @description The task's id. */
+            /** @description The task's ID. */
             id: string;
-            /** @description Who owns it now. */
+            /** @description The principal that owns the task. */
             owner: string;
-            /** @description Its state. */
+            /** @description The task's current state. */
             state: components["schemas"]["TaskState"];
         };
         /** @description Renews a claim, and reports the attempt's progress and cost. */
         Heartbeat: {
             /**
              * Format: int32
-             * @description The attempt's number.
+             * @description The attempt number.
              */
             attempt: number;
             /**
-             * @description What the attempt has cost so far, by name: `usd` in dollars, and whatever else the task's
-             *     lease may limit, such as `tokens`. An attempt that goes beyond a limit is told to end.
+             * @description The attempt's cumulative cost by meter, such as `usd` (in dollars) or `tokens`. An attempt
+             *     that exceeds a lease limit is cancelled.
              */
             cost?: {
                 [key: string]: number;
             } | null;
             /**
-             * @description New progress from the handler, which resets `timeout.heartbeat`. It is shown with the step
-             *     and passed to the next attempt, truncated to 4096 bytes.
+             * @description New progress from the handler, which resets `timeout.heartbeat`; omit it if there is none.
+             *     It is truncated to 4 KiB, shown with the step and passed to the next attempt.
              */
             details?: string | null;
             /**
@@ -2069,137 +2150,134 @@ export interface components {
              * @description The task's epoch.
              */
             epoch: number;
-            /** @description The worker's id. */
+            /** @description The worker's ID. */
             worker: string;
         };
         /** @description Response to a heartbeat. */
         HeartbeatAnswer: {
             /**
              * Format: int64
-             * @description How long the claim now holds, in milliseconds.
+             * @description The time until the claim expires unless it is renewed, in milliseconds.
              */
             expires_ms: number;
-            /** @description Whether the attempt should end: the task is being stopped, or its time is over. */
+            /** @description Whether the attempt should end, because it was cancelled or timed out. */
             stop: boolean;
         };
-        /** @description The effect that a hold is about. */
+        /** @description The side effect that caused the hold. */
         HeldEffectView: {
-            /** @description The key under which the outside world may know it. */
+            /** @description The idempotency key for the external system. It is stable across retries. */
             key: string;
-            /** @description Its name within the step. */
+            /** @description The effect's name within the step. */
             name: string;
         };
         /**
-         * @description Whether a hold ends by itself.
+         * @description Whether the hold is an expected wait or needs intervention.
          * @enum {string}
          */
         HoldClass: "waiting" | "blocked";
-        /** @description Why a task or step does not move, and who or what can end that. */
+        /** @description The reason a task or step is on hold, and how to resolve it. */
         HoldView: {
-            /** @description The possible answers; empty when only time or an event ends it. */
+            /** @description The accepted answers. Empty if only a timer or event can resolve the hold. */
             answers?: components["schemas"]["AnswerView"][];
-            /** @description Whether it ends by itself. */
+            /** @description Whether the hold is an expected wait or needs intervention. */
             class: components["schemas"]["HoldClass"];
-            /** @description When it ends by itself, if it does. */
+            /** @description When the hold expires, if it has a deadline. */
             deadline?: string | null;
             effect?: components["schemas"]["HeldEffectView"] | null;
-            /**
-             * @description Who or what can end it: principals such as `user:ana`, or words such as `the timer`.
-             *     Never empty.
-             */
+            /** @description The principals, such as `user:ana`, or events that can resolve the hold. Never empty. */
             ends_by: string[];
             /**
-             * @description The faults of the steps that the handler wanted to add, where they are why: pointers into
-             *     its outcome.
+             * @description Validation errors in the steps that the handler tried to add, if they caused the hold. The
+             *     pointers are relative to the attempt's outcome.
              */
             errors?: components["schemas"]["Fault"][];
-            /** @description What happened, in a sentence. */
+            /** @description A description of the hold. */
             message: string;
-            /** @description The reason, such as `failures`. Later versions may have others. */
+            /** @description The hold reason, such as `failures`. New values may be added. */
             reason: string;
-            /** @description When it began. */
+            /** @description When the hold was opened. */
             since: string;
-            /** @description The step that is held; absent when the whole task is. */
+            /** @description The step's ID. Absent for a task-level hold. */
             step?: string | null;
-            /** @description The answer to give when there is no reason for another one. */
+            /** @description The recommended answer. */
             suggested?: string | null;
-            /** @description What happens at the deadline: `fail`, `skip`, `escalate`, `go_on`. */
+            /** @description The action taken at the deadline: `fail`, `skip`, `escalate` or `go_on`. */
             then?: string | null;
         };
-        /** @description Something that waits for the caller. */
+        /** @description A hold that the caller can answer. */
         InboxItem: {
-            /** @description Its goal. */
+            /** @description The task's goal. */
             goal?: string;
-            /** @description What waits, and what can be answered. */
+            /** @description The hold and its accepted answers. */
             hold: components["schemas"]["HoldView"];
-            /** @description What the task is for. */
+            /** @description The task's kind. */
             kind: string;
-            /** @description Who owns it. */
+            /** @description The principal that owns the task. */
             owner: string;
             question?: components["schemas"]["Question"] | null;
-            /** @description The task. */
+            /** @description The task's ID. */
             task: string;
         };
-        /** @description What waits for the caller, the longest wait first. */
+        /** @description A page of the caller's inbox, oldest hold first. */
         InboxPage: {
             /** @description The entries. */
             items: components["schemas"]["InboxItem"][];
-            /** @description Cursor of the next page; absent on the last one. */
+            /** @description The cursor for the next page. Absent on the last page. */
             next_cursor?: string | null;
         };
-        /** @description An effect of the first task. */
+        /** @description A side effect inherited from the source task. */
         InheritedEffect: {
             /** @description The effect's name. */
             name: string;
-            /** @description The step. */
+            /** @description The step's ID. */
             step: string;
-            /** @description Whether nobody knows if it has happened: the step is held, or checks it, before it goes on. */
+            /** @description Whether the outcome is unknown. If so, the step checks it or is held before continuing. */
             uncertain?: boolean;
         };
         /** @description An artifact that an attempt may read. */
         InputArtifact: {
             /**
              * Format: int64
-             * @description Its size in bytes.
+             * @description The size in bytes.
              */
             bytes: number;
-            /** @description Its name. */
+            /** @description The artifact's name, unique within the step. */
             name: string;
-            /** @description SHA-256 of the bytes in hex; the reader should check it. */
+            /** @description The SHA-256 digest of the content, in hex. Verify it after downloading. */
             sha256: string;
-            /** @description The step that left it. */
+            /** @description The step that produced the artifact. */
             step: string;
-            /** @description Path of the bytes on this api; the worker's token may read it while the claim holds. */
+            /** @description The API path of the content. The worker can read it while it holds the claim. */
             url: string;
         };
-        /** @description What is to be done about an effect. */
+        /** @description The action that the worker must take for a side effect. */
         IntentAnswer: {
             /** @enum {string} */
             do: "send";
-            /** @description The key under which the outside world may know it. */
+            /** @description The idempotency key for the external system. It is stable across retries. */
             key: string;
         } | {
             /** @enum {string} */
             do: "kept";
-            /** @description What the outside world answered. */
+            /** @description The response from the external system. */
             receipt: unknown;
         } | {
             /** @enum {string} */
             do: "check";
-            /** @description The key under which the outside world may know it. */
+            /** @description The idempotency key for the external system. It is stable across retries. */
             key: string;
         } | {
             /** @enum {string} */
             do: "ended";
         };
-        /** @description Records that an attempt is about to change something outside. */
+        /** @description Records the intent to perform a side effect. */
         IntentRequest: {
             /**
              * Format: int32
-             * @description The attempt's number.
+             * @description The attempt number.
              */
             attempt: number;
-            /** @description Its class. */
+            /** @description The effect class. */
             class: components["schemas"]["EffectClass"];
             /**
              * Format: int32
@@ -2207,34 +2285,66 @@ export interface components {
              */
             epoch: number;
             /**
-             * @description The exact request: the same on every repeat, or a person is asked. Absent or null: the
-             *     step's input.
+             * @description The exact request. If it differs on a retry, the step is held for an operator. If absent or
+             *     `null`, the step's input is used.
              */
             request?: unknown;
             /**
              * Format: int64
-             * @description How long the request may take once it is sent, in milliseconds; at most
-             *     86400000, otherwise
-             *     60000. Nothing is checked or repeated before both
-             *     are over.
+             * @description The external request's timeout in milliseconds: 60,000 by default, at most one day. The
+             *     effect is not checked or retried until both the window and this timeout have elapsed.
              */
             request_timeout_ms?: number | null;
-            /** @description What it does, for people; at most 256 bytes. */
+            /** @description A description of the side effect. At most 256 bytes. */
             says?: string | null;
-            /** @description Whom or what it touches, for people; at most 256 bytes. */
+            /** @description The resource or recipient that the side effect affects. At most 256 bytes. */
             target?: string | null;
             /**
              * Format: int64
-             * @description How long after now it may be sent, in milliseconds; at most
-             *     600000, otherwise
-             *     10000. The worker keeps it on its own monotonic
-             *     clock, from before its first call for this intent.
+             * @description The send window in milliseconds: 10,000 by default, at most 600,000. The worker measures it
+             *     on a monotonic clock, starting before its first request for this intent.
              */
             window_ms?: number | null;
-            /** @description The worker's id. */
+            /** @description The worker's ID. */
             worker: string;
         };
-        /** @description All tasks of one kind, summed up. */
+        /** @description A settled call. */
+        JournalEntry: {
+            /** @description The approver who rejected the call. */
+            by?: string | null;
+            /** @description The failure class, such as `permanent`. */
+            class?: string | null;
+            error?: components["schemas"]["ErrorDetails"] | null;
+            /** @description The fingerprint that the code must reproduce. If absent, any is accepted. */
+            fingerprint?: string | null;
+            /** @description The error message. */
+            message?: string | null;
+            /** @description That approver's note. */
+            note?: string | null;
+            /** @description The output of a successful call; otherwise null. */
+            output?: unknown;
+            /** @description How the call settled. */
+            status: components["schemas"]["CallStatus"];
+            /** @description The call's step ID. */
+            step: string;
+        };
+        /** @description A page of a function's journal, for replaying it against other code. */
+        JournalPage: {
+            /** @description The next entries, starting at `from`. */
+            entries: components["schemas"]["JournalEntry"][];
+            /** @description The function's name. */
+            function: string;
+            /** @description Its input; null before it starts. */
+            input: unknown;
+            /**
+             * Format: int32
+             * @description The length of the journal.
+             */
+            length: number;
+            /** @description The IDs of the calls that have not settled. */
+            open: string[];
+        };
+        /** @description Outcomes and costs of the tasks of one kind. */
         KindReport: {
             /**
              * Format: int64
@@ -2243,12 +2353,12 @@ export interface components {
             attempts: number;
             /**
              * Format: int64
-             * @description Of them, those whose work was lost: they failed, or were given back.
+             * @description Attempts that failed or were handed back.
              */
             attempts_lost: number;
             /**
              * Format: int64
-             * @description Tasks that were stopped.
+             * @description Tasks that were cancelled.
              */
             cancelled: number;
             /**
@@ -2258,7 +2368,7 @@ export interface components {
             completed: number;
             /**
              * Format: int64
-             * @description What all of them have cost, with every attempt, in micro-dollars.
+             * @description The cost of all attempts, in millionths of a US dollar.
              */
             cost_usd_micros: number;
             /**
@@ -2266,361 +2376,348 @@ export interface components {
              * @description Tasks that failed.
              */
             failed: number;
-            /** @description The kind. */
+            /** @description The task kind. */
             kind: string;
             /**
              * Format: int64
-             * @description Tasks that have not ended.
+             * @description Tasks that have not finished.
              */
             open: number;
             /**
              * Format: int64
-             * @description How long they have waited for people, in milliseconds.
+             * @description Time spent waiting for approvers and operators, in milliseconds.
              */
             waited_for_people_ms: number;
         };
-        /** @description What has landed. */
+        /** @description Confirmed side effects and artifacts. */
         Landed: {
-            /** @description Artifacts of settled steps. */
+            /** @description The artifacts of finished steps. */
             artifacts?: components["schemas"]["ArtifactView"][];
-            /** @description Confirmed effects, the oldest first, at most 200; the first 20 with their receipts. */
+            /** @description Up to 200 confirmed side effects, oldest first. The first 20 include their receipts. */
             effects?: components["schemas"]["LandedEffect"][];
-            /** @description The same as lines. */
+            /** @description This section as lines of text. */
             text: string[];
         };
-        /** @description A confirmed change of the outside world. */
+        /** @description A confirmed side effect. */
         LandedEffect: {
-            /** @description When it was confirmed. */
+            /** @description When the effect was confirmed. */
             at: string;
-            /** @description Whether the plan says how to undo it, and nothing has yet. */
+            /** @description Whether the effect has an `undo` that has not run yet. */
             can_be_undone?: boolean;
             /** @description The effect's name within the step. */
             name: string;
-            /** @description What the outside world answered, where that is known here and fits inline. */
+            /** @description The response from the external system, if available and small enough to include. */
             receipt?: unknown;
-            /** @description The task that has sent it, if that is the one from which this one was forked. */
+            /** @description The source task, if the effect was inherited through a fork. */
             sent_by?: string | null;
-            /** @description The step that made it. */
+            /** @description The step that the side effect belongs to. */
             step: string;
-            /** @description What it changed; from the plan. */
+            /** @description The resource or recipient that the side effect affects. */
             target?: string | null;
-            /** @description When a stop has undone it. */
+            /** @description When the effect was undone, if it was. */
             undone_at?: string | null;
         };
         /**
-         * @description What is to be done with a lease.
+         * @description The type of lease change.
          * @enum {string}
          */
         LeaseAction: "renew" | "narrow" | "revoke";
-        /** @description What a task may do, and what it has cost. */
+        /** @description A task's budget, permissions and spending. */
         LeaseView: {
-            /** @description Classes of effects that steps may have; absent: any. */
+            /** @description The allowed effect classes. Absent if unrestricted. */
             effects?: string[] | null;
-            /** @description When it ends. */
+            /** @description When the lease expires. */
             ends_at?: string | null;
-            /** @description Whether it has a lease; without one it may do all that its submitter may. */
+            /** @description Whether the task has a lease. Without one, it has its submitter's permissions. */
             leased: boolean;
-            /** @description Its limits. */
+            /** @description The lease's limits and their usage. */
             limits?: components["schemas"]["LimitView"][];
-            /** @description Whether the lease has ended, or was revoked. */
+            /** @description Whether the lease has expired or was revoked. */
             over?: boolean;
-            /** @description What the task has spent, limited or not, in millionths. */
+            /** @description Spending by meter, in millionths, including meters without a limit. */
             spent_micros: {
                 [key: string]: number;
             };
-            /** @description The task's id. */
+            /** @description The task's ID. */
             task: string;
-            /** @description Handlers that steps may run, and `queue:NAME` for where they may wait; absent: any. */
+            /** @description The allowed handlers, and queues as `queue:NAME`. Absent if unrestricted. */
             tools?: string[] | null;
         };
         /** @description One limit of a lease. */
         LimitView: {
             /**
              * Format: int64
-             * @description Beyond this much, a person is asked first.
+             * @description The threshold above which approval is required, in millionths.
              */
             ask_micros?: number | null;
             /**
              * Format: int64
-             * @description So much, and no more.
+             * @description The hard limit, in millionths.
              */
             limit_micros?: number | null;
-            /** @description Of what: `usd`, `tokens`, `attempts`, `seconds`, … */
+            /** @description The meter, such as `usd`, `tokens`, `attempts` or `seconds`. */
             meter: string;
             /**
              * Format: int64
-             * @description What attempts and tasks that run have reserved.
+             * @description The amount reserved by running attempts and child tasks, in millionths.
              */
             reserved_micros?: number;
             /**
              * Format: int64
-             * @description What was spent.
+             * @description The amount spent, in millionths.
              */
             spent_micros: number;
-            /** @description What happens at the limit: `pause`, `fail` or `stop`. */
+            /** @description The action taken at the limit: `pause`, `fail` or `stop`. */
             then: string;
         };
-        /** @description Response to an append. */
+        /** @description The response to a log append. */
         LogAppended: {
             /**
              * Format: int64
-             * @description Bytes of the attempt's log now.
+             * @description The new length of the log, in bytes.
              */
             next_offset: number;
         };
-        /** @description A part of an attempt's log. */
+        /** @description A page of an attempt's log. */
         LogPage: {
             /**
              * Format: int32
-             * @description The attempt that wrote it; 0 when none has started.
+             * @description The attempt number, or 0 if no attempt has started.
              */
             attempt: number;
             /**
              * Format: int64
-             * @description Bytes between the offset asked for and `offset` that were not kept.
+             * @description The number of bytes dropped between the requested offset and `offset`.
              */
             dropped_bytes?: number;
-            /** @description Whether the attempt is over and the text reaches to its end. */
+            /** @description Whether the attempt has finished and this is the end of its log. */
             ended?: boolean;
             /**
              * Format: int64
-             * @description Byte to ask for next.
+             * @description The offset for the next request.
              */
             next_offset: number;
             /**
              * Format: int64
-             * @description Byte at which the text begins; above the offset asked for when bytes were dropped.
+             * @description The byte offset of the text. It exceeds the requested offset if bytes were dropped.
              */
             offset: number;
-            /** @description The text, cut between characters; bytes that are not UTF-8 are replaced. */
+            /** @description The log text, split on character boundaries. Invalid UTF-8 is replaced. */
             text: string;
         };
-        /** @description What comes next. */
+        /** @description The next steps and timers. */
         Next: {
-            /** @description The next moment at which a clock moves the task. */
+            /** @description When the task's next timer fires. */
             at?: string | null;
-            /** @description Steps that follow, each with the answer or event it follows on. */
+            /** @description The upcoming steps. */
             steps?: components["schemas"]["NextStep"][];
-            /** @description The same as lines. */
+            /** @description This section as lines of text. */
             text: string[];
         };
         /** @description An event that came after a checkpoint. */
         NextEvent: {
             /**
              * Format: int64
-             * @description Its number.
+             * @description The event's sequence number.
              */
             sequence: number;
-            /** @description The step it is about; absent for events of the task. */
+            /** @description The step's ID. Absent for task-level events. */
             step?: string | null;
-            /** @description What happened, such as `step_ready`. */
+            /** @description The event type, such as `step_succeeded`. */
             type: string;
         };
-        /** @description A step that follows. */
+        /** @description An upcoming step. */
         NextStep: {
-            /** @description The answer it follows on, such as `retry`; absent when it follows by itself. */
+            /** @description The answer required before the step runs, such as `retry`. Absent if it runs automatically. */
             after?: string | null;
-            /** @description The step. */
+            /** @description The step's ID. */
             step: string;
         };
         /**
-         * @description How it is known that an effect has not happened.
+         * @description The evidence that a side effect was not applied.
          * @enum {string}
          */
         NotLanded: "not_sent" | "refused" | "checked";
-        /** @description Tells that an effect has not happened. */
+        /** @description Reports that a side effect was not applied. */
         NotLandedRequest: {
             /**
              * Format: int32
-             * @description Its attempt's number.
+             * @description The attempt number.
              */
             attempt: number;
             /**
              * Format: int32
-             * @description The task's epoch when it claimed.
+             * @description The task's epoch at the time of the claim.
              */
             epoch: number;
-            /** @description How that is known. */
+            /** @description The evidence that a side effect was not applied. */
             how: components["schemas"]["NotLanded"];
-            /** @description The id of the worker that recorded the intent, or has checked it. */
+            /** @description The ID of the worker that recorded the intent or checked the outcome. */
             worker: string;
         };
-        /** @description A step that could run but does not start. */
+        /** @description A step that is waiting to start. */
         NotStarting: {
-            /** @description Its queue. */
+            /** @description The step's queue. */
             queue: string;
-            /** @description When its next attempt may start. */
+            /** @description The earliest time of the next attempt. */
             retry_at?: string | null;
-            /** @description Since when it waits. */
+            /** @description When the step started waiting. */
             since: string;
-            /** @description The step. */
+            /** @description The step's ID. */
             step: string;
             waiting_for?: components["schemas"]["WaitingFor"] | null;
         };
-        /**
-         * @description What is not settled in the outside world. An effect is named by its step, or as `STEP/NAME`
-         *     if it is not the one that the plan declares.
-         */
+        /** @description Pending side effects. Declared effects are identified as `STEP`, and others as `STEP/NAME`. */
         Open: {
-            /** @description Effects that may be under way now. */
+            /** @description Side effects that may be in progress. */
             in_flight?: string[];
-            /** @description Steps to come that declare an effect, of the next 200. */
+            /** @description The steps among the next 200 that declare a side effect. */
             staged?: string[];
-            /** @description The same as lines. */
+            /** @description This section as lines of text. */
             text: string[];
-            /** @description Effects of which it is not known whether they have happened. */
+            /** @description Side effects whose outcome is unknown. */
             uncertain?: string[];
         };
-        /** @description What came of an attempt, told by its handler. */
+        /** @description The outcome of an attempt, as reported by its worker. */
         Outcome: {
-            /**
-             * @description Names of the artifacts it put, at most 100; those it put
-             *     but does not name are dropped.
-             */
+            /** @description The names of up to 100 uploaded artifacts to keep. Other uploads are discarded. */
             artifacts?: string[];
-            /** @description A name for the point reached. */
+            /** @description A name for the checkpoint after this step. */
             checkpoint?: string | null;
             /**
              * Format: int64
-             * @description What it cost, in micro-dollars.
+             * @description The attempt's cost, in micro-dollars.
              */
             cost_usd_micros?: number;
-            /** @description The step's output; null when not given. */
+            /** @description The step's output. Defaults to `null`. */
             output?: unknown;
             /** @enum {string} */
             status: "succeeded";
-            /** @description Steps to add, in the form of a plan's steps. */
+            /** @description Steps to add to the task, in plan format. */
             then?: unknown[];
         } | {
-            /** @description Whether to try again. */
+            /** @description The failure class, which determines whether the step is retried. */
             class: components["schemas"]["FailureClass"];
             /**
              * Format: int64
-             * @description What it cost, in micro-dollars.
+             * @description The attempt's cost, in micro-dollars.
              */
             cost_usd_micros?: number;
             effect?: components["schemas"]["EffectEnd"] | null;
-            /** @description What went wrong; truncated to 2048 bytes. */
+            /** @description The error message, truncated to 2 KiB. */
             message: string;
-            /** @description What is known nevertheless, for `failure.output` after a `redo`. */
+            /** @description Partial output, available as `failure.output` after a `redo`. */
             output?: unknown;
             /**
              * Format: int64
-             * @description How long to wait before the next attempt, in milliseconds; otherwise as the plan's
-             *     `retry` says.
+             * @description The delay before the next attempt, in milliseconds. Defaults to the step's retry policy.
              */
             retry_after_ms?: number | null;
             /** @enum {string} */
             status: "failed";
         };
-        /** @description What a task was started by, if a step of another one runs it. */
+        /** @description The task and step that started a child task. */
         ParentView: {
-            /** @description The other task's id. */
+            /** @description The parent task's ID. */
             id: string;
             /**
              * Format: int64
-             * @description Its place among the tasks of the step, from 0.
+             * @description The zero-based index among the step's child tasks.
              */
             index: number;
-            /** @description The step. */
+            /** @description The step that started the child task. */
             step: string;
         };
-        /** @description Body of a pause, and of what ends it. */
+        /** @description A request to pause or resume a task. */
         PauseRequest: {
-            /** @description The reason, stored in the history; at most 1024 bytes. */
+            /** @description The reason to record in the task's history. At most 1 KiB. */
             reason?: string | null;
         };
-        /** @description A pause: nothing new starts, and the task's clocks stand still. */
+        /** @description A pause, during which no attempts start and the task's timers are suspended. */
         PauseView: {
-            /** @description Whether no attempt runs any more. */
+            /** @description Whether all running attempts have finished. */
             drained: boolean;
-            /** @description Since when. */
+            /** @description When the task was paused. */
             since: string;
         };
-        /** @description Response to a pause, and to what ends it. Idempotent. */
+        /** @description The response to a pause or resume request. Both are idempotent. */
         Paused: {
-            /** @description The task's id. */
+            /** @description The task's ID. */
             id: string;
             pause?: components["schemas"]["PauseView"] | null;
-            /** @description Its state now. */
+            /** @description The task's current state. */
             state: components["schemas"]["TaskState"];
         };
-        /**
-         * @description One error, as a body of media type `application/problem+json`, as the text of an AMQP
-         *     header, or as part of an AMQP reply.
-         */
+        /** @description An error, sent as an `application/problem+json` body, in an AMQP header or in an AMQP reply. */
         Problem: {
-            /** @description What is wrong this time and, where there is something to do, what to do next. */
+            /** @description A description of this error and, where possible, how to fix it. */
             detail: string;
-            /**
-             * @description Every fault found in the request, not the first alone; empty when there is no place to
-             *     point at.
-             */
+            /** @description All validation errors in the request. Empty if the error is not about a specific field. */
             errors?: components["schemas"]["Fault"][];
             /**
              * Format: int64
-             * @description How long to wait before the same request may succeed, in milliseconds; absent when
-             *     waiting will not help. Over HTTP `Retry-After` says the same in whole seconds.
+             * @description The delay before retrying, in milliseconds. Absent if retrying will not help. HTTP responses
+             *     also set `Retry-After`, in seconds.
              */
             retry_after_ms?: number | null;
             rewind_plan?: components["schemas"]["RewindPlan"] | null;
             /**
              * Format: int32
-             * @description HTTP status; over AMQP, the status that HTTP would have given.
+             * @description The HTTP status code, or its equivalent for an AMQP request.
              */
             status: number;
             stop_plan?: components["schemas"]["StopPlan"] | null;
-            /** @description The kind in a few words; the same for every error of the kind. */
+            /** @description A short summary of the error type. */
             title: string;
             /** @description A stable URI that identifies the kind of error. */
             type: string;
         };
-        /** @description What a step asks people. */
+        /** @description A step's request for approval or input. */
         Question: {
-            /** @description Who has approved so far. */
+            /** @description The principals that have approved so far. */
             approved_by?: string[];
-            /** @description Exactly what would run, and what is said of it. */
+            /** @description The exact operation under review, with its description. */
             asked: components["schemas"]["Asked"];
-            /** @description Who may answer: `user:ana`, `group:finance`. */
+            /** @description The principals that may answer, such as `user:ana` or `group:finance`. */
             by: string[];
-            /** @description SHA-256 of the canonical form (RFC 8785) of `asked`, in hex. An approval names it. */
+            /** @description The hex SHA-256 digest of `asked` in canonical form (RFC 8785). Required to approve. */
             digest: string;
-            /** @description Until when an answer is taken. */
+            /** @description When the request expires. */
             expires_at?: string | null;
-            /** @description What happens then: `fail`, `skip` or `escalate`. */
+            /** @description The action taken on expiry: `fail`, `skip` or `escalate`. */
             on_expiry?: string | null;
-            /** @description False if the task's owner may not answer. */
+            /** @description Whether the task's owner may answer. */
             owner: boolean;
             /**
              * Format: int32
-             * @description How many must approve.
+             * @description The number of approvals required.
              */
             quorum: number;
             /** @description `approval` or `input`. */
             reason: string;
-            /** @description When it was asked. */
+            /** @description When the request was opened. */
             since: string;
-            /** @description The step. */
+            /** @description The step's ID. */
             step: string;
-            /** @description The task. */
+            /** @description The task's ID. */
             task: string;
-            /** @description True if `standfast run --yes` may approve it without asking. */
+            /** @description Whether `standfast run --yes` may approve the request automatically. */
             unattended?: boolean;
-            /** @description The handler that can undo the effect; absent if nothing can. */
+            /** @description The handler that undoes the side effect. Absent if it cannot be undone. */
             undo?: string | null;
         };
-        /** @description All queues in which steps have ever been ready, by name. */
+        /** @description All queues that have ever had a ready step, ordered by name. */
         QueueList: {
             /** @description The queues. */
             queues: components["schemas"]["QueueView"][];
         };
         /** @description The attempts of a queue that ended within one minute. */
         QueueMinute: {
-            /** @description When the minute began. */
+            /** @description The start of the minute. */
             at: string;
             /**
              * Format: int64
-             * @description Attempts that failed, whatever the plan makes of it; those given back do not count.
+             * @description Attempts that failed, whether or not they were retried. Hand-backs are not counted.
              */
             failed: number;
             /**
@@ -2629,89 +2726,109 @@ export interface components {
              */
             succeeded: number;
         };
-        /** @description One queue as it stands. */
+        /** @description A queue's backlog, workers and recent throughput. */
         QueueView: {
             /**
-             * @description How its attempts ended in the last hour, the oldest minute first; minutes in which none
-             *     ended are left out. A few seconds old.
+             * @description Attempt outcomes per minute for the last hour, oldest first. Idle minutes are omitted, and
+             *     the counts may lag by a few seconds.
              */
             minutes: components["schemas"]["QueueMinute"][];
             /**
              * Format: int64
-             * @description How long the oldest of these has been ready, in milliseconds; absent if there is none.
+             * @description How long the oldest ready step has waited, in milliseconds. Absent if the queue is empty.
              */
             oldest_ready_ms?: number | null;
-            /** @description Its name. */
+            /** @description The queue's name. */
             queue: string;
             /**
              * Format: int64
-             * @description Steps that are ready and not claimed.
+             * @description The number of steps waiting for a worker.
              */
             ready: number;
             /**
              * Format: int32
-             * @description Live workers that take from it.
+             * @description The number of online workers that consume the queue.
              */
             workers: number;
         };
-        /** @description Says that the process can work. */
+        /** @description The response of the readiness check. */
         Ready: {
-            /** @description What was looked at. */
+            /** @description The dependencies that were checked. */
             checks: string[];
             durability?: components["schemas"]["Durability"] | null;
-            /** @description Why it is `relaxed`, each a sentence that says what to change. */
+            /** @description The reasons for `relaxed` durability, each with its fix. */
             durability_risks?: string[];
-            /** @description Always true; otherwise the answer is a problem. */
+            /** @description Always true. A process that is not ready returns 503. */
             ok: boolean;
         };
-        /** @description Tells that an effect has happened. */
+        /** @description Reports that a side effect was applied. */
         ReceiptRequest: {
             /**
              * Format: int32
-             * @description Its attempt's number.
+             * @description The attempt number.
              */
             attempt: number;
             /**
              * Format: int32
-             * @description The task's epoch when it claimed.
+             * @description The task's epoch at the time of the claim.
              */
             epoch: number;
-            /** @description What the outside world answered; null when not given. */
+            /** @description The response from the external system. Defaults to `null`. */
             receipt?: unknown;
-            /** @description The id of the worker that recorded the intent, or has checked it. */
+            /** @description The ID of the worker that recorded the intent or checked the outcome. */
             worker: string;
         };
-        /** @description Response to a removal. */
+        /** @description The result of deleting a webhook. */
         RemoveWebhookResponse: {
-            /** @description Its name. */
+            /** @description The webhook's name. */
             name: string;
-            /** @description False if there was none. */
+            /** @description False if the webhook did not exist. */
             removed: boolean;
         };
-        /** @description What a repair of one task did. */
+        /** @description The result of repairing a task. */
         RepairReport: {
-            /** @description The blobs that hold, as JSON, what stood there before. */
+            /** @description The blobs that hold JSON backups of the replaced records. */
             copies: string[];
-            /** @description The names of the records that were put right. */
+            /** @description The names of the restored records. */
             restored: string[];
-            /** @description What a check found afterwards. */
+            /** @description The result of verifying the task after the repair. */
             verified: components["schemas"]["VerifyReport"];
         };
-        /** @description A part of a report: repeat the request with `next_cursor` and add up, until there is none. */
+        /** @description A report on one page of tasks. `GET /v1/report/totals` covers all pages. */
         ReportPage: {
-            /** @description The kinds of this part, by name. */
+            /** @description One entry per kind, sorted by name. */
             kinds: components["schemas"]["KindReport"][];
-            /** @description Cursor of the next part; absent on the last one. */
+            /** @description The cursor of the next page. Absent on the last page. */
             next_cursor?: string | null;
         };
-        /** @description Reserves what an attempt is about to cost, such as before it calls a model. */
+        /** @description Outcomes and costs, with the ratios derived from them. */
+        ReportRow: components["schemas"]["KindReport"] & {
+            /**
+             * Format: int64
+             * @description Lost attempts as a rounded percentage of all attempts. Absent if there were no attempts.
+             */
+            attempts_lost_percent?: number | null;
+            /**
+             * Format: int64
+             * @description The cost of all tasks divided by the number of completed tasks. Absent if none completed.
+             */
+            cost_per_completed_usd_micros?: number | null;
+        };
+        /** @description A report on all tasks that match a filter. */
+        ReportTotals: {
+            /** @description One row per kind, sorted by name. */
+            kinds: components["schemas"]["ReportRow"][];
+            /** @description The sum of all rows. Its `kind` is empty. */
+            total: components["schemas"]["ReportRow"];
+        };
+        /** @description Reserves budget before an expensive operation, such as a model call. */
         ReserveRequest: {
             /**
              * Format: int32
-             * @description The attempt's number.
+             * @description The attempt number.
              */
             attempt: number;
-            /** @description What the attempt will have cost in all by then, by name, as in a heartbeat. */
+            /** @description The attempt's expected cumulative cost by meter, including the upcoming operation. */
             cost: {
                 [key: string]: number;
             };
@@ -2720,7 +2837,7 @@ export interface components {
              * @description The task's epoch.
              */
             epoch: number;
-            /** @description The worker's id. */
+            /** @description The worker's ID. */
             worker: string;
         };
         /** @description One line of a result stream. It has either `result` or `problem`. */
@@ -2746,219 +2863,222 @@ export interface components {
             wait_ms?: number;
         };
         /**
-         * @description Body of a rewind of many tasks: what has failed in them runs again, and all that depends on it.
-         *     One call takes back a page of them; it is repeated with `next_cursor` until there is none.
-         *     Broken off anywhere, it can be begun anew: nothing has failed any more in what was taken back.
+         * @description A request to rerun the failed steps of many tasks, along with their dependents.
+         *
+         *     Each call processes one page; repeat it with `next_cursor` until none is returned. An
+         *     interrupted operation can be restarted, because rewound steps no longer count as failed.
          */
         RewindManyRequest: {
             /**
-             * @description In which a step has failed like this: `retryable`, `permanent`, `rate_limited`, `timeout`,
-             *     `cancelled`, `lost` or `rejected`.
+             * @description Only tasks with a failure of this class: `retryable`, `permanent`, `rate_limited`,
+             *     `timeout`, `cancelled`, `lost` or `rejected`.
              */
             class?: string | null;
-            /** @description `next_cursor` of the previous page, with all else but `limit` as it was. */
+            /** @description The `next_cursor` of the previous page. Only `limit` may change between pages. */
             cursor?: string | null;
             /**
              * Format: int64
-             * @description How many tasks the caller has counted and means: over all pages no more are taken back.
+             * @description The task count from the preview. At most this many tasks are changed across all pages.
              */
             expected: number;
-            /** @description Which tasks. With `as_of`, something had failed in them at this time already. */
+            /** @description The tasks to rewind. If `as_of` is set, later failures are ignored. */
             filter: components["schemas"]["StopFilter"];
             /**
              * Format: int32
-             * @description How many tasks this call takes back at most, 1 to 200; by default 200.
+             * @description The maximum number of tasks to rewind in this call, from 1 to 200. Defaults to 200.
              */
             limit?: number | null;
-            /** @description Why, for the history of each; at most 1024 bytes. */
+            /** @description The reason to record in each task's history. At most 1 KiB. */
             reason?: string | null;
-            /** @description In which this step has failed. */
+            /** @description Only tasks in which this step failed. */
             step?: string | null;
         };
-        /** @description What one page of a rewind came to. */
+        /** @description The result of one page of a bulk rewind. */
         RewindManyResponse: {
-            /** @description Cursor of the next page; absent on the last one. */
+            /** @description The cursor for the next page. Absent on the last page. */
             next_cursor?: string | null;
-            /** @description Tasks that match and were not taken back. */
+            /** @description Matching tasks that were not rewound. */
             refused?: components["schemas"]["StopRefused"][];
             /**
              * Format: int64
-             * @description Tasks that this call has taken back.
+             * @description The number of tasks rewound by this call.
              */
             rewound: number;
         };
-        /** @description What taking a task back does. */
+        /** @description A preview of a rewind. */
         RewindPlan: {
-            /** @description Names all this; to be sent along. */
+            /** @description The preview's digest, to pass in the rewind request. */
             digest: string;
-            /** @description Effects of `steps` and `withdrawn` that have happened, and what becomes of each. */
+            /** @description The confirmed side effects of `steps` and `withdrawn`. */
             effects: components["schemas"]["RewoundEffect"][];
             /**
              * Format: int32
-             * @description How many of the plan's steps stay as they are.
+             * @description The number of unaffected steps.
              */
             kept: number;
-            /** @description Whether the task has ended, and goes on by this. */
+            /** @description Whether the rewind reopens a finished task. */
             reopens: boolean;
+            /** @description The functions among `steps` that keep their calls, except the `withdrawn` ones. */
+            resumed?: string[];
             /** @description Steps that run again. */
             steps: string[];
-            /** @description The tasks that `steps` have run, and what becomes of them. */
+            /** @description The child tasks of `steps`. */
             tasks?: components["schemas"]["RewoundTasks"][];
             /** @description Added steps that are withdrawn, because the step that added them runs again. */
             withdrawn?: string[];
         };
         /**
-         * @description Takes a task back. By default what has failed runs again; or one of `to`, `input` and `output`
-         *     says what does. All that depends on it follows.
+         * @description A request to rewind a task. By default, the failed steps run again; set one of `to`, `input` and
+         *     `output` to select other steps. Their dependents also run again.
          */
         RewindRequest: {
             all_tasks?: components["schemas"]["TasksChoice"] | null;
             /**
-             * @description The digest of the plan that it is to follow, whole or at least its first 8 digits. If the
-             *     plan is another by now, the request is refused with `plan_moved`.
+             * @description The preview's digest, or at least its first 8 characters. If the preview is outdated, the
+             *     request fails with `plan_moved`.
              */
             digest?: string;
-            /** @description New values of fields of the task's input: the steps that read them run again. */
+            /** @description Corrected fields of the task's input. The steps that read them run again. */
             input?: {
                 [key: string]: unknown;
             } | null;
-            /** @description Effects that stay, each `STEP` or `STEP/EFFECT`. */
+            /** @description Side effects to keep, as `STEP` or `STEP/EFFECT`. */
             keep?: string[];
             output?: components["schemas"]["CorrectedOutput"] | null;
-            /** @description Why, for the history. */
+            /** @description The reason to record in the task's history. */
             reason?: string | null;
-            /** @description What becomes of the tasks that these steps have run. */
+            /** @description How to handle child tasks, by step ID. */
             tasks?: {
                 [key: string]: components["schemas"]["TasksChoice"];
             };
             /**
-             * @description The first step that runs again; or a checkpoint by its number or name, after which all that
-             *     has settled runs again.
+             * @description The first step to rerun, or a checkpoint number or name to rerun everything after it.
+             *     Defaults to the failed steps.
              */
             to?: string | null;
-            /** @description Effects to be undone before their steps run again, each `STEP` or `STEP/EFFECT`. */
+            /** @description Side effects to undo before rerunning their steps, as `STEP` or `STEP/EFFECT`. */
             undo?: string[];
-            /** @description Whether all effects are to be undone, except those in `keep`. */
+            /** @description Whether to undo all side effects except those in `keep`. */
             undo_all?: boolean;
         };
-        /** @description What taking a task back came to. */
+        /** @description The result of a rewind. */
         RewindResponse: {
-            /** @description False if this very request had done it before. */
+            /** @description False if this request had already been applied. */
             changed: boolean;
-            /** @description The task's id. */
+            /** @description The task's ID. */
             id: string;
             /** @description The task's state. */
             state: components["schemas"]["TaskState"];
         };
-        /** @description An effect that has happened. */
+        /** @description A confirmed side effect. */
         RewoundEffect: {
             /** @description Whether its step has an `undo`. */
             can_undo?: boolean;
             /** @description The effect's name. */
             name: string;
-            /** @description The step. */
+            /** @description The step's ID. */
             step: string;
             /**
-             * @description Whether it is undone before its step runs again, and then sent anew. Else it stays and is
-             *     not sent again: who would send the same gets the receipt, and who would send something else
-             *     is held (`effect_changed`).
+             * @description Whether the effect is undone and then performed again. Otherwise it is kept: an identical
+             *     request returns the stored receipt, and a different one holds the step with
+             *     `effect_changed`.
              */
             undone?: boolean;
         };
-        /** @description The tasks that a step has run. */
+        /** @description The child tasks of a rewound step. */
         RewoundTasks: {
             /**
-             * @description What becomes of them. One that is started anew does not send again what the one before it
-             *     has sent.
+             * @description How the child tasks are handled. A restarted task does not repeat its predecessor's side
+             *     effects.
              */
             choice: components["schemas"]["TasksChoice"];
             /**
              * Format: int32
-             * @description Of them, those that have not ended.
+             * @description The number of unfinished child tasks.
              */
             open: number;
-            /** @description The step. */
+            /** @description The step's ID. */
             step: string;
             /**
              * Format: int32
-             * @description How many there are.
+             * @description The number of child tasks.
              */
             total: number;
         };
-        /** @description As whom the api knows the caller. */
+        /** @description The authenticated caller. */
         SessionView: {
-            /** @description Whether a token names it. Without one, the api is open to this machine. */
+            /** @description Whether the caller authenticated with a token. False for unauthenticated local access. */
             by_token: boolean;
             /** @description The principal, such as `user:ana`. */
             principal: string;
-            /** @description What its token allows: `admin`, `publisher`, `participant`, `worker`. */
+            /** @description The caller's roles: `admin`, `publisher`, `participant` or `worker`. */
             roles: string[];
         };
-        /** @description Response to a completion or hand-back: it is stored, and a delivery may be acked. */
+        /** @description Confirms that a completion or hand-back is stored. The delivery can now be acknowledged. */
         Settled: {
             /**
-             * @description Why a success was taken for a failure: the faults of its `then`, with pointers into the
-             *     outcome.
+             * @description Validation errors in `then` that turned a success into a failure. The pointers are relative
+             *     to the outcome.
              */
             errors?: components["schemas"]["Fault"][];
-            /** @description The step's state after it. */
+            /** @description The step's current state. */
             state: components["schemas"]["StepState"];
         };
-        /**
-         * @description What a stop came to, or has come to so far: the items of the last plan before it, and what
-         *     became of each.
-         */
+        /** @description A cancellation report: the affected items and the outcome of each so far. */
         Settlement: {
-            /** @description How many items there are of each kind, those left out included. */
+            /** @description The number of items of each kind, including those omitted from `items`. */
             counts: {
                 [key: string]: number;
             };
-            /** @description When the task ended; absent while the stop is under way. */
+            /** @description When the task ended. Absent while cancellation is in progress. */
             ended_at?: string | null;
-            /** @description The task's id. */
+            /** @description The task's ID. */
             id: string;
-            /** @description The items, in the order of the plan; of each kind the first 200. */
+            /** @description Up to 200 items of each kind, in plan order. */
             items: components["schemas"]["StopItem"][];
-            /** @description Digest of the plan that the stop was asked for by. */
+            /** @description The digest of the preview that the request confirmed. */
             plan_digest?: string | null;
             /** @description The task's state. */
             state: components["schemas"]["TaskState"];
-            /** @description Who stopped it, when, why and how. */
+            /** @description The cancellation request. */
             stop: components["schemas"]["StopView"];
-            /** @description The same in short, as lines to show. */
+            /** @description A summary, as lines of text. */
             text: string[];
             /**
              * Format: int64
-             * @description How long the stop took, in milliseconds; absent while it is under way.
+             * @description The duration of the cancellation in milliseconds. Absent while it is in progress.
              */
             took_ms?: number | null;
-            /** @description What the stop still waits for, a line each; empty once the task has ended. */
+            /** @description The work that the cancellation is waiting for. Empty once the task has ended. */
             waits_for?: string[];
         };
         /** @description A signal. Later versions may add optional fields. */
         SignalRequest: {
             /** @description The deduplication ID. */
             id?: string | null;
-            /** @description What it is about, such as an order's number. It must be the one that the step names. */
+            /** @description The correlation key, such as an order number. It must match the waiting step's key. */
             key?: string | null;
-            /** @description Its name, as in the plan. */
+            /** @description The signal name, as declared in the plan. */
             name: string;
-            /** @description The output of the step that waits for it. */
+            /** @description The payload, which becomes the output of the waiting step. */
             payload?: unknown;
         };
-        /** @description What became of a signal to all that wait for it. */
+        /** @description The result of broadcasting a signal. */
         SignalResponse: {
-            /** @description The tasks that have taken it; at least one. */
+            /** @description The tasks that received the signal. Never empty. */
             tasks: string[];
         };
-        /** @description What became of a signal to one task. */
+        /** @description The result of sending a signal to one task. */
         SignalTaskResponse: {
-            /** @description `taken` by a step that waited, `kept` until one does, or `known` since it came before. */
+            /**
+             * @description `taken` if a waiting step received the signal, `kept` if it was buffered, or `known` if it
+             *     is a duplicate.
+             */
             became: string;
-            /** @description The task. */
+            /** @description The task's ID. */
             task: string;
         };
-        /** @description Where a task stands. */
+        /** @description The task's status and progress. */
         Stands: {
             /**
              * Format: int64
@@ -2969,51 +3089,51 @@ export interface components {
             checkpoint?: string | null;
             /**
              * Format: int64
-             * @description What they cost, in micro-dollars.
+             * @description The total reported cost of all attempts, in micro-dollars.
              */
             cost_usd_micros: number;
             /** @description Steps that are ready, running, retrying or held; at most 20, the oldest first. */
             current?: components["schemas"]["CurrentStep"][];
             /**
              * Format: int64
-             * @description What they may cost, in micro-dollars; absent without such a limit.
+             * @description The cost limit in micro-dollars, if any.
              */
             limit_usd_micros?: number | null;
-            /** @description When it came into it. */
+            /** @description When the task entered this state. */
             since: string;
             /** @description Whether a running attempt's heartbeat is overdue. */
             stalled?: boolean;
             /** @description The task's state. */
             state: components["schemas"]["TaskState"];
-            /** @description How many steps stand where. */
+            /** @description The number of steps in each state. */
             steps: components["schemas"]["StepCounts"];
             stop?: components["schemas"]["StopView"] | null;
-            /** @description The same as lines. */
+            /** @description This section as lines of text. */
             text: string[];
         };
-        /** @description Where step and task stand after a person has changed who does what. */
+        /** @description The result of taking over or escalating a step. */
         StepChangeResponse: {
-            /** @description False if it was so already. */
+            /** @description Whether the request changed anything. */
             changed: boolean;
             /** @description The task's state. */
             state: components["schemas"]["TaskState"];
-            /** @description The step. */
+            /** @description The step's ID. */
             step: string;
             /** @description The step's state. */
             step_state: components["schemas"]["StepState"];
-            /** @description The task's id. */
+            /** @description The task's ID. */
             task: string;
         };
-        /** @description How many steps stand where; the states add up to `total`. */
+        /** @description The number of steps in each state. The counts add up to `total`. */
         StepCounts: {
             /**
              * Format: int64
-             * @description Steps ended by a stop.
+             * @description Cancelled steps.
              */
             cancelled?: number;
             /**
              * Format: int64
-             * @description Steps failed for good.
+             * @description Steps that failed and will not be retried.
              */
             failed?: number;
             /**
@@ -3023,17 +3143,17 @@ export interface components {
             held?: number;
             /**
              * Format: int64
-             * @description Steps that wait for others.
+             * @description Steps waiting for their dependencies.
              */
             pending?: number;
             /**
              * Format: int64
-             * @description Steps that wait for a worker.
+             * @description Steps waiting for a worker.
              */
             ready?: number;
             /**
              * Format: int64
-             * @description Steps that wait for their next attempt.
+             * @description Steps waiting for their next attempt.
              */
             retrying?: number;
             /**
@@ -3043,440 +3163,485 @@ export interface components {
             running?: number;
             /**
              * Format: int64
-             * @description Steps left out.
+             * @description Skipped steps.
              */
             skipped?: number;
             /**
              * Format: int64
-             * @description Steps done.
+             * @description Steps that succeeded.
              */
             succeeded?: number;
             /**
              * Format: int64
-             * @description All steps of the task so far, added ones included.
+             * @description All steps, including those added at run time.
              */
             total: number;
         };
-        /** @description Body of a message that wakes a worker. It says what to look at, and decides nothing. */
+        /** @description Notifies a worker that a step may be ready. The worker must still claim the step. */
         StepMessage: {
             /**
              * Format: int32
-             * @description The number its next attempt will have.
+             * @description The number of the step's next attempt.
              */
             attempt: number;
             /**
              * Format: int32
-             * @description The task's epoch when it became ready.
+             * @description The task's epoch when the step became ready.
              */
             epoch: number;
             /** @description The step that is ready. */
             step: string;
-            /** @description The task. */
+            /** @description The task's ID. */
             task: string;
         };
-        /** @description One page of steps, in the order of the plan, added steps after it, `finally` steps last. */
+        /** @description A page of steps: plan steps in order, then added steps, then `finally` steps. */
         StepPage: {
-            /** @description Cursor of the next page; absent on the last one. */
+            /** @description The cursor for the next page. Absent on the last page. */
             next_cursor?: string | null;
             /** @description The steps, without their outputs. */
             steps: components["schemas"]["StepView"][];
         };
         /**
-         * @description Where a step stands.
+         * @description The state of a step.
          * @enum {string}
          */
         StepState: "pending" | "ready" | "running" | "retrying" | "held" | "succeeded" | "failed" | "skipped" | "cancelled";
-        /** @description One step as it stands. */
+        /** @description A step and its current state. */
         StepView: {
-            /** @description What its successful attempt left. */
+            /** @description The artifacts that the step produced. */
             artifacts?: components["schemas"]["ArtifactView"][];
             /**
              * Format: int32
-             * @description The number of the last attempt, 0 before the first; never reused.
+             * @description The latest attempt number, or 0 before the first attempt. Numbers are never reused.
              */
             attempt: number;
-            /** @description When its last attempt ended; a hold may lie between that and its settling. */
+            /** @description When the latest attempt ended. This precedes `ended_at` if the step was held in between. */
             attempt_ended_at?: string | null;
             /**
              * Format: int32
-             * @description `retry.max_attempts` of the plan, or the default that holds.
+             * @description The effective value of `retry.max_attempts`.
              */
             attempts_max?: number | null;
+            /** @description The durable function that called this step. */
+            called_by?: string | null;
             /**
              * Format: int32
-             * @description Attempts that count against `retry.max_attempts`; a hand-back does not.
+             * @description The number of attempts counted against `retry.max_attempts`. Hand-backs are not counted.
              */
             charged: number;
             children?: components["schemas"]["ChildCounts"] | null;
             /**
              * Format: int64
-             * @description What its attempts cost, in micro-dollars.
+             * @description The total reported cost of all attempts, in micro-dollars.
              */
             cost_usd_micros?: number;
-            /** @description When it was settled. */
+            /** @description When the step finished. */
             ended_at?: string | null;
             failure?: components["schemas"]["FailureView"] | null;
             /** @description Whether it is one of the plan's `finally` steps. */
             finally?: boolean;
             hold?: components["schemas"]["HoldView"] | null;
-            /** @description The step's name within its plan. */
+            /** @description The step's ID, unique within the task. */
             id: string;
             /**
-             * @description What it runs with, templates resolved and secrets as references; only where one step is
-             *     asked for, and only once it has become ready.
+             * @description The resolved input, with secrets shown as references. Included only when fetching a single
+             *     step that has become ready.
              */
             input?: unknown;
-            /** @description The steps it needs. */
+            /** @description The step's dependencies. */
             needs?: string[];
-            /** @description Its output; only where one step is asked for, and only once it has succeeded. */
+            /** @description The output. Included only when fetching a single step that has succeeded. */
             output?: unknown;
-            /** @description The queue whose workers run it. */
+            /** @description The step's queue. */
             queue: string;
             /** @description When the next attempt may start; present when `retrying`. */
             retry_at?: string | null;
             /**
              * Format: int32
-             * @description The round, from 1; raised by `redo`.
+             * @description The round, which starts at 1 and increases with each `redo`.
              */
             round: number;
-            /** @description When it came into its state; for a pending step, when the task was accepted. */
+            /** @description When the step entered its state. For a pending step, when the task was created. */
             since: string;
-            /** @description Why it was skipped: `condition`, `need`, `answer`, `expired` or `withdrawn`. */
+            /** @description Why it was skipped: `condition`, `need`, `answer`, `expired`, `withdrawn` or `cancelled`. */
             skip_reason?: string | null;
             /**
-             * @description Whether a heartbeat is overdue: its worker's by an interval and a half, or its handler's
-             *     by `timeout.heartbeat`.
+             * @description Whether the worker's heartbeat is overdue by 1.5 intervals, or the handler has exceeded
+             *     `timeout.heartbeat`.
              */
             stalled?: boolean;
-            /** @description When its last attempt started. */
+            /** @description When the latest attempt started. */
             started_at?: string | null;
-            /** @description Where it stands. */
+            /** @description The step's current state. */
             state: components["schemas"]["StepState"];
-            /**
-             * @description What the running attempt last said of its progress, in a line such as `20 commits`; between
-             *     attempts, what the next one is told.
-             */
+            /** @description The latest progress report, such as `20 commits`. It is also passed to the next attempt. */
             summary?: string | null;
-            /** @description The handler it runs, or `timer`, `approval`, `input`, `signal`, `task`. */
+            /** @description The handler name, or one of `timer`, `approval`, `input`, `signal` and `task`. */
             uses: string;
             waiting_for?: components["schemas"]["WaitingFor"] | null;
-            /** @description Id of the worker that runs, or last ran, it. */
+            /** @description The ID of the worker that claimed the latest attempt. */
             worker?: string | null;
         };
-        /** @description Body of a stop of one attempt. */
+        /** @description A request to cancel one attempt. */
         StopAttemptRequest: {
-            /** @description The reason, stored in the history; at most 1024 bytes. */
+            /** @description The reason to record in the task's history. At most 1 KiB. */
             reason?: string | null;
         };
         /**
-         * @description Which tasks are meant by a stop or rewind of many: those that match all of it. An empty one is
-         *     refused, for it would mean every task.
+         * @description Selects tasks for a bulk cancellation or rewind. A task must match every condition. At least one
+         *     condition is required.
          */
         StopFilter: {
             /**
              * Format: date-time
-             * @description With `waiting` or `older_ms`: held at this time already, from which ages count back
-             *     (RFC 3339, any offset); the server's time if absent.
+             * @description The reference time for `waiting` and `older_ms` (RFC 3339). Holds opened later are ignored.
+             *     Defaults to the current server time.
              */
             as_of?: string | null;
             /**
              * Format: date-time
-             * @description Accepted at or after this time (RFC 3339, any offset).
+             * @description Only tasks created at or after this time (RFC 3339).
              */
             created_after?: string | null;
             /**
              * Format: date-time
-             * @description Accepted before this time.
+             * @description Only tasks created before this time (RFC 3339).
              */
             created_before?: string | null;
-            /** @description Of this kind. */
+            /** @description Only tasks of this kind. */
             kind?: string | null;
-            /** @description With all of these labels. */
+            /** @description Only tasks with all of these labels. */
             labels?: {
                 [key: string]: string;
             };
             /**
              * Format: int64
-             * @description With an open hold of at least this age, in milliseconds; without `waiting`, of any reason.
+             * @description Only tasks with a hold that has been open for at least this many milliseconds.
              */
             older_ms?: number | null;
-            /** @description Of this owner, such as `user:ana`, or `ana` for short. */
+            /** @description Only tasks with this owner, such as `user:ana`. The `user:` prefix is optional. */
             owner?: string | null;
             state?: components["schemas"]["TaskState"] | null;
-            /** @description With an open hold: `any`, or one of this reason. */
+            /** @description Only tasks with an open hold for this reason. Use `any` to match every reason. */
             waiting?: string | null;
         };
-        /** @description One thing that a stop touches. */
+        /** @description An item affected by a cancellation. */
         StopItem: {
-            /** @description With which answers. */
+            /** @description The answers that resolve the item. */
             answers?: components["schemas"]["AnswerView"][];
             /**
              * Format: int32
-             * @description The attempt that runs it or sent it; of a step, its next one.
+             * @description The attempt number. For a step, the number of its next attempt.
              */
             attempt?: number | null;
             /**
-             * @description In a settlement: what became of it. `stays`, `landed_late`, `not_landed`, `in_flight`,
-             *     `to_settle`, `stays_uncertain`, `undone`, `undoing`, `to_undo`, `undo_held`, `left`;
-             *     `running`, `cancelled`, `succeeded`, `failed`; `lapsed`; `waiting`, `skipped`.
+             * @description The actual outcome, in a report: `stays`, `landed_late`, `not_landed`, `in_flight`,
+             *     `to_settle`, `stays_uncertain`, `undone`, `undoing`, `to_undo`, `undo_held`, `left`,
+             *     `running`, `cancelled`, `succeeded`, `failed`, `lapsed`, `waiting` or `skipped`.
              */
             became?: string | null;
-            /** @description When it came to that. */
+            /** @description When the outcome was recorded. */
             became_at?: string | null;
-            /** @description Of an effect, and of a step that declares one: its class. */
+            /** @description The effect class, for a side effect or a step that declares one. */
             class?: string | null;
-            /** @description When a clock would move it, were it not stopped. */
+            /** @description When the item's timer would have fired. */
             due?: string | null;
             /**
-             * @description What the stop does with it: `stays`, `may_land`, `undone`, `to_settle`,
-             *     `stays_uncertain`; `told_to_end`, `may_finish`, `will_not_happen`; `lapses`; `runs`.
+             * @description The expected outcome: `stays`, `may_land`, `undone`, `to_settle`, `stays_uncertain`,
+             *     `told_to_end`, `may_finish`, `will_not_happen`, `lapses` or `runs`.
              */
             fate: string;
-            /** @description Beside `became`: how it is known, or the class of a failure. */
+            /** @description The evidence for the outcome, or the failure class. */
             how?: string | null;
             /**
-             * @description Its identity within the task, the same in a plan and in the settlement after it, such as
-             *     `pay/main/1` of an effect or `build#2` of an attempt.
+             * @description An ID that is stable between the preview and the report, such as `pay/main/1` for a side
+             *     effect or `build#2` for an attempt.
              */
             id: string;
             /**
-             * @description What it is: `effect`, `attempt`, `step`, `hold`, `deadline`, `finally`, or a kind that a
-             *     later version adds.
+             * @description The item kind: `effect`, `attempt`, `step`, `hold`, `deadline` or `finally`. New values may
+             *     be added.
              */
             kind: string;
             /**
-             * @description What it is doing when the stop is asked for: `landed`, `in_flight`, `uncertain`;
-             *     `running`, `pending`, `ready`, `retrying`, `held`; `waiting`.
+             * @description The state at the time of the request: `landed`, `in_flight`, `uncertain`, `running`,
+             *     `pending`, `ready`, `retrying`, `held` or `waiting`.
              */
             now: string;
-            /** @description What becomes of these unless they are stopped too: `wait` or `detach`. */
+            /** @description How child tasks are handled if they are not cancelled too: `wait` or `detach`. */
             on_stop?: string | null;
             /**
              * Format: int32
-             * @description Of a step that runs tasks: how many of them are open.
+             * @description The number of unfinished child tasks.
              */
             open_children?: number | null;
             /**
              * Format: int32
-             * @description Of what is undone: its turn, from 1; the last to land is undone first.
+             * @description The position in the undo order, starting at 1. The most recent effect is undone first.
              */
             position?: number | null;
-            /** @description Of what is held: why. */
+            /** @description The hold reason, for a held item. */
             reason?: string | null;
-            /** @description Of an effect that has landed: digest of what came back. */
+            /** @description The SHA-256 digest of a confirmed side effect's receipt. */
             receipt_sha256?: string | null;
-            /** @description Of an effect: digest of what was sent. */
+            /** @description The SHA-256 digest of the side effect's request. */
             request_sha256?: string | null;
-            /** @description Of an effect, and of a step that declares one: what it does. */
+            /** @description A description of the side effect. */
             says?: string | null;
-            /** @description Who must still settle it. */
+            /** @description The principals that can resolve the item. */
             settled_by?: string[];
-            /** @description Since when it is as it is. */
+            /** @description When the item entered its state. */
             since?: string | null;
-            /** @description Whether it came only after the stop was asked for, so that no plan could name it. */
+            /** @description Whether the item appeared after the request, and so was not in the preview. */
             since_stop?: boolean;
-            /** @description The step that it belongs to. */
+            /** @description The step that the item belongs to. */
             step?: string | null;
-            /** @description Of an effect, and of a step that declares one: whom or what it touches. */
+            /** @description The resource or recipient that the side effect affects. */
             target?: string | null;
-            /** @description Whether its worker told a result after the attempt had been taken from it. */
+            /** @description Whether the worker reported a result after losing its claim. */
             told_late?: boolean;
-            /**
-             * @description Of an effect, and of a step that declares one: the handler that undoes it; absent if it
-             *     cannot be undone.
-             */
+            /** @description The handler that undoes the side effect. Absent if it cannot be undone. */
             undo?: string | null;
-            /** @description Who runs it, or sent it. */
+            /** @description The worker that runs the attempt or sent the side effect. */
             worker?: string | null;
         };
         /**
-         * @description Body of a stop of many tasks. One call stops a page of them; it is repeated with
-         *     `next_cursor` until there is none. Broken off anywhere, it can be begun anew: what was
-         *     stopped is skipped.
+         * @description A request to cancel many tasks.
+         *
+         *     Each call processes one page; repeat it with `next_cursor` until none is returned. An
+         *     interrupted operation can be restarted, because cancelled tasks are skipped.
          */
         StopManyRequest: {
-            /** @description `next_cursor` of the previous page, with all else as it was. */
+            /** @description The `next_cursor` of the previous page. Keep the other parameters unchanged. */
             cursor?: string | null;
             /**
              * Format: int64
-             * @description How many tasks the caller has counted and means: over all pages no more are stopped.
+             * @description The task count from the preview. At most this many tasks are changed across all pages.
              */
             expected: number;
-            /** @description Which tasks. */
+            /** @description The tasks to cancel. */
             filter: components["schemas"]["StopFilter"];
-            /** @description How. */
+            /** @description The cancellation mode. Defaults to `halt`. */
             mode?: components["schemas"]["StopMode"];
-            /** @description Why, for the history of each; at most 1024 bytes. */
+            /** @description The reason to record in each task's history. At most 1 KiB. */
             reason?: string | null;
         };
         /**
-         * @description What happens at a stop to running attempts and to what has landed. Each is stronger than the
-         *     one before it; a stronger one that comes while attempts still run takes its place.
+         * @description How a cancellation treats running attempts and confirmed side effects. While attempts are still
+         *     running, another request can escalate from `drain` to `halt` to `undo`.
          * @enum {string}
          */
         StopMode: "drain" | "halt" | "undo";
-        /** @description What a stop would do now. */
+        /** @description A preview of cancelling the task now. */
         StopNow: {
-            /** @description The command that stops it by this very plan; absent once the task has ended. */
+            /** @description The command that cancels the task as previewed. Absent if the task has finished. */
             command?: string | null;
             /** @description `finally` steps that would run. */
             finally?: string[];
-            /** @description What a stop of each mode would do, where it differs from `halt`. */
+            /** @description Previews for the modes whose result differs from `halt`. */
             modes?: components["schemas"]["StopOutlook"][];
-            /** @description Landed effects that would stay. */
+            /** @description Confirmed side effects that would be kept. */
             stays?: string[];
-            /** @description The same as lines. */
+            /** @description This section as lines of text. */
             text: string[];
-            /** @description Effects that a person must still settle. */
+            /** @description Side effects that an operator would need to resolve. */
             to_settle?: string[];
-            /** @description Running steps that would be told to end. */
+            /** @description Running steps that would be cancelled. */
             told_to_end?: string[];
-            /** @description Steps that would not happen. */
+            /** @description Steps that would not run. */
             will_not_happen?: string[];
         };
-        /** @description What a stop of one mode would do now. */
+        /** @description A cancellation preview for one mode. */
         StopOutlook: {
-            /** @description The digest of its plan; absent if the task moves too fast for one. */
+            /** @description The preview's digest. Absent if the task changed too quickly for a consistent snapshot. */
             digest?: string | null;
-            /** @description The mode. */
+            /** @description The cancellation mode. */
             mode: components["schemas"]["StopMode"];
-            /** @description What it would do, in a line. */
+            /** @description A one-line summary. */
             text: string;
         };
-        /** @description What a stop of a task would find and do, as of one moment. */
+        /** @description A preview of cancelling a task. */
         StopPlan: {
-            /** @description When this was so, by the store's clock. */
+            /** @description The time of this snapshot, by the store's clock. */
             at: string;
-            /** @description How many items there are of each kind, those left out included. */
+            /** @description The number of items of each kind, including those omitted from `items`. */
             counts: {
                 [key: string]: number;
             };
-            /**
-             * @description Whether the digest tells apart which of the steps that may run do; it does not if there
-             *     are more than 400 of them.
-             */
+            /** @description Whether the digest covers which steps are running. False above 400 runnable steps. */
             covers_claims: boolean;
             /**
-             * @description SHA-256 over all items, in hex, for the `digest` of a stop request; absent if the task
-             *     moved so fast that it could not be read as of one moment.
+             * @description The hex SHA-256 digest of all items, to pass in the cancellation request. Absent if the task
+             *     changed too quickly for a consistent snapshot.
              */
             digest?: string | null;
-            /** @description The task's id. */
+            /** @description The task's ID. */
             id: string;
-            /** @description The items, in the order of the plan; of each kind the first 200. */
+            /** @description Up to 200 items of each kind, in plan order. */
             items: components["schemas"]["StopItem"][];
-            /** @description The mode. */
+            /** @description The cancellation mode. */
             mode: components["schemas"]["StopMode"];
             /** @description The task's state. */
             state: components["schemas"]["TaskState"];
-            /** @description The same in short, as lines to show. */
+            /** @description A summary, as lines of text. */
             text: string[];
         };
-        /** @description A task that matches and is left as it is, and why. */
+        /** @description A task that matched the filter but could not be changed. */
         StopRefused: {
-            /** @description The task's id. */
+            /** @description The task's ID. */
             id: string;
-            /** @description Why. */
+            /** @description The reason the task was skipped. */
             why: string;
         };
-        /** @description Body of a stop. */
+        /** @description A request to cancel a task. */
         StopRequest: {
             /**
-             * @description The digest of the stop plan that it is to follow, whole or at least its first 8 digits;
-             *     if the task's plan is another by now, the stop is refused with `plan_moved`.
+             * @description The preview's digest, or at least its first 8 characters. If the preview is outdated, the
+             *     request fails with `plan_moved`.
              */
             digest?: string | null;
-            /** @description What happens to running attempts and to what has landed; by default `halt`. */
+            /** @description The cancellation mode. Defaults to `halt`. */
             mode?: components["schemas"]["StopMode"];
-            /** @description The reason, stored in the history; at most 1024 bytes. */
+            /** @description The reason to record in the task's history. At most 1 KiB. */
             reason?: string | null;
         };
-        /** @description A stop that was asked for; written once, never taken back. */
+        /** @description A recorded cancellation request. It cannot be withdrawn. */
         StopView: {
-            /** @description When. */
+            /** @description When the cancellation was requested. */
             at: string;
-            /** @description The principal who asked. */
+            /** @description The principal that requested the cancellation. */
             by: string;
-            /**
-             * @description What happens to running attempts and to what has landed: `drain`, `halt`, `undo`, or a
-             *     mode that a later version adds.
-             */
+            /** @description The cancellation mode: `drain`, `halt` or `undo`. New values may be added. */
             mode: string;
-            /** @description Why, in the words of who asked. */
+            /** @description The reason provided by the caller. */
             reason?: string | null;
         };
-        /** @description Response to a stop. A second stop is answered like the first. */
+        /** @description The response to a cancellation request. The request is idempotent. */
         Stopped: {
-            /** @description The task's id. */
+            /** @description The task's ID. */
             id: string;
-            /** @description Its state now: `cancelling` or `cancelled`. */
+            /** @description The task's current state: `cancelling` or `cancelled`. */
             state: components["schemas"]["TaskState"];
-            /** @description The stop that holds: the first one, whoever asked again. */
+            /** @description The cancellation in effect, which may come from an earlier request. */
             stop: components["schemas"]["StopView"];
         };
-        /** @description One page of a count. */
+        /** @description One page of a bulk cancellation preview. */
         StopsCounted: {
-            /** @description Cursor of the next page; absent on the last one. */
+            /** @description The cursor for the next page. Absent on the last page. */
             next_cursor?: string | null;
             /**
-             * @description The server's time. As `created_before` of the stop it leaves out what came later; as
-             *     `as_of`, what was held later.
+             * @description The server time. Pass it as `created_before` to exclude newer tasks, or as `as_of` to
+             *     exclude newer holds.
              */
             now: string;
-            /** @description Tasks of this page that match and that the caller may not stop. */
+            /** @description Matching tasks that the caller may not cancel. */
             refused?: components["schemas"]["StopRefused"][];
             /**
              * Format: int64
-             * @description Tasks of this page that a stop would stop.
+             * @description The number of tasks on this page that would be cancelled.
              */
             tasks: number;
         };
-        /** @description What one page of a stop came to. */
+        /** @description The result of one page of a bulk cancellation. */
         StopsDone: {
             /**
              * Format: int64
-             * @description Tasks that match and had been stopped before.
+             * @description The number of matching tasks that were already cancelled.
              */
             already: number;
-            /** @description Cursor of the next page; absent on the last one. */
+            /** @description The cursor for the next page. Absent on the last page. */
             next_cursor?: string | null;
-            /** @description Tasks that match and were not stopped. */
+            /** @description Matching tasks that were not cancelled. */
             refused?: components["schemas"]["StopRefused"][];
             /**
              * Format: int64
-             * @description Tasks that this call has stopped.
+             * @description The number of tasks cancelled by this call.
              */
             stopped: number;
         };
         /**
-         * @description Body of a submission, over HTTP and AMQP.
+         * @description A task submission, over HTTP or AMQP.
          *
-         *     A body without a `plan` key is the plan itself: `SubmitRequest` reads both forms and writes
-         *     the long one. (A plan has no field of that name.)
+         *     A body without a `plan` key is treated as the plan itself.
          */
         SubmitRequest: {
             /** @description The plan; its JSON Schema is at `/v1/plan-schema.json`. */
             plan: unknown;
             /**
-             * @description Folder of the plan's file, absolute, for `${{ plan.dir }}`; set by the client, accepted
-             *     by an api on a loopback address alone.
+             * @description The absolute path of the plan file's directory, used for `${{ plan.dir }}`. Only an API on a
+             *     loopback address accepts it.
              */
             plan_dir?: string | null;
         };
         /** @description Response to a submission. */
         Submitted: {
-            /** @description Whether this submission made the task (201) or found it (200). */
+            /** @description Whether the task was created (201) or already existed (200). */
             created: boolean;
-            /** @description The task's id; the same for every submission with the same principal, key and body. */
+            /** @description The task's ID. Submissions with the same principal, key and body return the same ID. */
             id: string;
-            /** @description The task's state now. */
+            /** @description The task's current state. */
             state: components["schemas"]["TaskState"];
-            /** @description Path of the task on this api. */
+            /** @description The task's API path. */
             url: string;
         };
-        /** @description Body of a take: a person does the step instead of a worker. */
+        /**
+         * @description A request from a running function. It has at most one of `calls`, `cancel`, `close`, `suspend`
+         *     and `missing`.
+         */
+        SyncRequest: {
+            /**
+             * Format: int32
+             * @description The function's attempt number.
+             */
+            attempt: number;
+            /** @description New calls, in the order in which the code made them. */
+            calls?: components["schemas"]["FunctionCall"][];
+            /** @description The IDs of calls to cancel. */
+            cancel?: string[];
+            /** @description Cancels waiting calls, because the code has returned. */
+            close?: boolean;
+            /**
+             * Format: int32
+             * @description The task's epoch.
+             */
+            epoch: number;
+            /**
+             * Format: int32
+             * @description The number of journal entries that the worker has received.
+             */
+            from?: number;
+            /** @description The ID of a recorded call that the code did not make. */
+            missing?: string | null;
+            /** @description The IDs of calls to claim for this worker. */
+            start?: string[];
+            /** @description Ends the attempt until a call settles, unless the function has something to do. */
+            suspend?: boolean;
+            /** @description The worker's ID. */
+            worker: string;
+        };
+        /** @description The state of a function after a request. */
+        SyncResponse: {
+            /** @description The calls that were claimed. `input` is null if the request already has it. */
+            claims: components["schemas"]["Claim"][];
+            /** @description The next journal entries, starting at `from`. */
+            entries: components["schemas"]["JournalEntry"][];
+            /** @description Whether the function is the only planned step of a task without a parent. */
+            is_root: boolean;
+            /**
+             * Format: int32
+             * @description The length of the journal.
+             */
+            length: number;
+            /** @description The IDs of the calls that have not settled. */
+            open: string[];
+            /** @description Changes when the function is rewound, which invalidates cached state. */
+            run: string;
+            /** @description Whether the attempt continues. */
+            status: components["schemas"]["FunctionStatus"];
+        };
+        /** @description A request to perform a step manually instead of on a worker. */
         TakeRequest: {
-            /** @description The reason, stored in the history; at most 1024 bytes. */
+            /** @description The reason to record in the task's history. At most 1 KiB. */
             reason?: string | null;
         };
         /** @description Why a task has no result. */
@@ -3492,7 +3657,7 @@ export interface components {
         };
         /** @description One page of tasks, newest first. */
         TaskPage: {
-            /** @description Cursor of the next page; absent on the last one. */
+            /** @description The cursor for the next page. Absent on the last page. */
             next_cursor?: string | null;
             /** @description The tasks that the principal may see. */
             tasks: components["schemas"]["TaskView"][];
@@ -3510,134 +3675,134 @@ export interface components {
             task: string;
         };
         /**
-         * @description Where a task stands.
+         * @description The state of a task.
          * @enum {string}
          */
         TaskState: "queued" | "running" | "waiting" | "blocked" | "cancelling" | "cancelled" | "completed" | "failed";
-        /** @description One task as it stands. */
+        /** @description A task and its current state. */
         TaskView: {
-            /** @description Who decides its approvals; from the plan. */
+            /** @description The principals that may approve the task's steps. */
             approvers?: string[];
             /**
              * Format: int64
              * @description Attempts started so far, over all steps.
              */
             attempts: number;
-            /** @description When its last event happened. */
+            /** @description The time of the task's latest event. */
             changed_at: string;
             /** @description The last named checkpoint passed. */
             checkpoint?: string | null;
             /**
              * Format: int64
-             * @description What the attempts cost, as handlers reported it, in micro-dollars.
+             * @description The total reported cost of all attempts, in micro-dollars.
              */
             cost_usd_micros: number;
-            /** @description When it was accepted; by the store's clock. */
+            /** @description When the task was created, by the store's clock. */
             created_at: string;
-            /** @description When the plan's deadline ends; absent without one, and once it is decided how the task ends. */
+            /** @description The task's deadline. Absent if it has none or its outcome is already decided. */
             deadline?: string | null;
-            /** @description When it was completed, cancelled or failed. */
+            /** @description When the task completed, failed or was cancelled. */
             ended_at?: string | null;
             failure?: components["schemas"]["FailureView"] | null;
             forked_from?: components["schemas"]["ForkOriginView"] | null;
-            /** @description The goal in a sentence; from the plan. */
+            /** @description The task's goal. */
             goal: string;
-            /** @description Every open hold, the task's own first. */
+            /** @description All open holds, with task-level holds first. */
             holds?: components["schemas"]["HoldView"][];
-            /** @description The task's id, given by the server. */
+            /** @description The task's ID. */
             id: string;
-            /** @description What the task is for; from the plan. */
+            /** @description The task's kind. */
             kind: string;
-            /** @description Labels to find it by; from the plan. */
+            /** @description The labels from the plan. */
             labels?: {
                 [key: string]: string;
             };
-            /** @description The limits of its lease, and what was spent of them. */
+            /** @description The lease's limits and their usage. */
             limits?: components["schemas"]["LimitView"][];
-            /** @description Who may act on it besides the owner; from the plan. */
+            /** @description The principals that may control the task, in addition to its owner. */
             operators?: string[];
-            /** @description The principal who owns it now; at first from the plan, by default who submitted it. */
+            /** @description The current owner. Defaults to the submitter unless the plan sets one. */
             owner: string;
             parent?: components["schemas"]["ParentView"] | null;
             pause?: components["schemas"]["PauseView"] | null;
-            /** @description Whether a running attempt's heartbeat is overdue; shown beside `running`. */
+            /** @description Whether a running attempt's heartbeat is overdue. */
             stalled?: boolean;
-            /** @description Where it stands. */
+            /** @description The task's current state. */
             state: components["schemas"]["TaskState"];
-            /** @description How many steps stand where, `finally` steps included. */
+            /** @description The number of steps in each state, including `finally` steps. */
             steps: components["schemas"]["StepCounts"];
             stop?: components["schemas"]["StopView"] | null;
-            /** @description Who may see it; from the plan. */
+            /** @description The principals that may view the task. */
             viewers?: string[];
             waiting_for?: components["schemas"]["WaitingFor"] | null;
         };
-        /** @description The tasks below one, summed up. */
+        /** @description Totals for a task's descendants. */
         TasksBelow: {
             /**
              * Format: int64
-             * @description Attempts that run in them.
+             * @description The number of running attempts.
              */
             attempts: number;
             /**
              * Format: int64
-             * @description Effects of theirs that have happened.
+             * @description The number of confirmed side effects.
              */
             landed: number;
             /**
              * Format: int64
-             * @description Those that have not ended.
+             * @description The number of unfinished descendant tasks.
              */
             open: number;
             /**
              * Format: int64
-             * @description How many there are.
+             * @description The number of descendant tasks.
              */
             tasks: number;
             /**
              * Format: int64
-             * @description Effects of theirs that keep a task from completing: in flight, or nobody knows.
+             * @description The number of in-flight or uncertain side effects, which prevent completion.
              */
             unresolved: number;
         };
         /**
-         * @description What becomes of the tasks that a step has run, when it runs again.
+         * @description How to handle the child tasks of a rewound step.
          * @enum {string}
          */
         TasksChoice: "stop" | "keep" | "adopt";
         /**
-         * @description Who is missing so that a task can move.
+         * @description A process that the task needs but that is not running.
          * @enum {string}
          */
         Unattended: "nobody" | "no_scheduler";
-        /** @description Where history and records differ. */
+        /** @description An inconsistency in a task's history or records. */
         VerifyFault: {
-            /** @description What is wrong, in a sentence. */
+            /** @description A description of the error. */
             message: string;
             /** @description The record that differs. */
             record?: string | null;
-            /** @description Whether a repair puts it right. */
+            /** @description Whether a repair can fix the inconsistency. */
             repairable?: boolean;
             /**
              * Format: int64
-             * @description The event at which the chain breaks, or which vouches for the record.
+             * @description The event at which the chain breaks, or against which the record was checked.
              */
             sequence?: number | null;
         };
-        /** @description What a check of one task found. */
+        /** @description The result of verifying a task. */
         VerifyReport: {
             /**
              * Format: int64
-             * @description Events that were read and found whole.
+             * @description The number of events verified.
              */
             events: number;
             fault?: components["schemas"]["VerifyFault"] | null;
-            /** @description All faults found, those of events first. */
+            /** @description All inconsistencies, with those in events first. */
             faults?: components["schemas"]["VerifyFault"][];
-            /** @description Whether the chain of events is whole and folding it gives the stored records. */
+            /** @description Whether the event chain is intact and replaying it reproduces the stored records. */
             ok: boolean;
         };
         /**
-         * @description Why a ready step does not start.
+         * @description Why a ready step has not started.
          * @enum {string}
          */
         WaitingFor: "no_worker" | "unsubscribed" | "concurrency" | "rate" | "queue_paused";
@@ -3648,34 +3813,34 @@ export interface components {
         };
         /** @description A webhook. */
         WebhookView: {
-            /** @description When. */
+            /** @description When the webhook was created. */
             created_at: string;
-            /** @description Who added it. */
+            /** @description The principal that created the webhook. */
             created_by: string;
-            /** @description True if it is told nothing any more: it has taken nothing for a day, or wants nothing more. */
+            /** @description Whether delivery is disabled, because the endpoint failed for a day or unsubscribed. */
             disabled: boolean;
-            /** @description What went wrong last. */
+            /** @description The most recent delivery error. */
             error?: string | null;
-            /** @description What it is told; nothing: everything. */
+            /** @description The subscribed event types. Empty means all types. */
             events: string[];
-            /** @description Since when it has taken nothing. */
+            /** @description When deliveries started failing. */
             failing_since?: string | null;
-            /** @description Its name. */
+            /** @description The webhook's name. */
             name: string;
-            /** @description Where it is told. */
+            /** @description The HTTP or HTTPS URL that receives events. */
             url: string;
         };
-        /** @description Why a task is not moving. */
+        /** @description The reasons the task is not making progress. */
         Why: {
-            /** @description Every open hold, the task's own first. */
+            /** @description All open holds, with task-level holds first. */
             holds?: components["schemas"]["HoldView"][];
-            /** @description The same as lines; when it moves, one line that says so. */
+            /** @description This section as lines of text. */
             text: string[];
             unattended?: components["schemas"]["Unattended"] | null;
             /** @description Ready or retrying steps that cannot start yet. */
             waiting?: components["schemas"]["NotStarting"][];
         };
-        /** @description The workers that live, by id. */
+        /** @description The online workers, ordered by ID. */
         WorkerList: {
             /** @description The workers. */
             workers: components["schemas"]["WorkerView"][];
@@ -3684,10 +3849,10 @@ export interface components {
         WorkerView: {
             /**
              * Format: int32
-             * @description How many it can run at once, if it says so.
+             * @description The maximum number of concurrent attempts, if reported.
              */
             concurrency?: number | null;
-            /** @description Handlers it has. */
+            /** @description The worker's handlers. */
             handlers: string[];
             /** @description The name of the worker's host. */
             host?: string | null;
@@ -3696,18 +3861,18 @@ export interface components {
              * @description The worker's process ID.
              */
             pid?: number | null;
-            /** @description As whom it announced itself. */
+            /** @description The principal that the worker authenticated as. */
             principal?: string | null;
-            /** @description Queues it takes from. */
+            /** @description The queues that the worker consumes. */
             queues: string[];
             /**
              * Format: int32
-             * @description How many attempts it runs, if it says so.
+             * @description The number of running attempts, if reported.
              */
             running?: number | null;
-            /** @description Those of its queues that the broker does not give it at the moment. */
+            /** @description The queues for which the worker currently has no broker subscription. */
             unsubscribed?: string[];
-            /** @description Its id; new at each start of its process. */
+            /** @description The worker's ID. A worker chooses a new one each time its process starts. */
             worker: string;
         };
     };
@@ -3881,9 +4046,9 @@ export interface operations {
     claims_artifact: {
         parameters: {
             query: {
-                /** @description The worker's id. */
+                /** @description The worker's ID. */
                 worker: string;
-                /** @description The attempt's number. */
+                /** @description The attempt number. */
                 attempt: number;
                 /** @description The task's epoch. */
                 epoch: number;
@@ -3894,7 +4059,7 @@ export interface operations {
                 task: string;
                 /** @description The step ID */
                 step: string;
-                /** @description the artifact, encoded as one segment */
+                /** @description The percent-encoded artifact name */
                 name: string;
             };
             cookie?: never;
@@ -3966,16 +4131,13 @@ export interface operations {
     claims_control: {
         parameters: {
             query: {
-                /** @description The worker's id. */
+                /** @description The worker's ID. */
                 worker: string;
-                /** @description The attempt's number. */
+                /** @description The attempt number. */
                 attempt: number;
                 /** @description The task's epoch. */
                 epoch: number;
-                /**
-                 * @description How long to wait for it, in milliseconds, at most 30000; 0 when
-                 *     not given.
-                 */
+                /** @description How long to wait, in milliseconds, up to 30,000. Defaults to 0. */
                 wait_ms?: number;
             };
             header?: never;
@@ -4018,7 +4180,7 @@ export interface operations {
                 task: string;
                 /** @description The step ID */
                 step: string;
-                /** @description the effect, a name within its step */
+                /** @description The side effect's name within the step */
                 name: string;
             };
             cookie?: never;
@@ -4058,7 +4220,7 @@ export interface operations {
                 task: string;
                 /** @description The step ID */
                 step: string;
-                /** @description the effect, a name within its step */
+                /** @description The side effect's name within the step */
                 name: string;
             };
             cookie?: never;
@@ -4098,7 +4260,7 @@ export interface operations {
                 task: string;
                 /** @description The step ID */
                 step: string;
-                /** @description the effect, a name within its step */
+                /** @description The side effect's name within the step */
                 name: string;
             };
             cookie?: never;
@@ -4208,15 +4370,15 @@ export interface operations {
     claims_log: {
         parameters: {
             query: {
-                /** @description The worker's id. */
+                /** @description The worker's ID. */
                 worker: string;
-                /** @description The attempt's number. */
+                /** @description The attempt number. */
                 attempt: number;
                 /** @description The task's epoch. */
                 epoch: number;
                 /**
-                 * @description Bytes of the attempt's log before this text. What the server has already is not
-                 *     appended again, so that an append may be repeated.
+                 * @description The byte offset of this text in the log. Bytes already stored are skipped, so the request is
+                 *     idempotent.
                  */
                 offset: number;
             };
@@ -4293,12 +4455,50 @@ export interface operations {
             };
         };
     };
+    claims_sync: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The task ID */
+                task: string;
+                /** @description The function's step ID */
+                step: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["SyncRequest"];
+            };
+        };
+        responses: {
+            /** @description The function's state */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["SyncResponse"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     answers_inbox: {
         parameters: {
             query?: {
-                /** @description Entries a page, 1 to 200; 50 when not given. */
+                /** @description The page size, from 1 to 200. Defaults to 50. */
                 limit?: number;
-                /** @description `next_cursor` of the previous page. */
+                /** @description The `next_cursor` of the previous page. */
                 cursor?: string;
             };
             header?: never;
@@ -4388,19 +4588,19 @@ export interface operations {
     tasks_report: {
         parameters: {
             query?: {
-                /** @description in this state */
+                /** @description Filter by state */
                 state?: string;
-                /** @description of this kind */
+                /** @description Filter by kind */
                 kind?: string;
-                /** @description of this owner */
+                /** @description Filter by owner */
                 owner?: string;
-                /** @description `key=value`; may be repeated */
+                /** @description Filter by `key=value`; repeatable */
                 label?: string[];
-                /** @description accepted at or after this time */
+                /** @description Only tasks created at or after this time or date */
                 created_after?: string;
-                /** @description accepted before this time */
+                /** @description Only tasks created before this time or date */
                 created_before?: string;
-                /** @description `next_cursor` of the part before */
+                /** @description The previous page's `next_cursor` */
                 cursor?: string;
             };
             header?: never;
@@ -4416,6 +4616,48 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["ReportPage"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    tasks_report_totals: {
+        parameters: {
+            query?: {
+                /** @description Filter by state */
+                state?: string;
+                /** @description Filter by kind */
+                kind?: string;
+                /** @description Filter by owner */
+                owner?: string;
+                /** @description Filter by `key=value`; repeatable */
+                label?: string[];
+                /** @description Only tasks created at or after this time or date */
+                created_after?: string;
+                /** @description Only tasks created before this time or date */
+                created_before?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The totals */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ReportTotals"];
                 };
             };
             /** @description An error */
@@ -4717,29 +4959,29 @@ export interface operations {
     tasks_list: {
         parameters: {
             query?: {
-                /** @description in this state */
+                /** @description Filter by state */
                 state?: string;
-                /** @description of this kind */
+                /** @description Filter by kind */
                 kind?: string;
-                /** @description of this owner */
+                /** @description Filter by owner */
                 owner?: string;
-                /** @description `key=value`; may be repeated */
+                /** @description Filter by `key=value`; repeatable */
                 label?: string[];
-                /** @description with this text in its id, kind, goal or a label's value */
+                /** @description Text to search for in the ID, kind, goal and label values */
                 text?: string;
-                /** @description with an open hold: `any`, or a reason; the longest wait first */
+                /** @description Only tasks on hold for this reason, or `any`; longest wait first */
                 waiting?: string;
-                /** @description with an open hold at least so old; without `waiting`, of any reason */
+                /** @description Only tasks that have been on hold for at least this long */
                 older_ms?: number;
-                /** @description with `waiting` or `older_ms`: held then, from which ages count back */
+                /** @description The reference time for `waiting` and `older_ms`; defaults to now */
                 as_of?: string;
-                /** @description accepted at or after this time */
+                /** @description Only tasks created at or after this time or date */
                 created_after?: string;
-                /** @description accepted before this time */
+                /** @description Only tasks created before this time or date */
                 created_before?: string;
-                /** @description tasks a page, 1 to 200 */
+                /** @description The page size, from 1 to 200 */
                 limit?: number;
-                /** @description `next_cursor` of the page before */
+                /** @description The previous page's `next_cursor` */
                 cursor?: string;
             };
             header?: never;
@@ -4985,7 +5227,7 @@ export interface operations {
     artifacts_download: {
         parameters: {
             query?: {
-                /** @description For workers: the step, held by the caller, that reads the artifact as its input. */
+                /** @description For workers: the claimed step that uses this artifact as input. */
                 for?: string;
             };
             header?: never;
@@ -4994,7 +5236,7 @@ export interface operations {
                 id: string;
                 /** @description The step ID */
                 step: string;
-                /** @description the artifact, encoded as one segment */
+                /** @description The percent-encoded artifact name */
                 name: string;
             };
             cookie?: never;
@@ -5024,9 +5266,9 @@ export interface operations {
     checkpoints_list: {
         parameters: {
             query?: {
-                /** @description Checkpoints a page, 1 to 200; 50 when not given. */
+                /** @description The page size, from 1 to 200. Defaults to 50. */
                 limit?: number;
-                /** @description `next_cursor` of the previous page. */
+                /** @description The `next_cursor` of the previous page. */
                 cursor?: string;
             };
             header?: never;
@@ -5061,9 +5303,9 @@ export interface operations {
     tasks_effects: {
         parameters: {
             query?: {
-                /** @description Effects a page, 1 to 200; 50 when not given. */
+                /** @description The page size, from 1 to 200. Defaults to 50. */
                 limit?: number;
-                /** @description `next_cursor` of the previous page. */
+                /** @description The `next_cursor` of the previous page. */
                 cursor?: string;
             };
             header?: never;
@@ -5099,17 +5341,17 @@ export interface operations {
         parameters: {
             query?: {
                 /**
-                 * @description Gives what came after this cursor (`next` of a page, `id` of the stream) or number; from
-                 *     the beginning when not given.
+                 * @description Only events after this sequence number or cursor (a page's `next` or a streamed `id`).
+                 *     Defaults to the start of the history.
                  */
                 after?: string;
-                /** @description Events a page, 1 to 200; 50 when not given. A stream has no limit. */
+                /** @description The page size, from 1 to 200. Defaults to 50. Ignored for streams. */
                 limit?: number;
                 /** @description How long to wait for an event when there is none yet, in milliseconds; at most 30,000. */
                 wait_ms?: number;
             };
             header?: {
-                /** @description the cursor to resume after */
+                /** @description The cursor to resume after */
                 "Last-Event-ID"?: string | null;
             };
             path: {
@@ -5536,8 +5778,8 @@ export interface operations {
         parameters: {
             query?: {
                 /**
-                 * @description The first step that runs again; or a checkpoint by its number or name, after which all that
-                 *     has settled runs again. By default the steps that have failed.
+                 * @description The first step to rerun, or a checkpoint number or name to rerun everything after it.
+                 *     Defaults to the failed steps.
                  */
                 to?: string;
             };
@@ -5713,9 +5955,9 @@ export interface operations {
     steps_list: {
         parameters: {
             query?: {
-                /** @description Steps a page, 1 to 200; 50 when not given. */
+                /** @description The page size, from 1 to 200. Defaults to 50. */
                 limit?: number;
-                /** @description `next_cursor` of the previous page. */
+                /** @description The `next_cursor` of the previous page. */
                 cursor?: string;
             };
             header?: never;
@@ -5828,7 +6070,7 @@ export interface operations {
                 id: string;
                 /** @description The step ID */
                 step: string;
-                /** @description the attempt's number */
+                /** @description The attempt number */
                 attempt: number;
             };
             cookie?: never;
@@ -5862,9 +6104,9 @@ export interface operations {
     steps_list_children: {
         parameters: {
             query?: {
-                /** @description Tasks a page, 1 to 200; 50 when not given. */
+                /** @description The page size, from 1 to 200. Defaults to 50. */
                 limit?: number;
-                /** @description `next_cursor` of the previous page. */
+                /** @description The `next_cursor` of the previous page. */
                 cursor?: string;
             };
             header?: never;
@@ -5936,12 +6178,49 @@ export interface operations {
             };
         };
     };
+    steps_journal: {
+        parameters: {
+            query?: {
+                /** @description The number of entries to skip */
+                from?: number;
+            };
+            header?: never;
+            path: {
+                /** @description The task ID */
+                id: string;
+                /** @description The function's step ID */
+                step: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description A page of the journal */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["JournalPage"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     steps_log: {
         parameters: {
             query?: {
-                /** @description The attempt; the last one when not given. */
+                /** @description The attempt number. Defaults to the latest attempt. */
                 attempt?: number;
-                /** @description Byte to begin at, counted over all that the attempt wrote; 0 when not given. */
+                /** @description The byte offset in the attempt's full output. Defaults to 0. */
                 offset?: number;
                 /** @description How long to wait for text when there is none yet, in milliseconds; at most 30,000. */
                 wait_ms?: number;
@@ -6088,7 +6367,7 @@ export interface operations {
     tasks_plan: {
         parameters: {
             query?: {
-                /** @description The mode; by default `halt`. */
+                /** @description The cancellation mode. Defaults to `halt`. */
                 mode?: components["schemas"]["StopMode"];
             };
             header?: never;
@@ -6219,7 +6498,7 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description the webhook */
+                /** @description The webhook name */
                 name: string;
             };
             cookie?: never;
@@ -6251,7 +6530,7 @@ export interface operations {
             query?: never;
             header?: never;
             path: {
-                /** @description the webhook */
+                /** @description The webhook name */
                 name: string;
             };
             cookie?: never;

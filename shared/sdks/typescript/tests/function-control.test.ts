@@ -1,7 +1,15 @@
 // Operators control durable functions: pause, budgets, undo, rewind, fork and changed code.
 
 import { expect, test, vi } from "vitest";
-import { call, checkpoint, patched, runStep, waitForSignal } from "../src/index.js";
+import {
+  call,
+  checkpoint,
+  continueAsNew,
+  Permanent,
+  patched,
+  runStep,
+  waitForSignal,
+} from "../src/index.js";
 import { FunctionRig } from "./function-rig.js";
 
 const rig = new FunctionRig();
@@ -142,4 +150,51 @@ test("a version marker lets old and new tasks share a deployment", async () => {
   const fresh = job.start();
   await fresh.signal("go");
   expect([await rig.result(task), await rig.result(fresh)]).toEqual(["old", "new"]);
+});
+
+test("a step's options apply everywhere unless a call overrides them", async () => {
+  const app = rig.app();
+  const undo = app.step("repay", () => null);
+  const options = { approval: true, effect: "irreversible", undo } as const;
+  const pay = app.step("pay", (_, attempt) => Boolean(attempt.effectKey), options);
+  const job = app.task(
+    "payer",
+    async () => (await pay({}, { approval: false })) && call<boolean>("pay"),
+  );
+  const early = await rig.client.start(pay, {}, { waitForHandlers: true });
+  await rig.answer(early.id, "main", "approve");
+  rig.serve(app);
+  await rig.online("pay");
+  const [named, called] = [await rig.client.start<boolean>("pay"), await job.start()];
+  await rig.answer(named.id, "main", "approve");
+  await rig.answer(called.id, "pay-2", "approve");
+  for (const task of [early, named, called, await rig.client.start(pay, {}, { approval: false })]) {
+    expect(await rig.result(task)).toBe(true);
+  }
+});
+
+test("a rewind to the failure reruns a failed child", async () => {
+  const app = rig.app();
+  const body = vi.fn(async () => "up").mockRejectedValueOnce(new Permanent("down"));
+  const child = app.task("fragile", body);
+  const parent = app.task("batch", () => child());
+  rig.serve(app);
+  const task = await parent.start();
+  await expect(task.result()).rejects.toThrow(/down/);
+  expect((await rig.client.journal(task.id)).entries).toMatchObject([{ status: "failed" }]);
+  await rig.rewind(task.id, {});
+  expect(await rig.result(task)).toBe("up");
+});
+
+test("a continuation keeps its queue and labels", async () => {
+  const app = rig.app();
+  const job = app.task(
+    "mover",
+    async ({ n }: { n: number }, { id }) => (n ? continueAsNew({ n: n - 1 }) : id),
+    { labels: { team: "default" } },
+  );
+  rig.serve(app, { queues: ["moved"] });
+  const labels = { team: "billing" };
+  const last = await rig.result(job.start({ n: 2 }, { queue: "moved", labels }));
+  expect((await rig.client.get(last)).labels).toEqual(labels);
 });

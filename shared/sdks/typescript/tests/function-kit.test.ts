@@ -2,7 +2,7 @@
 
 import { readFile } from "node:fs/promises";
 import { setTimeout as delay } from "node:timers/promises";
-import { expect, expectTypeOf, test } from "vitest";
+import { expect, expectTypeOf, onTestFinished, test, vi } from "vitest";
 import {
   App,
   call,
@@ -16,6 +16,7 @@ import {
   requestInput,
   runStep,
   StepFailed,
+  scope,
   sleep,
   sleepUntil,
   uuid,
@@ -161,7 +162,7 @@ test("calls beyond the open and local limits wait their turn", async () => {
 });
 
 test("replay accepts patched code and rejects changed code", async () => {
-  const fakes = { a: () => "A", b: () => "B" };
+  const fakes = { a: () => "A" };
   const { journal } = await runTask(
     taskOf(() => call("a", 1)),
     {},
@@ -169,7 +170,7 @@ test("replay accepts patched code and rejects changed code", async () => {
   );
   const next = taskOf(() => (patched("v2") ? call("b") : call("a", 1)));
   expect(await replay(next, JSON.stringify(journal))).toEqual({ status: "completed", output: "A" });
-  expect((await crashAtEveryBoundary(next, {}, { fakes })).output).toBe("B");
+  expect((await crashAtEveryBoundary(next, {}, { fakes: { b: () => "B" } })).output).toBe("B");
   const longer = taskOf(() => call("a", 1).then(() => call("b")));
   expect(await replay(longer, journal)).toEqual({ status: "waiting", calls: ["b-1"] });
   await expect(
@@ -184,4 +185,53 @@ test("replay accepts patched code and rejects changed code", async () => {
       journal,
     ),
   ).rejects.toMatchObject({ kind: "missing" });
+});
+
+test("patched is decided per scope, and is true outside a task", async () => {
+  const job = taskOf(() => [..."aab"].map((name) => scope(name, () => patched("v2"))));
+  const { journal } = await crashAtEveryBoundary(job);
+  expect(journal.entries.map(({ step }) => step)).toEqual(["a.patched.v2-1", "b.patched.v2-1"]);
+  expect(await job()).toEqual([true, true, true]);
+});
+
+test("misspelled fakes and approvals are rejected", async () => {
+  const { support } = supportAgent(new App());
+  await expect(runTask(support, ticket, { approvals: { refnud: "approve" } })).rejects.toThrow(
+    '`approvals` has "refnud"',
+  );
+  await expect(
+    runTask(
+      taskOf(() => 1),
+      {},
+      { fakes: { refnud: () => 1 } },
+    ),
+  ).rejects.toThrow('`fakes` has "refnud"');
+});
+
+test("a second input is explained", async () => {
+  const join = new App().step("join", (text: string) => text);
+  // @ts-expect-error a step has one input
+  const misuse = () => join("a", "b");
+  await expect(misuse()).rejects.toThrow("join() takes one input");
+  await expect(runTask(taskOf(misuse))).rejects.toThrow("join() takes one input");
+});
+
+test("an unawaited call causes a warning, but the loser of a race does not", async () => {
+  const warn = vi.spyOn(console, "warn").mockImplementation(() => {});
+  onTestFinished(() => warn.mockRestore());
+  await runTask(taskOf(() => patched("v2") && Promise.race([sleep(1), sleep(2)])));
+  expect(warn).not.toHaveBeenCalled();
+  await runTask(taskOf(() => void runStep("pay", () => 1)));
+  expect(warn.mock.calls).toEqual([[expect.stringContaining("without awaiting pay-1")]]);
+});
+
+test("the kit applies a step's options by name, and fails the call of a failed child", async () => {
+  const app = new App();
+  app.step("pay", () => 1, { approval: true });
+  const child = app.task("child", () => call("pay"));
+  const parent = app.task("parent", () => child().catch((error) => error.task));
+  expect(await runTask(parent, {}, { approvals: { pay: "expire" } })).toMatchObject({
+    output: "test1-child-1",
+    journal: { entries: [{ status: "failed", class: "permanent" }] },
+  });
 });

@@ -27,6 +27,8 @@ class Handler:
 
     #: For a durable function, the options that the worker announces.
     defaults: dict[str, Any] | None = None
+    #: For a step, the options that the server applies to every use of its handler.
+    step_defaults: dict[str, Any] | None = None
     #: The context to run in, instead of the worker's.
     context: Context | None = None
 

@@ -154,7 +154,10 @@ class RunningAttempt(AttemptState):
         completion = completion_of(returned.error)
         if not self.cancelled and completion["outcome"]["class"] != "rate_limited":
             with contextlib.suppress(Exception):
-                log.warning("%s failed", str(self), exc_info=returned.error)
+                if isinstance(returned.error, LimitReached):
+                    log.warning("%s reached a limit: %s", str(self), returned.error)
+                else:
+                    log.warning("%s failed", str(self), exc_info=returned.error)
         self.mailbox.post(self._returned, completion, returned.error)
 
     def _returned(self, completion: Json, error: BaseException | None) -> None:

@@ -12,6 +12,7 @@ from typing_extensions import TypedDict, Unpack
 from ._client.plans import function_fields
 from ._functions.cache import CACHE_BYTES, CACHE_SIZE, Cache
 from ._functions.handlers import StepHandler, TaskHandler
+from ._functions.steps import step_defaults
 from ._worker.costs import NAME
 from .client import Client
 from .definitions import Step, Task
@@ -79,6 +80,7 @@ class App:
         def define(function: Callable[P, R]) -> Step[P, R]:
             handler = StepHandler(function, name)
             step: Step[P, R] = Step(self, handler, options)
+            handler.step_defaults = step_defaults(step._fields)
             self._register(handler, step, options.get("queue"))
             return step
 

@@ -20,7 +20,7 @@ from ._functions.calls import Call
 from ._functions.context import make
 from ._functions.execution import Execution
 from ._functions.handlers import StepHandler
-from ._functions.steps import child_call, step_fields
+from ._functions.steps import child_call, needs_approval, step_fields
 from ._transport.loops import block_on
 from ._worker.state import current
 from .errors import UsageError
@@ -75,7 +75,7 @@ class _Definition(ABC, Generic[P, R]):
             return
         if isinstance(sys.exc_info()[1], GeneratorExit):  # A discarded generator is finalized.
             raise asyncio.CancelledError
-        is_guarded = "approval" in self._fields or "effect" in self._fields
+        is_guarded = needs_approval(self._fields) or "effect" in self._fields
         if is_guarded and threading.current_thread() is not threading.main_thread():
             raise UsageError(
                 f"`{self.name}` was called on a thread that belongs to no task, which would skip "
@@ -102,6 +102,12 @@ class Step(_Definition[P, R]):
         step = {"uses": self.name, "args": args, **self._fields}
         return Call(self.name, self.name, args, step, self._handler.result)
 
+    def _as_step(self) -> Json:
+        """Returns its fields outside a function, where no code could handle its failure."""
+        queue = {"queue": self._handler.queue} if self._handler.queue else {}
+        fields = {k: v for k, v in self._fields.items() if k != "on_failure"}
+        return {"uses": self.name, **queue, **fields}
+
     def _as_undo(self) -> Json:
         try:
             given = self._handler.arguments(("${{ effect.receipt }}",), {})
@@ -109,7 +115,7 @@ class Step(_Definition[P, R]):
             raise TypeError(
                 f"undo step {self.name} must take one argument: the result of the original step"
             ) from None
-        if "approval" in self._fields:
+        if needs_approval(self._fields):
             raise TypeError(f"undo step {self.name} cannot require an approval")
         names = self._fields.keys() & {"queue", "retry", "timeout", "effect"}
         return {"uses": self.name, "with": given, **{k: self._fields[k] for k in sorted(names)}}

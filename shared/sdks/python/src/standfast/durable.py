@@ -195,20 +195,22 @@ def uuid() -> Pending[UUID]:
 def patched(name: str) -> Pending[bool]:
     """Guards a code change: returns false in tasks that passed this point before the change.
 
-    Within one task, a name always has the same result.
+    Repeating a name within a scope returns the same value. Outside a task, it returns true.
     """
+    if current.get() is None:
+        return cast(Pending[bool], asyncio.sleep(0, True) if asyncio._get_running_loop() else True)
     execution = execution_for("patched")
     marker = _value(f"patched.{name}", True, bool)
     marker.id = execution.ids.next(*scopes.get(), marker.name)
+    key = (*scopes.get(), name)
 
     async def decide() -> bool:
         del execution.unawaited[marker.id]
-        if name not in execution.patches:
-            history = execution.history()
-            execution.patches[name] = not history or marker.id in history
-            if execution.patches[name]:
+        if key not in execution.patches:
+            execution.patches[key] = execution.can_mark(marker.id)
+            if execution.patches[key]:
                 await execution.perform(marker)
-        return execution.patches[name]
+        return execution.patches[key]
 
     work = execution.unawaited[marker.id] = decide()
     return cast(Pending[bool], dispatch(execution, work))

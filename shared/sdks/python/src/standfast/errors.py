@@ -214,5 +214,6 @@ class ChildFailed(CallError):
 
     def __init__(self, entry: dict[str, Any]) -> None:
         super().__init__(entry)
+        child = re.match(r"task (\S+), 1 of 1, ", self.message)
         #: The ID of the child task, unless it could not be started.
-        self.task: str | None = entry.get("task")
+        self.task: str | None = child[1] if child else None

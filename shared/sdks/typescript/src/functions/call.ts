@@ -43,8 +43,23 @@ export interface Base {
   bytes: number;
 }
 
+/** Reports when the code uses it. `await` would bypass the `then` of a native promise. */
+class CallPromise extends Promise<unknown> {
+  static override readonly [Symbol.species] = Promise;
+  onAwait: (() => void) | undefined;
+
+  // biome-ignore lint/suspicious/noThenProperty: this is a promise
+  override then<A = unknown, B = never>(
+    onValue?: ((value: unknown) => A | PromiseLike<A>) | null,
+    onError?: ((error: unknown) => B | PromiseLike<B>) | null,
+  ): Promise<A | B> {
+    this.onAwait?.();
+    return super.then(onValue, onError);
+  }
+}
+
 export class Call {
-  readonly promise: Promise<unknown>;
+  readonly promise: CallPromise;
   readonly fingerprint: string;
   /** Set if the arguments are worth sharing. */
   readonly base: Base | undefined;
@@ -66,7 +81,7 @@ export class Call {
     const args = spec.args ? decode(spec.args.json) : null;
     this.fingerprint = fingerprint(target, args);
     this.base = isHandler && bytes >= SHARED_BYTES_MIN ? { id, target, args, bytes } : undefined;
-    this.promise = new Promise((resolve, reject) => {
+    this.promise = new CallPromise((resolve, reject) => {
       this.resolve = resolve;
       this.reject = reject;
     });

@@ -12,11 +12,12 @@ import {
 } from "./definitions.js";
 import { CONTINUED_AS, type JournalEntry } from "./protocol.js";
 
+/** Finds the child's ID in the server's failure message. */
+const FAILED_CHILD = /^task (\S+), 1 of 1, /;
+
 interface ChildResult {
   task: string;
-  status: string;
   output?: unknown;
-  error?: string | { message?: string };
 }
 
 /** Runs a child task and returns its result. */
@@ -26,7 +27,7 @@ export function callChild(
   input: unknown,
   { signal, ...options }: TaskOptions & Cancellable,
 ): Promise<unknown> {
-  return execution.call(prefix, { ...spec(task, input, options, "settled"), signal, read: result });
+  return execution.call(prefix, { ...spec(task, input, options, "all"), signal, read: result });
 }
 
 /** Starts a detached task and returns its ID. */
@@ -59,7 +60,7 @@ function spec(
   { name, options: defaults }: Pick<TaskDefinition, "name" | "options">,
   input: unknown,
   options: TaskOptions,
-  join: "settled" | "none",
+  join: "all" | "none",
 ): CallSpec {
   const args = taskInput(name, input);
   const fields = taskFields({ ...defaults, ...options });
@@ -71,15 +72,13 @@ function spec(
 }
 
 function childOf(entry: JournalEntry): ChildResult {
-  if (entry.status === "failed") throw new ChildFailed(entry);
+  if (entry.status === "failed")
+    throw new ChildFailed(entry, entry.message?.match(FAILED_CHILD)?.[1]);
   const child = (outputOf(entry) as { results?: ChildResult[] } | null)?.results?.[0];
   if (child) return child;
   throw new Permanent(`${entry.step}: expected an output with the child task in \`results\``);
 }
 
 function result(entry: JournalEntry): unknown {
-  const { task, status, output = null, error } = childOf(entry);
-  if (status === "completed") return output;
-  const message = (typeof error === "string" ? error : error?.message) ?? `task ${task} ${status}`;
-  throw new ChildFailed({ step: entry.step, status: "failed", message }, task);
+  return childOf(entry).output ?? null;
 }

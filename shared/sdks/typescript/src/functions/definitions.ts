@@ -2,13 +2,14 @@
 
 import type { StartingTask } from "../client/handle.js";
 import { type Decoded, Snapshot } from "../codec.js";
-import { EncodingError } from "../errors.js";
-import type { Handler, HandlerDefinition } from "../handler.js";
+import { EncodingError, Permanent } from "../errors.js";
+import type { HandlerDefinition } from "../handler.js";
 import {
   checkOptions,
   expand,
   type FunctionPlan,
   PLAN_OPTIONS,
+  STEP_FIELDS,
   type StartOptions,
 } from "../plan.js";
 
@@ -54,7 +55,7 @@ export interface TaskDefinition<Input = never, Output = unknown> {
 }
 
 export interface Registry {
-  readonly steps: Map<string, { readonly run: Handler; readonly options: StepOptions }>;
+  readonly steps: Map<string, HandlerDefinition & { readonly options: StepOptions }>;
   readonly tasks: Map<string, TaskDefinition>;
 }
 
@@ -82,6 +83,7 @@ export interface TaskFunction<Input, Output> extends TaskDefinition<Input, Outpu
 const COMMON_OPTIONS = ["queue", "retry", "timeout", "approval"];
 const TASK_OPTIONS = [...COMMON_OPTIONS, ...PLAN_OPTIONS];
 const STEP_OPTIONS = [...COMMON_OPTIONS, "effect", "cost", "undo", "throwOnFailure"];
+const ANNOUNCED = ["approval", "effect", "undo"];
 
 export function taskFields(options: TaskOptions): Record<string, unknown> {
   checkOptions(options, TASK_OPTIONS);
@@ -101,6 +103,21 @@ export function stepFields(options: StepOptions): Record<string, unknown> {
   const input = { result: `\${{ effect.receipt }}` };
   fields.undo = { uses: undo.name, with: input, ...expandAll({ queue, retry, timeout, effect }) };
   return fields;
+}
+
+/** Returns the fields of an `app.step` that the server applies to every use of its handler. */
+export function stepDefaults(step: HandlerDefinition & { [STEP_FIELDS]?: object }): object {
+  const fields = Object.entries(step[STEP_FIELDS] ?? {});
+  return Object.fromEntries(fields.filter(([name, value]) => value && ANNOUNCED.includes(name)));
+}
+
+/** Rejects a second input in the place of a call's options. */
+export function checkOneInput(name: string, options: unknown = {}): void {
+  if (typeof options === "object" && !Array.isArray(options)) return;
+  throw new Permanent(
+    `${name}() takes one input, followed by an optional object of options; ` +
+      `pass several values as one object: ${name}({ a, b })`,
+  );
 }
 
 /** Returns the plan that starts a function. */

@@ -40,6 +40,8 @@ export class Execution implements Scope {
   /** The entries without a fingerprint whose calls the code has not made. */
   private readonly kept = new Map<string, { entry: JournalEntry; position: number }>();
   private readonly markers = new Map<string, boolean>();
+  /** The IDs of the calls whose promises the code has not used. */
+  private readonly unawaited = new Set<string>();
   private controller: AbortController | undefined;
   private bases: Base[] = [];
   private delivered = 0;
@@ -93,6 +95,14 @@ export class Execution implements Scope {
   end(ending: Ending): void {
     if (this.ending) return;
     this.ending = ending;
+    const [first, ...others] = this.unawaited;
+    if (first && "output" in ending) {
+      const calls = others.length > 0 ? `${first} and ${others.length} more` : first;
+      console.warn(
+        `standfast: ${this.task}: ${this.definition.name} returned without awaiting ${calls}. ` +
+          "Such a call may be cancelled, and its errors are ignored. Add `await`.",
+      );
+    }
     this.notify();
   }
 
@@ -169,6 +179,8 @@ export class Execution implements Scope {
     if (this.state === "discarded" || (this.ending && !isRecorded)) return new Promise(() => {});
     const call: Call = new Call(id, spec, this.delivered, this.bases, () => this.cancel(call));
     call.isRecorded = isRecorded;
+    if (spec.kind !== "value") this.unawaited.add(id);
+    call.promise.onAwait = () => this.unawaited.delete(id);
     this.pending.set(id, call);
     this.unsent.add(call);
     if (kept && kept.position < this.delivered) this.settle(call, kept.entry);
@@ -180,6 +192,7 @@ export class Execution implements Scope {
   /** Once the server has a call, the journal decides whether its cancellation came in time. */
   private cancel(call: Call): void {
     if (this.state === "discarded") return;
+    this.unawaited.delete(call.id);
     if (call.isRecorded || !this.unsent.has(call)) this.cancelled.add(call);
     else this.settle(call, { step: call.id, status: "cancelled" });
     this.notify();

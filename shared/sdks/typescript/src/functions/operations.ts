@@ -9,7 +9,13 @@ import { Attempt } from "../worker/attempt.js";
 import { MemoryBackend } from "../worker/memory-backend.js";
 import { type CallSpec, outputOf } from "./call.js";
 import { activeTask, asStep, callingTask, requireTask, runInTask } from "./context.js";
-import { type Cancellable, type Result, type StepOptions, stepFields } from "./definitions.js";
+import {
+  type Cancellable,
+  checkOneInput,
+  type Result,
+  type StepOptions,
+  stepFields,
+} from "./definitions.js";
 
 /** Milliseconds, or a string such as `30s`, `1h30m` or `2d`. */
 export type Duration = number | string;
@@ -30,6 +36,7 @@ export function call<T = unknown>(
     const { name, options: defaults }: { name: string; options?: StepOptions } =
       typeof handler === "string" ? { name: handler } : handler;
     const [input = {}, overrides] = rest;
+    checkOneInput(name, overrides);
     const { signal, ...options } = { ...defaults, ...overrides };
     const step = { uses: name, ...stepFields(options) };
     const args = new Snapshot(input, `${name}.input`);
@@ -63,7 +70,13 @@ export function runStep<Output>(
 export const BUILT_IN = new Set(["http", "exec", "timer", "task", "approval", "input", "signal"]);
 
 /** Runs a step outside a task. Values are still encoded, so that their types are the same. */
-export async function runPlain<T>(name: string, run: Handler, input: unknown = {}): Promise<T> {
+export async function runPlain<T>(
+  name: string,
+  run: Handler,
+  input: unknown = {},
+  options?: object,
+): Promise<T> {
+  checkOneInput(name, options);
   callingTask(name);
   const attempt = new Attempt(new MemoryBackend({}, { task: `local-${randomUUID()}`, step: name }));
   return copy(await run(copy(input, `${name}.input`), attempt), "output");

@@ -2,7 +2,7 @@
 
 import { copy } from "../codec.js";
 import { asStep } from "../functions/context.js";
-import type { TaskDefinition } from "../functions/definitions.js";
+import { stepDefaults, type TaskDefinition } from "../functions/definitions.js";
 import { Driver, type FunctionHost } from "../functions/driver.js";
 import type { Ending, Execution } from "../functions/execution.js";
 import { fingerprint } from "../functions/identity.js";
@@ -126,7 +126,10 @@ export class MemoryTask implements FunctionHost {
 
   private add({ step: sent, fingerprint, kind, base, shared = {} }: CallMessage): void {
     const args = base ? restore(this.known.get(base)?.args, sent.args, shared) : sent.args;
-    const step = { ...sent, args } as TestStep;
+    const defined =
+      kind === "inline" ? undefined : this.definition.registry.steps.get(sent.uses ?? "");
+    const step = { ...(defined && stepDefaults(defined)), ...sent, args } as TestStep;
+    this.world.called.set(step.id, step.with?.plan?.function ?? step.uses);
     const { for: duration, until, expires = step.approval?.expires } = step.with ?? {};
     const dueAt = until ? Date.parse(until) : this.world.after(duration ?? expires);
     const call: OpenCall = { step, state: "waiting", isInline: kind === "inline", dueAt };
@@ -202,11 +205,10 @@ export class MemoryTask implements FunctionHost {
   }
 
   private join(id: string, task: string, ending: Ending): void {
-    const result =
-      "error" in ending
-        ? { task, status: "failed", error: thrown(ending.error).message }
-        : { task, status: "completed", output: ending.output };
-    this.succeed(id, { results: [result] });
+    if ("error" in ending) {
+      const message = `task ${task}, 1 of 1, failed: ${thrown(ending.error).message}`;
+      this.settle(id, { status: "failed", class: "permanent", message });
+    } else this.succeed(id, { results: [{ task, status: "completed", output: ending.output }] });
   }
 
   private async run(call: OpenCall, body = this.handler(call.step.uses)): Promise<void> {

@@ -73,6 +73,19 @@ async function run<Output>(
   world: World,
 ): Promise<TaskRun<Result<Output>>> {
   checkOptions(world.scenario, ["fakes", "approvals", "signals", "inputs", "now"]);
+  const record = await runToEnd(definition, given, world).catch((cause) => {
+    world.checkNames(definition.registry, { cause });
+    throw cause;
+  });
+  world.checkNames(definition.registry);
+  return record;
+}
+
+async function runToEnd<Output>(
+  definition: TaskDefinition<never, Output>,
+  given: unknown,
+  world: World,
+): Promise<TaskRun<Result<Output>>> {
   let input = copy(taskInput(definition.name, given), "input");
   for (let number = 1; ; number++) {
     const task = new MemoryTask(world, definition, `test${number}`, input, true);

@@ -2,6 +2,7 @@
 
 import { copy } from "../codec.js";
 import { Permanent } from "../errors.js";
+import type { Registry } from "../functions/definitions.js";
 import type { JournalEntry } from "../functions/protocol.js";
 import type { Handler } from "../handler.js";
 import { Attempt } from "../worker/attempt.js";
@@ -45,6 +46,8 @@ export class World {
     logs: [],
     elapsedMs: 0,
   };
+  /** The names of the steps and tasks that were called, by call ID. */
+  readonly called = new Map<string, string>();
   /** The number of step boundaries passed so far. */
   boundaries = 0;
   /** The number of items taken from each scripted list. */
@@ -85,6 +88,20 @@ export class World {
     const index = this.used.get(script) ?? 0;
     this.used.set(script, index + 1);
     return items.slice(index, index + 1);
+  }
+
+  /** Rejects misspelled keys. A closure's name is not known until it is called. */
+  checkNames({ steps, tasks }: Registry, options?: ErrorOptions): void {
+    if (this.crashAt) return;
+    const names = new Set([...steps.keys(), ...tasks.keys(), ...this.called.values()]);
+    const isCallId = (key: string) => this.called.has(key) || names.has(key.replace(/-\d+$/, ""));
+    for (const table of ["fakes", "approvals"] as const) {
+      for (const key of Object.keys(this.scenario[table] ?? {})) {
+        if (names.has(key) || (table === "approvals" && isCallId(key))) continue;
+        const message = `\`${table}\` has "${key}", but no step with that name was defined or called`;
+        throw new TypeError(message, options);
+      }
+    }
   }
 
   approval({ id, uses }: TestStep): Approval | undefined {

@@ -194,7 +194,7 @@ export class Intake {
   }
 
   private announcement(leaving: boolean): Schemas["Announce"] {
-    const { id, names, functions, concurrency, freeSlots, isOldServer } = this.pool;
+    const { id, names, functions, stepDefaults, concurrency, freeSlots, isOldServer } = this.pool;
     const defaults = [...functions.definitions].map(([name, { options }]) => [
       name,
       taskFields(options),
@@ -207,6 +207,7 @@ export class Intake {
       running: concurrency - freeSlots,
       leaving,
       ...(defaults.length > 0 && { functions: Object.fromEntries(defaults) }),
+      ...(stepDefaults.size > 0 && { steps: Object.fromEntries(stepDefaults) }),
       ...(!isOldServer && { host: hostname(), pid: process.pid }),
     };
   }

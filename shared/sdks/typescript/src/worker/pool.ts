@@ -13,6 +13,8 @@ import { type AttemptHost, type AttemptRequest, RunningAttempt } from "./running
 export class Pool implements AttemptHost {
   readonly id = `ts-${randomUUID()}`;
   readonly handlers = new Map<string, Handler>();
+  /** The announced options of the steps that have any. */
+  readonly stepDefaults = new Map<string, object>();
   readonly functions: Functions;
   /** The attempts that are running or not yet reported. */
   readonly attempts = new Set<RunningAttempt>();

@@ -1,7 +1,7 @@
 // The worker: handler registration, startup and shutdown.
 
 import type { CacheLimits } from "../functions/cache.js";
-import type { TaskDefinition } from "../functions/definitions.js";
+import { stepDefaults, type TaskDefinition } from "../functions/definitions.js";
 import type { Handler, HandlerDefinition } from "../handler.js";
 import { SETTINGS } from "../machine/types.js";
 import type { Address } from "../transport/address.js";
@@ -75,6 +75,8 @@ export class Worker {
       );
     }
     this.pool.handlers.set(name, run);
+    const defaults = typeof first === "string" ? {} : stepDefaults(first);
+    if (Object.keys(defaults).length > 0) this.pool.stepDefaults.set(name, defaults);
     return this;
   }
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import math
 import os
 import re
@@ -41,7 +42,7 @@ class HandlerCall:
                     f"unknown option {name!r}; pass the handler's input as the second argument. "
                     f"The options are key, result_type, {known}"
                 )
-            if _is_set(name, value):
+            if value is not None:
                 fields = self._step if name in _STEP_OPTIONS else self._plan
                 fields[name] = encode(_expand(name, value), name)
 
@@ -57,7 +58,7 @@ def check_options(options: Mapping[str, Any], known: type) -> None:
 def function_fields(options: Mapping[str, Any]) -> Json:
     """Converts `TaskOptions` to the fields of a function's plan."""
     check_options(options, TaskOptions)
-    return {k: encode(_expand(k, v), k) for k, v in options.items() if _is_set(k, v)}
+    return {k: encode(_expand(k, v), k) for k, v in options.items() if v is not None}
 
 
 def function_plan(name: str, input: Any, options: Mapping[str, Any]) -> Json:
@@ -65,9 +66,12 @@ def function_plan(name: str, input: Any, options: Mapping[str, Any]) -> Json:
 
 
 def step_target(handler: str | Callable[..., Any]) -> Json:
-    """Returns the fields that route a step to a handler."""
+    """Returns the fields that route a step to a handler, and the options of an `@app.step`."""
     if isinstance(handler, str):
         return {"uses": handler}
+    definition = inspect.unwrap(handler, stop=lambda layer: hasattr(type(layer), "_as_step"))
+    if hasattr(type(definition), "_as_step"):
+        return dict(definition._as_step())
     found = Handler.of(handler)
     return {"uses": found.name, **({"queue": found.queue} if found.queue else {})}
 
@@ -77,7 +81,7 @@ def expand_step(step: Mapping[str, Any]) -> Json:
     return {
         name: _expand(name, value) if name in _STEP_OPTIONS else value
         for name, value in step.items()
-        if name not in _STEP_OPTIONS or _is_set(name, value)
+        if name not in _STEP_OPTIONS or value is not None
     }
 
 
@@ -108,10 +112,6 @@ def task_id(task: object) -> str:
     if not task.isprintable() or len(task) > KEY_BYTES_MAX:
         raise ApiError(404, {"type": "not_found", "detail": f"{task[:40]!r} is not a task ID"})
     return task
-
-
-def _is_set(name: str, value: Any) -> bool:
-    return value is not None and not (name == "approval" and value is False)
 
 
 def _expand(name: str, value: Any) -> Any:

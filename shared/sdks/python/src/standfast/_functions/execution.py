@@ -51,7 +51,7 @@ class Execution(Activity):
         self.open: set[str] = set()
         self.seen = self.threads = 0
         self.run: object = None
-        self.patches: dict[str, bool] = {}
+        self.patches: dict[tuple[str, ...], bool] = {}
         self.returned: Returned | None = None
         #: Once set, the code gets no more results and its calls are ignored.
         self.is_frozen = False
@@ -152,6 +152,12 @@ class Execution(Activity):
     def history(self) -> set[str]:
         """Returns the recorded calls that the code has yet to make."""
         return {*self.open, *(entry["step"] for entry in self.entries)} - self.calls.keys()
+
+    def can_mark(self, id: str) -> bool:
+        """Whether a version marker is recorded, or the history requires no other call."""
+        history = self.history()
+        kept = {entry["step"] for entry in self.entries if not entry.get("fingerprint")}
+        return id in history or id in self._passed_over or history <= kept
 
     def freeze(self, returned: Returned) -> None:
         """Stops the remaining branches after the code has returned."""

@@ -7,7 +7,6 @@ from typing import Any
 
 from .._client.plans import check_options, expand_step
 from .._codec import encode
-from ..errors import ChildFailed
 from ..types import Json, StepOptions
 from .calls import Call
 
@@ -30,6 +29,16 @@ def step_fields(options: Mapping[str, Any]) -> Json:
     return encoded
 
 
+def step_defaults(fields: Json) -> Json:
+    """Returns the fields of a step that its worker announces."""
+    names = ("approval", "effect", "undo")
+    return {k: v for k, v in fields.items() if k in names and v is not False}
+
+
+def needs_approval(fields: Json) -> bool:
+    return fields.get("approval", False) is not False
+
+
 def child_call(
     name: str, fields: Json, args: Json, convert: Callable[[Any], Any], *, detached: bool = False
 ) -> Call:
@@ -37,19 +46,11 @@ def child_call(
 
     def result(output: Json) -> Any:
         child = output["results"][0]
-        if detached:
-            return convert(child["task"])
-        if child["status"] == "completed":
-            return convert(child.get("output"))
-        error = child.get("error") or child["status"]
-        details = error if isinstance(error, dict) else {"message": error}
-        entry = {**child, "step": call.id, "message": details.get("message"), "error": details}
-        raise ChildFailed(entry)
+        return convert(child["task"] if detached else child.get("output"))
 
     plan = {"function": name, "wait_for_handlers": True, **fields}
     if not detached:
         plan.pop("retention", None)  # A child task is kept as long as its parent.
-    join = "none" if detached else "settled"
+    join = "none" if detached else "all"
     step = {"uses": "task", "join": join, "with": {"plan": plan}, "args": {"input": args}}
-    call = Call(name, f"task:{name}", args, step, result)
-    return call
+    return Call(name, f"task:{name}", args, step, result)

@@ -151,9 +151,12 @@ class Runner:
         return None
 
     def _announcement(self) -> Json:
-        functions = {h.name: h.defaults for h in list(self._handlers.values()) if h.defaults}
+        handlers = list(self._handlers.values())
+        functions = {h.name: h.defaults for h in handlers if h.defaults}
+        steps = {h.name: h.step_defaults for h in handlers if h.step_defaults}
         return {
             **({"functions": functions} if functions else {}),
+            **({"steps": steps} if steps else {}),
             "worker": self._link.worker,
             "queues": self._queues,
             "handlers": [{"name": name} for name in list(self._handlers)],

@@ -9,8 +9,9 @@ from typing import Any
 
 from .._codec import encode
 from .._functions.driver import Local
+from .._functions.steps import needs_approval
 from .._handlers import Handler
-from .._worker.outcomes import completion_of
+from .._worker.outcomes import completion_of, failed
 from .._worker.state import Returned
 from ..errors import LimitReached, NotSent, RateLimited
 from ..types import Json
@@ -107,10 +108,13 @@ class Simulation(MemoryJournal):
         elif uses == "task":
             await self._start_child(id, step, fields["plan"]["function"], step["args"]["input"])
         else:
-            answer = world.answer("approvals", id, uses) if "approval" in step else True
-            if self._is_given(id, answer or Reject(), step.get("approval", {})):
+            world.called |= {id, uses}
+            handler = closure or world.handlers.get(uses)
+            if handler and handler.step_defaults:
+                step = handler.step_defaults | step
+            answer = world.answer("approvals", id, uses) if needs_approval(step) else True
+            if self._is_given(id, answer or Reject(), step.get("approval") or {}):
                 args = answer.args if isinstance(answer, Modify) else step.get("args")
-                handler = closure or world.handlers.get(uses)
                 await self._execute(id, step, handler, encode(args, "args"))
 
     def _is_given(self, id: str, answer: Any, fields: Json) -> bool:
@@ -131,6 +135,7 @@ class Simulation(MemoryJournal):
 
     async def _start_child(self, id: str, step: Json, name: str, args: Json) -> None:
         world, real = self._world, self._world.handlers.get(name)
+        world.called |= {id, name}
         if step["join"] == "none":
             world.run.started.append(StepRun(name, args))
             child = {"task": f"test-{len(world.run.started)}"}
@@ -143,11 +148,12 @@ class Simulation(MemoryJournal):
             raise TaskStuck(f"the app has no task {name}; add it to `fakes`")
 
     def _child_ended(self, id: str, returned: Returned) -> None:
-        child = {"task": f"test-{id}", "status": "completed", "output": returned.value}
         if returned.error:
-            failure = completion_of(returned.error)
-            child |= {"status": "failed", "error": failure["error"] | failure["outcome"]}
-        self.settle(id, "succeeded", output={"results": [child]})
+            reason = completion_of(returned.error)["outcome"]["message"]
+            self.settle(id, **failed("permanent", f"task test-{id}, 1 of 1, failed: {reason}"))
+        else:
+            child = {"task": f"test-{id}", "status": "completed", "output": returned.value}
+            self.settle(id, "succeeded", output={"results": [child]})
 
     async def _execute(self, id: str, step: Json, real: Handler | None, args: Any) -> None:
         name, effect = step["uses"], step.get("effect", {}).get("class", "none")

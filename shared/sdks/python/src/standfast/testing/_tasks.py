@@ -107,16 +107,20 @@ async def _simulate(
         raise TypeError('expected an @app.task and its arguments by name: (task, {"name": value})')
     world = World(task._app._handlers, script, crash_at)
     run, args = world.run, task._handler.arguments((), input)
-    while True:
-        simulation = Simulation(world, task._handler, args, is_root=True)
-        returned = await simulation.complete()
-        if not (following := successor(returned.value)):
-            break
-        args = run.started.pop(int(following.removeprefix("test-")) - 1).args
-    run.journal, run.elapsed = simulation.journal, world.now - world.start
-    run.output, run.error = task._handler.result(returned.value), returned.error
-    if run.error and script.get("check", True):
-        raise run.error
+    try:
+        while True:
+            simulation = Simulation(world, task._handler, args, is_root=True)
+            returned = await simulation.complete()
+            if not (following := successor(returned.value)):
+                break
+            args = run.started.pop(int(following.removeprefix("test-")) - 1).args
+        run.journal, run.elapsed = simulation.journal, world.now - world.start
+        run.output, run.error = task._handler.result(returned.value), returned.error
+        if run.error and script.get("check", True):
+            raise run.error
+    finally:
+        if not crash_at:
+            world.check_names()
     return world
 
 

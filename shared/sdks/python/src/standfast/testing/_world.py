@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import random
+import re
 import uuid
 from collections import Counter
 from collections.abc import Mapping
@@ -26,6 +27,8 @@ class World:
         self.start = self.now = script.get("now", START).astimezone(timezone.utc)
         #: Describes each boundary that the run has passed.
         self.boundaries: list[str] = []
+        #: The IDs and names of the steps and tasks that were called.
+        self.called: set[str] = set()
         self._crash_at = crash_at
         self._tables: dict[str, Json] = {
             "fakes": _by_name(script.get("fakes", {})),
@@ -40,6 +43,16 @@ class World:
         self.boundaries.append(description)
         if len(self.boundaries) == self._crash_at:
             raise Interrupt
+
+    def check_names(self) -> None:
+        """Rejects misspelled keys. A closure's name is not known until it is called."""
+        known = self.called | self.handlers.keys()
+        for table in ("fakes", "approvals"):
+            for key in self._tables[table]:
+                if not known & {key, re.sub(r"-\d+$", "", str(key))}:
+                    raise ValueError(
+                        f"`{table}` has {key!r}, but no step with that name was defined or called"
+                    )
 
     def answer(self, table: str, *keys: str) -> Any:
         """Takes the next scripted item, or returns `EXPIRE` if there is none."""
