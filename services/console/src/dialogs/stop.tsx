@@ -90,7 +90,7 @@ function StopForm({ id, onDone, onCancel }: StopFormProps) {
         Reason
         <input value={reason} onInput={(event) => setReason(event.currentTarget.value)} />
       </label>
-      <Command text={`standfast stop ${id} ${options}${reason && option("reason", reason)}`} />
+      <Command text={`standfast cancel ${id} ${options}${reason && option("reason", reason)}`} />
       <Failure error={error ?? plan.error} />
       <div class="buttons">
         <button type="submit" class="danger" disabled={busy || !plan.value}>
