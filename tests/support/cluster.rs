@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use standfast_protocol::tasks::SubmitRequest;
 
 use crate::binary::ChildProcess;
+use crate::ports::free_port;
 use crate::private_rabbit::PrivateRabbit;
-use crate::private_redis::free_port;
 use crate::processes::ServiceInstallation;
 use crate::wait;
 
@@ -334,6 +334,14 @@ impl ManagedProcess {
 
     fn usage_baseline(&self) -> UsageBaseline {
         UsageBaseline { log_bytes: self.log().len(), cpu: self.cpu_time(), at: Instant::now() }
+    }
+}
+
+impl Drop for ManagedProcess {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            println!("--- {}\n{}", self.name, self.log());
+        }
     }
 }
 

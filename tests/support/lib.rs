@@ -10,6 +10,7 @@ pub mod length;
 pub mod memory_store;
 pub mod mock_http;
 pub mod namespace;
+pub mod ports;
 pub mod private_rabbit;
 pub mod private_redis;
 pub mod processes;

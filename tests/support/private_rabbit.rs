@@ -11,11 +11,11 @@ use std::time::Duration;
 use lapin::{Connection, ConnectionProperties};
 use tempfile::TempDir;
 
-use crate::private_redis::free_port;
+use crate::ports::free_port;
 use crate::wait;
 
-/// Start-up timeout, sized for a busy two-core machine.
-const START_BOUND: Duration = Duration::from_secs(90);
+/// A node starts in about five seconds, but takes over ten times as long on a saturated machine.
+const START_BOUND: Duration = Duration::from_secs(150);
 
 /// Where packages put the scripts that take their settings from the environment.
 const FOLDERS: [&str; 4] = [
@@ -118,6 +118,8 @@ impl PrivateRabbit {
     pub async fn start_and_wait(&self) {
         self.spawn_node();
         wait::within(START_BOUND, "the node to let clients in", async || {
+            let exit = self.started.lock().unwrap().as_mut().and_then(|it| it.try_wait().unwrap());
+            assert_eq!(exit, None, "the RabbitMQ node exited during startup");
             self.accepts_clients().await.then_some(())
         })
         .await;
@@ -218,6 +220,10 @@ impl PrivateRabbit {
 
 impl Drop for PrivateRabbit {
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            let output = std::fs::read_to_string(self.folder.path().join("output"));
+            println!("--- {}\n{}\n{}", self.name, output.unwrap_or_default(), self.log());
+        }
         drop(self.watcher.stdin.take()); // the watcher now ends the node
         let _ = self.watcher.wait();
     }

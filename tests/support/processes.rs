@@ -12,7 +12,8 @@ use standfast_sdk::Client;
 
 use crate::binary::{self, ChildProcess};
 use crate::namespace::{TestNamespace, amqp_url};
-use crate::private_redis::{PrivateRedis, free_port};
+use crate::ports::free_port;
+use crate::private_redis::PrivateRedis;
 use crate::wait;
 
 /// Redis settings that the readiness check requires.

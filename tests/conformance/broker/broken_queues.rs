@@ -74,7 +74,9 @@ async fn a_step_queue_is_declared_anew_beside_one_that_is_well(node: &PrivateRab
     let name = rabbit.steps(&work_queue());
     until("health names the queue and the fault", RENEWED, || async {
         let faults = faults(&rabbit.broker).await;
-        faults.contains(&name) && faults.contains("INTERNAL_ERROR") && faults.contains("anew")
+        faults.contains(&name)
+            && faults.contains("INTERNAL_ERROR")
+            && faults.contains("will be recreated")
     })
     .await;
     let reconnections = rabbit.broker.counters().reconnections;

@@ -19,6 +19,7 @@ use standfast_brokers::rabbitmq::{
 use standfast_engine::ports::{
     Broker, BrokerError, BrokerMessage, MessageDestination, MessageSource,
 };
+use standfast_tests::ports::free_port;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
@@ -78,8 +79,9 @@ async fn a_start_over_a_foreign_exchange_fails_with_its_name() {
     raw.channel.exchange_delete(name.into(), Default::default()).await.unwrap();
     rabbit.clean().await;
     let Some(BrokerError::Topology(text)) = fault else { panic!("{fault:?}") };
-    let start =
-        format!("the exchange `{name}` exists with a different `type`: wanted direct, found topic");
+    let start = format!(
+        "the exchange `{name}` exists with a different `type`: expected direct, found topic"
+    );
     assert!(text.starts_with(&start), "{text}");
 }
 
@@ -274,8 +276,8 @@ async fn a_start_without_a_broker_says_why() {
     let place = url().split('@').nth(1).unwrap().to_owned();
     let cases = [
         (format!("amqp://nobody:wrong@{place}"), "rejected user `nobody`"),
-        ("amqp://no-such-host.invalid/".to_owned(), "the host `no-such-host.invalid` is unknown"),
-        ("amqp://127.0.0.1:1/".to_owned(), "refused"),
+        ("amqp://no-such-host.invalid/".to_owned(), "cannot resolve host `no-such-host.invalid`"),
+        (format!("amqp://127.0.0.1:{}/", free_port()), "refused"),
     ];
     for (url, words) in cases {
         let settings = RabbitSettings::parse(&url).unwrap();

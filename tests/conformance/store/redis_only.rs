@@ -2,7 +2,6 @@
 //! servers.
 
 use std::io::{BufRead, BufReader};
-use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -11,6 +10,7 @@ use standfast_domain::commit::CommitId;
 use standfast_domain::time::Time;
 use standfast_engine::ports::{LoadRequest, Store, StoreError, StoreHealth};
 use standfast_stores::redis::{RedisConnectError, RedisOptions, RedisStore};
+use standfast_tests::ports::free_port;
 use standfast_tests::wait;
 use tempfile::TempDir;
 
@@ -28,9 +28,7 @@ struct FaultyRedisServer {
 
 impl FaultyRedisServer {
     fn start() -> Self {
-        let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
-        let port = listener.local_addr().unwrap().port();
-        drop(listener);
+        let port = free_port();
         let directory = tempfile::tempdir().unwrap();
         let child = Self::spawn(port, &directory);
         Self { port, directory, child }

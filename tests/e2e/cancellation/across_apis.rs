@@ -6,7 +6,7 @@ use serde_json::json;
 use standfast_protocol::tasks::{StopMode, StopRequest, TaskState};
 use standfast_sdk::Client;
 use standfast_tests::cluster::ManagedProcess;
-use standfast_tests::private_redis::free_port;
+use standfast_tests::ports::free_port;
 use standfast_tests::processes::ServiceInstallation;
 use standfast_tests::wait;
 

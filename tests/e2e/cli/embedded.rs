@@ -5,7 +5,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 use standfast_tests::binary::{self, ChildProcess};
-use standfast_tests::private_redis::free_port;
+use standfast_tests::ports::free_port;
 use standfast_tests::processes::{examples_directory, output_text};
 use standfast_tests::wait;
 
@@ -177,7 +177,7 @@ async fn an_uncertain_effect_ends_a_run_and_its_answer_lets_it_complete() {
     assert_eq!(page["effects"][0]["request"]["value"]["command"][0], "sh", "{page}");
     let text = run(directory, &["explain", &task], 0);
     assert!(text.contains("exit code 7"), "{text}");
-    assert!(text.contains("happened: close · not_happened: only, close"), "{text}");
+    assert!(text.contains("on happened: run close · on not_happened: run only, close"), "{text}");
 
     let held = format!("{task}/only");
     run(directory, &["answer", &held, "happened", "--receipt", r#"{"id": "ch_55"}"#], 0);

@@ -58,9 +58,11 @@ def parse(page: str) -> list[File | Command]:
 
 
 def is_used(file: File, later: list[File | Command]) -> bool:
-    imported = f"from {PurePath(file.name).stem} import"
+    module = re.escape(PurePath(file.name).stem)
+    imported = re.compile(rf"\bfrom {module} import\b|(?:^|['\"])import {module}\b", re.MULTILINE)
     return any(
-        (f" {file.name}" if isinstance(block, Command) else imported) in block.text
+        imported.search(block.text)
+        or (isinstance(block, Command) and f" {file.name}" in block.text)
         for block in later
     )
 

@@ -22,6 +22,12 @@ class RunnerTests(unittest.TestCase):
                 self.assertRaises(PageError, parse, f"<!-- not run:  -->\n{block}")
                 self.assertEqual(parse(f"<!-- not run: needs Docker -->\n{block}"), [])
 
+    def test_a_file_is_used_if_a_command_imports_it(self) -> None:
+        page = "```python\n# shop.py\n```\n```sh\npython -c '{}'\n```"
+        self.assertEqual(len(parse(page.format("import shop"))), 2)
+        for code in ("import shopping", "from other import shop"):
+            self.assertRaises(PageError, parse, page.format(code))
+
     def test_expected_lines_match_whole_lines_in_order(self) -> None:
         self.assertIsNone(missing_line("a …\nin 0.1 s", "a b\nother\nin  12 s"))
         self.assertEqual(missing_line("b\na", "a\nb"), "a")

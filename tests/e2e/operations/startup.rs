@@ -1,7 +1,8 @@
 //! Starting a service while Redis or RabbitMQ is unavailable or misconfigured.
 
 use standfast_tests::cluster::ManagedProcess;
-use standfast_tests::private_redis::{PrivateRedis, free_port};
+use standfast_tests::ports::free_port;
+use standfast_tests::private_redis::PrivateRedis;
 use standfast_tests::processes::ServiceInstallation;
 use standfast_tests::wait;
 

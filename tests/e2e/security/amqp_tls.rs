@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 use standfast_tests::binary::ChildProcess;
 use standfast_tests::certificates::Certificates;
 use standfast_tests::cluster::ManagedProcess;
+use standfast_tests::ports::free_port;
 use standfast_tests::private_rabbit::PrivateRabbit;
-use standfast_tests::private_redis::free_port;
 use standfast_tests::processes::{ServiceInstallation, output_text};
 use standfast_tests::wait;
 

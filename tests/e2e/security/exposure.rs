@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 use standfast_tests::namespace::amqp_url;
-use standfast_tests::private_redis::{PrivateRedis, free_port};
+use standfast_tests::ports::free_port;
+use standfast_tests::private_redis::PrivateRedis;
 use standfast_tests::processes::ServiceInstallation;
 use standfast_tests::{binary, wait};
 
@@ -61,7 +62,8 @@ async fn services_listen_on_loopback_and_log_no_tokens() {
     let right = client.post(url("")).bearer_auth(&own.token).json(&json!({}));
     assert_eq!(right.send().await.unwrap().status(), 422);
     let log = wait::until("the refusals in the log", async || {
-        Some(own.log("api")).filter(|log| log.matches("request rejected").count() >= 2)
+        Some(own.log("api"))
+            .filter(|log| log.contains("permission denied") && log.contains("request rejected"))
     })
     .await;
     let (start, _) = own.token.split_at(12);

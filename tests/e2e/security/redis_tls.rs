@@ -4,7 +4,8 @@ use serde_json::json;
 use standfast_tests::certificates::Certificates;
 use standfast_tests::cluster::ManagedProcess;
 use standfast_tests::namespace::amqp_url;
-use standfast_tests::private_redis::{PrivateRedis, free_port};
+use standfast_tests::ports::free_port;
+use standfast_tests::private_redis::PrivateRedis;
 use standfast_tests::processes::{ServiceInstallation, output_text};
 
 /// An installation, and where its Redis speaks TLS.

@@ -10,7 +10,7 @@ use lapin::options::{BasicConsumeOptions, QueueBindOptions, QueueDeclareOptions}
 use lapin::types::FieldTable;
 use serde_json::{Value, json};
 use standfast_tests::binary::{self, ChildProcess};
-use standfast_tests::private_redis::free_port;
+use standfast_tests::ports::free_port;
 use standfast_tests::processes::{ServiceInstallation, examples_directory};
 use standfast_tests::wait;
 

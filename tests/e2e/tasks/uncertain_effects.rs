@@ -91,14 +91,14 @@ async fn a_worker_killed_after_sending_leaves_a_hold_with_the_request_details() 
             &format!("standfast answer {task}/pay happened --receipt '{{…}}'"),
             &format!("standfast answer {task}/pay not_happened "),
             "{\"status\": 201, \"body\": …}\n",
-            "Next        happened: mail, close · not_happened: pay, mail, close\n",
+            "Next        on happened: run mail, close · on not_happened: run pay, mail, close\n",
             &format!("Effects     reserve: PUT {url}/reserve at "),
             "· receipt {",
-            "planned: mail\n",
+            "not started: mail\n",
             "uncertain: pay\n",
             "On cancel   halt: ",
             "will not run: pay, mail, close",
-            &format!("standfast stop {task} --mode halt --digest "),
+            &format!("standfast cancel {task} --mode halt --digest "),
         ],
     );
 

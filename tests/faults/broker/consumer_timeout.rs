@@ -48,10 +48,12 @@ async fn steps_outlast_the_consumer_timeout_and_waiting_steps_hold_no_message() 
         2,
         "one failed, one succeeded"
     );
-    // The message that came again did not wait for the only slot, where the broker would have
-    // lost patience with it once more.
+    // The redelivery did not wait for the only slot, where it would have timed out again. Count
+    // only the step queue: RabbitMQ repeats `channel.close` if the worker is slow to reply, which
+    // ends the connection and its other subscriptions too.
     let narrow = &fleet.processes[3];
-    assert_eq!(narrow.metric("standfast_rabbitmq_resubscriptions_total").await, 1.0);
+    let resubscribed = format!("resubscribed queue={:?}", fleet.steps_queue("default"));
+    assert_eq!(narrow.count_log_lines(&resubscribed), 1);
     let here = r#"standfast_worker_deliveries_spent_total{reason="runs_here"}"#;
     assert_eq!(narrow.metric(here).await, 1.0);
     wait::until("the late acknowledgement to count as none", async || {

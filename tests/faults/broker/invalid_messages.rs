@@ -163,7 +163,7 @@ async fn a_full_queue_takes_no_more(fleet: &ProcessCluster) -> Vec<String> {
     // The sweep does not take what was refused for sent.
     wait::until("the sweep to try again", async || {
         let log = fleet.processes[1].log();
-        log.contains("the broker is not accepting step messages").then_some(())
+        log.contains("failed to publish step messages; retrying").then_some(())
     })
     .await;
     tasks

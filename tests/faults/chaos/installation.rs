@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use standfast_tests::binary::ChildProcess;
 use standfast_tests::cluster::ManagedProcess;
+use standfast_tests::ports::free_port;
 use standfast_tests::private_rabbit::PrivateRabbit;
-use standfast_tests::private_redis::free_port;
 use standfast_tests::processes::ServiceInstallation;
 use standfast_tests::sdk_workers::sdk_worker;
 

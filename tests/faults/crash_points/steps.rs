@@ -8,7 +8,7 @@ use futures::StreamExt;
 use standfast_domain::time::Time;
 use standfast_protocol::events::EventView;
 use standfast_tests::binary::ChildProcess;
-use standfast_tests::private_redis::free_port;
+use standfast_tests::ports::free_port;
 use standfast_tests::processes::ServiceInstallation;
 use standfast_tests::{length, wait};
 

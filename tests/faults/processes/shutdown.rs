@@ -165,8 +165,12 @@ async fn a_rolling_restart_under_load_charges_no_attempt() {
     let tasks = loading.await.unwrap();
     own.wait_all_completed(&tasks).await;
     once_each(&own, 2 * tasks.len());
+    // A claim that races with the signal is handed back. Each step started once, so it never ran.
     for task in &tasks {
-        assert_eq!(failures(&own, task).await, Vec::<Value>::new(), "{task}");
+        for failure in failures(&own, task).await {
+            assert_eq!(failure["charged"], false, "{task}: {failure}");
+            assert_eq!(failure["message"], "handed back: its worker is shutting down", "{task}");
+        }
     }
 }
 
