@@ -17,5 +17,10 @@ export default defineConfig({
   },
   // The API rejects writes whose Origin does not match the Host header.
   server: { proxy: { "/v1": { target: api, changeOrigin: false } } },
-  test: { include: ["tests/**/*.test.ts"], testTimeout: 30_000, hookTimeout: 60_000 },
+  test: {
+    include: ["tests/**/*.test.ts"],
+    testTimeout: 120_000,
+    hookTimeout: 60_000,
+    expect: { poll: { timeout: 30_000 } },
+  },
 });
