@@ -31,7 +31,7 @@ pub struct CliArgs {
 pub enum CliCommand {
     /// Run a plan locally, without a server
     Run(run::RunArgs),
-    /// Submit a task, or a batch of tasks
+    /// Start a durable function or a plan, or a batch of them
     Submit(submit::SubmitArgs),
     /// Wait for a task's result and print it as JSON
     Result(result::ResultArgs),
@@ -49,7 +49,7 @@ pub enum CliCommand {
     Workers(workers::WorkersArgs),
     /// Show a task's cost per step
     Cost(cost::CostArgs),
-    /// Summarize outcomes and costs by task kind
+    /// Summarize outcomes and costs by function name or plan `kind`
     Report(report::ReportArgs),
     /// Explain why a task is in its current state and what happens next
     Explain(explain::ExplainArgs),

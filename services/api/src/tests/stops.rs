@@ -68,7 +68,7 @@ async fn a_stop_follows_the_plan_with_its_digest_and_reports_the_same_items() {
     assert!(after["took_ms"].is_u64() && after["ended_at"].is_string(), "{after}");
     let explain = world.get(&format!("/v1/tasks/{task}/explain")).await.json();
     let line = explain["stop_now"]["text"][0].as_str().unwrap();
-    assert!(line.starts_with("stopped by user:local"), "{line}");
+    assert!(line.starts_with("cancelled by user:local"), "{line}");
 }
 
 #[tokio::test]

@@ -368,7 +368,7 @@ async fn steps_that_cannot_be_added_are_named_with_all_their_faults() {
         let why = world.get(&format!("/v1/tasks/{task}/explain")).await.json()["why"].clone();
         let text: Vec<&str> =
             why["text"].as_array().unwrap().iter().flat_map(Value::as_str).collect();
-        let held = "`a` is held: failures: `then` has 2 faults:";
+        let held = "`a` is on hold (failures): `then` has 2 errors:";
         let from = text.iter().position(|line| *line == held).expect(held);
         for (line, place) in text[from + 1..].iter().zip(places) {
             assert!(line.starts_with(&format!("  {place}: ")), "{text:?}");

@@ -314,7 +314,8 @@ fn task_status(facts: &ExplainContext<'_>, view: &TaskView) -> TaskOverview {
     text.extend(view.checkpoint.as_ref().map(|name| format!("last checkpoint: {name}")));
     text.extend(view.stop.as_ref().map(|stop| {
         let why = stop.reason.as_ref().map_or_else(String::new, |why| format!(": {why}"));
-        line(&format!("stop ({}) requested by {} at {}{why}", stop.mode, stop.by, stop.at), 400)
+        let (mode, by, at) = (&stop.mode, &stop.by, &stop.at);
+        line(&format!("cancellation ({mode}) requested by {by} at {at}{why}"), 400)
     }));
     TaskOverview {
         state: view.state,

@@ -90,7 +90,7 @@ pub(crate) fn outlooks(
 fn command(base: &TaskRecords, planned: &StopPlanSnapshot) -> String {
     let digest = planned.digest().and_then(|digest| digest.get(..DIGEST_CHARS));
     let digest = digest.map_or_else(String::new, |digest| format!(" --digest {digest}"));
-    format!("standfast stop {} --mode {}{digest}", base.task, planned.plan.mode)
+    format!("standfast cancel {} --mode {}{digest}", base.task, planned.plan.mode)
 }
 
 fn counts(items: &[StopItem]) -> BTreeMap<String, u64> {

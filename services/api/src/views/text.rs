@@ -31,6 +31,15 @@ pub(crate) fn line(text: &str, chars_max: usize) -> String {
     }
 }
 
+/// Quotes an argument of a suggested command for a POSIX shell, if necessary.
+pub(crate) fn shell_word(text: &str) -> String {
+    let is_safe = |c: char| c.is_ascii_alphanumeric() || "-_.:/@".contains(c);
+    match !text.is_empty() && text.chars().all(is_safe) {
+        true => text.to_owned(),
+        false => plain(&format!("'{}'", text.replace('\'', r"'\''"))),
+    }
+}
+
 /// Formats a duration with at most two units.
 pub(crate) fn span(span: Span) -> String {
     let millis = span.0;

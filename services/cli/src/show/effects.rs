@@ -1,8 +1,9 @@
 //! Side effects, with their outcomes and the commands that resolve them.
 
+use standfast_protocol::explain::TasksBelow;
 use standfast_protocol::task_effects::{EffectState, EffectView, PayloadView};
 
-use super::quantities::{bytes, when_both};
+use super::quantities::{bytes, count, when_both};
 use crate::output::{OutputStyle, Tone};
 use crate::text;
 
@@ -16,12 +17,21 @@ const VALUE_WIDTH_MAX: usize = 160;
 /// Formats side effects, uncertain ones first. `place` is appended to suggested commands.
 pub fn lines(effects: &[EffectView], place: &str, look: &OutputStyle) -> Vec<String> {
     if effects.is_empty() {
-        return vec!["no side effects".to_owned()];
+        return vec!["no side effects in this task".to_owned()];
     }
     let uncertain = |effect: &&EffectView| effect.standing == EffectState::Uncertain;
     let first = effects.iter().filter(uncertain);
     let rest = effects.iter().filter(|effect| !uncertain(effect));
     first.chain(rest).flat_map(|effect| block(effect, place, look)).collect()
+}
+
+/// Summarizes the side effects of child tasks, which are not listed with their parent's.
+pub fn children_line(task: &str, children: &TasksBelow, place: &str) -> String {
+    format!(
+        "{} in {}; to list child tasks: standfast children {task}{place}",
+        count(children.landed + children.unresolved, "side effect"),
+        count(children.tasks, "child task")
+    )
 }
 
 fn block(effect: &EffectView, place: &str, look: &OutputStyle) -> Vec<String> {

@@ -1,7 +1,7 @@
 //! A task's permissions, budget and spending.
 
 use standfast_domain::amounts::{USD, show_amount};
-use standfast_protocol::leases::{LeaseView, LimitView};
+use standfast_protocol::leases::{COUNTED_METERS, LeaseView, LimitView};
 
 use super::quantities::{dollars, when_both};
 use super::table::Table;
@@ -69,7 +69,14 @@ fn plain(meter: &str, micros: u64) -> String {
 
 /// Formats an amount with its unit.
 pub fn amount(meter: &str, micros: u64) -> String {
-    if meter == USD { dollars(micros) } else { format!("{} {meter}", show_amount(micros)) }
+    let number = show_amount(micros);
+    match meter {
+        USD => dollars(micros),
+        _ if number == "1" && COUNTED_METERS.contains(&meter) => {
+            format!("1 {}", meter.trim_end_matches('s'))
+        }
+        _ => format!("{number} {meter}"),
+    }
 }
 
 #[cfg(test)]
@@ -98,5 +105,12 @@ mod tests {
             spent_micros: Default::default(),
         };
         insta::assert_snapshot!(lines(&lease, &pipe()).join("\n"));
+    }
+
+    #[test]
+    fn only_built_in_meters_have_a_singular() {
+        assert_eq!(amount("failures", 1_000_000), "1 failure");
+        assert_eq!(amount("failures", 2_000_000), "2 failures");
+        assert_eq!(amount("sms", 1_000_000), "1 sms");
     }
 }

@@ -14,6 +14,15 @@ const DIGEST_CHARS: usize = 16;
 
 /// Formats a request. The input that would run is never truncated.
 pub fn lines(question: &Question, look: &OutputStyle) -> Vec<String> {
+    lines_with_input(question, None, look)
+}
+
+/// Formats a request, with the input that an approver wants to run instead, if any.
+pub fn lines_with_input(
+    question: &Question,
+    new_input: Option<&Value>,
+    look: &OutputStyle,
+) -> Vec<String> {
     let (asked, card) = (&question.asked, &question.asked.card);
     let class = asked.effect.as_ref().map_or("", |effect| effect["class"].as_str().unwrap_or(""));
     let class =
@@ -46,7 +55,8 @@ pub fn lines(question: &Question, look: &OutputStyle) -> Vec<String> {
     for (name, digest) in card["artifacts"].as_object().into_iter().flatten() {
         rows.push(("Artifact", format!("{} {:.12}", text::plain(name), stated(digest))));
     }
-    let input = text::plain(&asked.input.to_string());
+    rows.extend(new_input.map(|_| ("Old input", text::plain(&asked.input.to_string()))));
+    let input = text::plain(&new_input.unwrap_or(&asked.input).to_string());
     rows.push(match question.reason.as_str() {
         "input" => ("Answer", input),
         _ => ("Will run", format!("{} {input}", text::plain(&asked.handler))),
@@ -101,9 +111,8 @@ mod tests {
     use super::*;
     use crate::output::samples::terminal;
 
-    #[test]
-    fn a_card_omits_unstated_lines() {
-        let question = Question {
+    fn question() -> Question {
+        Question {
             task: "t07-4k9v2mq8r5x1c".to_owned(),
             step: "publish".to_owned(),
             reason: "approval".to_owned(),
@@ -123,7 +132,20 @@ mod tests {
             since: "2026-11-29T14:14:00.000Z".to_owned(),
             expires_at: Some("2026-11-30T14:14:00.000Z".to_owned()),
             on_expiry: Some("fail".to_owned()),
-        };
+        }
+    }
+
+    #[test]
+    fn a_card_omits_unstated_lines() {
+        let question = question();
         insta::assert_snapshot!(lines(&question, &terminal(78)).join("\n"));
+    }
+
+    #[test]
+    fn a_modified_request_shows_the_new_input() {
+        let card =
+            lines_with_input(&question(), Some(&json!({"cents": 3})), &terminal(100)).join("\n");
+        assert!(card.contains(r#"Will run      exec {"cents":3}"#), "{card}");
+        assert!(card.contains(r#"Old input     {"command":"#), "{card}");
     }
 }

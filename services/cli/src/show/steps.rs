@@ -245,12 +245,23 @@ pub fn hold_text(hold: &HoldView, look: &OutputStyle) -> String {
         let then = hold.then.as_deref().map(|then| format!(", then {}", text::plain(then)));
         format!(", until {}{}", when_both(deadline, look), then.unwrap_or_default())
     });
-    format!(
-        "{}: {}{}",
-        text::plain(&hold.reason),
-        text::plain(&hold.message),
-        deadline.unwrap_or_default()
-    )
+    let (reason, message) = (text::plain(&hold.reason), text::plain(&hold.message));
+    let deadline = deadline.unwrap_or_default();
+    match reason.as_str() {
+        "approval" | "input" | "signal" | "paused" if message.contains(&reason) => {
+            format!("{message}{deadline}")
+        }
+        _ => format!("{reason}: {message}{deadline}"),
+    }
+}
+
+/// Returns a step's state with its verb, such as "has failed".
+pub fn state_phrase(state: StepState) -> String {
+    match state {
+        StepState::Succeeded | StepState::Failed => format!("has {state}"),
+        StepState::Skipped | StepState::Cancelled => format!("was {state}"),
+        _ => format!("is {state}"),
+    }
 }
 
 #[cfg(test)]

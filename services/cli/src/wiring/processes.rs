@@ -65,8 +65,8 @@ pub struct InstallationArgs {
     /// Directory for artifacts, logs and large values; must be shared by all processes
     #[arg(long, env = "STANDFAST_BLOBS", value_name = "URL", hide_env_values = true)]
     blobs: String,
-    /// Allow checkable and irreversible side effects even if Redis can lose acknowledged writes.
-    /// They may then be repeated after a crash or failover
+    /// Allow side effects that are not idempotent even if Redis can lose acknowledged writes. They
+    /// may then be repeated after a crash or failover
     #[arg(long, env = "STANDFAST_ACCEPT_RELAXED_DURABILITY", hide_env_values = true)]
     accept_relaxed_durability: bool,
     #[command(flatten)]

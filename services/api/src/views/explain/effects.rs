@@ -11,6 +11,8 @@ use super::super::effect::{EffectDetails, effect_status, http_line};
 use super::{ExplainContext, ExplainedEffects};
 use crate::views::text::{bytes, clock, line, names, plain};
 
+/// The name under which the SDKs record a handler call that is itself a side effect.
+const HANDLER_EFFECT: &str = "main.handler";
 /// Artifacts, and effects, that are named one by one.
 const NAMED_MAX: usize = 8;
 /// Characters of a request, a receipt or an author's words within a line.
@@ -37,7 +39,7 @@ impl EffectDetails {
     }
 
     /// Describes the request in one line.
-    fn request_text(&self) -> String {
+    fn request_summary(&self) -> Option<String> {
         let request = match &self.payloads.request {
             Some(Payload::Inline(request)) => http_line(request),
             Some(Payload::Blob { .. }) | None => None,
@@ -45,7 +47,14 @@ impl EffectDetails {
         request
             .map(|request| line(&request, 2 * DESCRIPTION_CHARS_MAX))
             .or_else(|| self.description())
-            .unwrap_or_else(|| format!("effect `{}`", self.name))
+    }
+
+    /// Describes the request, or else names the side effect.
+    fn request_text(&self) -> String {
+        self.request_summary().unwrap_or_else(|| match self.name.as_str() {
+            MAIN_EFFECT | HANDLER_EFFECT => format!("the side effect of `{}`", self.step),
+            name => format!("side effect `{name}`"),
+        })
     }
 
     /// Returns the plan's `says` and `target`.
@@ -86,6 +95,10 @@ pub(super) fn hold_lines(facts: &ExplainContext<'_>, hold: &HoldView) -> Option<
                 format!(
                     "Earlier request: {}. Nothing is sent automatically. No deadline.",
                     seen.request_text()
+                ),
+                format!(
+                    "To see the earlier request: standfast effects {}",
+                    facts.summary.records.task
                 ),
                 format!("{by} can resolve this with one of:"),
             ];
@@ -190,7 +203,8 @@ fn confirmed_line(facts: &ExplainContext<'_>, seen: &EffectDetails, now: Time) -
         None => String::new(),
     };
     let by = seen.effect.origin.as_ref().map_or_else(String::new, |task| format!(" by {task}"));
-    let (label, request) = (seen.label(), seen.request_text());
+    let label = if seen.name == HANDLER_EFFECT { seen.step.to_string() } else { seen.label() };
+    let request = seen.request_summary().unwrap_or_else(|| "confirmed".to_owned());
     format!("{label}: {request} at {}{by} · {receipt}{undo}", clock(at, now))
 }
 
@@ -228,7 +242,7 @@ pub(super) fn open(facts: &ExplainContext<'_>, holds: &[HoldView]) -> Unresolved
         false => String::new(),
     };
     let groups = [
-        ("planned", &staged, &*only),
+        ("not started", &staged, &*only),
         ("in flight", &in_flight, ""),
         ("uncertain", &uncertain, ""),
     ];

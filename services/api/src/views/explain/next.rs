@@ -35,7 +35,7 @@ pub(super) fn next(facts: &ExplainContext<'_>, view: &TaskView) -> UpcomingSteps
     }
     if !moving.is_empty() {
         let list: Vec<&str> = moving.iter().map(StepId::as_str).collect();
-        text.insert(0, format!("then: {}", names(&list)));
+        text.insert(0, format!("run {}", names(&list)));
         let by_itself = |step: &StepId| NextStep { step: step.to_string(), after: None };
         steps.splice(0..0, moving.iter().take(SHOWN_MAX).map(by_itself));
     }
@@ -82,9 +82,13 @@ fn after_answers(
             let next: Vec<String> = next.iter().map(StepId::to_string).collect();
             let after = Some(answer.to_string());
             steps.extend(next.iter().map(|it| NextStep { step: it.clone(), after: after.clone() }));
-            names(&next)
+            if next.is_empty() {
+                "no further steps".to_owned()
+            } else {
+                format!("run {}", names(&next))
+            }
         });
-        text.push(format!("{answer}: {outcome}"));
+        text.push(format!("on {answer}: {outcome}"));
     }
     text.join(" · ")
 }

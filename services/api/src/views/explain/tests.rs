@@ -6,7 +6,7 @@ use standfast_domain::error::DecideError;
 use standfast_domain::ids::{HandlerName, Queue, WorkerId};
 use standfast_domain::plan::{Retry, StepPlan, Timeouts, Uses};
 use standfast_domain::queries::stop_plan;
-use standfast_domain::state::hold::{HeldEffect, Hold, HoldReason};
+use standfast_domain::state::hold::{HeldEffect, Hold, HoldReason, SignalName};
 use standfast_domain::state::outcome::FailureClass;
 use standfast_domain::state::record::{
     Dependent, Effect, EffectClass, EffectStatus, Effects, Key, LastFailure, MAIN_EFFECT, Payload,
@@ -327,7 +327,7 @@ fn a_silent_workers_attempt_is_not_said_to_end_in_the_past() {
     let text = lines(ready(), |summary| summary.active_steps[0].claim = Some(claim()));
     let loses = "the attempt expires once a scheduler has seen no heartbeat for 30s";
     assert!(text.contains(loses), "{text}");
-    assert!(text.contains("then: mail"), "{text}");
+    assert!(text.contains("run mail"), "{text}");
 }
 
 #[test]
@@ -336,7 +336,7 @@ fn what_an_ending_task_does_not_come_to_is_not_next() {
         summary.records.header.phase = Phase::Closing { ending: TaskOutcome::Cancelled };
         summary.active_steps[0].claim = Some(claim());
     });
-    assert!(!text.contains("then: mail") && text.contains("finally: tidy"), "{text}");
+    assert!(!text.contains("run mail") && text.contains("finally: tidy"), "{text}");
 }
 
 #[test]
@@ -359,4 +359,20 @@ fn a_task_that_is_being_taken_back_says_so() {
     });
     assert_eq!(explanation.why.text, ["rewinding: 1200 steps left"]);
     assert_eq!(explanation.next.text[0], "the rewound steps run again");
+}
+
+#[test]
+fn a_replay_mismatch_is_shown_in_full() {
+    let message = format!("call `{}` differs; use `standfast rewind`", "x".repeat(200));
+    let hold = Hold::new(HoldReason::ReplayMismatch, message.as_str(), Time(0));
+    let text = lines(StepStatus::Held { hold: Box::new(hold) }, |_| {});
+    assert!(text.contains(&message), "{text}");
+}
+
+#[test]
+fn a_signal_hold_shows_the_command_that_sends_it() {
+    let signal = Some(SignalName { name: "paid".into(), key: Some("it's $1".into()) });
+    let hold = Hold { signal, ..Hold::new(HoldReason::Signal, "", Time(0)) };
+    let text = lines(StepStatus::Held { hold: Box::new(hold) }, |_| {});
+    assert!(text.contains(r"standfast signal paid --key='it'\''s $1' --task TASK"), "{text}");
 }

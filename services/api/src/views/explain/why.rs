@@ -3,6 +3,7 @@
 use standfast_domain::amounts::{ATTEMPTS, SECONDS};
 use standfast_domain::ids::{Meter, Principal};
 use standfast_domain::plan::Uses;
+use standfast_domain::state::hold::HoldReason;
 use standfast_domain::state::lease::{Allowance, estimate_advice, is_shared};
 use standfast_domain::state::record::{Claim, StepGroup, StepStatus};
 use standfast_domain::time::Time;
@@ -15,7 +16,7 @@ use standfast_protocol::tasks::TaskView;
 
 use super::super::step::{self, waiting_for};
 use super::{ExplainContext, SHOWN_MAX, ago, effects, questions};
-use crate::views::text::{clock, count, line};
+use crate::views::text::{clock, count, line, plain, shell_word};
 
 /// Characters of a message within a line.
 const MESSAGE_CHARS_MAX: usize = 160;
@@ -284,8 +285,12 @@ fn hold_lines(facts: &ExplainContext<'_>, hold: &HoldView) -> Vec<String> {
     // Faults have lines of their own.
     let faults = hold.errors.first().and_then(|first| hold.message.find(&first.pointer));
     let message = &hold.message[..faults.unwrap_or(hold.message.len())];
-    let mut lines =
-        vec![format!("{name} is on hold ({}): {}", hold.reason, line(message, MESSAGE_CHARS_MAX))];
+    // A handler's error can be long. Other messages often end with the fix, so they are not cut.
+    let message = match HoldReason::parse(&hold.reason) {
+        Some(HoldReason::Failures | HoldReason::UndoFailed) => line(message, MESSAGE_CHARS_MAX),
+        _ => plain(message),
+    };
+    let mut lines = vec![format!("{name} is on hold ({}): {message}", hold.reason)];
     lines.extend(hold.errors.iter().take(SHOWN_MAX).map(|error| {
         format!("  {}: {}", error.pointer, line(&error.message, 2 * MESSAGE_CHARS_MAX))
     }));
@@ -293,10 +298,23 @@ fn hold_lines(facts: &ExplainContext<'_>, hold: &HoldView) -> Vec<String> {
     let asked = asked.filter(|asked| asked.reason == hold.reason);
     lines.extend(asked.into_iter().flat_map(questions::lines));
     lines.push(format!("{} can resolve this.{until}", hold.ends_by.join(" or ")));
+    lines.extend(signal_command(facts, hold));
     let width = hold.answers.iter().map(|answer| answer.command.chars().count()).max().unwrap_or(0);
     for answer in &hold.answers {
         let mark = if hold.suggested.as_ref() == Some(&answer.answer) { ">" } else { " " };
         lines.push(format!("{mark} {:width$}  ({})", answer.command, answer.effect));
     }
     lines
+}
+
+/// Returns the command that sends the signal a step is waiting for.
+fn signal_command(facts: &ExplainContext<'_>, view: &HoldView) -> Option<String> {
+    let step = view.step.as_deref()?;
+    let live = facts.summary.active_steps.iter().find(|live| live.step.as_str() == step)?;
+    let StepStatus::Held { hold } = &live.state.status else { return None };
+    let signal = hold.signal.as_ref()?;
+    let key =
+        signal.key.as_deref().map_or_else(String::new, |key| format!(" --key={}", shell_word(key)));
+    let (name, task) = (shell_word(&signal.name), &facts.summary.records.task);
+    Some(format!("  standfast signal {name}{key} --task {task}  (add --payload to send data)"))
 }

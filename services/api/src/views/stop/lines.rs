@@ -99,7 +99,7 @@ pub(super) fn plan(base: &TaskRecords, now: Time, planned: &StopPlanSnapshot) ->
     let digest =
         planned.digest().map_or("unavailable (the task is changing too quickly)", |digest| digest);
     let mut lines =
-        vec![format!("stop preview for {} · {} · digest {digest}", base.task, plan.mode)];
+        vec![format!("cancellation preview for {} · {} · digest {digest}", base.task, plan.mode)];
     for (name, wanted) in SECTIONS {
         let found: Vec<&PlanItem> = plan.items.iter().filter(|item| wanted(item)).collect();
         section(name, &found, |item| planned_line(item, now), &mut lines);
@@ -249,9 +249,14 @@ pub(crate) fn result_lines(
     let when = clock(stop.at, now);
     let mut lines = vec![match settlement.duration() {
         Some(took) => {
-            format!("stopped by {} at {when} ({}), finished in {}", stop.by, stop.mode, span(took))
+            format!(
+                "cancelled by {} at {when} ({}), finished in {}",
+                stop.by,
+                stop.mode,
+                span(took)
+            )
         }
-        None => format!("stopped by {} at {when} ({}), in progress", stop.by, stop.mode),
+        None => format!("cancelled by {} at {when} ({}), in progress", stop.by, stop.mode),
     }];
     let counted = [
         (
@@ -280,7 +285,7 @@ pub(crate) fn result_lines(
             .map(|wait| format!("waiting for {wait}")),
     );
     lines.extend(unresolved_lines(base, settlement));
-    lines.push(format!("details: standfast stop {} --report", base.task));
+    lines.push(format!("details: standfast cancel {} --report", base.task));
     lines
 }
 
@@ -358,7 +363,7 @@ pub(super) fn settlement(
 ) -> Vec<String> {
     let stop = &settlement.stop;
     let head = format!(
-        "{} · stopped by {} at {} ({})",
+        "{} · cancelled by {} at {} ({})",
         base.task,
         stop.by,
         clock(stop.at, now),
@@ -396,7 +401,7 @@ fn settled_line(settled: &SettledItem, now: Time) -> String {
     let at = settled.at.map(|at| format!(" at {}", clock(at, now))).unwrap_or_default();
     let outcome = match settled.outcome {
         ItemOutcome::Stays => "remains".to_owned(),
-        ItemOutcome::ConfirmedLate => format!("confirmed{at}, after the stop was requested"),
+        ItemOutcome::ConfirmedLate => format!("confirmed{at}, after cancellation was requested"),
         ItemOutcome::NotApplied(how) => format!("did not happen ({})", how.as_str()),
         ItemOutcome::Undone => format!("undone{at}"),
         ItemOutcome::Undoing => "undo in progress".to_owned(),
@@ -414,10 +419,10 @@ fn settled_line(settled: &SettledItem, now: Time) -> String {
             format!("failed{class}{at}")
         }
         ItemOutcome::Skipped => "skipped".to_owned(),
-        ItemOutcome::Lapsed => "cleared by the stop".to_owned(),
+        ItemOutcome::Lapsed => "cleared by the cancellation".to_owned(),
         ItemOutcome::Waiting => "not started".to_owned(),
     };
     let late = if settled.reported_late { "; the worker reported its result too late" } else { "" };
-    let since = if settled.since_stop { " (after the stop was requested)" } else { "" };
+    let since = if settled.since_stop { " (after cancellation was requested)" } else { "" };
     format!("{what}: {outcome}{late}{since}")
 }

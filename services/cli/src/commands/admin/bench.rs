@@ -36,9 +36,11 @@ Example:
   standfast bench
   standfast bench --redis redis://127.0.0.1:6379 --amqp amqp://127.0.0.1:5672/%2f --in-flight 256
 
-Without --redis and --amqp, benchmarks embedded mode in a temporary directory. Otherwise it uses a
-temporary prefix and deletes its data afterwards. It competes with any other load on those
-servers.";
+Without --redis and --amqp, benchmarks the local store and queues of `standfast dev` in a temporary
+directory.
+
+With --redis and --amqp, it uses a temporary prefix and deletes its data afterwards. It competes
+with any other load on those servers.";
 
 /// The arguments of `standfast bench`.
 #[derive(Args, Debug)]
@@ -56,7 +58,7 @@ pub struct BenchArgs {
     #[arg(long, value_name = "JOB", value_delimiter = ',', default_value = BenchJob::DEFAULT)]
     #[arg(value_parser = job(), hide_possible_values = true)]
     jobs: Vec<BenchJob>,
-    /// Also benchmark embedded mode, after Redis and RabbitMQ
+    /// After Redis and RabbitMQ, also benchmark the local store and queues of `standfast dev`
     #[arg(long)]
     embedded: bool,
     /// Number of concurrent attempts, from 1 to 1024

@@ -27,7 +27,8 @@ pub struct CeilingArgs {
     /// Allow only these queues
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = queue)]
     ceiling_queues: Option<Vec<Queue>>,
-    /// Allow only these side effect classes: none, idempotent, checkable, irreversible
+    /// Allow only these side effect classes: none, idempotent (safe to repeat), checkable (the
+    /// outcome can be looked up before a retry), irreversible (never repeated automatically)
     #[arg(long, value_name = "CLASS", value_delimiter = ',', value_parser = class)]
     ceiling_effects: Option<Vec<EffectClass>>,
     /// Maximum attempts per step

@@ -20,7 +20,7 @@ Examples:
 
 Exits with code 1 if any check reports an error. Warnings do not affect the exit code.")]
 pub struct DoctorArgs {
-    /// Also count the entries of each index
+    /// Also show the sizes of the store's internal indexes, such as timers and ready steps
     #[arg(long)]
     counts: bool,
     /// Print JSON

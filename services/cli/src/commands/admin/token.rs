@@ -43,9 +43,9 @@ enum TokenCommand {
 
 #[derive(Args, Debug)]
 struct CreateArgs {
-    /// Role to grant; may be repeated. admin: full access. publisher: submit tasks and act on
-    /// accessible ones. participant: act on accessible tasks only. worker: register handlers and
-    /// run steps
+    /// Role to grant; may be repeated. admin: full access. participant: work with tasks that name
+    /// the user as owner, operator, approver or viewer. publisher: the same, and submit tasks.
+    /// worker: register handlers and run steps
     #[arg(long = "role", value_enum, required = true, value_name = "ROLE")]
     roles: Vec<RoleArg>,
     /// Identity that the token authenticates as, such as user:ana or service:billing

@@ -46,8 +46,9 @@ struct WebhookAddArgs {
     /// URL that receives the events
     #[arg(value_name = "URL")]
     address: String,
-    /// Event to deliver: hold.opened (a task needs attention), hold.reminded, task.completed,
-    /// task.failed or task.cancelled; may be repeated. Defaults to all
+    /// Event to deliver: hold.opened (a task needs attention), hold.reminded (a reminder that a
+    /// request is still unanswered), task.completed, task.failed or task.cancelled; may be
+    /// repeated. Defaults to all
     #[arg(long = "event", value_name = "EVENT")]
     events: Vec<String>,
     /// Print JSON

@@ -3,6 +3,7 @@
 use clap::Args;
 use standfast_protocol::holds::AnswerResponse;
 use standfast_protocol::questions::{AnswerBody, Question};
+use standfast_protocol::tasks::TaskState;
 
 use super::approve::find_question;
 use crate::confirm;
@@ -11,6 +12,7 @@ use crate::exit::Exit;
 use crate::failure::CliError;
 use crate::output::{self, OutputStyle};
 use crate::show::questions;
+use crate::show::steps::state_phrase;
 use crate::text;
 use crate::values::{json, split};
 
@@ -30,16 +32,21 @@ pub struct AnswerArgs {
     /// Task ID, with the step ID unless the whole task is blocked
     #[arg(value_name = "TASK[/STEP]")]
     held: String,
-    /// One of retry, skip, stop, approve, modify, reject, respond (provide the output), grant
-    /// (raise a limit), happened or not_happened (resolve an uncertain side effect), keep or
-    /// send_also (resolve a changed side effect)
+    /// One of retry, skip, stop (cancel the task), approve, modify (approve with new input),
+    /// reject, respond (provide the output) or grant (raise a limit). If the outcome of a side
+    /// effect is unknown: happened or not_happened. If a rerun step would send a different request:
+    /// keep (reuse the earlier result) or send_also (send the new request too)
     answer: String,
     /// Reason to record in the task's history
     #[arg(long)]
     note: Option<String>,
-    /// For approve and modify: skip confirmation if the request still has this digest
+    /// For approve and modify: the digest (checksum) shown with the request that you reviewed.
+    /// Skips confirmation, and fails if the request has changed
     #[arg(long)]
     digest: Option<String>,
+    /// For approve and modify: skip confirmation
+    #[arg(long, short)]
+    yes: bool,
     /// For modify: the step's new input. For respond: the step's output
     #[arg(long, value_name = "JSON")]
     input: Option<String>,
@@ -73,7 +80,7 @@ pub async fn execute(args: AnswerArgs) -> Result<Exit, CliError> {
     if names_what && request.digest.is_none() {
         let question =
             find_question(&connection.client, &args.held, &args.server, &request.answer).await?;
-        if !confirm(&question, &request.answer)? {
+        if !confirm(&question, &request, args.yes)? {
             return Ok(Exit::Completed);
         }
         request.digest = Some(question.digest);
@@ -98,20 +105,28 @@ pub(crate) fn print_answered(
     }
     let answer = text::plain(&answered.answer);
     let step = match (&answered.step, answered.step_state) {
-        (Some(step), Some(state)) => format!("step `{}` is {state}, ", text::plain(step)),
+        (Some(step), Some(state)) => {
+            format!("step `{}` {}, ", text::plain(step), state_phrase(state))
+        }
         (Some(_) | None, _) => String::new(),
     };
-    output::line(&format!("answered `{answer}`: {step}the task is {}", answered.state))?;
+    let task = match answered.state {
+        TaskState::Failed | TaskState::Completed => format!("has {}", answered.state),
+        state => format!("is {state}"),
+    };
+    output::line(&format!("answered `{answer}`: {step}the task {task}"))?;
     if !works && !answered.state.is_ended() {
         output::note(&server.idle_note(Some(&answered.task)));
     }
     Ok(Exit::Completed)
 }
 
-/// Shows the request and asks for confirmation.
-fn confirm(question: &Question, answer: &str) -> Result<bool, CliError> {
-    let look = OutputStyle::for_stdout();
-    questions::lines(question, &look).iter().for_each(|line| output::note(line));
-    let digest = questions::short_digest(question);
-    confirm::ask(&format!("└ {answer}?"), format!("to confirm, add --digest {digest}"))
+/// Shows what would run, and asks for confirmation unless `yes` is set.
+fn confirm(question: &Question, request: &AnswerBody, yes: bool) -> Result<bool, CliError> {
+    let (answer, look) = (&request.answer, OutputStyle::for_stdout());
+    let input = request.input.as_ref().filter(|_| answer == "modify");
+    questions::lines_with_input(question, input, &look).iter().for_each(|line| output::note(line));
+    let instead =
+        format!("to confirm, add --digest {} or --yes", questions::short_digest(question));
+    Ok(yes || confirm::ask(&format!("└ {answer}?"), instead)?)
 }

@@ -35,7 +35,8 @@ Examples:
 Shows exactly what would run and asks for confirmation. If that changes in the meantime, the
 approval is not accepted. `standfast inbox` lists pending approvals.")]
 pub struct ApproveArgs {
-    /// Approve without confirmation, if the request still has this digest
+    /// The digest (checksum) shown with the request that you reviewed. Skips confirmation, and
+    /// fails if the request has changed
     #[arg(long)]
     digest: Option<String>,
     /// Approve the current request without confirmation

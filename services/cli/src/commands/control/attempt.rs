@@ -8,6 +8,7 @@ use crate::connect::{IfMissing, ServerArgs, connect};
 use crate::exit::Exit;
 use crate::failure::CliError;
 use crate::output;
+use crate::show::steps::state_phrase;
 use crate::text;
 use crate::values::parse_step;
 
@@ -67,7 +68,9 @@ async fn stop(args: AttemptStopArgs) -> Result<Exit, CliError> {
             let view = client.step(task, step).await?;
             if view.state != StepState::Running {
                 let message = format!("step `{}` has no running attempt", text::plain(step));
-                return Err(CliError::new(message).and(format!("the step is {}", view.state)));
+                return Err(
+                    CliError::new(message).and(format!("the step {}", state_phrase(view.state)))
+                );
             }
             view.attempt
         }
@@ -82,8 +85,8 @@ async fn stop(args: AttemptStopArgs) -> Result<Exit, CliError> {
     let what = if stopped.stopped { "was stopped" } else { "had already finished" };
     let step = text::plain(&stopped.step);
     output::line(&format!(
-        "attempt {attempt} of step `{step}` {what}; the step is {}",
-        stopped.state
+        "attempt {attempt} of step `{step}` {what}; the step {}",
+        state_phrase(stopped.state)
     ))?;
     Ok(Exit::Completed)
 }

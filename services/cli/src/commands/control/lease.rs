@@ -61,8 +61,8 @@ struct TermsArgs {
     /// Allowed side effect class; may be repeated. Replaces the current list
     #[arg(long = "effect", value_name = "CLASS")]
     effects: Vec<String>,
-    /// A limit, such as usd=5 or attempts=30; may be repeated
-    #[arg(long = "limit", value_name = "METER=AMOUNT", value_parser = limit)]
+    /// A resource and its limit, such as usd=5 or attempts=30; may be repeated
+    #[arg(long = "limit", value_name = "NAME=AMOUNT", value_parser = limit)]
     limits: Vec<(String, String)>,
     /// Reason to record in the task's history
     #[arg(long)]
@@ -81,7 +81,7 @@ struct RevokeArgs {
 }
 
 fn limit(text: &str) -> Result<(String, String), String> {
-    let (meter, amount) = text.split_once('=').ok_or("expected METER=AMOUNT, such as usd=5")?;
+    let (meter, amount) = text.split_once('=').ok_or("expected NAME=AMOUNT, such as usd=5")?;
     Ok((meter.to_owned(), amount.to_owned()))
 }
 

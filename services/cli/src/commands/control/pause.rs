@@ -74,7 +74,8 @@ fn line(paused: &PauseResponse) -> String {
             "task {id} was paused at {}; running attempts continue",
             text::plain(&pause.since)
         ),
-        None => format!("task {id} is not paused; it is {}", paused.state),
+        None if paused.state.is_ended() => format!("task {id} has ended ({})", paused.state),
+        None => format!("resumed task {id} (state: {})", paused.state),
     }
 }
 
@@ -92,6 +93,6 @@ mod tests {
         let pause = |drained| Some(PauseView { since: since.clone(), drained });
         assert!(said(pause(true)).ends_with("no attempts are running"));
         assert!(said(pause(false)).ends_with("running attempts continue"));
-        assert_eq!(said(None), "task t07-x is not paused; it is blocked");
+        assert_eq!(said(None), "resumed task t07-x (state: blocked)");
     }
 }

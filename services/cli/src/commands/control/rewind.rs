@@ -50,7 +50,8 @@ pub struct RewindArgs {
     /// Only tasks in which this step has failed
     #[arg(long, help_heading = "Filters", conflicts_with = "target")]
     step: Option<String>,
-    /// Only tasks with a step failure of this class
+    /// Only tasks with a step failure of this class; `lost` means that the worker stopped
+    /// responding
     #[arg(long, help_heading = "Filters", conflicts_with = "target")]
     #[arg(value_parser = PossibleValuesParser::new(FailureClass::ALL.map(FailureClass::as_str)))]
     class: Option<String>,

@@ -26,14 +26,16 @@ pub struct RewindPlanArgs {
     /// With --undo: do not undo this side effect
     #[arg(long, value_name = "STEP[/EFFECT]", requires = "undo")]
     keep: Vec<String>,
-    /// How to treat child tasks. stop (default): cancel unfinished ones and restart all. keep:
-    /// detach unfinished ones and restart all. adopt: reuse running and completed ones
+    /// What to do with the child tasks of rerun steps. stop (default): cancel those still running
+    /// and start new child tasks. keep: let them finish on their own and start new child tasks.
+    /// adopt: reuse running and completed child tasks
     #[arg(long, value_name = "[STEP=]stop|keep|adopt", value_parser = tasks_choice)]
     tasks: Vec<(Option<String>, TasksChoice)>,
     /// Show which steps would rerun, without changing anything
     #[arg(long, conflicts_with_all = ["digest", "reason", "yes"])]
     preview: bool,
-    /// Skip confirmation if the preview still has this digest (at least 8 characters)
+    /// The digest (checksum) printed by --preview, at least 8 characters. Skips confirmation, and
+    /// fails if the preview has changed
     #[arg(long)]
     digest: Option<String>,
     /// Skip confirmation
@@ -96,6 +98,7 @@ pub async fn follow(
         digest: args.digest.unwrap_or_default(),
         ..wanted
     };
+    let corrections = corrections(&wanted);
     let mut digest = wanted.digest.clone();
     if digest.is_empty() {
         let plan = connection.client.rewind_preview(task, &wanted).await?;
@@ -103,13 +106,13 @@ pub async fn follow(
             connection.close().await;
             match args.json {
                 true => output::json(&plan)?,
-                false => output::lines(lines(&plan))?,
+                false => output::lines([corrections, lines(&plan)].concat())?,
             }
             return Ok(Exit::Completed);
         }
-        lines(&plan).iter().for_each(|line| output::note(line));
+        corrections.iter().chain(&lines(&plan)).for_each(|line| output::note(line));
         let instead = "to confirm, add --yes, or --digest with the digest above";
-        if !args.yes && !confirm::ask("Rewind the task?", instead)? {
+        if !args.yes && !confirm::ask("Apply these changes?", instead)? {
             connection.close().await;
             return Ok(Exit::Completed);
         }
@@ -124,11 +127,22 @@ pub async fn follow(
         return Ok(Exit::Completed);
     }
     let id = text::plain(&rewound.id);
-    output::line(&format!("rewound task {id}; it is {}", rewound.state))?;
+    let verb = if corrections.is_empty() { "rewound" } else { "corrected" };
+    output::line(&format!("{verb} task {id}; it is {}", rewound.state))?;
     if !works {
         output::note(&args.server.idle_note(Some(&rewound.id)));
     }
     Ok(Exit::Completed)
+}
+
+/// Lists the values that a correction sets.
+fn corrections(request: &RewindRequest) -> Vec<String> {
+    let inputs = request.input.iter().flatten().map(|(name, value)| ("input", name, value));
+    let outputs = request.output.iter().map(|it| ("output of", &it.step, &it.value));
+    let lines = inputs.chain(outputs).map(|(what, name, value)| {
+        format!("set         {what} `{}` to {}", text::plain(name), text::json(value))
+    });
+    lines.collect()
 }
 
 /// Adds the new preview to the error if the task has changed.
@@ -170,7 +184,8 @@ pub(super) fn lines(plan: &RewindPlan) -> Vec<String> {
         lines.push(format!("remove      {}", named(&plan.withdrawn)));
     }
     if plan.kept > 0 {
-        lines.push(format!("keep        {} of the plan's steps", plan.kept));
+        let steps = if plan.kept == 1 { "step" } else { "steps" };
+        lines.push(format!("keep        {} other {steps}", plan.kept));
     }
     for effect in plan.effects.iter().filter(|effect| !effect.undone) {
         let (step, name) = (text::plain(&effect.step), text::plain(&effect.name));

@@ -3,6 +3,7 @@
 use clap::Args;
 use standfast_protocol::signals::SignalRequest;
 
+use super::continuation::name_successor;
 use crate::connect::{IfMissing, ServerArgs, connect};
 use crate::exit::Exit;
 use crate::failure::CliError;
@@ -53,7 +54,8 @@ pub async fn execute(args: SignalArgs) -> Result<Exit, CliError> {
     let connection = connect(&args.server, IfMissing::Refuse).await?;
     let lines = match &args.task {
         Some(task) => {
-            let told = connection.client.signal(task, &signal).await?;
+            let told = connection.client.signal(task, &signal).await;
+            let told = name_successor(&connection.client, task, told).await?;
             match args.json {
                 true => return output::json(&told).map(|()| Exit::Completed),
                 false => {

@@ -6,6 +6,7 @@ use standfast_protocol::tasks::{StopMode, StopRequest, StopResponse, TaskState};
 use standfast_sdk::Client;
 
 use super::bulk;
+use super::continuation::name_successor;
 use super::stop_many::{self, BulkStopOptions};
 use crate::commands::inspect::list::FilterArgs;
 use crate::connect::{IfMissing, ServerArgs, connect};
@@ -40,7 +41,8 @@ pub struct StopArgs {
     /// Show what cancelling would do, without changing anything
     #[arg(long, requires = "task", conflicts_with_all = ["report", "digest", "reason"])]
     preview: bool,
-    /// Cancel only if the preview still has this digest (at least 8 characters)
+    /// The digest (checksum) printed by --preview, at least 8 characters. Fails if the preview has
+    /// changed
     #[arg(long, requires = "task", conflicts_with = "report")]
     digest: Option<String>,
     /// Show the outcome of an earlier cancellation
@@ -87,7 +89,8 @@ pub async fn execute(args: StopArgs) -> Result<Exit, CliError> {
         return shown;
     }
     let request = StopRequest { mode: args.mode, reason: args.reason, digest: args.digest };
-    let stopped = connection.client.stop(&task, &request).await?;
+    let stopped = connection.client.stop(&task, &request).await;
+    let stopped = name_successor(&connection.client, &task, stopped).await?;
     let works = connection.embedded.is_none();
     connection.close().await;
     match args.json {

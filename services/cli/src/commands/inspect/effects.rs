@@ -34,12 +34,17 @@ pub struct EffectsArgs {
 pub async fn execute(args: EffectsArgs) -> Result<Exit, CliError> {
     let connection = connect(&args.server, IfMissing::Refuse).await?;
     let all = all_effects(&connection.client, &args.task).await?;
+    let children = match args.json {
+        true => None,
+        false => connection.client.explain(&args.task).await?.below,
+    };
     connection.close().await;
     match args.json {
         true => output::json(&EffectPage { effects: all, next_cursor: None })?,
         false => {
             let place = args.server.arguments();
             output::lines(effects::lines(&all, &place, &OutputStyle::for_stdout()))?;
+            output::lines(children.map(|it| effects::children_line(&args.task, &it, &place)))?;
         }
     }
     Ok(Exit::Completed)

@@ -49,7 +49,7 @@ pub struct FilterArgs {
     /// Only tasks in this state
     #[arg(long, value_enum, help_heading = "Filters")]
     state: Option<TaskStateArg>,
-    /// Only tasks of this kind
+    /// Only tasks with this function name or plan `kind`
     #[arg(long, help_heading = "Filters")]
     kind: Option<String>,
     /// Only tasks of this owner, such as ana or group:finance

@@ -34,7 +34,7 @@ pub struct SchedulerArgs {
     amqp_granted_users_only: bool,
     /// File that restricts unregistered RabbitMQ users, in the format of `token create --ceiling`.
     /// The default allows only idempotent side effects, 100 attempts of up to 24h and 30d of
-    /// retention, and does not allow naming other users
+    /// retention. It does not let a publisher give other users a role in a task, such as owner
     #[arg(long, env = "STANDFAST_AMQP_CEILING", hide_env_values = true, value_name = "FILE")]
     #[arg(conflicts_with = "amqp_granted_users_only")]
     amqp_ceiling: Option<PathBuf>,

@@ -37,8 +37,8 @@ pub struct WorkerArgs {
     #[arg(long, env = "STANDFAST_CONCURRENCY", value_name = "N", hide_env_values = true)]
     #[arg(default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=1024))]
     concurrency: u16,
-    /// Run up to N consecutive steps of a task directly, ahead of other steps in the same queue;
-    /// at most 1000
+    /// After finishing a step, run up to N more steps of the same task without queueing them. This
+    /// lowers that task's latency, but other tasks wait longer. At most 1000
     #[arg(long, env = "STANDFAST_STAY", value_name = "N", hide_env_values = true)]
     #[arg(default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=1_000))]
     stay: u32,

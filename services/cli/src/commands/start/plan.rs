@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
+use serde_json::Value;
 use standfast_domain::ids::Principal;
 use standfast_domain::plan::faults::sort;
 use standfast_domain::plan::schema::plan_schema;
@@ -33,7 +34,7 @@ pub struct PlanCommandArgs {
 
 #[derive(Debug, Subcommand)]
 enum PlanCommand {
-    /// Validate a plan and list its errors and warnings
+    /// Validate a plan offline and list its errors and warnings
     ///
     /// Exits with code 1 if the plan has errors, and 0 if it has only warnings.
     Check(CheckArgs),
@@ -45,7 +46,7 @@ enum PlanCommand {
 struct CheckArgs {
     #[command(flatten)]
     plan: PlanArgs,
-    /// Name of a custom handler that the plan may use; may be repeated
+    /// Name of a handler or durable function that a worker provides; may be repeated
     #[arg(long = "handler", value_name = "NAME")]
     handlers: Vec<String>,
     /// Treat warnings as errors
@@ -119,10 +120,24 @@ fn check_plan(
     let broken: BTreeSet<String> = faults.iter().map(part).collect();
     let is_new = |found: &Fault| !broken.contains(&part(found));
     faults.extend(analysis.faults.into_iter().filter(is_new));
+    faults.iter_mut().for_each(|fault| explain_unknown_handler(fault, &body));
     sort(&mut faults);
     let warnings =
         analysis.warnings.into_iter().chain(plan.budget_warnings()).filter(is_new).collect();
     CheckedPlan { plan, faults, warnings }
+}
+
+/// Replaces the server's advice on an unknown handler, which does not apply offline.
+fn explain_unknown_handler(fault: &mut Fault, plan: &Value) {
+    let rest = fault.message.strip_prefix("unknown handler `");
+    let Some((name, _)) = rest.and_then(|rest| rest.split_once('`')) else { return };
+    if plan["function"] == name {
+        fault.pointer = "/function".to_owned();
+    }
+    fault.message = format!(
+        "unknown handler `{name}`: `plan check` runs offline and knows only the built-in handlers; \
+         if a worker provides this one, add `--handler {name}`"
+    );
 }
 
 /// Returns the step or top-level field that contains an error.
@@ -149,7 +164,7 @@ fn line(prefix: &str, Fault { pointer, message }: &Fault) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::*;
 
@@ -268,5 +283,15 @@ mod tests {
         };
         assert_eq!(plan(&json!({})).0.len(), 1);
         assert_eq!(plan(&json!({"if": "input.x == 1"})).0.len(), 0);
+    }
+
+    #[test]
+    fn an_unknown_function_suggests_the_handler_flag() {
+        let (by, body) = (Principal::local(), json!({"function": "race"}));
+        let input = SubmissionInput { body, plan_dir: None, by, key: None, traceparent: None };
+        let faults =
+            check_plan(input, &handlers::built_in("", false).unwrap(), &BTreeSet::new()).faults;
+        assert_eq!(faults[0].pointer, "/function");
+        assert!(faults[0].message.ends_with("add `--handler race`"), "{faults:?}");
     }
 }

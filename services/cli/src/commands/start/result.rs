@@ -10,8 +10,12 @@ use standfast_protocol::tasks::TaskState;
 use crate::connect::{ApiConnection, IfMissing, ServerArgs, WAIT_RETRY_TIMEOUT, connect};
 use crate::exit::Exit;
 use crate::failure::CliError;
-use crate::output;
+use crate::output::{self, OutputStyle};
 use crate::show::results;
+use crate::show::steps::hold_text;
+
+/// How long to spend looking up holds after the wait has timed out.
+const HOLDS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The arguments of `standfast result`.
 #[derive(Args, Debug)]
@@ -44,6 +48,12 @@ fn duration(text: &str) -> Result<Duration, &'static str> {
 pub async fn execute(args: ResultArgs) -> Result<Exit, CliError> {
     let connection = connect(&args.server, IfMissing::Refuse).await?;
     let result = wait(&connection, &args).await;
+    let holds = match &result {
+        Ok(result) if result.status == ResultStatus::Pending && !args.json => {
+            hold_lines(&connection, &result.task).await
+        }
+        _ => Vec::new(),
+    };
     connection.close().await;
     let result = result?;
     let exit = Exit::of_result(result.status);
@@ -56,7 +66,8 @@ pub async fn execute(args: ResultArgs) -> Result<Exit, CliError> {
                 Some(error) => format!("task {task} {status}: {}", error.message),
                 None => format!("timed out: task {task} is {}", result.state),
             };
-            let error = CliError { exit, message, lines: results::trace(&result) };
+            let error =
+                CliError { exit, message, lines: [results::trace(&result), holds].concat() };
             return Err(error.and(explain_command(&args)));
         }
     }
@@ -74,7 +85,8 @@ async fn wait(connection: &ApiConnection, args: &ResultArgs) -> Result<TaskResul
     if connection.embedded.is_some() {
         return Err(CliError::new(state).and(args.server.idle_note(Some(&args.task))));
     }
-    if matches!(current.state, TaskState::Waiting | TaskState::Blocked) {
+    // With a timeout, the final error gives this hint.
+    if args.timeout.is_none() && matches!(current.state, TaskState::Waiting | TaskState::Blocked) {
         output::note(&format!("{state}; {}", explain_command(args)));
     }
     let client = client.clone().retry_timeout(WAIT_RETRY_TIMEOUT);
@@ -85,6 +97,20 @@ async fn wait(connection: &ApiConnection, args: &ResultArgs) -> Result<TaskResul
             Ok(without_retries.result(&args.task).await.unwrap_or(current))
         }
     }
+}
+
+/// Describes what a task is waiting for. Returns nothing if the server does not respond promptly.
+async fn hold_lines(connection: &ApiConnection, task: &str) -> Vec<String> {
+    let Ok(Ok(task)) = tokio::time::timeout(HOLDS_TIMEOUT, connection.client.get(task)).await
+    else {
+        return Vec::new();
+    };
+    let look = OutputStyle::for_stdout();
+    let lines = task.holds.iter().map(|hold| match &hold.step {
+        Some(step) => format!("step `{step}`: {}", hold_text(hold, &look)),
+        None => hold_text(hold, &look),
+    });
+    lines.collect()
 }
 
 fn explain_command(args: &ResultArgs) -> String {

@@ -22,6 +22,9 @@ Examples:
   standfast submit plan.yaml --key nightly-2026-11-29 --url https://standfast.example
   generate-plans | standfast submit - --batch --key import-2026-11
 
+To start a durable function that a worker has registered, submit its name and arguments:
+  echo '{function: support, input: {ticket: T-42}}' | standfast submit - --wait
+
 Submitting the same plan with the same key returns the same task.
 
 A batch is JSON Lines, a JSON array or several YAML documents. Each plan is accepted or rejected

@@ -1,0 +1,49 @@
+//! Finds the task in which a durable function continues after `continue_as_new`.
+
+use serde_json::Value;
+use standfast_protocol::problem::ProblemKind;
+use standfast_sdk::{Client, Error};
+
+use crate::failure::CliError;
+
+/// Limits the search, because a chain may be very long or still growing.
+const HOPS_MAX: usize = 1_000;
+
+/// Converts a command's outcome. If it was rejected, the error names the task's latest successor.
+pub async fn name_successor<T>(
+    client: &Client,
+    task: &str,
+    outcome: Result<T, Error>,
+) -> Result<T, CliError> {
+    let error = match outcome {
+        Err(error) if error.problem() == Some(ProblemKind::NotApplicable) => CliError::from(error),
+        other => return Ok(other?),
+    };
+    let mut latest = task.to_owned();
+    for _ in 0..HOPS_MAX {
+        let Ok(result) = client.result(&latest).await else { break };
+        let Some(next) = successor(&result.output) else { break };
+        next.clone_into(&mut latest);
+    }
+    Err(match latest == task {
+        true => error,
+        false => error.and(format!("it continued as task {latest}; use that ID instead")),
+    })
+}
+
+fn successor(output: &Value) -> Option<&str> {
+    output.as_object().filter(|fields| fields.len() == 1)?.get("$continued_as")?.as_str()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_a_lone_marker_names_a_successor() {
+        assert_eq!(successor(&json!({"$continued_as": "t07-x"})), Some("t07-x"));
+        assert_eq!(successor(&json!({"$continued_as": "t07-x", "total": 1})), None);
+    }
+}
