@@ -75,7 +75,7 @@ impl WorkerHost {
     }
 
     async fn run(self) -> Result<Value, HandlerError> {
-        let (Functions { definitions, cache, active }, context) =
+        let (Functions { definitions, cache, active, .. }, context) =
             (&self.worker.functions, &self.context);
         let previous = (self.key.clone(), context.attempt().saturating_sub(1));
         let previous = lock(active).get(&previous).cloned();
