@@ -202,3 +202,20 @@ async fn a_corrected_item_does_not_pay_again() {
     task.rewind(json!({ "input": { "usd": 9 } })).await;
     assert_ne!(task.pay("pay", 9).await["do"], "send");
 }
+
+#[tokio::test]
+async fn an_identical_request_of_another_step_is_not_called_different() {
+    for (usd, is_same) in [(20, true), (30, false)] {
+        let task = Scenario::start(only("think")).await;
+        task.add("think", json!([step("a", &[]), step("b", &["a"])])).await;
+        task.pay("a", 10).await;
+        task.pay("b", 20).await;
+        task.rewind(json!({ "to": "think" })).await;
+        task.add("think", only("a")).await;
+        assert_held(&task, "a", usd).await;
+        let why = task.get("explain").await["why"]["text"].to_string();
+        assert_eq!(why.contains("the same request was already sent as `b`"), is_same, "{why}");
+        assert_eq!(why.contains("sends the same request again"), is_same, "{why}");
+        assert_eq!(why.contains("differs"), !is_same, "{why}");
+    }
+}

@@ -478,11 +478,20 @@ impl Hold {
         if self.unapproved { BLOCKED_STEP.answers } else { self.reason.answers() }
     }
 
+    /// Returns true if the step would send exactly the request of the earlier effect.
+    pub fn repeats_same_request(&self) -> bool {
+        let request = self.effect.as_ref().and_then(|effect| effect.request_sha256.as_ref());
+        self.repeats.as_ref().is_some_and(|earlier| request == Some(&earlier.request_sha256))
+    }
+
     /// Describes what an answer does. `{}` stands for the step.
     pub fn effect_of(&self, answer: Answer) -> &'static str {
         match answer {
             Answer::Retry if self.unapproved => "requests approval for `{}` again",
             Answer::Skip if self.unapproved => "skips `{}` and the steps that it guards",
+            Answer::SendAlso if self.repeats_same_request() => {
+                "`{}` sends the same request again, with a new key"
+            }
             _ => self.reason.effect_of(answer),
         }
     }

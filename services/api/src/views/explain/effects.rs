@@ -2,7 +2,9 @@
 
 use standfast_domain::plan::Uses;
 use standfast_domain::state::outcome::FailureClass;
-use standfast_domain::state::record::{EffectClass, EffectStatus, MAIN_EFFECT, Payload, Phase};
+use standfast_domain::state::record::{
+    EffectClass, EffectStatus, MAIN_EFFECT, Payload, Phase, StepStatus,
+};
 use standfast_domain::time::Time;
 use standfast_protocol::explain::{ConfirmedChanges, ConfirmedEffect, UnresolvedEffects};
 use standfast_protocol::holds::{AnswerView, HoldView};
@@ -72,6 +74,9 @@ impl EffectDetails {
 
 /// Describes a hold on a side effect and how to resolve it. Returns `None` for other holds.
 pub(super) fn hold_lines(facts: &ExplainContext<'_>, hold: &HoldView) -> Option<Vec<String>> {
+    if let Some(lines) = repeat_lines(facts, hold) {
+        return Some(lines);
+    }
     let seen = facts.effects.held_effect(hold)?;
     let key = &hold.effect.as_ref()?.key;
     let by = hold.ends_by.join(" or ");
@@ -113,6 +118,34 @@ pub(super) fn hold_lines(facts: &ExplainContext<'_>, hold: &HoldView) -> Option<
         let shape = r#"{"status": 201, "body": …}"#;
         lines.push(format!("the receipt has the format of an `http` step's output: {shape}"));
     }
+    Some(lines)
+}
+
+/// Describes a hold on a request that may repeat an effect of an earlier run. That effect can
+/// belong to another step, so the held step's own effects say nothing about it.
+fn repeat_lines(facts: &ExplainContext<'_>, view: &HoldView) -> Option<Vec<String>> {
+    let step = view.step.as_deref()?;
+    let live = facts.summary.active_steps.iter().find(|live| live.step.as_str() == step)?;
+    let StepStatus::Held { hold } = &live.state.status else { return None };
+    let earlier = hold.repeats.as_ref()?;
+    let sender = earlier.key.split('/').next()?; // in a fork, this can be the source
+    let sent = format!(
+        "{} sent as `{}` at {} with key {}",
+        if earlier.receipt.is_some() { "was already" } else { "may have been" },
+        earlier.step,
+        clock(earlier.at, facts.now()),
+        earlier.key
+    );
+    let mut lines = vec![
+        match hold.repeats_same_request() {
+            true => format!("`{step}` would repeat a side effect: the same request {sent}."),
+            false => format!("`{step}` would send a request that differs from one that {sent}."),
+        },
+        "Nothing is sent automatically. No deadline.".to_owned(),
+        format!("To see the earlier request: standfast effects {sender}"),
+        format!("{} can resolve this with one of:", view.ends_by.join(" or ")),
+    ];
+    lines.extend(command_lines(&view.answers));
     Some(lines)
 }
 
