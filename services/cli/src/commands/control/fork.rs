@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use standfast_protocol::forks::{ForkPlan, ForkRequest};
+use standfast_protocol::tasks::TaskView;
 
 use super::rewind_plan::named;
 use crate::commands::start::warnings;
@@ -14,6 +15,10 @@ use crate::output;
 use crate::plan_file::{self, inputs};
 use crate::text;
 
+/// The warning for a fork of an unfinished task.
+const STILL_ACTIVE: &str = "the original is still active; both will run the remaining steps, so \
+                            their side effects can happen twice";
+
 /// The arguments of `standfast fork`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
@@ -22,8 +27,10 @@ Examples:
   standfast fork t07-4k9v2mq8r5x1c --from reviewed --input region=eu
   standfast fork t07-4k9v2mq8r5x1c --plan better.yaml
 
-The new task reuses the outputs and artifacts of the steps that had finished at that point. It does
-not repeat the original's side effects. The original task is not changed.")]
+The new task reuses the outputs and artifacts of the steps that had finished at that point, and the
+receipts of the side effects that the original has sent so far. The original task is not changed.
+If it is unfinished, both tasks run the remaining steps, and each sends their side effects. Cancel
+the original to avoid that.")]
 pub struct ForkArgs {
     /// Task ID
     task: String,
@@ -72,9 +79,13 @@ pub async fn execute(args: ForkArgs) -> Result<Exit, CliError> {
         return Ok(Exit::Completed);
     }
     let key = args.key.unwrap_or_else(|| uuid::Uuid::now_v7().to_string());
+    let original = connection.client.get(&args.task).await?;
     let forked = connection.client.fork_keyed(&args.task, &wanted, &key).await?;
     let works = connection.embedded.is_none();
     connection.close().await;
+    if let Some(warning) = active_warning(&original, &args.server.arguments()) {
+        output::note(&warning);
+    }
     if args.json {
         output::json(&forked)?;
         return Ok(Exit::Completed);
@@ -88,6 +99,13 @@ pub async fn execute(args: ForkArgs) -> Result<Exit, CliError> {
         output::note(&args.server.idle_note(Some(&forked.id)));
     }
     Ok(Exit::Completed)
+}
+
+/// Warns that an unfinished original can send the same side effects as its fork.
+fn active_warning(original: &TaskView, server: &str) -> Option<String> {
+    let id = text::plain(&original.id);
+    (!original.state.is_ended())
+        .then(|| format!("warning: {STILL_ACTIVE}\nto cancel it: standfast cancel {id}{server}"))
 }
 
 fn lines(plan: &ForkPlan) -> Vec<String> {
@@ -104,10 +122,7 @@ fn lines(plan: &ForkPlan) -> Vec<String> {
         lines.push(format!("inherit     side effect `{name}` of `{step}`: {what}"));
     }
     if plan.continues {
-        lines.push(
-            "warning     the original is still active; both will run the remaining steps"
-                .to_owned(),
-        );
+        lines.push(format!("warning     {STILL_ACTIVE}"));
     }
     lines
 }
@@ -115,8 +130,18 @@ fn lines(plan: &ForkPlan) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use standfast_protocol::forks::InheritedEffect;
+    use standfast_protocol::tasks::TaskState;
 
     use super::*;
+    use crate::show::samples;
+
+    #[test]
+    fn forking_an_unfinished_task_warns_about_its_side_effects() {
+        let warning =
+            active_warning(&samples::task("t1", TaskState::Waiting), " --data d").unwrap();
+        assert!(warning.contains("twice") && warning.ends_with("standfast cancel t1 --data d"));
+        assert_eq!(active_warning(&samples::task("t1", TaskState::Completed), ""), None);
+    }
 
     #[test]
     fn a_preview_lists_steps_and_inherited_effects() {
