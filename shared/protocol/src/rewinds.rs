@@ -82,6 +82,9 @@ pub struct RewindPlan {
     /// The child tasks of `steps`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tasks: Vec<RewoundTasks>,
+    /// Forks that inherited an effect that is undone. They keep its receipt and do not resend it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub forks: Vec<String>,
     /// Whether the rewind reopens a finished task.
     pub reopens: bool,
     /// The preview's digest, to pass in the rewind request.

@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 use standfast_domain::ids::TaskId;
 use standfast_engine::queries::verify::verify;
 
+use super::scenario::{Scenario, step, with};
 use super::{JSON, TestApi, claim_path, holder, request};
 
 /// Finds a price, reports it, and mails the report.
@@ -165,4 +166,28 @@ async fn what_was_approved_or_needed_no_approval_does_not_count_for_new_values()
     }
     fork(&world, &task, json!({ "from": "0", "input": { "usd": 9000 } })).await;
     fork(&world, &task, json!({})).await;
+}
+
+#[tokio::test]
+async fn only_the_source_undoes_an_inherited_effect_and_its_previews_name_the_forks() {
+    let wait = json!({ "id": "wait", "uses": "timer", "with": { "for": "1h" } });
+    let pay = with(step("pay", &[]), json!({ "undo": { "uses": "echo", "with": {} } }));
+    let source = Scenario::start(json!([pay, wait])).await;
+    source.pay("pay", 10).await;
+    let fork = source.fork(json!({})).await;
+
+    for (mode, is_named) in [("undo", true), ("halt", false)] {
+        let preview = source.get(&format!("stop-plan?mode={mode}")).await["text"].to_string();
+        assert_eq!(preview.contains(&fork.task), is_named, "{preview}");
+    }
+    for (undo, forks) in [(true, json!([fork.task])), (false, Value::Null)] {
+        let request = json!({ "to": "pay", "undo_all": undo });
+        assert_eq!(source.ok("own", "rewind/plan", request).await["forks"], forks);
+    }
+
+    let preview = fork.get("stop-plan?mode=undo").await["text"].to_string();
+    assert!(preview.contains(&format!("only task {}, which sent it", source.task)), "{preview}");
+    let landed = &fork.get("explain").await["landed"];
+    assert_ne!(landed["effects"][0]["can_be_undone"], true, "{landed}");
+    assert!(landed["text"].to_string().contains("only that task can undo it"), "{landed}");
 }

@@ -153,9 +153,11 @@ impl ExplainContext<'_> {
 
     /// Returns whether a confirmed side effect has an `undo` that can still run.
     fn can_be_undone(&self, seen: &EffectDetails) -> bool {
-        if seen.undone_at.is_some() {
-            return false;
-        }
+        seen.undone_at.is_none() && self.stop_item(seen).is_some_and(|it| it.own_undo().is_some())
+    }
+
+    /// Finds a side effect in the preview of a stop, or among the undos that a stop has left.
+    fn stop_item(&self, seen: &EffectDetails) -> Option<&PlanItem> {
         let of = |item: &PlanItem| {
             let StopSubject::Effect { step, name, generation } = &item.subject else {
                 return false;
@@ -165,7 +167,7 @@ impl ExplainContext<'_> {
                 && *name == seen.name
                 && *generation == seen.effect.generation
         };
-        let item = match self.stop {
+        match self.stop {
             StopStatus::Planned(plans) => {
                 plans.first().and_then(|planned| planned.plan.items.iter().find(|item| of(item)))
             }
@@ -180,8 +182,7 @@ impl ExplainContext<'_> {
                 left.map(|settled| &settled.item).find(|item| of(item))
             }
             StopStatus::Decided => None,
-        };
-        item.is_some_and(|item| item.undo.is_some())
+        }
     }
 
     /// Returns a step's transitive dependents that can still run, nearest first.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::StepId;
+use crate::ids::{StepId, TaskId};
 
 /// What a rewind does.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,6 +19,8 @@ pub struct RewindPlan {
     pub effects: Vec<RewoundEffect>,
     /// What becomes of the tasks that these steps have run.
     pub tasks: Vec<RewoundTasks>,
+    /// The forks that keep the receipt of an effect that is undone.
+    pub forks: Vec<TaskId>,
     /// True if the task has ended and goes on by this.
     pub reopens: bool,
     /// Names all this, and the state that it was made on.

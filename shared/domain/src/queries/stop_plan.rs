@@ -17,8 +17,9 @@ mod settlement;
 
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::TaskId;
-use crate::state::record::{Key, Phase, StopMode, TaskOutcome};
+use crate::state::record::{Fork, Key, Phase, StopMode, TaskOutcome};
 use crate::state::view::View;
+use crate::time::Time;
 
 pub use basis::CLAIMS_COVERED_MAX;
 pub use basis::StopPlanBasis;
@@ -47,6 +48,19 @@ pub struct StopPlan {
     pub digest: String,
     /// False if so many steps may run that the digest does not tell apart which of them do.
     pub covers_claims: bool,
+    /// The forks that keep the receipt of an effect that the stop undoes.
+    pub forks: Vec<TaskId>,
+}
+
+impl StopPlan {
+    /// Notes which of the task's forks have inherited an effect that the stop undoes.
+    pub fn add_forks(&mut self, forks: &[Fork]) {
+        let undone =
+            self.items.iter().filter(|it| matches!(it.action, PlannedAction::Undone { .. }));
+        // An earlier generation has no time, so any fork may have inherited it.
+        let first = undone.map(|item| item.since.unwrap_or(Time(0))).min();
+        self.forks = first.map(|at| Fork::inheriting(forks, at)).unwrap_or_default();
+    }
 }
 
 /// Says what a stop would do. Halts with what is to be loaded; refuses where there is nothing
@@ -75,7 +89,7 @@ fn of(walk: &AffectedSteps<'_>, task: &TaskId, mode: StopMode) -> StopPlan {
     let items = walk.items(AsOf::Now, mode);
     let covers_claims = basis::covers_claims(walk);
     let digest = digest::digest(task, mode, &items, covers_claims);
-    StopPlan { mode, items, digest, covers_claims }
+    StopPlan { mode, items, digest, covers_claims, forks: Vec::new() }
 }
 
 fn affected_steps(view: &View) -> Result<AffectedSteps<'_>, DecideError> {

@@ -65,11 +65,15 @@ impl Engine {
         task: &TaskId,
         modes: &[StopMode],
     ) -> Result<Vec<StopPlanSnapshot>, EngineError> {
-        let read = |view: &View| Ok((stop_plan::plans(view, modes)?, view.header()?.clone()));
-        let ((own, header), of_one_moment) = self.read_consistent(task, read).await?;
+        let read = |view: &View| {
+            view.require([Key::Header, Key::Gate, Key::Forks])?;
+            Ok((stop_plan::plans(view, modes)?, view.header()?.clone(), view.forks()?.to_vec()))
+        };
+        let ((own, header, forks), of_one_moment) = self.read_consistent(task, read).await?;
         let (children, mut plans) = (self.effects_below(task, &header).await?, Vec::new());
         for (mut plan, basis) in own {
             plan.add_children(task, &children);
+            plan.add_forks(&forks);
             let with_digest = |basis| StopPlanBasis { digest: plan.digest.clone(), ..basis };
             let basis = basis.filter(|_| of_one_moment).map(with_digest);
             plans.push(StopPlanSnapshot { plan, basis });

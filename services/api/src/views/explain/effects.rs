@@ -230,9 +230,12 @@ fn confirmed_line(facts: &ExplainContext<'_>, seen: &EffectDetails, now: Time) -
         Some(Payload::Blob { bytes: size, .. }) => format!("receipt of {}", bytes(*size)),
         None => "receipt stored".to_owned(),
     };
+    let source = seen.effect.origin.as_ref().filter(|task| **task != facts.summary.records.task);
+    let has_undo = facts.stop_item(seen).is_some_and(|item| item.undo.is_some());
     let undo = match seen.undone_at {
         Some(undone_at) => format!(", undone at {}", clock(undone_at, now)),
         None if facts.can_be_undone(seen) => ", can be undone".to_owned(),
+        None if source.is_some() && has_undo => ", only that task can undo it".to_owned(),
         None => String::new(),
     };
     let by = seen.effect.origin.as_ref().map_or_else(String::new, |task| format!(" by {task}"));

@@ -117,7 +117,7 @@ fn common(item: &PlanItem) -> StopItem {
             OnStop::Wait => Some("wait".to_owned()),
             OnStop::Detach => Some("detach".to_owned()),
         },
-        undo: item.undo.as_ref().map(ToString::to_string),
+        undo: item.own_undo().map(ToString::to_string),
         since: item.since.map(Time::rfc3339),
         due: item.due.map(Time::rfc3339),
         worker: item.worker.as_ref().map(ToString::to_string),

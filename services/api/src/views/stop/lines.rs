@@ -32,15 +32,26 @@ pub(super) fn outlook(plan: &domain::StopPlan) -> Option<String> {
             }
             format!("like halt, but lets running steps finish: {}", names(&running))
         }
-        StopMode::Undo => undo(plan)?,
+        StopMode::Undo => {
+            let forks = forks_warning(plan).map(|warning| format!(" · {warning}"));
+            undo(plan)? + &forks.unwrap_or_default()
+        }
     };
     Some(format!("{}: {text}", plan.mode))
 }
 
+/// Names the forks that would still treat an undone side effect as confirmed.
+fn forks_warning(plan: &domain::StopPlan) -> Option<String> {
+    let forks: Vec<&str> = plan.forks.iter().map(|fork| fork.as_str()).collect();
+    (!forks.is_empty())
+        .then(|| format!("forks keep the receipts of undone side effects: {}", names(&forks)))
+}
+
 fn undo(plan: &domain::StopPlan) -> Option<String> {
     let undone = undo_order_labels(&plan.items);
-    let may_land: Vec<String> =
-        labels(plan, |item| item.action == PlannedAction::MayBeConfirmed && item.undo.is_some());
+    let may_land: Vec<String> = labels(plan, |item| {
+        item.action == PlannedAction::MayBeConfirmed && item.own_undo().is_some()
+    });
     match (undone.is_empty(), may_land.is_empty()) {
         (true, true) => None,
         (false, true) => Some(format!("like halt, then undoes {}", undone.join(", then "))),
@@ -102,7 +113,7 @@ pub(super) fn plan(base: &TaskRecords, now: Time, planned: &StopPlanSnapshot) ->
         vec![format!("cancellation preview for {} · {} · digest {digest}", base.task, plan.mode)];
     for (name, wanted) in SECTIONS {
         let found: Vec<&PlanItem> = plan.items.iter().filter(|item| wanted(item)).collect();
-        section(name, &found, |item| planned_line(item, now), &mut lines);
+        section(name, &found, |item| planned_line(base, item, now), &mut lines);
     }
     let unresolved =
         plan.items.iter().filter(|item| item.action == PlannedAction::NeedsAnswer).count();
@@ -113,6 +124,7 @@ pub(super) fn plan(base: &TaskRecords, now: Time, planned: &StopPlanSnapshot) ->
         );
         lines.push(named("To resolve", &format!("{unresolved} by {}", by.join(" or "))));
     }
+    lines.extend(forks_warning(plan).map(|warning| named("Warning", &warning)));
     if !plan.covers_claims {
         let why = "the digest does not cover running attempts, because too many steps are active";
         lines.push(named("", why));
@@ -164,9 +176,15 @@ fn named(name: &str, text: &str) -> String {
     format!("{name:NAME_WIDTH$}{text}")
 }
 
-fn planned_line(item: &PlanItem, now: Time) -> String {
+fn planned_line(base: &TaskRecords, item: &PlanItem, now: Time) -> String {
     let what = item_text(item, now);
     let outcome = match item.action {
+        PlannedAction::Stays if let (Some(sender), Some(_)) = (&item.sent_by, &item.undo) => {
+            match *sender == base.task {
+                true => "remains; only the sender of the earlier request can undo it".to_owned(),
+                false => format!("remains; only task {sender}, which sent it, can undo it"),
+            }
+        }
         PlannedAction::Stays if item.undo.is_some() => {
             "remains (`--mode undo` would undo it)".to_owned()
         }

@@ -171,6 +171,10 @@ pub(super) fn lines(plan: &RewindPlan) -> Vec<String> {
         let (step, name) = (text::plain(&effect.step), text::plain(&effect.name));
         lines.push(format!("undo        side effect `{name}` of `{step}`: may then be repeated"));
     }
+    if !plan.forks.is_empty() {
+        let forks = named(&plan.forks);
+        lines.push(format!("warning     forks keep the receipts of undone side effects: {forks}"));
+    }
     let rerun = plan.steps.iter().filter(|step| !plan.resumed.contains(step));
     let rerun: Vec<String> = rerun.cloned().collect();
     if !plan.resumed.is_empty() {
@@ -247,6 +251,7 @@ mod tests {
             kept: 3,
             effects,
             tasks,
+            forks: vec!["t07-4k9v2mq8r5x1c".to_owned()],
             reopens: true,
             digest,
         };

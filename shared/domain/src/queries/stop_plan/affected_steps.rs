@@ -356,6 +356,7 @@ impl StepRecords<'_> {
         Some(PlanItem {
             class: Some(effect.class),
             undo: self.undo(),
+            sent_by: effect.origin.clone(),
             target: effect.target.clone(),
             says: effect.says.clone(),
             since,

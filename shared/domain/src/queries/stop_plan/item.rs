@@ -154,6 +154,10 @@ pub struct PlanItem {
     /// Of an effect, and of a step that declares one: the handler that undoes it, if one can.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub undo: Option<HandlerName>,
+    /// For an inherited effect, the task that sent it. It is this task if a step has reused the
+    /// receipt of another step.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sent_by: Option<TaskId>,
     /// Of an effect: digest of what was sent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub request_sha256: Option<String>,
@@ -181,9 +185,15 @@ impl PlanItem {
             open_children: None,
             on_stop: OnStop::Stop,
             undo: None,
+            sent_by: None,
             request_sha256: None,
             receipt_sha256: None,
         }
+    }
+
+    /// Returns the handler with which the item's task can undo it. Only the sender can.
+    pub fn own_undo(&self) -> Option<&HandlerName> {
+        self.undo.as_ref().filter(|_| self.sent_by.is_none())
     }
 
     /// Gives the step that it belongs to.

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::digest::RecordsDigest;
 use crate::error::{CommandRejection, DecideError};
-use crate::ids::StepId;
+use crate::ids::{StepId, TaskId};
 use crate::plan::{LiteralInput, StepPlan, UndoPlan, Uses};
 use crate::queries::rewind_plan::RewoundEffect;
 use crate::rules::rewind::rewound_steps::StepsToRun;
@@ -19,7 +19,7 @@ use crate::rules::{Decision, DecisionContext};
 use crate::state::event::Change;
 use crate::state::hold::{HeldEffect, Hold, HoldReason};
 use crate::state::record::{
-    Confirmation, Definition, Dependent, Effect, EffectStatus, Key, Phase, Record, StopMode,
+    Confirmation, Definition, Dependent, Effect, EffectStatus, Fork, Key, Phase, Record, StopMode,
     TaskOutcome, UndoOf, effect_key,
 };
 use crate::state::view::View;
@@ -191,6 +191,19 @@ pub(crate) fn before_rewind(
         steps.values_mut().filter(|step| !step.follows).for_each(|step| step.waits += 1);
     }
     Ok(decision)
+}
+
+/// Returns the forks that inherited an effect which a rewind undoes. They keep its receipt.
+pub(crate) fn forks_with_receipts(
+    view: &View,
+    effects: &[RewoundEffect],
+) -> Result<Vec<TaskId>, DecideError> {
+    let undone: Vec<&RewoundEffect> = effects.iter().filter(|it| it.is_undone).collect();
+    if undone.is_empty() {
+        return Ok(Vec::new());
+    }
+    let Some(oldest) = confirmations_of(view, &undone)?.pop() else { return Ok(Vec::new()) };
+    Ok(Fork::inheriting(view.forks()?, view.confirmation(oldest)?.at))
 }
 
 /// For each step and effect name, the progress of its latest generation that is not undone yet.

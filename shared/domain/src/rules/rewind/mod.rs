@@ -257,7 +257,8 @@ fn plan(
     let digest = digest_hex(&known);
     let withdrawn = scope.added.withdrawn.clone();
     let resumed = scope.journals.resumed.clone();
-    Ok(RewindPlan { steps, resumed, withdrawn, kept, effects, tasks, reopens, digest })
+    let forks = undo::forks_with_receipts(view, &effects)?;
+    Ok(RewindPlan { steps, resumed, withdrawn, kept, effects, tasks, forks, reopens, digest })
 }
 
 /// Puts the steps and effects in the order that the task lists them in.

@@ -33,6 +33,14 @@ pub struct Fork {
     pub checkpoint: u64,
 }
 
+impl Fork {
+    /// Returns the forks that inherited an effect confirmed at a time. A fork inherits all effects
+    /// up to its creation, whichever checkpoint it starts from.
+    pub(crate) fn inheriting(forks: &[Self], confirmed_at: Time) -> Vec<TaskId> {
+        forks.iter().filter(|fork| fork.at >= confirmed_at).map(|fork| fork.task.clone()).collect()
+    }
+}
+
 /// What one step takes over.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct InheritedStep {

@@ -119,6 +119,7 @@ fn view(plan: domain::RewindPlan) -> RewindPlan {
         steps: plan.steps.iter().map(StepId::to_string).collect(),
         effects: effects.collect(),
         tasks: tasks.collect(),
+        forks: plan.forks.iter().map(ToString::to_string).collect(),
         reopens: plan.reopens,
         digest: plan.digest,
     }
