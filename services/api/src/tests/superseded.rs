@@ -219,3 +219,36 @@ async fn an_identical_request_of_another_step_is_not_called_different() {
         assert_eq!(why.contains("differs"), !is_same, "{why}");
     }
 }
+
+/// Returns a field of each effect in a cancellation preview or report.
+fn stop_effects(stop: &Value, field: &str) -> Vec<Value> {
+    let effects = stop["items"].as_array().unwrap().iter().filter(|it| it["kind"] == "effect");
+    effects.map(|item| item[field].clone()).collect()
+}
+
+#[tokio::test]
+async fn a_cancellation_lists_an_effect_once_however_often_its_receipt_is_reused() {
+    let pay = |id| with(step(id, &[]), json!({ "undo": { "uses": "echo", "with": {} } }));
+    let wait = json!({ "id": "wait", "uses": "timer", "with": { "for": "1h" } });
+    let plan = json!({ "plan": { "kind": "sub", "steps": [pay("pay")] } });
+    let task = Scenario::start(json!([{ "id": "sub", "uses": "task", "with": plan }, wait])).await;
+    task.pay("pay", 10).await;
+    for _ in 0..2 {
+        task.rewind(json!({ "to": "sub" })).await;
+        assert_eq!(task.pay("pay", 10).await["do"], "kept");
+    }
+    task.idle().await;
+    assert_eq!(stop_effects(&task.get("stop-plan?mode=undo").await, "fate"), ["undone"]);
+    task.ok("own", "stop", json!({ "mode": "undo" })).await;
+    task.run("pay~undo-1", json!({})).await;
+    task.assert_state("cancelled").await;
+    assert_eq!(stop_effects(&task.get("settlement").await, "became"), ["undone"]);
+
+    let task = Scenario::start(json!([step("think", &[]), wait])).await;
+    task.add("think", json!([pay("pay1")])).await;
+    task.pay("pay1", 10).await;
+    task.rewind(json!({ "to": "think" })).await;
+    task.add("think", json!([pay("pay2")])).await;
+    assert_keeps_receipt(&task, "pay2").await;
+    assert_eq!(stop_effects(&task.get("stop-plan?mode=undo").await, "step"), ["pay1"]);
+}

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::item::{ItemState, PlanItem, PlannedAction, StopSubject};
 use crate::error::DecideError;
-use crate::ids::{HandlerName, StepId, WorkerId};
+use crate::ids::{HandlerName, StepId, TaskId, WorkerId};
 use crate::plan::{EffectLabels, OnStop};
 use crate::state::record::{
     Claim, Definition, Effect, EffectClass, EffectStatus, Effects, Gate, Header, Key, LastAttempt,
@@ -24,6 +24,8 @@ pub(super) enum AsOf {
 
 /// A task and those of its steps that a stop may touch, in the order of the plan.
 pub(super) struct AffectedSteps<'v> {
+    task: &'v TaskId,
+    is_fork: bool,
     pub header: &'v Header,
     pub gate: Gate,
     /// In the order of the plan; runs of an `undo` last.
@@ -96,7 +98,8 @@ pub(super) fn load_affected_steps(view: &View) -> Result<AffectedSteps<'_>, Deci
         );
     }
     let places = steps.iter().enumerate().map(|(place, seen)| (seen.step, place)).collect();
-    Ok(AffectedSteps { header, gate: view.gate()?, steps, places, confirmations })
+    let (task, is_fork) = (view.task(), view.meta()?.forked_from.is_some());
+    Ok(AffectedSteps { task, is_fork, header, gate: view.gate()?, steps, places, confirmations })
 }
 
 fn state<'v>(view: &'v View, step: &StepId) -> Result<Option<&'v StepState>, DecideError> {
@@ -159,6 +162,7 @@ impl AffectedSteps<'_> {
     /// Lists a step's effects that have happened, or may have.
     fn effects(&self, seen: &StepRecords<'_>, moment: AsOf, mode: StopMode) -> Vec<PlanItem> {
         let mut items = seen.effects(moment);
+        self.remove_reused(seen, &mut items);
         items.retain(|item| !self.was_undone_before(&item.subject));
         if seen.undoes_for_rewind() {
             // What became of the undo says it, unless something has happened.
@@ -172,6 +176,21 @@ impl AffectedSteps<'_> {
             }
         }
         items
+    }
+
+    /// Removes the generations that only reused a receipt, which are listed where they were sent.
+    fn remove_reused(&self, seen: &StepRecords<'_>, items: &mut Vec<PlanItem>) {
+        for (name, effect) in seen.effects.into_iter().flatten() {
+            // The ledger only counts reused generations. None of them has a confirmation.
+            let is_latest_reused = effect.origin.is_some() && effect.is_confirmed();
+            let count = effect.inherited.saturating_sub(u32::from(is_latest_reused));
+            let earlier = (1..effect.generation).map(|generation| seen.effect(name, generation));
+            let reused = earlier.filter(|subject| self.confirmation(subject).is_none());
+            let reused: Vec<StopSubject> = reused.take(count as usize).collect();
+            items.retain(|item| !reused.contains(&item.subject));
+        }
+        // In a fork, the step that sent the request may exist only in the source.
+        items.retain(|item| self.is_fork || item.sent_by.as_ref() != Some(self.task));
     }
 
     /// True if a rewind has had the effect undone, and no stop was asked for until then.

@@ -1,10 +1,12 @@
 //! Adds the effects of descendant tasks to a stop plan or a settlement.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use super::affected_steps::AsOf;
 use super::{
-    ItemOutcome, PlanItem, PlannedAction, SettledItem, Settlement, StopPlan, StopSubject, digest,
+    ItemOutcome, ItemState, PlanItem, PlannedAction, SettledItem, Settlement, StopPlan,
+    StopSubject, digest,
 };
 use crate::error::DecideError;
 use crate::ids::TaskId;
@@ -72,9 +74,27 @@ fn position(item: &mut PlanItem) -> Option<&mut u32> {
     }
 }
 
+/// Keeps one item for each confirmed effect, preferably that of its sender. A child task that
+/// replaces another one has a copy of its effects.
+fn remove_copies(children: &mut [ChildEffects]) {
+    let identity = |item: &PlanItem| {
+        let sender = item.sent_by.clone().or_else(|| item.task.clone());
+        (item.state == ItemState::Confirmed).then(|| (sender, item.subject.clone()))
+    };
+    let items = children.iter().flat_map(|child| &child.items).map(|settled| &settled.item);
+    let mut listed: BTreeSet<_> =
+        items.filter(|item| item.sent_by.is_none()).filter_map(identity).collect();
+    for child in children {
+        child.items.retain(|SettledItem { item, .. }| {
+            item.sent_by.is_none() || identity(item).is_none_or(|it| listed.insert(it))
+        });
+    }
+}
+
 /// Adjusts the effects of child tasks to the mode of a stop.
 fn for_mode(children: &[ChildEffects], mode: StopMode) -> Vec<ChildEffects> {
     let mut children = children.to_vec();
+    remove_copies(&mut children);
     for settled in children.iter_mut().flat_map(|child| &mut child.items) {
         let stays = mode != StopMode::Undo || settled.outcome == ItemOutcome::LeftByAnswer;
         if stays && position(&mut settled.item).is_some() {
