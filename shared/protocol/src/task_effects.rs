@@ -65,7 +65,7 @@ pub struct BlobView {
     pub sha256: String,
 }
 
-/// The latest generation of a side effect.
+/// One generation of a side effect.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct EffectView {
     /// The step that the side effect belongs to.
@@ -109,8 +109,8 @@ pub struct EffectView {
     pub says: Option<String>,
     /// The SHA-256 digest of the side effect's request.
     pub request_sha256: String,
-    /// The stored request, or the step's resolved input if that is the request. Absent if later
-    /// `redo` rounds have replaced it.
+    /// The stored request, or the step's resolved input if that is the request. Absent if that
+    /// input is more than 256 rounds old.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<PayloadView>,
     /// The response from the external system. Present when `landed`.

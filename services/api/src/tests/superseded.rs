@@ -252,3 +252,39 @@ async fn a_cancellation_lists_an_effect_once_however_often_its_receipt_is_reused
     assert_keeps_receipt(&task, "pay2").await;
     assert_eq!(stop_effects(&task.get("stop-plan?mode=undo").await, "step"), ["pay1"]);
 }
+
+#[tokio::test]
+async fn every_generation_is_listed_with_its_request() {
+    let declared =
+        json!({ "effect": { "class": "idempotent" }, "undo": { "uses": "other", "with": {} } });
+    let pay = |usd: u32| {
+        json!([with(with(step("pay", &[]), declared.clone()), json!({ "with": { "usd": usd } }))])
+    };
+    let listed = async |task: &Scenario| {
+        let (mut all, mut cursor) = (Vec::new(), String::new());
+        loop {
+            let page = task.get(&format!("effects?limit=1{cursor}")).await;
+            let [it] = &page["effects"].as_array().unwrap()[..] else { panic!("{page}") };
+            let (usd, is_undone) = (&it["request"]["value"]["usd"], it["undone_at"].is_string());
+            all.push(json!([it["generation"], usd, it["receipt"]["value"], is_undone]));
+            let Some(next) = page["next_cursor"].as_str() else { return Value::from(all) };
+            cursor = format!("&cursor={next}");
+        }
+    };
+    let task = Scenario::start(only("think")).await;
+    task.add("think", pay(10)).await;
+    task.run("pay", json!({ "output": "a" })).await;
+    task.rewind(json!({ "to": "think" })).await;
+    task.add("think", pay(20)).await;
+    assert_eq!(listed(&task).await, json!([[1, 10, "a", false]]));
+    task.answer("own", "pay", "send_also").await;
+    task.run("pay", json!({ "output": "b" })).await;
+    assert_eq!(listed(&task).await, json!([[1, 10, "a", false], [2, 20, "b", false]]));
+
+    task.rewind(json!({ "to": "pay", "undo_all": true })).await;
+    for (step, output) in [("pay~undo-2", ""), ("pay~undo-1", ""), ("pay", "c")] {
+        task.run(step, json!({ "output": output })).await;
+    }
+    let all = json!([[1, 10, "a", true], [2, 20, "b", true], [3, 20, "c", false]]);
+    assert_eq!(listed(&task).await, all);
+}

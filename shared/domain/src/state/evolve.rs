@@ -22,6 +22,7 @@ mod superseded;
 mod timers;
 mod tree;
 
+pub(crate) use self::effects::intended as intended_effect;
 use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::plan::TimeSpec;

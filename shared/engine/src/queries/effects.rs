@@ -2,6 +2,7 @@
 //!
 //! The header and each step count their side effects, so only records that exist are read.
 
+mod generations;
 mod undone;
 
 use std::sync::Arc;
@@ -9,12 +10,14 @@ use std::sync::Arc;
 use standfast_domain::canonical::digest_hex;
 use standfast_domain::ids::StepId;
 use standfast_domain::state::record::{Effect, EffectStatus, Effects, Key, Payload, Record};
+use standfast_domain::state::view::View;
 use standfast_domain::time::Time;
 
 use crate::ports::BATCH_MAX;
+use crate::queries::effects::generations::Generations;
 use crate::queries::effects::undone::undo_times;
 use crate::queries::records::{TaskRecords, read_task_records};
-use crate::{Engine, RequestError};
+use crate::{Engine, EngineError, RequestError};
 
 /// Chunks of step IDs read at a time. Dynamically added steps produce small chunks.
 const CHUNKS_AT_ONCE: u32 = 16;
@@ -28,8 +31,11 @@ const NAMES_PER_PAGE_MAX: usize = 4_000;
 /// Bytes of requests and receipts after which a page ends.
 const BYTES_PER_PAGE_MAX: usize = 4 * 1024 * 1024;
 
-/// Rounds searched for the request of a side effect, newest first.
-const ROUNDS_SEARCHED_MAX: u32 = 8;
+/// Inputs read at a time in the search for a side effect's request, newest first.
+const INPUTS_AT_ONCE: usize = 8;
+
+/// Rounds searched for the request of a side effect.
+const ROUNDS_SEARCHED_MAX: usize = 256;
 
 /// Pending side effects, and confirmed ones, that an explanation includes.
 const EXPLAINED_MAX: usize = 200;
@@ -44,19 +50,33 @@ pub struct EffectPosition {
     at: usize,
     /// The last effect of that step that was returned, if any.
     name: String,
+    /// Its last generation that was returned; `None` means all.
+    generation: Option<u32>,
 }
 
 impl EffectPosition {
     /// Encodes the position for a cursor.
     pub fn write(&self) -> String {
-        format!("{}.{}.{}", self.chunk, self.at, self.name)
+        let generation = self.generation.map(|number| format!("/{number}")).unwrap_or_default();
+        format!("{}.{}.{}{generation}", self.chunk, self.at, self.name)
     }
 
     /// Decodes a position.
     pub fn read(text: &str) -> Option<Self> {
         let mut parts = text.splitn(3, '.');
         let (chunk, at) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
-        Some(Self { chunk, at, name: parts.next()?.to_owned() })
+        let rest = parts.next()?;
+        let (name, generation) = match rest.split_once('/') {
+            Some((name, generation)) => (name, Some(generation.parse().ok()?)),
+            None => (rest, None),
+        };
+        Some(Self { chunk, at, name: name.to_owned(), generation })
+    }
+
+    /// Returns true if an earlier page has covered an effect of the step at `step`.
+    fn is_past(&self, step: (u32, usize), name: &str, generation: u32) -> bool {
+        let last = (self.name.as_str(), self.generation.unwrap_or(u32::MAX));
+        step == (self.chunk, self.at) && (name, generation) <= last
     }
 }
 
@@ -108,7 +128,7 @@ impl RecordedEffect {
     }
 }
 
-/// Returns up to `limit` side effects, and the position of the next page.
+/// Returns up to `limit` generations of side effects, and the position of the next page.
 pub async fn list_effects(
     engine: &Engine,
     base: &TaskRecords,
@@ -173,24 +193,30 @@ async fn read_page(
     limit: usize,
 ) -> Result<(Vec<RecordedEffect>, Option<EffectPosition>), RequestError> {
     let (mut effects, mut scanned, mut bytes) = (Vec::new(), 0, 0);
-
+    let (mut generations, mut last) = (Generations::default(), from.clone());
     let mut chunk = from.chunk;
     while let Some(StepNames { mut names, next }) = read_names(engine, base, chunk).await? {
         names.retain(|(position, _)| *position >= (from.chunk, from.at));
         for some in names.chunks(STEPS_AT_ONCE) {
             for (position, found) in read_steps(engine, base, some).await? {
-                let after = if position == (from.chunk, from.at) { from.name.as_str() } else { "" };
-                for (name, effect) in found.effects.iter().filter(|(name, _)| name.as_str() > after)
-                {
-                    if effects.len() == limit || bytes > BYTES_PER_PAGE_MAX {
-                        return Ok((effects, Some(position_before(position, &found, name))));
+                for (name, latest) in &found.effects {
+                    let all = generations.of(engine, base, (&found.step, name), latest).await?;
+                    for effect in
+                        all.iter().filter(|it| !from.is_past(position, name, it.generation))
+                    {
+                        if effects.len() == limit || bytes > BYTES_PER_PAGE_MAX {
+                            return Ok((effects, Some(last)));
+                        }
+                        let payloads =
+                            read_payloads(engine, base, &found.step, name, effect).await?;
+                        bytes += size(&payloads.request) + size(&payloads.receipt);
+                        effects.push(RecordedEffect {
+                            payloads,
+                            ..RecordedEffect::new(&found, name, effect)
+                        });
+                        let ((chunk, at), generation) = (position, Some(effect.generation));
+                        last = EffectPosition { chunk, at, name: name.clone(), generation };
                     }
-                    let payloads = read_payloads(engine, base, &found.step, name, effect).await?;
-                    bytes += size(&payloads.request) + size(&payloads.receipt);
-                    effects.push(RecordedEffect {
-                        payloads,
-                        ..RecordedEffect::new(&found, name, effect)
-                    });
                 }
             }
         }
@@ -201,11 +227,6 @@ async fn read_page(
         }
     }
     Ok((effects, None))
-}
-
-fn position_before((chunk, at): (u32, usize), found: &StepEffects, name: &str) -> EffectPosition {
-    let before = found.effects.keys().map(String::as_str).rfind(|other| *other < name);
-    EffectPosition { chunk, at, name: before.unwrap_or_default().to_owned() }
 }
 
 fn size(payload: &Option<Payload>) -> usize {
@@ -308,31 +329,44 @@ async fn read_payloads(
     Ok(EffectPayloads { request, receipt })
 }
 
-/// Finds the resolved input with the request's digest. Other rounds may have other inputs.
+/// Finds the input with the request's digest. Since then, the step may have got another input from
+/// a later round, an operator or a new definition.
 async fn input(
     engine: &Engine,
     base: &TaskRecords,
     step: &StepId,
     sha256: &str,
 ) -> Result<Option<serde_json::Value>, RequestError> {
-    let keys = vec![Key::Definition(step.clone()), Key::Step(step.clone())];
-    let mut records = read_task_records(engine, &base.task, keys).await?;
-    let plain = match records.remove(&Key::Definition(step.clone())) {
-        Some(Record::Definition(definition)) => Some(definition.plan.with.clone()),
-        _ => None,
+    let find = |view: &View| {
+        view.require_steps([step])?;
+        let (definition, state) = (view.definition(step)?, view.step(step)?);
+        let is_request = |input: &&serde_json::Value| digest_hex(input) == sha256;
+        if is_request(&&definition.plan.with) {
+            return Ok(Some(definition.plan.with.clone()));
+        }
+        let rounds = (1..=state.round).rev().take(ROUNDS_SEARCHED_MAX);
+        let given = (0..=state.last_modified_input()).rev();
+        let keys: Vec<Key> = rounds
+            .map(|round| Key::Resolution(step.clone(), round))
+            .chain(given.map(|number| Key::ModifiedInput(step.clone(), number)))
+            .collect();
+        for keys in keys.chunks(INPUTS_AT_ONCE) {
+            view.require(keys.iter().cloned())?;
+            let mut inputs = keys.iter().filter_map(|key| match view.get(key) {
+                Ok(Some(Record::Value(input))) => Some(input),
+                _ => None,
+            });
+            if let Some(input) = inputs.find(is_request) {
+                return Ok(Some(input.clone()));
+            }
+        }
+        let former = view.former_versions(step)?.into_iter();
+        Ok(former.map(|version| &version.definition.plan.with).find(is_request).cloned())
     };
-    let round = match records.remove(&Key::Step(step.clone())) {
-        Some(Record::Step(state)) => state.round,
-        _ => 1,
-    };
-    let rounds = (1..=round).rev().take(ROUNDS_SEARCHED_MAX as usize);
-    let keys: Vec<Key> = rounds.map(|round| Key::Resolution(step.clone(), round)).collect();
-    let mut records = read_task_records(engine, &base.task, keys.clone()).await?;
-    let resolved = keys.iter().filter_map(|key| match records.remove(key) {
-        Some(Record::Value(with)) => Some(with),
-        _ => None,
-    });
-    Ok(resolved.chain(plain).find(|with| digest_hex(with) == sha256))
+    match engine.query(&base.task, find).await {
+        Err(EngineError::Refused(_)) => Ok(None), // the task was removed meanwhile
+        found => Ok(found?),
+    }
 }
 
 #[cfg(test)]
@@ -342,8 +376,10 @@ mod tests {
     #[test]
     fn positions_round_trip() {
         for (chunk, at, name) in [(0, 0, ""), (12, 399, "main"), (1, 2, "a.b.c")] {
-            let from = EffectPosition { chunk, at, name: name.to_owned() };
-            assert_eq!(EffectPosition::read(&from.write()), Some(from));
+            for generation in [None, Some(2)] {
+                let from = EffectPosition { chunk, at, name: name.to_owned(), generation };
+                assert_eq!(EffectPosition::read(&from.write()), Some(from));
+            }
         }
         for text in ["", "1", "1.2", "x.1.a", "1.-1.a"] {
             assert_eq!(EffectPosition::read(text), None, "{text}");

@@ -186,7 +186,12 @@ fn confirmed(view: &mut View, confirmation: Confirmation) -> Result<Option<u32>,
 
 /// Makes an effect of an intent; `times` are when it may last be sent and when its request is
 /// settled.
-fn intended(at: Time, generation: u32, intent: &IntentRecord, times: [Time; 2]) -> Effect {
+pub(crate) fn intended(
+    at: Time,
+    generation: u32,
+    intent: &IntentRecord,
+    times: [Time; 2],
+) -> Effect {
     let [send_before, settled_by] = times;
     Effect {
         class: intent.class,

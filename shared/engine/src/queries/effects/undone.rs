@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use standfast_domain::ids::StepId;
 use standfast_domain::state::record::{
-    Confirmation, Effect, EffectStatus, Key, Record, StepState, StepStatus, StopMode,
+    Confirmation, Effect, EffectStatus, Key, Record, StepState, StepStatus,
 };
 use standfast_domain::time::Time;
 
@@ -21,8 +21,7 @@ pub(crate) async fn undo_times(
     base: &TaskRecords,
     effects: &[NamedEffect<'_>],
 ) -> Result<Vec<Option<Time>>, RequestError> {
-    let stop = base.gate.stop.as_ref();
-    if stop.is_none_or(|stop| stop.mode != StopMode::Undo) {
+    if base.header.undos == 0 {
         return Ok(vec![None; effects.len()]);
     }
     let earlier = earlier_numbers(engine, base, effects).await?;
@@ -42,7 +41,8 @@ pub(crate) async fn undo_times(
     Ok(runs.iter().map(|run| run.as_ref().and_then(succeeded_at)).collect())
 }
 
-/// Finds the confirmation numbers of side effects that older versions stored without one.
+/// Finds the confirmation numbers of earlier generations, and of side effects that older versions
+/// stored without one.
 async fn earlier_numbers(
     engine: &Engine,
     base: &TaskRecords,
@@ -54,7 +54,7 @@ async fn earlier_numbers(
     let wants = unnumbered.map(|(step, _, _)| Key::Definition((*step).clone())).collect();
     let definitions = read_task_records(engine, &base.task, wants).await?;
     let has_undo = |record: &Record| match record {
-        Record::Definition(definition) => definition.plan.undo.is_some(),
+        Record::Definition(definition) => definition.plan.undo.is_some() || definition.revised > 0,
         _ => false,
     };
     if !definitions.values().any(has_undo) {
