@@ -31,6 +31,11 @@ pub struct Question {
     /// The handler that undoes the side effect. Absent if it cannot be undone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undo: Option<String>,
+    /// The keys of the step's side effects that an earlier run has confirmed. After an approval,
+    /// the same request returns the stored receipt, and a different one is held as
+    /// `effect_changed`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub confirmed_effects: Vec<String>,
     /// Whether `standfast run --yes` may approve the request automatically.
     #[serde(default, skip_serializing_if = "crate::is_false")]
     pub unattended: bool,
@@ -42,6 +47,19 @@ pub struct Question {
     /// The action taken on expiry: `fail`, `skip` or `escalate`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_expiry: Option<String>,
+}
+
+impl Question {
+    /// Tells an approver which side effects of the step have already happened, if any.
+    pub fn confirmed_effects_note(&self) -> Option<String> {
+        (!self.confirmed_effects.is_empty()).then(|| {
+            format!(
+                "{}. Approving does not resend it: the same request reuses the receipt, and a \
+                 different one waits for an operator",
+                self.confirmed_effects.join(", ")
+            )
+        })
+    }
 }
 
 /// The exact operation under review, with its description.

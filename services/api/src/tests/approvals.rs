@@ -322,3 +322,14 @@ async fn an_added_approval_does_not_cover_a_later_step_in_a_fork() {
     let fork = task.fork(json!({ "from": "wait", "input": { "usd": 9000 } })).await;
     assert_asks_again(&fork, 9000).await;
 }
+
+#[tokio::test]
+async fn a_repeated_request_mentions_the_confirmed_effect() {
+    let task = approved(&[step("pay", &["ask"])]).await;
+    task.pay("pay", 10).await;
+    task.rewind(json!({ "to": "pay" })).await;
+    let key = format!("{}/pay/pay/1", task.task);
+    assert_eq!(task.question("pay").await["confirmed_effects"], json!([key]));
+    let why = task.get("explain").await["why"]["text"].to_string();
+    assert!(why.contains(&format!("already sent: {key}")), "{why}");
+}

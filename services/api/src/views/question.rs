@@ -6,7 +6,8 @@ use standfast_engine::queries::questions::PendingQuestion;
 use standfast_protocol::questions::{Asked, Question};
 
 pub(crate) fn view(now: Time, question: PendingQuestion) -> serde_json::Result<Question> {
-    let PendingQuestion { records: ref base, definition, ref hold, ask, asked } = question;
+    let PendingQuestion { records: ref base, definition, ref hold, ask, asked, confirmed_effects } =
+        question;
     let expires_at = base.gate.hold_ends_at(hold, now);
     let expires_at = expires_at.filter(|_| !base.gate.is_hold_clock_paused(hold));
     let plan = &definition.plan;
@@ -21,6 +22,7 @@ pub(crate) fn view(now: Time, question: PendingQuestion) -> serde_json::Result<Q
         approved_by: ask.votes.iter().map(|vote| vote.by.to_string()).collect(),
         owner: !ask.without_owner,
         undo: plan.undo.as_ref().map(|undo| undo.uses.to_string()),
+        confirmed_effects,
         unattended: ask.renewal.is_none() && plan.ask().is_some_and(|ask| ask.unattended),
         since: hold.since.rfc3339(),
         expires_at: expires_at.map(Time::rfc3339),

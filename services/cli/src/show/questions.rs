@@ -52,6 +52,7 @@ pub fn lines_with_input(
         rows.push(("Note", changed));
     }
     rows.push(("Re-requested", stated(&card["reason"])));
+    rows.extend(question.confirmed_effects_note().map(|note| ("Already sent", text::plain(&note))));
     for (name, digest) in card["artifacts"].as_object().into_iter().flatten() {
         rows.push(("Artifact", format!("{} {:.12}", text::plain(name), stated(digest))));
     }
@@ -128,6 +129,7 @@ mod tests {
             approved_by: vec!["user:ana".to_owned()],
             owner: true,
             undo: Some("exec".to_owned()),
+            confirmed_effects: Vec::new(),
             unattended: false,
             since: "2026-11-29T14:14:00.000Z".to_owned(),
             expires_at: Some("2026-11-30T14:14:00.000Z".to_owned()),
@@ -139,6 +141,13 @@ mod tests {
     fn a_card_omits_unstated_lines() {
         let question = question();
         insta::assert_snapshot!(lines(&question, &terminal(78)).join("\n"));
+    }
+
+    #[test]
+    fn a_card_mentions_a_confirmed_effect() {
+        let question = Question { confirmed_effects: vec!["t/pay/main/1".into()], ..question() };
+        let card = lines(&question, &terminal(100)).join("\n");
+        assert!(card.contains("Already sent  t/pay/main/1. Approving does not resend"), "{card}");
     }
 
     #[test]

@@ -28,6 +28,8 @@ pub struct PendingQuestion {
     pub ask: AskState,
     /// The content that the digest covers.
     pub asked: Value,
+    /// The keys of the step's side effects that an earlier run has confirmed.
+    pub confirmed_effects: Vec<String>,
 }
 
 /// A hold that the caller can answer.
@@ -142,8 +144,16 @@ pub(crate) async fn own_question(
     }
     let step = &definition.plan.id;
     let (card, input) = (Key::Card(step.clone(), state.round), state.input_key(step));
-    let keys = [card.clone()].into_iter().chain(input.clone()).collect();
+    let effects = (state.effects > 0).then(|| Key::Effects(step.clone()));
+    let keys = [card.clone()].into_iter().chain(input.clone()).chain(effects.clone()).collect();
     let mut found = read_task_records(engine, &base.task, keys).await?;
+    let confirmed_effects = match effects.and_then(|key| found.remove(&key)) {
+        Some(Record::Effects(effects)) => {
+            let confirmed = effects.iter().filter(|(_, effect)| effect.is_confirmed());
+            confirmed.map(|(name, effect)| effect.key(&base.task, step, name)).collect()
+        }
+        _ => Vec::new(),
+    };
     let mut value = |key: &Key| match found.remove(key) {
         Some(Record::Value(value)) => Some(value),
         _ => None,
@@ -159,5 +169,6 @@ pub(crate) async fn own_question(
         hold: Hold::clone(hold),
         ask: AskState::clone(ask),
         asked,
+        confirmed_effects,
     }))
 }

@@ -23,6 +23,7 @@ pub(super) fn lines(question: &Question) -> Vec<String> {
         _ => format!("  will run: {} {input}", plain(&asked.handler)),
     };
     lines.push(exactly);
+    lines.extend(question.confirmed_effects_note().map(|note| format!("  already sent: {note}")));
     if question.quorum > 1 {
         let so_far = match question.approved_by.is_empty() {
             true => "nobody".to_owned(),
