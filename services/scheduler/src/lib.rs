@@ -25,4 +25,4 @@ pub use intake::{Intake, IntakeGauges};
 pub use members::forget_schedulers;
 pub use ready_sweep::publish_ready;
 pub use scheduler::Scheduler;
-pub use takeover::end_all_claims;
+pub use takeover::{end_all_claims, end_builtin_claims};

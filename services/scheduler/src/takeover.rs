@@ -149,13 +149,23 @@ async fn list_claims(
     Ok(members)
 }
 
-/// Ends all claims at the start of the embedded mode, whose exclusive lock proves that no
-/// earlier process lives. Gives how many there were.
+/// Ends all claims at the start of an embedded process to which no worker can reconnect. Returns
+/// their number.
 pub async fn end_all_claims(engine: &Engine) -> Result<usize, EngineError> {
+    end_claims(engine, |_| true).await
+}
+
+/// Ends the claims of the built-in worker, which the directory lock proves to be dead. SDK workers
+/// may have survived the restart, so their claims expire as usual. Returns the number ended.
+pub async fn end_builtin_claims(engine: &Engine) -> Result<usize, EngineError> {
+    end_claims(engine, |claim| claim.principal == claim.worker.builtin_principal()).await
+}
+
+async fn end_claims(engine: &Engine, is_dead: fn(&Claim) -> bool) -> Result<usize, EngineError> {
     let mut ended = 0;
     for member in list_claims(engine, Partition::all().collect()).await? {
         let Some(entry) = ClaimEntry::parse(&member) else { continue };
-        let Some(claim) = read_claim(engine, &entry).await? else { continue };
+        let Some(claim) = read_claim(engine, &entry).await?.filter(is_dead) else { continue };
         let step = entry.step;
         let command = Command::ExpireClaim { step, attempt: claim.attempt, proven: true };
         engine.execute(&entry.task, command, Principal::system(), Vec::new()).await?;

@@ -220,7 +220,7 @@ impl WorkerService {
     /// Says as whom this worker claims and tells: who claimed an attempt may tell late what it
     /// came to.
     fn actor(&self) -> Principal {
-        Principal::new(format!("worker:{}", self.settings.worker)).expect("a worker's id is a name")
+        self.settings.worker.builtin_principal()
     }
 }
 

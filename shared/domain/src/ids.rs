@@ -220,6 +220,11 @@ impl WorkerId {
         push_letters(&mut text, &bytes);
         Self::new(text)
     }
+
+    /// Returns the principal of a built-in worker with this ID. An SDK worker has its token's.
+    pub fn builtin_principal(&self) -> Principal {
+        Principal::new(format!("worker:{self}")).expect("a worker's ID is a name")
+    }
 }
 
 /// Adds [`TASK_ID_CHARS`] letters, five bits each.

@@ -1,12 +1,14 @@
 //! Heartbeats, progress, lost claims and queue timeouts, with the built-in worker.
 
 use serde_json::{Value, json};
-use standfast_domain::ids::{StepId, TaskId};
+use standfast_domain::ids::{Principal, StepId, TaskId, WorkerId};
 use standfast_domain::rules::Command;
 use standfast_domain::state::event::{Change, LateResult};
 use standfast_domain::state::hold::HoldReason;
 use standfast_domain::state::outcome::FailureClass;
 use standfast_domain::state::record::{Key, Record, StepStatus, TaskState};
+use standfast_engine::dispatch::claims::StepClaimRequest;
+use standfast_scheduler::{end_all_claims, end_builtin_claims};
 use standfast_tests::embedded::TestInstallation;
 use standfast_tests::wait;
 
@@ -179,5 +181,33 @@ async fn a_step_behind_a_full_worker_fails_after_its_queue_time_and_says_so() {
     assert!(hold.message.ends_with("handler `exec` are busy"), "{}", hold.message);
     std::fs::write(directory.path().join("gate"), "").unwrap();
     world.wait_verified(&first, TaskState::Completed).await;
+    world.shut_down().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restart_leaves_the_claims_of_sdk_workers() {
+    let directory = tempfile::tempdir().unwrap();
+    let world = TestInstallation::open(directory.path()).await;
+    let worker = WorkerId::new("w-1").unwrap();
+    let mut tasks = Vec::new();
+    for principal in [worker.builtin_principal(), Principal::new("worker:local").unwrap()] {
+        let task = world.submit(plan("true", json!({}))).await.unwrap();
+        let request = StepClaimRequest {
+            task: task.clone(),
+            step: StepId::new("a").unwrap(),
+            attempt: None,
+            worker: worker.clone(),
+            principal,
+            length: world.claim_length,
+            handlers: None,
+            request: None,
+        };
+        world.claims.claim(&request).await.unwrap();
+        tasks.push(task);
+    }
+    assert_eq!(end_builtin_claims(&world.engine).await.unwrap(), 1);
+    assert_eq!(failures(&world, &tasks[0]).await.len(), 1);
+    assert_eq!(failures(&world, &tasks[1]).await, []);
+    assert_eq!(end_all_claims(&world.engine).await.unwrap(), 1);
     world.shut_down().await;
 }

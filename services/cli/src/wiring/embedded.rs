@@ -21,7 +21,9 @@ use standfast_engine::Engine;
 use standfast_engine::installation::tokens::{Identity, sha256_hex};
 use standfast_engine::ports::RandomSource;
 use standfast_engine::runtime::time::SystemRandom;
-use standfast_scheduler::{Scheduler, end_all_claims, forget_schedulers, publish_ready};
+use standfast_scheduler::{
+    Scheduler, end_all_claims, end_builtin_claims, forget_schedulers, publish_ready,
+};
 use standfast_stores::redb::{RedbOpenError, RedbStore};
 use standfast_worker::handlers::exec::reap_orphans;
 use standfast_worker::{EnvironmentSecrets, WorkerService};
@@ -196,8 +198,13 @@ async fn start(
         parts.retention = work.retain.retain;
         parts.claim_length = work.claim.length;
         reap_orphans(&parts.installation.id);
-        // Holding the lock proves that no earlier worker or scheduler is running.
-        end_all_claims(&parts.engine).await.map_err(stores::failure)?;
+        // The lock proves that no earlier built-in worker or scheduler is running. SDK workers can
+        // only come back through the public listener.
+        let ended = match public {
+            Some(_) => end_builtin_claims(&parts.engine).await,
+            None => end_all_claims(&parts.engine).await,
+        };
+        ended.map_err(stores::failure)?;
         forget_schedulers(&parts.engine).await.map_err(stores::failure)?;
         // In-memory queues do not survive a restart, so rebuild them from the store.
         publish_ready(&parts.engine).await.map_err(stores::failure)?;
