@@ -37,6 +37,9 @@ pub struct ForkPlan {
     pub kept: Vec<String>,
     /// Steps that run in the fork.
     pub steps: Vec<String>,
+    /// The steps among `steps` that will wait for a new approval before they run.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub approvals: Vec<String>,
     /// Confirmed or uncertain side effects of `steps`. An identical request is not sent again; a
     /// different request holds the step with `effect_changed`.
     pub effects: Vec<InheritedEffect>,

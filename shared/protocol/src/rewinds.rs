@@ -75,6 +75,9 @@ pub struct RewindPlan {
     /// The functions among `steps` that keep their calls, except the `withdrawn` ones.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub resumed: Vec<String>,
+    /// The steps among `steps` that will wait for a new approval before they run.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub approvals: Vec<String>,
     /// The number of unaffected steps.
     pub kept: u32,
     /// The confirmed side effects of `steps` and `withdrawn`.

@@ -333,3 +333,52 @@ async fn a_repeated_request_mentions_the_confirmed_effect() {
     let why = task.get("explain").await["why"]["text"].to_string();
     assert!(why.contains(&format!("already sent: {key}")), "{why}");
 }
+
+/// `pay` follows `ask` through `wait`, and reads the task's input.
+fn indirect() -> [Value; 2] {
+    let wait =
+        with(step("wait", &["ask"]), json!({ "with": { "for": "${{ steps.ask.output }}" } }));
+    [wait, with(pay("wait", "input.usd"), json!({ "needs": ["ask", "wait"] }))]
+}
+
+#[tokio::test]
+async fn previews_predict_which_steps_ask_again() {
+    let task = approved(&indirect()).await;
+    task.run("wait", json!({})).await;
+    task.run("pay", json!({})).await;
+    assert_eq!(task.rewind(json!({ "to": "pay" })).await["approvals"], json!(["pay"]));
+    assert_asks_again(&task, 10).await;
+    assert_eq!(task.rewind(json!({ "input": { "usd": 20 } })).await["approvals"], json!(["pay"]));
+    assert_asks_again(&task, 20).await;
+
+    assert_eq!(task.rewind(json!({ "to": "ask" })).await["approvals"], Value::Null);
+    task.answer("ana", "ask", "approve").await;
+    task.run("wait", json!({})).await;
+    task.run("pay", json!({})).await;
+
+    for (from, asks) in [("0", Value::Null), ("wait", json!(["pay"]))] {
+        assert_eq!(task.ok("own", "forks/plan", json!({ "from": from })).await["approvals"], asks);
+    }
+    assert_asks_again(&task.fork(json!({ "from": "wait" })).await, 20).await;
+}
+
+#[tokio::test]
+async fn explain_predicts_which_answers_lead_to_another_approval() {
+    let task = Scenario::start(json!([&[ask(json!({}))], &indirect()[..]].concat())).await;
+    let next = async || task.get("explain").await["next"]["text"].to_string();
+    let text = next().await;
+    assert!(text.contains("on approve: run wait, pay · "), "{text}");
+    assert!(text.contains("on modify: run wait, pay (requires approval again: pay)"), "{text}");
+    task.answer("ana", "ask", "reject").await;
+    let text = next().await;
+    assert!(text.contains("on retry: approval is requested again"), "{text}");
+
+    task.answer("own", "ask", "retry").await;
+    let digest = task.question("ask").await["digest"].clone();
+    let modify = json!({ "answer": "modify", "input": { "usd": 5 }, "digest": digest });
+    assert_eq!(task.try_answer("ana", "ask", modify).await.status, 200);
+    let text = next().await;
+    assert!(text.contains("run pay (requires approval again: pay)"), "{text}");
+    task.run("wait", json!({})).await;
+    assert_asks_again(&task, 10).await;
+}

@@ -16,6 +16,7 @@ use standfast_domain::queries::stop_plan::{ItemOutcome, PlanItem, StopSubject};
 use standfast_domain::state::record::{Definition, Fork, Phase};
 use standfast_domain::time::Time;
 use standfast_engine::dispatch::registry::WorkerInfo;
+use standfast_engine::queries::approvals::Reapprovals;
 use standfast_engine::queries::effects::RecordedEffect;
 use standfast_engine::queries::explanation::{Explanation, StopStatus};
 use standfast_engine::queries::step_status::last_attempt;
@@ -54,6 +55,7 @@ pub(crate) struct ExplainContext<'a> {
     pub summary: &'a TaskSummary,
     /// The definitions of the active steps and their dependents.
     pub definitions: &'a BTreeMap<StepId, Definition>,
+    pub reapprovals: &'a Reapprovals,
     pub artifacts: &'a [ArtifactView],
     pub workers: &'a [WorkerInfo],
     /// The process that must be started before the task can make progress.
@@ -87,6 +89,7 @@ pub(crate) fn view(
     let mut explanation = explain(&ExplainContext {
         summary: &facts.summary,
         definitions: &facts.definitions,
+        reapprovals: &facts.reapprovals,
         artifacts: &step::artifacts(base, &facts.artifacts),
         workers: &facts.workers,
         unattended,

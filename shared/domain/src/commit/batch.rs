@@ -1,6 +1,7 @@
 //! Decides a task's pending commands as one batch. If records are missing, the caller loads them
 //! and runs the batch again.
 
+pub mod dry_run;
 mod prefetch;
 
 use std::collections::{BTreeMap, BTreeSet};

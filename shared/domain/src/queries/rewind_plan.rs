@@ -13,6 +13,9 @@ pub struct RewindPlan {
     pub withdrawn: Vec<StepId>,
     /// The functions among `steps` that keep their other calls.
     pub resumed: Vec<StepId>,
+    /// The steps among `steps` that will wait for approval. A separate dry run finds them, because
+    /// that requires their expressions.
+    pub approvals: Vec<StepId>,
     /// How many steps are unaffected.
     pub kept: u32,
     /// Effects of these steps that have happened.

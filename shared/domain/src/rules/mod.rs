@@ -37,6 +37,7 @@ pub use approvals::ask::DIGEST_CHARS_MIN;
 pub use approvals::ask::Verdict;
 pub use approvals::ask::question;
 pub use approvals::escalate::Escalation;
+pub use approvals::forecast::steps_to_approve;
 pub use approvals::{StepReads, child_guards};
 pub use children::ChildrenCommand;
 pub use children::EndedChild;

@@ -12,6 +12,7 @@ use standfast_domain::state::record::{Key, Payload};
 
 use crate::commands::overrides::{output_size_fault, reject_faults, replace_fields};
 use crate::commands::task_control::{TaskChange, change_task};
+use crate::queries::approvals;
 use crate::queries::checkpoints::find_checkpoint;
 use crate::queries::records::{TaskRecords, read_task_records};
 use crate::queries::task::task_input;
@@ -54,7 +55,13 @@ pub async fn rewind_task(
             RewindTarget::Output(step, Payload::Inline(value))
         }
     };
-    Ok(execute_rewind(engine, caller, &base.task, RewindRequest { to, ..request }).await?)
+    let request = RewindRequest { to, ..request };
+    let mut outcome = execute_rewind(engine, caller, &base.task, request.clone()).await?;
+    if let RewindOutcome::Preview(plan) = &mut outcome {
+        plan.approvals =
+            approvals::after_rewind(engine, &base.task, (&request, &plan.steps)).await?;
+    }
+    Ok(outcome)
 }
 
 pub(crate) async fn execute_rewind(

@@ -15,6 +15,7 @@ use standfast_domain::state::record::{
 use crate::commands::children::TasksBelow;
 use crate::commands::stopping::StopPlanSnapshot;
 use crate::dispatch::registry::{WorkerInfo, WorkerRegistry};
+use crate::queries::approvals::{Reapprovals, reapprovals};
 use crate::queries::artifacts::list_artifacts;
 use crate::queries::children::{descendant_totals, find_blocked_children};
 use crate::queries::effects::{RecordedEffect, pending_and_confirmed};
@@ -44,6 +45,8 @@ pub struct Explanation {
     pub summary: TaskSummary,
     /// The definitions of the active steps and their dependents.
     pub definitions: BTreeMap<StepId, Definition>,
+    /// The upcoming steps that will request approval again.
+    pub reapprovals: Reapprovals,
     /// The artifacts, in plan order.
     pub artifacts: Vec<(StepId, Artifact)>,
     /// The online workers, if any step is active.
@@ -101,6 +104,7 @@ pub async fn explain_task(
         questions.extend(found.map(|found| (step.clone(), found)));
     }
     Ok(Explanation {
+        reapprovals: reapprovals(engine, &summary, &definitions).await?,
         artifacts: list_artifacts(engine, base).await?,
         workers: online_workers(registry.filter(|_| !summary.active_steps.is_empty())).await?,
         staged: steps_with_effects(engine, &summary, &pending).await?,

@@ -1,6 +1,7 @@
 //! Use cases that read tasks.
 
 pub mod access;
+pub mod approvals;
 pub mod artifacts;
 pub mod attempts;
 pub mod checkpoints;

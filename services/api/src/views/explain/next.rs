@@ -34,8 +34,7 @@ pub(super) fn next(facts: &ExplainContext<'_>, view: &TaskView) -> UpcomingSteps
         }
     }
     if !moving.is_empty() {
-        let list: Vec<&str> = moving.iter().map(StepId::as_str).collect();
-        text.insert(0, format!("run {}", names(&list)));
+        text.insert(0, run_text(&moving, facts.reapprovals.after(None)));
         let by_itself = |step: &StepId| NextStep { step: step.to_string(), after: None };
         steps.splice(0..0, moving.iter().take(SHOWN_MAX).map(by_itself));
     }
@@ -56,6 +55,16 @@ pub(super) fn next(facts: &ExplainContext<'_>, view: &TaskView) -> UpcomingSteps
     UpcomingSteps { steps, at: timer.map(|(at, _)| at.rfc3339()), text }
 }
 
+/// Lists upcoming steps, and those among them that will first request approval again.
+fn run_text(steps: &[StepId], reapprovals: &[StepId]) -> String {
+    let all: Vec<&str> = steps.iter().map(StepId::as_str).collect();
+    let asking = steps.iter().filter(|step| reapprovals.contains(step));
+    match &asking.map(StepId::as_str).collect::<Vec<_>>()[..] {
+        [] => format!("run {}", names(&all)),
+        asking => format!("run {} (requires approval again: {})", names(&all), names(asking)),
+    }
+}
+
 /// Describes the consequence of each answer to a hold.
 fn after_answers(
     facts: &ExplainContext<'_>,
@@ -70,6 +79,7 @@ fn after_answers(
         {
             None => continue,
             Some(Forecast::Runs) => Ok(from(&live.step)),
+            Some(Forecast::AsksAgain) => Err("approval is requested again"),
             Some(Forecast::Continues) => Ok(facts.following_steps(&live.step)),
             Some(Forecast::Redoes(step)) => Ok(from(&step)),
             Some(Forecast::Branches) => {
@@ -79,13 +89,14 @@ fn after_answers(
             Some(Forecast::Fails) => Err("the task fails"),
         };
         let outcome = next.map_or_else(str::to_owned, |next| {
-            let next: Vec<String> = next.iter().map(StepId::to_string).collect();
             let after = Some(answer.to_string());
-            steps.extend(next.iter().map(|it| NextStep { step: it.clone(), after: after.clone() }));
+            steps.extend(
+                next.iter().map(|it| NextStep { step: it.to_string(), after: after.clone() }),
+            );
             if next.is_empty() {
                 "no further steps".to_owned()
             } else {
-                format!("run {}", names(&next))
+                run_text(&next, facts.reapprovals.after(Some((&live.step, *answer))))
             }
         });
         text.push(format!("on {answer}: {outcome}"));

@@ -195,6 +195,7 @@ fn explanation(
     let facts = ExplainContext {
         summary: &summary,
         definitions: &definitions,
+        reapprovals: &Reapprovals::default(),
         artifacts: &[],
         workers: &[],
         unattended: None,

@@ -6,7 +6,7 @@ use clap::Args;
 use standfast_protocol::forks::{ForkPlan, ForkRequest};
 use standfast_protocol::tasks::TaskView;
 
-use super::rewind_plan::named;
+use super::rewind_plan::{approvals_line, named};
 use crate::commands::start::warnings;
 use crate::connect::{IfMissing, ServerArgs, connect};
 use crate::exit::Exit;
@@ -113,6 +113,7 @@ fn lines(plan: &ForkPlan) -> Vec<String> {
         format!("reuse       {}", named(&plan.kept)),
         format!("run         {}", named(&plan.steps)),
     ];
+    lines.extend(approvals_line(&plan.approvals));
     for effect in &plan.effects {
         let (step, name) = (text::plain(&effect.step), text::plain(&effect.name));
         let what = match effect.uncertain {
@@ -154,6 +155,7 @@ mod tests {
             kept: vec!["find".to_owned()],
             steps: vec!["mail".to_owned(), "pay".to_owned()],
             effects: vec![effect("mail", false), effect("pay", true)],
+            approvals: vec!["pay".to_owned()],
             continues: true,
         };
         insta::assert_snapshot!(lines(&plan).join("\n"));

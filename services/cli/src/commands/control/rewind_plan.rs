@@ -164,6 +164,11 @@ pub fn named(steps: &[String]) -> String {
     }
 }
 
+/// Names the steps of a preview that will wait for approval, if any.
+pub fn approvals_line(steps: &[String]) -> Option<String> {
+    (!steps.is_empty()).then(|| format!("ask         for a new approval before {}", named(steps)))
+}
+
 /// Formats a preview.
 pub(super) fn lines(plan: &RewindPlan) -> Vec<String> {
     let mut lines = Vec::new();
@@ -184,6 +189,7 @@ pub(super) fn lines(plan: &RewindPlan) -> Vec<String> {
     if !rerun.is_empty() || plan.resumed.is_empty() {
         lines.push(format!("rerun       {}", named(&rerun)));
     }
+    lines.extend(approvals_line(&plan.approvals));
     if !plan.withdrawn.is_empty() {
         lines.push(format!("remove      {}", named(&plan.withdrawn)));
     }
@@ -248,6 +254,7 @@ mod tests {
             steps,
             withdrawn: Vec::new(),
             resumed: Vec::new(),
+            approvals: Vec::new(),
             kept: 3,
             effects,
             tasks,

@@ -6,6 +6,7 @@
 pub(crate) mod ask;
 mod coverage;
 pub(crate) mod escalate;
+pub(crate) mod forecast;
 mod guards;
 
 use std::collections::{BTreeMap, BTreeSet};

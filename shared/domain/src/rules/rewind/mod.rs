@@ -258,7 +258,18 @@ fn plan(
     let withdrawn = scope.added.withdrawn.clone();
     let resumed = scope.journals.resumed.clone();
     let forks = undo::forks_with_receipts(view, &effects)?;
-    Ok(RewindPlan { steps, resumed, withdrawn, kept, effects, tasks, forks, reopens, digest })
+    Ok(RewindPlan {
+        steps,
+        resumed,
+        approvals: Vec::new(),
+        withdrawn,
+        kept,
+        effects,
+        tasks,
+        forks,
+        reopens,
+        digest,
+    })
 }
 
 /// Puts the steps and effects in the order that the task lists them in.

@@ -2,6 +2,7 @@
 
 use crate::ids::StepId;
 use crate::plan::{OnFailure, Uses};
+use crate::rules::approvals::ask::is_unapproved;
 use crate::rules::children::usual_failure_policy;
 use crate::rules::functions;
 use crate::state::hold::Answer;
@@ -11,8 +12,10 @@ use crate::state::record::{Definition, Header, StepState};
 /// What follows from an answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Forecast {
-    /// The step runs, or asks, again. Its dependents follow.
+    /// The step runs again. Its dependents follow.
     Runs,
+    /// The step requests approval again, and nothing runs until it is granted.
+    AsksAgain,
     /// The step settles and its dependents follow.
     Continues,
     /// Only dependents whose `if` names the step can run. The others are skipped.
@@ -34,6 +37,7 @@ pub fn forecast(
     let default =
         functions::raised(definition, FailureClass::Rejected).or(usual_failure_policy(header));
     let is_approval = matches!(definition.plan.uses, Uses::Approval(_));
+    let is_wait = matches!(definition.plan.uses, Uses::Input(_) | Uses::Signal(_));
     let without_step = if is_approval { Forecast::Branches } else { Forecast::Continues };
     Some(match answer {
         Answer::Reject => match definition.plan.on_failure.as_ref().or(default.as_ref()) {
@@ -44,6 +48,7 @@ pub fn forecast(
             }
             Some(OnFailure::Redo { .. } | OnFailure::Pause) | None => Forecast::Blocks,
         },
+        Answer::Retry if !is_wait && is_unapproved(definition, state) => Forecast::AsksAgain,
         Answer::Keep if definition.plan.function => Forecast::Runs,
         Answer::Skip => without_step,
         Answer::Approve | Answer::Modify if is_approval => Forecast::Continues,

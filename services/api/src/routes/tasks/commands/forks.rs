@@ -13,6 +13,7 @@ use standfast_domain::rules::Submission;
 use standfast_domain::rules::fork::Inheritance;
 use standfast_domain::rules::permissions::Permission;
 use standfast_engine::commands::fork::request::{ForkOptions, fork_task, prepare_fork};
+use standfast_engine::queries::approvals;
 use standfast_engine::queries::records::TaskRecords;
 use standfast_protocol::forks::{ForkPlan, ForkRequest, InheritedEffect};
 use standfast_protocol::paths;
@@ -36,8 +37,10 @@ pub(crate) async fn plan(
 ) -> Result<Json<ForkPlan>, ApiError> {
     let request = extract::json(&headers, body, PLAN_BYTES_MAX).await?;
     let options = options(&caller, &records, request, None)?;
-    let (_, submission) = prepare_fork(&api.submitter(&caller.identity), &records, options).await?;
-    Ok(Json(view(&records, &submission)))
+    let (new, submission) =
+        prepare_fork(&api.submitter(&caller.identity), &records, options).await?;
+    let approvals = approvals::in_fork(api.engine(), &new, &submission).await?;
+    Ok(Json(view(&records, &submission, &approvals)))
 }
 
 /// Forks a task. The same principal, key and body return the same task.
@@ -78,7 +81,7 @@ fn options(
     Ok(ForkOptions { from, input, plan, plan_dir, key, sha256 })
 }
 
-fn view(of: &TaskRecords, submission: &Submission) -> ForkPlan {
+fn view(of: &TaskRecords, submission: &Submission, approvals: &[StepId]) -> ForkPlan {
     let none = Inheritance::default();
     let inherited = submission.inherited.as_deref().unwrap_or(&none);
     let (mut kept, mut effects) = (Vec::new(), Vec::new());
@@ -102,6 +105,7 @@ fn view(of: &TaskRecords, submission: &Submission) -> ForkPlan {
         checkpoint: inherited.forked_from.as_ref().map_or(0, |origin| origin.checkpoint),
         kept: names(kept),
         steps: names(steps),
+        approvals: names(approvals.iter().collect()),
         effects,
         continues: !of.header.state.is_final(),
     }
