@@ -161,11 +161,23 @@ pub fn show_amount(amount: u64) -> String {
     }
 }
 
+/// Formats micro-dollars as `$1.25`, with more digits for fractions of a cent.
+pub fn show_dollars(micros: u64) -> String {
+    let digits = format!("{:06}", micros % ONE);
+    format!("${}.{:0<2}", micros / ONE, digits.trim_end_matches('0'))
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn dollars_are_not_rounded_to_cents() {
+        let shown = [0, 1, 35_000, 1_200_000].map(show_dollars);
+        assert_eq!(shown, ["$0.00", "$0.000001", "$0.035", "$1.20"]);
+    }
 
     #[test]
     fn amounts_are_exact_and_rounded_up() {

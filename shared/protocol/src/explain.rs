@@ -62,7 +62,7 @@ impl TaskExplanation {
             ("Next", &self.next.text),
             ("Effects", &self.landed.text),
             ("Pending", &self.open.text),
-            ("On cancel", &self.stop_now.text),
+            (if self.stands.stop.is_some() { "Outcome" } else { "On cancel" }, &self.stop_now.text),
         ];
         let mut lines = self.task.text.clone();
         for (name, text) in parts {

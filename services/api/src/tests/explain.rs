@@ -1,6 +1,7 @@
 //! The explanation of a finished task shows its result or error, and no empty sections.
 
 use serde_json::{Value, json};
+use standfast_protocol::explain::TaskExplanation;
 
 use super::{TestApi, chain};
 
@@ -40,4 +41,14 @@ async fn a_large_result_is_shortened() {
 async fn a_failed_task_shows_its_error() {
     let outcome = json!({ "status": "failed", "class": "permanent", "message": "card declined" });
     assert_eq!(outcome_lines(outcome).await, ["error: step `a` failed: card declined"]);
+}
+
+#[tokio::test]
+async fn a_past_cancellation_is_not_headed_as_a_preview() {
+    let world = TestApi::open().await;
+    let task = world.submit(&chain(&["a"])).await;
+    world.post(&format!("/v1/tasks/{task}/stop"), &json!({})).await;
+    let explanation = world.get(&format!("/v1/tasks/{task}/explain")).await.json();
+    let text = serde_json::from_value::<TaskExplanation>(explanation).unwrap().lines().join("\n");
+    assert!(text.contains("Outcome     cancelled by") && !text.contains("On cancel"), "{text}");
 }

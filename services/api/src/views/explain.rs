@@ -10,7 +10,7 @@ mod why;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use standfast_domain::amounts::{USD, show_amount};
+use standfast_domain::amounts::{USD, show_amount, show_dollars};
 use standfast_domain::ids::StepId;
 use standfast_domain::queries::stop_plan::{ItemOutcome, PlanItem, StopSubject};
 use standfast_domain::state::record::{Definition, Fork, Phase};
@@ -34,7 +34,7 @@ use standfast_protocol::tasks::{StepCounts, TaskState, TaskView};
 use self::children::add_tasks_below;
 use super::effect::EffectDetails;
 use super::{step, task};
-use crate::views::text::{clock, count, line, money, names, span};
+use crate::views::text::{clock, count, line, names, span};
 
 /// Forks that the head names.
 const FORKS_NAMED_MAX: usize = 5;
@@ -308,11 +308,12 @@ fn task_status(facts: &ExplainContext<'_>, view: &TaskView) -> TaskOverview {
     let attempts = count(view.attempts, "attempt");
     let limit_of_usd = view.limits.iter().find(|limit| limit.meter == USD);
     let limit_usd_micros = limit_of_usd.and_then(|limit| limit.limit_micros);
-    let most = limit_usd_micros.map_or_else(String::new, |most| format!(" of {}", money(most)));
+    let most =
+        limit_usd_micros.map_or_else(String::new, |most| format!(" of {}", show_dollars(most)));
     let mut text = vec![format!(
         "{place}; {} · {attempts}, {}{most}",
         step_counts_text(&view.steps),
-        money(view.cost_usd_micros.max(limit_of_usd.map_or(0, |limit| limit.spent_micros)))
+        show_dollars(view.cost_usd_micros.max(limit_of_usd.map_or(0, |limit| limit.spent_micros)))
     )];
     text.extend(lease_text(facts, view));
     text.extend(view.checkpoint.as_ref().map(|name| format!("last checkpoint: {name}")));

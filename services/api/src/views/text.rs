@@ -79,12 +79,6 @@ pub(crate) fn bytes(bytes: u64) -> String {
     }
 }
 
-/// Writes micro-dollars in cents, rounded up so that no cost looks free.
-pub(crate) fn money(usd_micros: u64) -> String {
-    let cents = usd_micros.div_ceil(10_000);
-    format!("${}.{:02}", cents / 100, cents % 100)
-}
-
 /// Writes a count with its noun.
 pub(crate) fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
@@ -135,10 +129,6 @@ mod tests {
         ] {
             assert_eq!(bytes(number), text);
         }
-        assert_eq!(
-            (money(0), money(1), money(120_000)),
-            ("$0.00".into(), "$0.01".into(), "$0.12".into())
-        );
     }
 
     #[test]

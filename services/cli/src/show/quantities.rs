@@ -1,5 +1,6 @@
 //! Human-readable times, durations, sizes and costs.
 
+pub use standfast_domain::amounts::show_dollars as dollars;
 use standfast_domain::time::Time;
 
 use crate::output::OutputStyle;
@@ -78,16 +79,6 @@ pub fn bytes(count: u64) -> String {
         unit += 1;
     }
     format!("{}.{} {}", tenths / 10, tenths % 10, UNITS[unit])
-}
-
-/// Formats micro-dollars as `$1.25`, with more digits for fractions of a cent.
-pub fn dollars(micros: u64) -> String {
-    let (whole, part) = (micros / 1_000_000, micros % 1_000_000);
-    if part.is_multiple_of(10_000) {
-        return format!("${whole}.{:02}", part / 10_000);
-    }
-    let digits = format!("{part:06}");
-    format!("${whole}.{}", digits.trim_end_matches('0'))
 }
 
 /// Writes a count with its word: `1 attempt`, `3 attempts`.

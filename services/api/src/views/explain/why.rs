@@ -290,7 +290,10 @@ fn hold_lines(facts: &ExplainContext<'_>, hold: &HoldView) -> Vec<String> {
         Some(HoldReason::Failures | HoldReason::UndoFailed) => line(message, MESSAGE_CHARS_MAX),
         _ => plain(message),
     };
-    let mut lines = vec![format!("{name} is on hold ({}): {message}", hold.reason)];
+    let mut lines = vec![match message.starts_with("waits for ") {
+        true => format!("{name} {message}"), // the message already names the reason
+        false => format!("{name} is on hold ({}): {message}", hold.reason),
+    }];
     lines.extend(hold.errors.iter().take(SHOWN_MAX).map(|error| {
         format!("  {}: {}", error.pointer, line(&error.message, 2 * MESSAGE_CHARS_MAX))
     }));

@@ -3,7 +3,7 @@
 use clap::Args;
 use serde_json::json;
 use standfast_protocol::results::TaskResult;
-use standfast_protocol::tasks::{TaskState, TaskView};
+use standfast_protocol::tasks::{StepCounts, TaskState, TaskView};
 
 use crate::connect::{IfMissing, ServerArgs, connect};
 use crate::exit::Exit;
@@ -65,10 +65,7 @@ fn lines(
 ) -> Vec<String> {
     let mut rows = vec![
         ("state", tasks::state_and_reason(task)),
-        (
-            "steps",
-            format!("{} of {} done", task.steps.succeeded + task.steps.skipped, task.steps.total),
-        ),
+        ("steps", progress(&task.steps)),
         ("created", when_both(&task.created_at, style)),
     ];
     rows.extend(task.ended_at.as_ref().map(|at| ("finished", when_both(at, style))));
@@ -93,11 +90,26 @@ fn lines(
     lines
 }
 
+/// Counts finished steps. Skipped steps, which include those that a rewind withdrew, are not done.
+fn progress(steps: &StepCounts) -> String {
+    let done = format!("{} of {} done", steps.succeeded, steps.total.saturating_sub(steps.skipped));
+    match steps.skipped {
+        0 => done,
+        skipped => format!("{done}; {skipped} more skipped or withdrawn"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::output::samples::terminal;
     use crate::show::samples;
+
+    #[test]
+    fn withdrawn_steps_are_not_done() {
+        let steps = StepCounts { total: 9, succeeded: 2, skipped: 6, ..StepCounts::default() };
+        assert_eq!(progress(&steps), "2 of 3 done; 6 more skipped or withdrawn");
+    }
 
     #[test]
     fn a_blocked_task_shows_its_hold() {

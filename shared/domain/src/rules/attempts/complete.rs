@@ -15,7 +15,7 @@ use crate::state::record::{Key, LastAttempt, Record, StepGroup, StepStatus};
 use crate::state::view::{Attempt, View};
 
 /// What is recorded of a success that came too late.
-const LATE: &str = "it succeeded after the task was told to end; its result is not used";
+const LATE: &str = "it succeeded after the task began to stop; its result is not used";
 
 /// What is recorded of a success that came after the end of the lease.
 const LATE_FOR_LEASE: &str = "it succeeded after the lease had ended; its result is not used";

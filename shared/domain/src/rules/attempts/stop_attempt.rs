@@ -47,7 +47,7 @@ pub(crate) fn decide(
         let until = until.rfc3339();
         return refuse(format!(
             "the task is ending, and the worker may still send its side effect until {until}; use \
-             `stop --mode halt` to interrupt it"
+             `standfast cancel --mode halt` to interrupt it"
         ));
     }
     let retry_after = sends_until.map(|until| until.since(given.now));
