@@ -185,6 +185,14 @@ class Kit(unittest.TestCase):
         self.assertEqual(len(run.effects), 2)
         self.assertRaisesRegex(TaskStuck, "signal.go-1", run_task, task(flow))
 
+    def test_unknown_approvals_are_rejected(self) -> None:
+        flow = task(lambda: pay(Decimal(5)))
+        for answer in ("reject", "expire", {"reject": "no"}, Reject, {"modify": {}}, None, 1):
+            for answers in (answer, [True, answer]):
+                with self.subTest(answers), self.assertRaisesRegex(TypeError, "True, False, Rej"):
+                    run_task(flow, approvals={pay: answers})
+        self.assertRaises(sf.Rejected, run_task, flow, approvals={pay: False})
+
     def test_fakes_are_retried_like_steps(self) -> None:
         @task
         async def flow(raises: bool = False) -> int:

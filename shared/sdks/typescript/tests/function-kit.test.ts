@@ -84,6 +84,12 @@ test("scripted approvals have the same effects after a crash at any boundary", a
   expect((await runTask(support, ticket, { fakes })).output).toBe("fake");
 });
 
+test.each(["reject", true, null, {}, { reject: false }])("%j is not an approval", async (value) => {
+  const { support } = supportAgent(new App());
+  const approvals = { refund: ["approve" as const, value as never] };
+  await expect(runTask(support, ticket, { approvals })).rejects.toThrow(/expected "approve", /);
+});
+
 test("crashes reveal varying arguments and state kept outside the journal", async () => {
   const varying = taskOf(() => call("echo", Math.random()));
   const fakes = { echo: () => 1 };

@@ -1,10 +1,29 @@
 // The inputs and the record of a task that runs without a server.
 
+import { inspect } from "node:util";
 import type { Journal } from "../functions/protocol.js";
 import type { Handler } from "../handler.js";
 
 /** An approver's decision. `reject` holds the note, and `modify` the new input. */
 export type Approval = "approve" | "expire" | { reject: string; by?: string } | { modify: unknown };
+
+/** Rejects unknown decisions, which JavaScript callers would otherwise not notice. */
+export function checkApprovals({ approvals = {} }: Scenario): void {
+  for (const [key, script] of Object.entries(approvals)) {
+    for (const decision of [script].flat()) {
+      if (isApproval(decision)) continue;
+      throw new TypeError(
+        `\`approvals\` has ${inspect(decision)} for "${key}"; expected "approve", "expire", ` +
+          '{ reject: "note" } or { modify: input }, or a list of them',
+      );
+    }
+  }
+}
+
+function isApproval(value: unknown): boolean {
+  if (typeof value !== "object" || value === null) return value === "approve" || value === "expire";
+  return "reject" in value ? typeof value.reject === "string" : "modify" in value;
+}
 
 /** The world around a task. A wait without a scripted response expires, or else fails the test. */
 export interface Scenario {

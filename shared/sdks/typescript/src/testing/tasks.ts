@@ -12,7 +12,7 @@ import { fingerprint } from "../functions/identity.js";
 import { continuationOf } from "../functions/protocol.js";
 import { checkOptions } from "../plan.js";
 import { MemoryTask } from "./memory-task.js";
-import type { Scenario, TaskRun } from "./scenario.js";
+import { checkApprovals, type Scenario, type TaskRun } from "./scenario.js";
 import { World } from "./world.js";
 
 /**
@@ -73,6 +73,7 @@ async function run<Output>(
   world: World,
 ): Promise<TaskRun<Result<Output>>> {
   checkOptions(world.scenario, ["fakes", "approvals", "signals", "inputs", "now"]);
+  checkApprovals(world.scenario);
   const record = await runToEnd(definition, given, world).catch((cause) => {
     world.checkNames(definition.registry, { cause });
     throw cause;

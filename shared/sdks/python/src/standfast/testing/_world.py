@@ -15,7 +15,7 @@ from .._functions.handlers import InlineHandler, StepHandler
 from .._handlers import Handler
 from ..types import Json
 from ._journal import Interrupt
-from ._script import EXPIRE, Script, TaskRun, TaskStuck
+from ._script import EXPIRE, Modify, Reject, Script, TaskRun, TaskStuck
 
 START = datetime(2030, 1, 1, tzinfo=timezone.utc)
 """A fixed default, so that runs are repeatable."""
@@ -36,6 +36,8 @@ class World:
             "signals": dict(script.get("signals", {})),
             "inputs": {"input": script.get("inputs", [])},
         }
+        for key, answers in self._tables["approvals"].items():
+            _check_approvals(key, answers)
         self._used: Counter[tuple[str, str]] = Counter()
         self._random = random.Random(0)
 
@@ -96,6 +98,15 @@ class World:
 
 def _by_name(table: Mapping[Any, Any]) -> Json:
     return {getattr(key, "name", key): value for key, value in table.items()}
+
+
+def _check_approvals(key: str, answers: Any) -> None:
+    for answer in answers if isinstance(answers, (list, tuple)) else [answers]:
+        if answer is not EXPIRE and not isinstance(answer, (bool, Reject, Modify)):
+            raise TypeError(
+                f"`approvals` has {answer!r} for {key!r}; expected True, False, "
+                'Reject("note"), Modify({"name": value}) or EXPIRE, or a list of them'
+            )
 
 
 def _produce(result: Any) -> Any:
