@@ -187,11 +187,20 @@ class Kit(unittest.TestCase):
 
     def test_unknown_approvals_are_rejected(self) -> None:
         flow = task(lambda: pay(Decimal(5)))
-        for answer in ("reject", "expire", {"reject": "no"}, Reject, {"modify": {}}, None, 1):
+        unknown: list[Any] = ["reject", "expire", {"reject": "no"}, Reject, {"modify": {}}, None, 1]
+        for answer in unknown:
             for answers in (answer, [True, answer]):
                 with self.subTest(answers), self.assertRaisesRegex(TypeError, "True, False, Rej"):
                     run_task(flow, approvals={pay: answers})
         self.assertRaises(sf.Rejected, run_task, flow, approvals={pay: False})
+
+    def test_durations_have_the_grammar_of_the_server(self) -> None:
+        flow = task(lambda text: sync.sleep(text))
+        minutes = {"5 minutes": 5, "1h 30m": 90, "1.5h": 90, "1w": 10080, "60000ms": 1}
+        for text, expected in {**minutes, "PT5M": 5, "P1DT1H": 1500}.items():
+            self.assertEqual(run_task(flow, {"text": text}).elapsed, timedelta(minutes=expected))
+        for text in ("", "5", "1 month", "30m1h", "1.h", "P", "P1M", "P1DT"):
+            self.assertRaisesRegex(ValueError, "invalid duration", run_task, flow, {"text": text})
 
     def test_fakes_are_retried_like_steps(self) -> None:
         @task

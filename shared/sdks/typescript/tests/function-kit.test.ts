@@ -131,6 +131,17 @@ test("time is skipped across children, waits and continuations", async () => {
   expect((await runTask(job, {}, { ...scenario, fakes: { nap: () => 7 } })).output[0]).toBe(7);
 });
 
+test("durations have the grammar of the server", async () => {
+  const nap = (text: string) => runTask(taskOf(() => sleep(text)));
+  const minutes = { "5 minutes": 5, "1h 30m": 90, "1.5h": 90, "1w": 10080, "60000ms": 1 };
+  for (const [text, expected] of Object.entries({ ...minutes, PT5M: 5, P1DT1H: 1500 })) {
+    expect((await nap(text)).elapsedMs, text).toBe(expected * 60_000);
+  }
+  for (const text of ["", "5", "1 month", "30m1h", "1.h", "P", "P1M", "P1DT"]) {
+    await expect(nap(text), text).rejects.toThrow(/invalid duration/);
+  }
+});
+
 test("exhausted retries block the task unless the step throws", async () => {
   const fakes = { flaky: () => Promise.reject(new Error("down")) };
   const run = (options: object) =>

@@ -1,19 +1,17 @@
 // The state that the tasks of one test share: scripts, the clock and the record of what ran.
 
 import { copy } from "../codec.js";
-import { Permanent } from "../errors.js";
 import type { Registry } from "../functions/definitions.js";
 import type { JournalEntry } from "../functions/protocol.js";
 import type { Handler } from "../handler.js";
 import { Attempt } from "../worker/attempt.js";
 import { MemoryBackend } from "../worker/memory-backend.js";
 import { returned, thrown } from "../worker/outcome.js";
+import { durationMs } from "./duration.js";
 import type { Approval, Scenario, TaskRun } from "./scenario.js";
 
 /** The server's default for `retry.max_attempts`. */
 const ATTEMPTS = 3;
-const UNIT_MS = { ms: 1, s: 1e3, m: 6e4, h: 36e5, d: 864e5, w: 6048e5 };
-const DURATION_PART = /([\d.]+)\s*(ms|milli|[smhdw])[a-z]*\s*/g;
 
 /** The fields of a call's step that the test kit interprets. */
 export interface TestStep {
@@ -67,15 +65,7 @@ export class World {
 
   /** Returns the time after a duration. */
   after(duration: string | undefined): number {
-    if (duration === undefined) return Infinity;
-    if (duration.replace(DURATION_PART, "") !== "") {
-      throw new Permanent(`invalid duration "${duration}": expected a form such as 1h30m`);
-    }
-    let time = this.now;
-    for (const [, amount, unit] of duration.matchAll(DURATION_PART)) {
-      time += Number(amount) * (UNIT_MS[unit as keyof typeof UNIT_MS] ?? UNIT_MS.ms);
-    }
-    return time;
+    return duration === undefined ? Infinity : this.now + durationMs(duration);
   }
 
   /** Passes a step boundary, and returns whether the function crashes there. */

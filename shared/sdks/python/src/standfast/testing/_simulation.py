@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import copy
-import re
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Any
 
 from .._codec import encode
@@ -15,6 +14,7 @@ from .._worker.outcomes import completion_of, failed
 from .._worker.state import Returned
 from ..errors import LimitReached, NotSent, RateLimited
 from ..types import Json
+from ._durations import parse_duration
 from ._handlers import LocalAttempt, invoke
 from ._journal import MemoryJournal
 from ._script import EXPIRE, Modify, Reject, StepRun, TaskStuck
@@ -22,8 +22,6 @@ from ._world import World
 
 ATTEMPTS = 3
 """The server's default for `retry.max_attempts`."""
-
-_UNIT_SECONDS = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86400}
 
 
 class Simulation(MemoryJournal):
@@ -127,11 +125,7 @@ class Simulation(MemoryJournal):
         return False
 
     def _after(self, duration: str) -> datetime:
-        part = r"([\d.]+)(ms|[smhd])"
-        if not re.fullmatch(f"({part})+", duration):
-            raise ValueError(f"invalid duration {duration!r}: expected a form such as 90s or 1h30m")
-        seconds = sum(float(n) * _UNIT_SECONDS[unit] for n, unit in re.findall(part, duration))
-        return self._world.now + timedelta(seconds=seconds)
+        return self._world.now + parse_duration(duration)
 
     async def _start_child(self, id: str, step: Json, name: str, args: Json) -> None:
         world, real = self._world, self._world.handlers.get(name)
