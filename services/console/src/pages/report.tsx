@@ -21,8 +21,8 @@ const COLUMNS = [
   "Unfinished",
   "Cost",
   "Cost per completed task",
-  "Attempts lost",
-  "Operator wait time",
+  "Wasted attempts",
+  "Human wait",
 ];
 
 export function Report() {
