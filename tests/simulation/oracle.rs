@@ -75,10 +75,11 @@ impl StepHistory {
         self.rounds.insert(round);
     }
 
-    /// True if it was settled for a dependent: in the dependent's round if it took part in that,
-    /// else in any. A round of its own takes nothing from steps that are not part of it.
+    /// True if it was settled for a dependent: in the dependent's round or a later one if it took
+    /// part in that, else in any.
+    /// A round of its own takes nothing from steps that are not part of it.
     fn is_settled_for(&self, round: u32, at: u64) -> bool {
-        let within = |settled: u32| settled == round || !self.rounds.contains(&round);
+        let within = |settled: u32| settled >= round || !self.rounds.contains(&round);
         self.settled.iter().any(|(settled, from)| within(*settled) && *from < at)
     }
 }
