@@ -75,7 +75,7 @@ impl TestNamespace {
                 .await
                 .unwrap();
         let channel = connection.create_channel().await.unwrap();
-        let names = ["intake", "rejected", "dead.steps"].iter().map(|name| (*name).to_owned());
+        let names = ["intake", "rejected", "deferred", "dead.steps"].map(str::to_owned).into_iter();
         let steps = queues.iter().map(|queue| format!("steps.{queue}"));
         for name in names.chain(steps) {
             let name = format!("{}.{name}", self.prefix);

@@ -22,6 +22,7 @@ use standfast_domain::rules::permissions::Identity;
 use standfast_domain::time::Span;
 use standfast_engine::Engine;
 use standfast_engine::blobs::BlobStore;
+use standfast_engine::commands::automation::Automation;
 use standfast_engine::commands::submission::HandlerCatalog;
 use standfast_engine::commands::submitter::Submitter;
 use standfast_engine::dispatch::Dispatcher;
@@ -167,6 +168,18 @@ impl Api {
             retention: self.settings().retention,
             allows_plan_dir: self.settings().plan_dir_allowed,
             caller,
+        }
+    }
+
+    /// Returns the use cases of schedules and triggers.
+    pub(crate) fn automation(&self) -> Automation<'_> {
+        let (engine, registry, handlers) = (self.engine(), self.registry(), self.handlers());
+        Automation {
+            engine,
+            registry,
+            handlers,
+            tokens: self.tokens(),
+            retention: self.settings().retention,
         }
     }
 

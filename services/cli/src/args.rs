@@ -5,7 +5,10 @@ mod reference;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
-use crate::commands::admin::{bench, completions, dead, doctor, health, token, verify, webhook};
+use crate::commands::admin::{
+    bench, completions, dead, doctor, health, limit, queue, token, verify, webhook,
+};
+use crate::commands::automate::{schedule, trigger};
 use crate::commands::control::{
     amend, answer, approve, attempt, correct, escalate, fork, hand_over, lease, pause, retry,
     rewind, signal, stop, take,
@@ -107,6 +110,14 @@ pub enum CliCommand {
     HandOver(hand_over::HandOverArgs),
     /// Check a task's stored state against its event history, or repair it
     Verify(verify::VerifyArgs),
+    /// Start tasks on a cron schedule or at an interval
+    Schedule(schedule::ScheduleArgs),
+    /// Start tasks from the messages of a RabbitMQ exchange
+    Trigger(trigger::TriggerArgs),
+    /// Show or override concurrency and rate limits
+    Limit(limit::LimitArgs),
+    /// Pause or resume a queue, or limit its depth
+    Queue(queue::QueueArgs),
     /// Create, list and revoke API tokens
     Token(token::TokenArgs),
     /// Manage webhooks for task events
@@ -178,8 +189,23 @@ const GROUPS: &[(&str, &[&str])] = &[
             "hand-over",
         ],
     ),
+    ("Automate", &["schedule", "trigger"]),
     ("Serve", &["dev", "api", "scheduler", "worker"]),
-    ("Admin", &["doctor", "health", "verify", "token", "webhook", "dead", "bench", "completions"]),
+    (
+        "Admin",
+        &[
+            "doctor",
+            "health",
+            "verify",
+            "limit",
+            "queue",
+            "token",
+            "webhook",
+            "dead",
+            "bench",
+            "completions",
+        ],
+    ),
 ];
 
 const EXAMPLES: &str = "\

@@ -98,7 +98,11 @@ impl From<Error> for CliError {
 }
 
 fn of_problem(problem: Problem) -> CliError {
-    let advice = advice(problem.known());
+    let advice = match problem.detail.strip_prefix("failed to find ") {
+        Some(it) if it.starts_with("schedule ") => Some("see: standfast schedule list"),
+        Some(it) if it.starts_with("trigger ") => Some("see: standfast trigger list"),
+        Some(_) | None => advice(problem.known()),
+    };
     let sentence = if problem.detail.is_empty() { problem.title } else { problem.detail };
     let plan = problem.stop_plan.map(|plan| plan.text).unwrap_or_default();
     let faults = problem.errors.into_iter().map(|fault| (fault.pointer, fault.message));
@@ -119,7 +123,9 @@ fn advice(kind: Option<ProblemKind>) -> Option<&'static str> {
         ProblemKind::Unauthorized => Some("set STANDFAST_TOKEN to a valid token"),
         ProblemKind::NotFound => Some("to list your tasks: standfast list"),
         ProblemKind::Unavailable => Some("to diagnose: standfast doctor"),
+        ProblemKind::QueueFull => Some("to see the backlog: standfast queues"),
         ProblemKind::InvalidPlan
+        | ProblemKind::AlreadyRunning
         | ProblemKind::InvalidJson
         | ProblemKind::InvalidRequest
         | ProblemKind::BadCursor

@@ -68,6 +68,8 @@ pub struct SchedulerGauges {
     pub intake: Arc<IntakeGauges>,
     /// Tasks removed after their retention.
     pub removed: AtomicU64,
+    /// Runs of schedules, by outcome.
+    pub schedule_runs: LabeledCounter,
 }
 
 impl SchedulerGauges {

@@ -7,6 +7,7 @@
 //! key. The answer to such a repeat commits nothing and is sent before its message is
 //! acknowledged.
 
+mod deferral;
 mod problems;
 mod rejection;
 mod reply;
@@ -14,6 +15,7 @@ mod sender;
 mod signal;
 mod stop;
 mod submit;
+mod triggers;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,14 +33,14 @@ use standfast_engine::installation::tokens::TokenService;
 use standfast_engine::ports::{BrokerError, BrokerMessage, Delivery, MessageSource};
 use standfast_engine::runtime::labeled_counter::LabeledCounter;
 use standfast_engine::{Engine, EngineError};
-use standfast_protocol::amqp::{SIGNAL, STOP, SUBMIT, SignalReply, SubmitReply};
+use standfast_protocol::amqp::{SIGNAL, STOP, SUBMIT, SignalReply, SubmitReply, TRIGGER};
 use standfast_protocol::problem::{Problem, ProblemKind};
 use standfast_protocol::signals::SignalResponse;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use self::problems::{refused, refused_with_faults};
-use self::rejection::{message_id, rejected_copy, signed_content};
+use self::rejection::{message_id, rejected_copy};
 use self::reply::reply_to;
 
 /// Messages under way at a time.
@@ -88,6 +90,8 @@ enum IntakeAnswer {
     Direct(Box<SubmitReply>),
     /// This, to a signal that was taken or is kept.
     Signaled(SignalResponse),
+    /// Nothing: a trigger has handled the message, with this outcome.
+    Triggered(&'static str),
 }
 
 impl IntakeAnswer {
@@ -97,7 +101,7 @@ impl IntakeAnswer {
                 SubmitReply::Problem(problem) => Some(problem),
                 SubmitReply::Submitted(_) | SubmitReply::Stopped(_) => None,
             },
-            Self::InOutbox { .. } | Self::Signaled(_) => None,
+            Self::InOutbox { .. } | Self::Signaled(_) | Self::Triggered(_) => None,
         }
     }
 }
@@ -110,11 +114,19 @@ enum IntakeError {
 }
 
 impl Intake {
-    /// Takes in messages until `shutdown`.
+    /// Consumes the intake queue, deferred submissions and the queues of triggers until `shutdown`.
     pub async fn run(self, shutdown: CancellationToken) {
         let intake = Arc::new(self);
+        tokio::join!(
+            intake.clone().consume(MessageSource::Intake, shutdown.clone()),
+            intake.clone().consume_deferred(shutdown.clone()),
+            intake.clone().consume_triggers(shutdown.clone()),
+        );
+    }
+
+    async fn consume(self: Arc<Self>, source: MessageSource, shutdown: CancellationToken) {
         loop {
-            match intake.engine.broker().subscribe(MessageSource::Intake, PREFETCH).await {
+            match self.engine.broker().subscribe(source.clone(), PREFETCH).await {
                 Ok(mut subscription) => {
                     let taking = TaskTracker::new();
                     while let Some(delivery) = tokio::select! {
@@ -122,9 +134,11 @@ impl Intake {
                         () = shutdown.cancelled() => None,
                         delivery = subscription.next() => delivery,
                     } {
-                        let (intake, shutdown) = (intake.clone(), shutdown.clone());
-                        taking
-                            .spawn(async move { intake.handle_message(delivery, &shutdown).await });
+                        let (intake, source, shutdown) =
+                            (self.clone(), source.clone(), shutdown.clone());
+                        taking.spawn(
+                            async move { intake.receive(&source, delivery, &shutdown).await },
+                        );
                     }
                     taking.close();
                     taking.wait().await;
@@ -132,12 +146,31 @@ impl Intake {
                 }
                 Err(error) => tracing::warn!(%error, "intake is unavailable; retrying"),
             }
-            tokio::select! {
-                biased;
-                () = shutdown.cancelled() => return,
-                () = tokio::time::sleep(RETRY_DELAY) => {}
+            if !wait(RETRY_DELAY, &shutdown).await {
+                return;
             }
         }
+    }
+
+    /// Gives a message from any source the form of one in the intake queue, and handles it.
+    async fn receive(
+        &self,
+        source: &MessageSource,
+        mut delivery: Delivery,
+        shutdown: &CancellationToken,
+    ) {
+        match source {
+            MessageSource::Deferred => deferral::restore(&mut delivery),
+            MessageSource::Trigger(name) => {
+                while self.address_to_trigger(name, &mut delivery).await.is_err() {
+                    if !wait(RETRY_DELAY, shutdown).await {
+                        return;
+                    }
+                }
+            }
+            _ => {}
+        }
+        self.handle_message(delivery, shutdown).await;
     }
 
     /// Handles one message to its end, or leaves it unacknowledged at the shutdown.
@@ -173,6 +206,7 @@ impl Intake {
             SUBMIT => self.submit(delivery).await,
             STOP => self.stop(delivery).await,
             SIGNAL => self.signal(delivery).await,
+            TRIGGER => self.trigger(delivery).await,
             other => {
                 let detail = format!(
                     "unknown routing key `{other}`; expected `{SUBMIT}`, `{STOP}` or `{SIGNAL}`"
@@ -196,21 +230,8 @@ impl Intake {
         delivery: &Delivery,
         problem: &Problem,
     ) -> Result<BrokerMessage, EngineError> {
-        let sender = match self.sender(delivery).await {
-            Ok((sender, identity)) => Some((sender, identity)),
-            Err(IntakeError::Problem(_)) => None,
-            Err(IntakeError::RetryLater(error)) => return Err(error),
-        };
-        let signature = match &sender {
-            Some((sender, _)) => {
-                Some(self.tokens.sign_message(sender, &signed_content(delivery)).await?)
-            }
-            None => None,
-        };
-        let principal = match &sender {
-            Some((_, identity)) => identity.principal.to_string(),
-            None => "nobody".to_owned(),
-        };
+        let (signature, principal) = self.seal(delivery).await?.unzip();
+        let principal = principal.unwrap_or_else(|| "nobody".to_owned());
         let right = match problem.known() {
             Some(ProblemKind::Unauthorized) => Some("token"),
             Some(ProblemKind::Forbidden) => Some(Permission::Submit.as_str()),
@@ -241,7 +262,13 @@ impl Intake {
         answer: &IntakeAnswer,
         kept: &mut bool,
     ) -> Result<(), BrokerError> {
-        if let Some(problem) = answer.problem()
+        let kind = answer.problem().and_then(Problem::known);
+        if kind == Some(ProblemKind::QueueFull) {
+            return self.defer(delivery).await;
+        }
+        // A singleton that was skipped has been handled as its sender asked.
+        if let Some(problem) =
+            answer.problem().filter(|_| kind != Some(ProblemKind::AlreadyRunning))
             && !*kept
         {
             let rejection = self.rejected(delivery, problem).await;
@@ -252,7 +279,7 @@ impl Intake {
             *kept = true;
         }
         let reply = match answer {
-            IntakeAnswer::InOutbox { .. } => None,
+            IntakeAnswer::InOutbox { .. } | IntakeAnswer::Triggered(_) => None,
             IntakeAnswer::Direct(reply) => reply_to(delivery, reply),
             IntakeAnswer::Signaled(taken) => {
                 reply_to(delivery, &SignalReply::Signaled(taken.clone()))
@@ -302,6 +329,7 @@ fn outcome(answer: &IntakeAnswer) -> &'static str {
         IntakeAnswer::InOutbox { created: true } => return "created",
         IntakeAnswer::InOutbox { created: false } => return "known",
         IntakeAnswer::Signaled(_) => return "signaled",
+        IntakeAnswer::Triggered(outcome) => return outcome,
         IntakeAnswer::Direct(reply) => reply,
     };
     match &**reply {
@@ -310,6 +338,11 @@ fn outcome(answer: &IntakeAnswer) -> &'static str {
         SubmitReply::Stopped(_) => "stopped",
         SubmitReply::Problem(problem) => problem.known().map_or("unknown", ProblemKind::slug),
     }
+}
+
+/// Waits, and returns false if the shutdown comes first.
+async fn wait(delay: Duration, shutdown: &CancellationToken) -> bool {
+    shutdown.run_until_cancelled(tokio::time::sleep(delay)).await.is_some()
 }
 
 fn header<'d>(delivery: &'d Delivery, name: &str) -> Option<&'d str> {

@@ -62,6 +62,8 @@ impl PeriodicTask for Retention {
                 | TimerKind::GiveUp
                 | TimerKind::Queue
                 | TimerKind::Deadline
+                | TimerKind::Start
+                | TimerKind::Expiry
                 | TimerKind::Lease => continue,
             };
             if let Err(error) = removed {

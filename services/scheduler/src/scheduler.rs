@@ -12,10 +12,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::context::{PeriodicTask, SchedulerContext, SchedulerGauges, SchedulerSettings};
 use crate::dead_steps;
+use crate::limits::Limits;
 use crate::members::SchedulerMembers;
 use crate::outbox_sweep::OutboxSweep;
 use crate::ready_sweep::ReadySweep;
 use crate::retention::Retention;
+use crate::schedules::Schedules;
 use crate::takeover::ClaimTakeover;
 use crate::timers::Timers;
 use crate::webhooks::Webhooks;
@@ -28,6 +30,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// A scheduler process.
 pub struct Scheduler {
     shared: Arc<SchedulerContext>,
+    schedules: Option<Schedules>,
 }
 
 impl Scheduler {
@@ -45,7 +48,14 @@ impl Scheduler {
                 members,
                 gauges,
             }),
+            schedules: None,
         }
+    }
+
+    /// Also starts the runs of schedules.
+    #[must_use]
+    pub fn with_schedules(self, schedules: Schedules) -> Self {
+        Self { schedules: Some(schedules), ..self }
     }
 
     /// Gives the counts.
@@ -68,6 +78,10 @@ impl Scheduler {
         duties.spawn(run_periodically(WorkSweep, sweeps_every, given()));
         duties.spawn(run_periodically(OutboxSweep, sweeps_every, given()));
         duties.spawn(run_periodically(Retention::default(), timers_every * 5, given()));
+        duties.spawn(run_periodically(Limits, timers_every * 5, given()));
+        if let Some(schedules) = self.schedules {
+            duties.spawn(run_periodically(schedules, timers_every, given()));
+        }
         match Webhooks::new(shared.settings.allow_private_addresses) {
             Ok(webhooks) => {
                 duties.spawn(run_periodically(webhooks, timers_every * 5, given()));

@@ -101,8 +101,15 @@ async fn fire_entry(shared: &SchedulerContext, member: &str) -> Result<TimerResu
     let Some(entry) = TimerEntry::parse(member) else { return Ok(TimerResult::NotYet) };
     let why = start_blockers::start_blocker(shared, &entry).await?;
     let command = Command::FireTimer { step: entry.step.clone(), kind: entry.kind, why };
-    match engine.execute(&entry.task, command, Principal::system(), Vec::new()).await {
-        Ok(done) if done.changed => return Ok(TimerResult::Acted),
+    let acted = match entry.kind {
+        TimerKind::Start => engine.start_task(&entry.task).await.map(|_| false),
+        _ => engine
+            .execute(&entry.task, command, Principal::system(), Vec::new())
+            .await
+            .map(|it| it.changed),
+    };
+    match acted {
+        Ok(true) => return Ok(TimerResult::Acted),
         Ok(_)
         | Err(EngineError::Refused(
             CommandRejection::TaskNotFound(_) | CommandRejection::StepNotFound(_),

@@ -38,6 +38,8 @@ enum InProcessQueueKey {
     Steps(Queue),
     Intake,
     DeadSteps,
+    Deferred,
+    Trigger(String),
     Rejected,
     Reply(String),
     /// One listener's own; goes with it.
@@ -49,6 +51,7 @@ impl InProcessQueueKey {
         Some(match destination {
             MessageDestination::Steps(queue) => Self::Steps(queue.clone()),
             MessageDestination::Rejected => Self::Rejected,
+            MessageDestination::Deferred => Self::Deferred,
             MessageDestination::Reply(name) => Self::Reply(name.clone()),
             MessageDestination::Events(_) => return None,
         })
@@ -60,6 +63,8 @@ impl InProcessQueueKey {
             MessageSource::Steps(queue) => Self::Steps(queue.clone()),
             MessageSource::Intake => Self::Intake,
             MessageSource::DeadSteps => Self::DeadSteps,
+            MessageSource::Deferred => Self::Deferred,
+            MessageSource::Trigger(name) => Self::Trigger(name.clone()),
             MessageSource::Control { topic, .. } => Self::Control(*topic, number),
         }
     }
@@ -71,7 +76,8 @@ impl InProcessQueueKey {
             Self::Intake => "submit".to_owned(),
             Self::DeadSteps => "steps".to_owned(),
             Self::Rejected => "standfast.rejected".to_owned(),
-            Self::Reply(name) => name.clone(),
+            Self::Deferred => "standfast.deferred".to_owned(),
+            Self::Reply(name) | Self::Trigger(name) => name.clone(),
             Self::Control(..) => "standfast.control".to_owned(),
         }
     }
@@ -448,6 +454,8 @@ impl Acker for InProcessAcker {
             InProcessQueueKey::Intake => Some(InProcessQueueKey::Rejected),
             InProcessQueueKey::DeadSteps
             | InProcessQueueKey::Rejected
+            | InProcessQueueKey::Deferred
+            | InProcessQueueKey::Trigger(_)
             | InProcessQueueKey::Reply(_)
             | InProcessQueueKey::Control(..) => None,
         };

@@ -38,6 +38,18 @@ pub enum CommandRejection {
         /// What stands against it, as a verb phrase.
         why: &'static str,
     },
+    /// The step has limits, which the engine must pass before it repeats the claim.
+    #[error("claim step `{}`: it must pass its limits first", .0.ticket.step)]
+    PermitRequired(Box<crate::flow::PermitRequest>),
+    /// The step is waiting for a limit.
+    #[error("claim step `{0}`: it is waiting for a concurrency or rate limit")]
+    Throttled(StepId),
+    /// Another task has the singleton key.
+    #[error("start the task: task {0} has the same singleton key and has not ended")]
+    AlreadyRunning(TaskId),
+    /// A queue of the plan has reached its maximum depth.
+    #[error("accept the task: queue `{0}` has reached its maximum depth of {1} steps")]
+    QueueFull(crate::ids::Queue, u64),
     /// The attempt cannot be stopped by itself.
     #[error("stop attempt {attempt} of step `{step}`: {why}")]
     NotStoppable {

@@ -19,7 +19,9 @@ use crate::ports::StoreError;
 pub use crate::request_error::RequestError;
 pub use crate::runtime::conflict::retry_on_conflict;
 pub use crate::runtime::core::EngineCounters;
-pub use crate::runtime::engine::{DeliveryOutcome, DueDelivery, Engine, ReadySteps};
+pub use crate::runtime::engine::{
+    DeliveryOutcome, DueDelivery, Engine, LimitStatus, QueueOptions, QueueSettings, ReadySteps,
+};
 pub use crate::runtime::lane::ExecutionResult;
 pub use crate::runtime::store_monitor::StoreMonitor;
 

@@ -164,6 +164,8 @@ pub enum MessageDestination {
     Steps(Queue),
     /// The queue of what could not be accepted.
     Rejected,
+    /// The queue of submissions that wait for room in a step queue.
+    Deferred,
     /// The reply queue that a publisher named in `reply_to`.
     Reply(String),
     /// Whoever has asked to be told, by this routing key; maybe nobody.
@@ -194,6 +196,10 @@ pub enum MessageSource {
     Intake,
     /// The queue of step messages that died (delivery limit, length limit): they only woke.
     DeadSteps,
+    /// Submissions that wait for room in a step queue.
+    Deferred,
+    /// The messages that are bound to the event trigger with this name.
+    Trigger(String),
     /// What [`Broker::notify_listeners`] says, to each that listens, in a queue that goes with it.
     /// An empty body means that something may have been missed.
     Control {
@@ -266,6 +272,15 @@ pub trait Subscription: Send {
     async fn close(&mut self);
 }
 
+/// Selects messages of another service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Binding<'a> {
+    /// Its exchange.
+    pub exchange: &'a str,
+    /// The binding key.
+    pub routing_key: &'a str,
+}
+
 /// What a queue holds now.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QueueDepth {
@@ -314,6 +329,22 @@ pub trait Broker: Send + Sync {
         source: MessageSource,
         prefetch: u16,
     ) -> Result<Box<dyn Subscription>, BrokerError>;
+
+    /// Routes an exchange's messages to a trigger's queue. Idempotent. A broker without exchanges
+    /// has nothing to do, here and in the next two methods.
+    async fn bind_trigger(&self, _name: &str, _binding: Binding<'_>) -> Result<(), BrokerError> {
+        Ok(())
+    }
+
+    /// Removes a binding of a trigger's queue. Idempotent.
+    async fn unbind_trigger(&self, _name: &str, _binding: Binding<'_>) -> Result<(), BrokerError> {
+        Ok(())
+    }
+
+    /// Deletes a trigger's queue with its messages. Idempotent.
+    async fn delete_trigger(&self, _name: &str) -> Result<(), BrokerError> {
+        Ok(())
+    }
 
     /// Counts a queue. A crash changes nothing.
     async fn depth(&self, queue: &Queue) -> Result<QueueDepth, BrokerError>;

@@ -50,6 +50,15 @@ impl RequestError {
         Self::Invalid(vec![Fault { pointer: pointer.to_owned(), message: message.into() }])
     }
 
+    /// Describes the error in one line, including its field errors.
+    pub fn describe(&self) -> String {
+        let (Self::Invalid(faults) | Self::Plan(PlanRejection { faults, .. })) = self else {
+            return self.to_string();
+        };
+        let each = faults.iter().map(|fault| format!("{}: {}", fault.pointer, fault.message));
+        each.collect::<Vec<_>>().join("; ")
+    }
+
     pub(crate) fn not_found(detail: impl Into<String>) -> Self {
         Self::NotFound(detail.into())
     }

@@ -205,7 +205,7 @@ impl<'a> Inference<'a, '_> {
             (ContextPath::Effect, _) => fields(self.known.effect),
             (ContextPath::Each, _) => fields(self.known.each),
             (ContextPath::StepStatus(_), _) => Inferred::Status,
-            (ContextPath::StepOutput(_), _) => Inferred::Unknown,
+            (ContextPath::StepOutput(_) | ContextPath::Local(_), _) => Inferred::Unknown,
             (ContextPath::ArtifactBytes(_), _) => Inferred::Type(ExprValue::Int(1)),
             (ContextPath::PlanDir | ContextPath::ArtifactSha256(_), _) => {
                 Inferred::Type(ExprValue::text("1"))

@@ -33,6 +33,7 @@
 //!            | "[" [ list ] "]" | "{" [ expression ":" expression { "," … } ] "}" | literal
 //! literal    = null | true | false | 12 | 0x1f | 12u | 1.5 | "text" | 'text' | r"raw" | """…"""
 //! root       = "input" | "failure" | "effect" | "each" | "plan.dir"
+//!            | "args" | "event" | "schedule"
 //!            | "steps." ID ("." | …) | "steps[" text "]" then ".status" or ".output"
 //!            | "artifacts[" text "]" then ".bytes" or ".sha256"
 //! template   = { text | "${{" expression "}}" | "${{ secrets.NAME }}" }
@@ -126,6 +127,8 @@ pub struct References {
     pub effect: bool,
     /// Whether `each` is read.
     pub each: bool,
+    /// Which of `args`, `event` and `schedule` are read.
+    pub locals: BTreeSet<&'static str>,
     /// Names of secrets; only templates have them.
     pub secrets: BTreeSet<String>,
 }
@@ -149,6 +152,7 @@ impl References {
         self.failure |= other.failure;
         self.effect |= other.effect;
         self.each |= other.each;
+        self.locals.extend(&other.locals);
     }
 }
 
@@ -172,6 +176,8 @@ pub struct EvaluationContext {
     pub effect: Option<Value>,
     /// The item of a list that the task is for; `None` where it is for none.
     pub each: Option<Value>,
+    /// The name and value of `args`, `event` or `schedule`, where one of them exists.
+    pub local: Option<(&'static str, Value)>,
 }
 
 /// What expressions see of a step.

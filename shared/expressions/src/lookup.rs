@@ -33,6 +33,10 @@ pub(crate) fn read<'a>(
         ContextPath::Each => context.each.as_ref().map(ExprValue::from_json).ok_or_else(|| {
             ExpressionError::new("`each` is only available in child tasks started with `each`")
         }),
+        ContextPath::Local(name) => match &context.local {
+            Some((known, value)) if known == name => Ok(ExprValue::from_json(value)),
+            _ => Err(ExpressionError::new(format!("`{name}` is not available here"))),
+        },
         ContextPath::PlanDir => context.plan_dir.as_deref().map(borrowed).ok_or_else(|| {
             ExpressionError::new(
                 "`plan.dir` is only available with `run`, or with `submit` to an API on the same \
@@ -58,6 +62,7 @@ pub(crate) fn has_path<'a>(
         ContextPath::Failure => context.failure.is_some(),
         ContextPath::Effect => context.effect.is_some(),
         ContextPath::Each => context.each.is_some(),
+        ContextPath::Local(name) => context.local.as_ref().is_some_and(|(known, _)| known == name),
         ContextPath::PlanDir => context.plan_dir.is_some(),
         ContextPath::StepStatus(id) => step(context, id).map(|_| true)?,
         ContextPath::StepOutput(id) => {

@@ -15,6 +15,9 @@ use crate::{ExpressionError, References};
 const ROOTS: [&str; 8] =
     ["input", "steps", "artifacts", "plan", "failure", "effect", "each", "secrets"];
 
+/// Names that exist in one place each. Unlike [`ROOTS`], a loop variable may shadow them.
+const LOCALS: [&str; 3] = ["args", "event", "schedule"];
+
 pub(crate) fn lower(tree: &IdedExpr) -> Result<Program, ExpressionError> {
     let mut lowering = Lowering::default();
     let root = lowering.node(&tree.expr)?;
@@ -68,6 +71,10 @@ impl Lowering {
     fn name(&mut self, name: &str) -> Result<ExprNode, ExpressionError> {
         if let Some(position) = self.variables.iter().rposition(|variable| variable == name) {
             return Ok(ExprNode::Variable(position));
+        }
+        if let Some(local) = LOCALS.into_iter().find(|local| *local == name) {
+            self.references.locals.insert(local);
+            return Ok(ExprNode::Read(ContextPath::Local(local)));
         }
         match name {
             "input" | "failure" | "effect" | "each" => Ok(ExprNode::Read(self.bare_root(name))),

@@ -12,6 +12,7 @@ fn context() -> EvaluationContext {
         output_is_reference,
     };
     EvaluationContext {
+        local: None,
         input: json!({
             "count": 20, "ratio": 0.5, "ok": true, "none": null, "name": "ana",
             "big": u64::MAX, "low": i64::MIN,

@@ -27,6 +27,8 @@ pub const SUBMIT: &str = "submit";
 pub const SIGNAL: &str = "signal";
 /// Routing key of a cancellation request.
 pub const STOP: &str = "stop";
+/// Routing key under which a rejected message of an event trigger is requeued. Not for publishers.
+pub const TRIGGER: &str = "trigger";
 /// The queue from which schedulers consume published requests.
 pub const INTAKE_QUEUE: &str = "standfast.intake";
 /// The queue of messages that could not be accepted.

@@ -190,6 +190,9 @@ pub struct WaitingStep {
     /// Why the step cannot start. Absent if it is only waiting for a retry delay.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting_for: Option<WaitingFor>,
+    /// The concurrency or rate limit that the step is waiting for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limit: Option<crate::flow::LimitView>,
     /// The earliest time of the next attempt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_at: Option<String>,

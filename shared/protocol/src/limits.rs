@@ -56,3 +56,5 @@ pub const BATCH_TASKS_MAX: usize = 1_000;
 pub const BATCH_BYTES_MAX: usize = 16 << 20;
 /// Maximum WebSocket frame size in bytes: enough for the largest completion or claim.
 pub const FRAME_BYTES_MAX: usize = 32 << 20;
+/// Bytes of a schedule's or trigger's definition.
+pub const DEFINITION_BYTES_MAX: usize = 256 * 1024;

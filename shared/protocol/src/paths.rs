@@ -104,6 +104,30 @@ pub const WORKERS: &str = "/v1/workers";
 pub const WORKER_CONNECT: &str = "/v1/workers/connect";
 /// The queues, [`crate::queues::QueueList`].
 pub const QUEUES: &str = "/v1/queues";
+/// Changes a queue's settings, [`crate::queues::QueueChange`].
+pub const QUEUE: &str = "/v1/queues/{name}";
+/// Concurrency and rate limits, [`crate::flow::LimitList`] and [`crate::flow::LimitChange`].
+pub const LIMITS: &str = "/v1/limits";
+/// Schedules, [`crate::schedules::ScheduleList`].
+pub const SCHEDULES: &str = "/v1/schedules";
+/// One schedule, [`crate::schedules::ScheduleRequest`].
+pub const SCHEDULE: &str = "/v1/schedules/{name}";
+/// Validates a schedule without saving it.
+pub const SCHEDULE_PREVIEW: &str = "/v1/schedules/{name}/preview";
+/// Pauses a schedule.
+pub const SCHEDULE_PAUSE: &str = "/v1/schedules/{name}/pause";
+/// Resumes a schedule.
+pub const SCHEDULE_RESUME: &str = "/v1/schedules/{name}/resume";
+/// Starts a run of a schedule now.
+pub const SCHEDULE_TRIGGER: &str = "/v1/schedules/{name}/trigger";
+/// Starts past runs of a schedule, [`crate::schedules::BackfillRequest`].
+pub const SCHEDULE_BACKFILL: &str = "/v1/schedules/{name}/backfill";
+/// Event triggers, [`crate::triggers::TriggerList`].
+pub const TRIGGERS: &str = "/v1/triggers";
+/// One trigger, [`crate::triggers::TriggerRequest`].
+pub const TRIGGER: &str = "/v1/triggers/{name}";
+/// Sends a message to a trigger, [`crate::triggers::TriggerEvent`].
+pub const TRIGGER_EVENTS: &str = "/v1/triggers/{name}/events";
 /// Task statistics by kind: [`crate::reports::ReportPage`].
 pub const REPORT: &str = "/v1/report";
 /// Statistics for all matching tasks: [`crate::reports::ReportTotals`].

@@ -35,6 +35,9 @@ pub struct Problem {
     /// For `plan_moved`: the current preview of the rewind or correction.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rewind_plan: Option<Box<RewindPlan>>,
+    /// For `already_running`: the task that has the singleton key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub task: Option<String>,
 }
 
 impl Problem {
@@ -49,6 +52,7 @@ impl Problem {
             retry_after_ms: None,
             stop_plan: None,
             rewind_plan: None,
+            task: None,
         }
     }
 
@@ -164,6 +168,8 @@ kinds! {
     PlanMoved, PLAN_MOVED, "plan_moved", 409, "the preview is outdated";
     /// 409: the reservation would exceed a limit of the task's lease.
     LimitReached, LIMIT_REACHED, "limit_reached", 409, "lease limit reached";
+    /// 409: a singleton task was skipped, because `task` has its key.
+    AlreadyRunning, ALREADY_RUNNING, "already_running", 409, "a task with this key is unfinished";
     /// 413: the body exceeds the limit named in `detail`.
     TooLarge, TOO_LARGE, "too_large", 413, "request body too large";
     /// 415: the body does not have the media type named in `detail`.
@@ -173,6 +179,8 @@ kinds! {
     BadHost, BAD_HOST, "bad_host", 421, "host not allowed";
     /// 429: a server limit was reached. See `retry_after_ms`.
     TooMany, TOO_MANY, "too_many", 429, "too many requests";
+    /// 429: a queue of the plan has reached its maximum depth. See `retry_after_ms`.
+    QueueFull, QUEUE_FULL, "queue_full", 429, "queue full";
     /// 500: an internal error. `detail` contains an ID to search for in the server logs.
     Internal, INTERNAL, "internal", 500, "internal error";
     /// 503: the store or broker is unavailable, or the outbox is full. See `retry_after_ms`.

@@ -10,6 +10,15 @@ pub struct QueueView {
     pub queue: String,
     /// The number of steps waiting for a worker.
     pub ready: u64,
+    /// The number of steps waiting for a concurrency or rate limit.
+    #[serde(default)]
+    pub throttled: u64,
+    /// Whether the queue is paused.
+    #[serde(default)]
+    pub paused: bool,
+    /// The number of ready and throttled steps at which submissions are rejected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_depth: Option<u64>,
     /// How long the oldest ready step has waited, in milliseconds. Absent if the queue is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest_ready_ms: Option<u64>,
@@ -36,4 +45,17 @@ pub struct QueueMinute {
 pub struct QueueList {
     /// The queues.
     pub queues: Vec<QueueView>,
+}
+
+/// Changes a queue's settings. Omitted fields stay as they are.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct QueueChange {
+    /// Whether workers stop taking its steps.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub paused: Option<bool>,
+    /// The number of ready and throttled steps at which submissions are rejected. 0 removes it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_depth: Option<u64>,
 }

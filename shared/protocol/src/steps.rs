@@ -58,6 +58,9 @@ pub struct StepView {
     /// Why the step cannot start, if it is `ready` but delayed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting_for: Option<WaitingFor>,
+    /// The limit that a `ready` step is waiting for, as `concurrency:KEY` or `rate:KEY`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub throttled_by: Option<String>,
     /// Whether the worker's heartbeat is overdue by 1.5 intervals, or the handler has exceeded
     /// `timeout.heartbeat`.
     #[serde(default, skip_serializing_if = "is_false")]

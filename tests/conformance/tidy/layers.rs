@@ -103,7 +103,9 @@ const FORBIDDEN_IMPORTS: &[(&str, &[&str])] = &[
 const DOMAIN_DEPENDENCIES: &[&str] = &[
     "base64",
     "compact_str",
+    "croner",
     "hex",
+    "jiff",
     "schemars",
     "serde",
     "serde_json",

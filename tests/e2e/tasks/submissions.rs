@@ -100,7 +100,11 @@ async fn validation_errors_are_identical_over_http_amqp_and_the_cli() {
         let text = own.run(arguments, 1);
         for error in over_http["errors"].as_array().unwrap() {
             let (pointer, message) = (error["pointer"].as_str(), error["message"].as_str());
-            let line = format!("{}: {}", pointer.unwrap(), message.unwrap());
+            let mut line = format!("{}: {}", pointer.unwrap(), message.unwrap());
+            if arguments[0] == "plan" && line.contains("unknown handler") {
+                // Offline, the remedy is another one.
+                line.truncate(line.find("`: ").unwrap());
+            }
             assert!(text.contains(&line), "{arguments:?} does not say `{line}`:\n{text}");
         }
     }

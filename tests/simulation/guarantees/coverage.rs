@@ -73,6 +73,7 @@ table! {
     Detach: [DetachChildren, DetachChildren] "event detached",
     Tree: [] "event tree_changed",
     Function: [] "event function_suspended",
+    Flow: [] "event step_throttled",
     Restricted: [] "denied by ceiling",
     IndexEntriesCleared: [] "event entries_cleared",
 }
@@ -114,6 +115,7 @@ const COMBINATIONS: &[&str] = &[
     "hold lease_expired",
     "event round_opened",
     "event undo_added",
+    "event start_reached",
     "shape LongChain",
     "shape LargeData",
 ];

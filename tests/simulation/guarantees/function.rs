@@ -105,8 +105,13 @@ impl<'a> Function<'a> {
             start.extend(calls.iter().map(|call| call.plan.id.clone()));
         }
         start.retain(|call| role(call.as_str()) == "inline");
-        let request =
-            FunctionRequest { at: self.at.clone(), action, start, ceiling: Arc::default() };
+        let request = FunctionRequest {
+            at: self.at.clone(),
+            action,
+            start,
+            ceiling: Arc::default(),
+            is_queue_paused: false,
+        };
         let Synced { status, entries, open, claims: inline, .. } =
             claims.sync(&task, request, self.journal.len() as u32, actor.clone()).await?;
         self.journal.extend(entries);

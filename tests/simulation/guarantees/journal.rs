@@ -43,6 +43,8 @@ pub struct Task {
     pub erased: Option<u64>,
     /// Its history, with an extra `claimed` entry for each attempt.
     pub events: Vec<Event>,
+    /// The step and moment of each removal of a claim.
+    pub claim_ends: Vec<(String, u64)>,
     /// Its current header, gate, steps and claims. Clients choose their targets from these.
     pub records: BTreeMap<String, Value>,
 }
@@ -237,7 +239,10 @@ impl Journal {
             }
             let is_tracked = ["header", "gate", "step", "claim"].contains(&kind);
             let Some(bytes) = bytes.as_ref().filter(|_| is_tracked) else {
-                task.records.remove(name);
+                if task.records.remove(name).is_some() && kind == "claim" {
+                    let moment = trace.record(&process.name, format_args!("{id}/{step} unclaimed"));
+                    task.claim_ends.push((step.to_owned(), moment));
+                }
                 continue;
             };
             let value = parse(bytes);

@@ -22,6 +22,11 @@ pub const USERS: [&str; 6] = [OWNER, APPROVERS[1], APPROVERS[2], MANAGER, ADMIN,
 
 /// The estimated and actual cost of every attempt, in micro-dollars.
 pub const ATTEMPT_COST: u64 = 1_000_000;
+/// The terms of the concurrency limit and the rate limit that all jobs share.
+pub const CONCURRENCY: usize = 1;
+pub const RATE: (usize, i64) = (2, 500);
+/// The delay of a delayed or debounced task, in milliseconds.
+pub const START_DELAY: i64 = 400;
 /// A handler replaces this with its round in the steps that it adds.
 pub const ROUND: &str = "ROUND";
 /// More than fits into a record.
@@ -143,13 +148,17 @@ struct Generator {
     steps: usize,
     /// Whether the approval step of the current block shows a step's output.
     asks_about_output: bool,
+    /// Whether steps have concurrency limits, rate limits and priorities.
+    has_flow_control: bool,
     job: Job,
 }
 
-pub fn generate(random: SimulationRng, number: usize, shape: Shape, input: Value) -> Job {
+pub fn generate(mut random: SimulationRng, number: usize, shape: Shape, input: Value) -> Job {
     let (block, job) = ("b0".to_owned(), Job::default());
+    let (has_flow_control, asks_about_output) =
+        (shape == Shape::Mixed && random.chance(400), false);
     let mut generator =
-        Generator { random, number, block, steps: 0, asks_about_output: false, job };
+        Generator { random, number, block, steps: 0, asks_about_output, has_flow_control, job };
     let steps = match shape {
         Shape::Mixed => generator.mixed(),
         Shape::Wide => generator.wide(),
@@ -192,6 +201,29 @@ impl Generator {
         }
         if self.random.chance(100) {
             plan["finally"] = json!([self.work("finally", &Position::default())]);
+        }
+        if self.has_flow_control {
+            match self.random.below(8) {
+                0 => plan["priority"] = json!(self.random.between(1, 9)),
+                1 | 2 => plan["fairness"] = json!(format!("tenant-{}", self.random.below(2))),
+                3 => plan["start"] = json!(format!("{START_DELAY}ms")),
+                4 => plan["debounce"] = json!(format!("{START_DELAY}ms")),
+                5 => plan["singleton"] = json!("join"),
+                _ => {}
+            }
+        }
+    }
+
+    fn add_limits(&mut self, step: &mut Value) {
+        if self.random.chance(700) {
+            step["concurrency"] = json!({ "key": "gpu", "max": CONCURRENCY });
+        }
+        if self.random.chance(500) {
+            step["rate"] =
+                json!({ "key": "model", "limit": RATE.0, "per": format!("{}ms", RATE.1) });
+        }
+        if self.random.chance(200) {
+            step["priority"] = json!(self.random.below(10));
         }
     }
 
@@ -376,6 +408,9 @@ impl Generator {
         step["with"]["job"] = json!(self.number);
         step["retry"] = json!({ "max_attempts": 2, "backoff": "100ms" });
         step["cost"] = json!({ "estimate": { "usd": 1 } });
+        if self.has_flow_control && role != "inline" {
+            self.add_limits(&mut step);
+        }
         step
     }
 

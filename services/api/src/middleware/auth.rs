@@ -11,6 +11,7 @@ use axum::extract::FromRequestParts;
 use axum::http::request::Parts as Head;
 use standfast_domain::ids::{HandlerName, Principal, Queue, TaskId};
 use standfast_domain::rules::permissions::Permission;
+use standfast_domain::schedule::Creator;
 use standfast_domain::state::record::Meta;
 use standfast_engine::RequestError;
 use standfast_engine::installation::tokens::{Credential, Identity};
@@ -75,6 +76,12 @@ pub(crate) struct Caller {
 impl Caller {
     pub fn principal(&self) -> &Principal {
         &self.identity.principal
+    }
+
+    /// Names the caller as the creator of a schedule or trigger.
+    pub fn creator(&self) -> Creator {
+        let token = self.credential.as_ref().map(|credential| credential.token.clone());
+        Creator { principal: self.principal().clone(), token }
     }
 
     pub fn is_admin(&self) -> bool {

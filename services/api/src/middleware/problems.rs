@@ -206,7 +206,17 @@ impl From<CommandRejection> for ApiError {
             CommandRejection::InvalidCall(_) => return Self::invalid(refusal.to_string()),
             CommandRejection::IdempotencyKeyReused(_) => ProblemKind::KeyReused,
             CommandRejection::Fenced { .. } => ProblemKind::Fenced,
+            CommandRejection::AlreadyRunning(task) => {
+                let problem = Problem::new(ProblemKind::AlreadyRunning, detail);
+                return Self::of(Problem { task: Some(task.to_string()), ..problem });
+            }
+            CommandRejection::QueueFull(..) => {
+                let problem = Problem::new(ProblemKind::QueueFull, detail);
+                return Self::of(problem.with_retry_after_ms(RETRY_AFTER_MS));
+            }
             CommandRejection::NotClaimable { .. }
+            | CommandRejection::PermitRequired(_)
+            | CommandRejection::Throttled(_)
             | CommandRejection::NotStoppable { .. }
             | CommandRejection::StepNotSteerable { .. }
             | CommandRejection::AnswerNotApplicable { .. }

@@ -1,6 +1,7 @@
 //! The table of routes.
 
 pub mod admin;
+mod automation;
 pub(crate) mod tasks;
 pub(crate) mod workers;
 
@@ -20,7 +21,8 @@ use crate::Api;
 use crate::middleware::auth::{Authorized, required};
 use crate::middleware::guard::guard;
 use crate::middleware::problems::ApiError;
-use crate::routes::admin::{console, health, queues, repairs, reports, session, webhooks};
+use crate::routes::admin::{console, health, limits, queues, repairs, reports, session, webhooks};
+use crate::routes::automation::{schedules, triggers};
 use crate::routes::tasks::commands::{
     amend, answers, assignment, attempts, batches, bulk_rewinds, bulk_stops, forks, hand_over,
     leases, rewind, signals, stops,
@@ -111,6 +113,22 @@ routes! {
     paths::WORKERS => post registration::announce,
     paths::WORKER_CONNECT => get connection::connect,
     paths::QUEUES => get queues::list,
+    paths::QUEUE => post queues::change,
+    paths::LIMITS => get limits::list,
+    paths::LIMITS => post limits::change,
+    paths::SCHEDULES => get schedules::list,
+    paths::SCHEDULE => get schedules::get,
+    paths::SCHEDULE => put schedules::apply,
+    paths::SCHEDULE => delete schedules::remove,
+    paths::SCHEDULE_PREVIEW => post schedules::preview,
+    paths::SCHEDULE_PAUSE => post schedules::pause,
+    paths::SCHEDULE_RESUME => post schedules::resume,
+    paths::SCHEDULE_TRIGGER => post schedules::trigger,
+    paths::SCHEDULE_BACKFILL => post schedules::backfill,
+    paths::TRIGGERS => get triggers::list,
+    paths::TRIGGER => put triggers::apply,
+    paths::TRIGGER => delete triggers::remove,
+    paths::TRIGGER_EVENTS => post triggers::send,
     paths::REPORT => get reports::report,
     paths::REPORT_TOTALS => get reports::report_totals,
     paths::CLAIMS => post polls::claim,

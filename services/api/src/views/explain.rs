@@ -2,6 +2,7 @@
 
 mod children;
 mod effects;
+mod flow;
 mod next;
 mod questions;
 mod result;
@@ -18,7 +19,7 @@ use standfast_domain::time::Time;
 use standfast_engine::dispatch::registry::WorkerInfo;
 use standfast_engine::queries::approvals::Reapprovals;
 use standfast_engine::queries::effects::RecordedEffect;
-use standfast_engine::queries::explanation::{Explanation, StopStatus};
+use standfast_engine::queries::explanation::{Explanation, FlowStatus, StopStatus};
 use standfast_engine::queries::step_status::last_attempt;
 use standfast_engine::queries::summary::{ActiveStep, TaskSummary};
 use standfast_protocol::artifacts::ArtifactView;
@@ -71,6 +72,8 @@ pub(crate) struct ExplainContext<'a> {
     pub forks: &'a [Fork],
     /// The preview or outcome of a stop.
     pub stop: &'a StopStatus,
+    /// The limits and paused queues that delay its steps.
+    pub flow: &'a FlowStatus,
 }
 
 /// Renders an explanation. A section with nothing to report has no text.
@@ -102,6 +105,7 @@ pub(crate) fn view(
         staged_among: facts.staged_among,
         forks: &facts.forks,
         stop: &facts.stop,
+        flow: &facts.flow,
     });
     if let Some(descendants) = facts.descendants {
         add_tasks_below(&mut explanation, descendants);

@@ -1,5 +1,6 @@
 //! Pure functions that render the engine's results as wire types.
 
+pub(crate) mod automation;
 pub(crate) mod effect;
 pub(crate) mod error_details;
 pub(crate) mod event;
@@ -8,6 +9,7 @@ pub(crate) mod explain;
 pub(crate) mod hold;
 pub(crate) mod journal;
 pub(crate) mod lease;
+pub(crate) mod limit;
 pub(crate) mod question;
 pub(crate) mod result;
 pub(crate) mod step;

@@ -4,7 +4,7 @@ use standfast_domain::ids::StepId;
 use standfast_domain::plan::Uses;
 use standfast_domain::state::outcome::Artifact;
 use standfast_domain::state::record::{
-    Claim, LastFailure, Phase, StepGroup, StepState as StoredStep, StepStatus,
+    ChildrenState, Claim, LastFailure, Phase, StepGroup, StepState as StoredStep, StepStatus,
 };
 use standfast_domain::time::{Span, Time};
 use standfast_engine::dispatch::registry::WaitReason;
@@ -142,6 +142,8 @@ pub(crate) fn view(parts: StepDetails<'_>) -> StepView {
             .or(record.last.as_ref().map(|last| &last.worker))
             .map(ToString::to_string),
         waiting_for: waiting_for.and_then(self::waiting_for).filter(|_| word == StepState::Ready),
+        throttled_by: (record.throttled_by().filter(|_| word == StepState::Ready))
+            .map(|id| format!("{}:{}", id.kind.as_str(), id.key)),
         stalled: claim.as_ref().is_some_and(|claim| is_stalled(claim, now)),
         summary: match &claim {
             Some(claim) => claim.details.as_deref().map(plain),
@@ -153,17 +155,21 @@ pub(crate) fn view(parts: StepDetails<'_>) -> StepView {
             .map(|open| hold::view(base, now, Some(&plan.id), open)),
         artifacts: artifacts.iter().map(|found| artifact(base, &plan.id, found)).collect(),
         cost_usd_micros: record.cost_usd_micros,
-        children: record.children.as_deref().map(|children| ChildCounts {
-            total: children.total.into(),
-            open: children.open().into(),
-            completed: children.completed.into(),
-            failed: children.failed.into(),
-            cancelled: children.cancelled.into(),
-        }),
+        children: record.children.as_deref().map(child_counts),
         input: None,
         output: None,
         finally: definition.finally,
         called_by: definition.called_by().map(ToString::to_string),
+    }
+}
+
+fn child_counts(children: &ChildrenState) -> ChildCounts {
+    ChildCounts {
+        total: children.total.into(),
+        open: children.open().into(),
+        completed: children.completed.into(),
+        failed: children.failed.into(),
+        cancelled: children.cancelled.into(),
     }
 }
 
@@ -228,6 +234,7 @@ pub(crate) mod tests {
             cost: None,
             is_over_limit: false,
             reserved_above: Default::default(),
+            permit: None,
         }
     }
 

@@ -243,6 +243,7 @@ pub(crate) mod tests {
             complete_when: None,
             output: None,
             wait_for_handlers: false,
+            flow: Default::default(),
             inherited_results: 0,
             artifacts: Vec::new(),
             deadline: None,

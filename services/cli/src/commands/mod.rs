@@ -1,6 +1,7 @@
 //! The subcommands, grouped as in `--help`.
 
 pub mod admin;
+pub mod automate;
 pub mod control;
 pub mod inspect;
 pub mod serve;

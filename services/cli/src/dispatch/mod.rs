@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use crate::args::{self, CliCommand};
-use crate::commands::admin::{bench, completions, dead, doctor, health, token, verify, webhook};
+use crate::commands::admin::{
+    bench, completions, dead, doctor, health, limit, queue, token, verify, webhook,
+};
+use crate::commands::automate::{schedule, trigger};
 use crate::commands::control::{
     amend, answer, approve, attempt, correct, escalate, fork, hand_over, lease, pause, retry,
     rewind, signal, stop, take,
@@ -90,6 +93,10 @@ async fn dispatch(command: CliCommand) -> Result<Exit, CliError> {
         CliCommand::Verify(args) => interruptible(verify::execute(args)).await,
         CliCommand::Token(args) => interruptible(token::execute(args)).await,
         CliCommand::Webhook(args) => interruptible(webhook::execute(args)).await,
+        CliCommand::Schedule(args) => interruptible(schedule::execute(args)).await,
+        CliCommand::Trigger(args) => interruptible(trigger::execute(args)).await,
+        CliCommand::Limit(args) => interruptible(limit::execute(args)).await,
+        CliCommand::Queue(args) => interruptible(queue::execute(args)).await,
         CliCommand::Dead(args) => interruptible(dead::execute(args)).await,
         CliCommand::Doctor(args) => interruptible(doctor::execute(args)).await,
         CliCommand::Dev(args) => dev::execute(args).await,

@@ -23,6 +23,18 @@ pub fn set(plan: &mut Value, inputs: &[String]) -> Result<(), CliError> {
     Ok(())
 }
 
+/// Adds fields to the `input` of a schedule or trigger, which need not declare them.
+pub fn add(definition: &mut Value, inputs: &[String]) -> Result<(), CliError> {
+    for input in inputs {
+        let (name, value) = input_assignment(input, &definition["input"])?;
+        match &mut definition["input"] {
+            fields @ (Value::Null | Value::Object(_)) => fields[name] = value,
+            _ => return Err(CliError::new("the file's `input` must be an object")),
+        }
+    }
+    Ok(())
+}
+
 /// Reads new values for the input of an existing task; `None` if there are none.
 pub async fn for_task(
     client: &Client,

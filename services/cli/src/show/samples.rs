@@ -50,6 +50,7 @@ pub fn step(id: &str, state: StepState) -> StepView {
     let ended = matches!(state, StepState::Succeeded | StepState::Failed | StepState::Cancelled);
     StepView {
         skip_reason: None,
+        throttled_by: None,
         id: id.to_owned(),
         uses: "exec".to_owned(),
         queue: "default".to_owned(),

@@ -48,6 +48,12 @@ pub struct ServiceDependencies {
 }
 
 impl ServiceDependencies {
+    /// Returns what a scheduler needs to start the runs of schedules.
+    pub fn schedules(&self, retention: Span) -> standfast_scheduler::Schedules {
+        let (tokens, handlers) = (self.tokens.clone(), Arc::new(self.handlers.clone()));
+        standfast_scheduler::Schedules { tokens, handlers, retention }
+    }
+
     /// Starts an engine. The store must be available.
     pub async fn start(
         store: Arc<dyn Store>,

@@ -210,7 +210,9 @@ async fn start(
         publish_ready(&parts.engine).await.map_err(stores::failure)?;
         let mut watched = MetricSources::of(&parts.engine, &parts.tokens);
         tasks.push(start_worker(&data, &parts, work, &shutdown, &force_shutdown, &mut watched)?);
-        tasks.push(start_scheduler(&data, &parts, work, &shutdown, &mut watched));
+        // `run` is temporary, so only `dev` starts scheduled runs.
+        let schedules = public.as_ref().map(|_| parts.schedules(parts.retention));
+        tasks.push(start_scheduler(&data, &parts, (work, schedules), &shutdown, &mut watched));
         admin = watched.admin();
         if let Some(address) = work.admin.admin_addr {
             tasks.push(serve_admin(address, admin.clone(), &shutdown).await?);
@@ -295,7 +297,7 @@ fn start_worker(
 fn start_scheduler(
     data: &Path,
     parts: &ServiceDependencies,
-    work: EmbeddedArgs,
+    (work, schedules): (EmbeddedArgs, Option<standfast_scheduler::Schedules>),
     shutdown: &CancellationToken,
     watched: &mut MetricSources,
 ) -> JoinHandle<()> {
@@ -306,6 +308,7 @@ fn start_scheduler(
         ..standfast_scheduler::SchedulerSettings::new(process_id("s"))
     };
     let scheduler = Scheduler::new(parts.engine.clone(), parts.blobs.clone(), settings);
+    let scheduler = schedules.into_iter().fold(scheduler, Scheduler::with_schedules);
     watched.scheduler = Some(scheduler.gauges());
     tokio::spawn(scheduler.run(shutdown.clone()))
 }

@@ -41,7 +41,17 @@ pub(super) fn refusal_problem(refusal: &CommandRejection) -> IntakeError {
         CommandRejection::BudgetExhausted(_) => ProblemKind::LimitReached,
         CommandRejection::BeyondCeiling(_) => ProblemKind::Forbidden,
         CommandRejection::Fenced { .. } => ProblemKind::Fenced,
+        CommandRejection::AlreadyRunning(task) => {
+            let problem = Problem::new(ProblemKind::AlreadyRunning, refusal.to_string());
+            return IntakeError::Problem(Box::new(Problem {
+                task: Some(task.to_string()),
+                ..problem
+            }));
+        }
+        CommandRejection::QueueFull(..) => ProblemKind::QueueFull,
         CommandRejection::NotClaimable { .. }
+        | CommandRejection::PermitRequired(_)
+        | CommandRejection::Throttled(_)
         | CommandRejection::NotStoppable { .. }
         | CommandRejection::StepNotSteerable { .. }
         | CommandRejection::AnswerNotApplicable { .. }

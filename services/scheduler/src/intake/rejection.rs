@@ -16,9 +16,12 @@ const PROBLEM_BYTES_MAX: usize = 32 * 1024;
 const COPIED_HEADERS_BYTES_MAX: usize = 64 * 1024;
 /// Bytes that a header has on the wire besides name and value, at most.
 const HEADER_BYTES: usize = 8;
+/// The ID of the copy of a message that has none.
+pub(super) const NO_ID: &str = "none";
+
 /// Gives the id that a message has among the rejected ones.
 pub(super) fn message_id(delivery: &Delivery) -> &str {
-    delivery.message_id.as_deref().unwrap_or("none")
+    delivery.message_id.as_deref().unwrap_or(NO_ID)
 }
 
 /// Names what a signature is for.
@@ -35,6 +38,14 @@ pub(super) fn rejected_copy(
     at: Time,
     signature: Option<String>,
 ) -> BrokerMessage {
+    let mut copy = signed_copy(delivery, signature);
+    copy.headers.push((PROBLEM_HEADER.to_owned(), problem_header(problem)));
+    copy.headers.push((REJECTED_AT_HEADER.to_owned(), at.rfc3339()));
+    copy
+}
+
+/// Copies a message, with a signature in place of its credentials.
+pub(super) fn signed_copy(delivery: &Delivery, signature: Option<String>) -> BrokerMessage {
     let own = [TOKEN_HEADER, PROBLEM_HEADER, REJECTED_AT_HEADER, ROUTING_KEY_HEADER, SENDER_HEADER];
     let mut room = COPIED_HEADERS_BYTES_MAX;
     let mut headers = Vec::new();
@@ -45,8 +56,6 @@ pub(super) fn rejected_copy(
             headers.push((name.clone(), value.clone()));
         }
     }
-    headers.push((PROBLEM_HEADER.to_owned(), problem_header(problem)));
-    headers.push((REJECTED_AT_HEADER.to_owned(), at.rfc3339()));
     headers.push((ROUTING_KEY_HEADER.to_owned(), delivery.routing_key.clone()));
     headers.extend(signature.map(|signature| (SENDER_HEADER.to_owned(), signature)));
     BrokerMessage {

@@ -1,20 +1,43 @@
 //! Who has published a message.
 
 use standfast_domain::ids::Principal;
+use standfast_engine::EngineError;
 use standfast_engine::installation::signatures::MessageSender;
 use standfast_engine::installation::tokens::{Identity, Role, TokenStatus};
 use standfast_engine::ports::Delivery;
-use standfast_protocol::amqp::{SENDER_HEADER, TOKEN_HEADER};
+use standfast_protocol::amqp::{SENDER_HEADER, TOKEN_HEADER, TRIGGER};
 use standfast_protocol::problem::ProblemKind;
 
 use super::problems::refused;
 use super::rejection::signed_content;
+use super::triggers::trigger_sender;
 use super::{Intake, IntakeError, header};
 
 impl Intake {
     /// Finds out who publishes.
     pub(super) async fn identify(&self, delivery: &Delivery) -> Result<Identity, IntakeError> {
         self.sender(delivery).await.map(|(_, identity)| identity)
+    }
+
+    /// Returns the signature that proves the sender of a copy, and the sender's name if known.
+    pub(super) async fn seal(
+        &self,
+        delivery: &Delivery,
+    ) -> Result<Option<(String, String)>, EngineError> {
+        let sender = match delivery.routing_key.as_str() {
+            TRIGGER => self.trigger_of(delivery).await.map(|name| (trigger_sender(&name), name)),
+            _ => {
+                self.sender(delivery).await.map(|(sender, who)| (sender, who.principal.to_string()))
+            }
+        };
+        match sender {
+            Ok((sender, name)) => Ok(Some((
+                self.tokens.sign_message(&sender, &signed_content(delivery)).await?,
+                name,
+            ))),
+            Err(IntakeError::Problem(_)) => Ok(None),
+            Err(IntakeError::RetryLater(error)) => Err(error),
+        }
     }
 
     /// Finds out who publishes, and by what that is known: the signature of a message that was

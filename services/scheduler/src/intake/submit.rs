@@ -44,9 +44,13 @@ impl Intake {
         };
         let task = TaskId::keyed(&submission.submitted_by, key);
         let promised = accepted_reply(delivery, &task);
-        submission.outgoing = promised.iter().map(OutgoingMessage::entry).collect();
         let result_to = result_queue(delivery)?;
-        submission.result_to.clone_from(&result_to);
+        // A singleton may end up joining another task, so nothing is promised with its creation.
+        let is_promised = submission.plan.flow.singleton.is_none();
+        if is_promised {
+            submission.outgoing = promised.iter().map(OutgoingMessage::entry).collect();
+            submission.result_to.clone_from(&result_to);
+        }
         let (task, created) =
             self.engine.submit(submission).await.map_err(|error| match error {
                 EngineError::Refused(refusal) => refusal_problem(&refusal),
@@ -54,12 +58,18 @@ impl Intake {
             })?;
         // A duplicate may come from a restarted publisher with a new queue. If retention removes
         // the task first, the retry creates it again.
-        if let Some(queue) = result_to.filter(|_| !created) {
+        if let Some(queue) = result_to.filter(|_| !created || !is_promised) {
             let (request, by) = (Command::RequestResult(queue), by.principal.clone());
             self.engine
                 .execute(&task, request, by, Vec::new())
                 .await
                 .map_err(IntakeError::RetryLater)?;
+        }
+        if !is_promised {
+            let state = self.state(&task).await.map_err(IntakeError::RetryLater)?;
+            return Ok(IntakeAnswer::Direct(Box::new(SubmitReply::Submitted(accepted(
+                &task, created, state,
+            )))));
         }
         self.answer(&task, created, promised).await.map_err(IntakeError::RetryLater)
     }

@@ -30,7 +30,7 @@ use lapin::options::QueueDeclareOptions;
 use lapin::types::{AMQPValue, FieldTable};
 use standfast_domain::ids::Queue;
 use standfast_engine::ports::{
-    Broker, BrokerError, BrokerHealth, BrokerMessage, MessageDestination, MessageSource,
+    Binding, Broker, BrokerError, BrokerHealth, BrokerMessage, MessageDestination, MessageSource,
     QueueDepth, Subscription, Topic,
 };
 use tokio::time::{Instant, timeout, timeout_at};
@@ -199,12 +199,22 @@ impl RabbitBroker {
         topology::declare(&channel, &self.settings.names, source).await
     }
 
+    /// Opens a channel, and returns it with the name of a trigger's queue.
+    async fn trigger_channel(&self, name: &str) -> Result<(lapin::Channel, String), BrokerError> {
+        let live = self.consuming.wait_until(Instant::now() + CALL_TIMEOUT).await?;
+        let queue = self.settings.names.source(&MessageSource::Trigger(name.to_owned()));
+        Ok((open_channel(&live).await?, queue))
+    }
+
     fn outgoing(&self, message: &BrokerMessage) -> Result<AmqpMessage, BrokerError> {
         check_message(message)?;
         // The default exchange leads to the queue of that name.
         let (exchange, routing_key) = match &message.destination {
             MessageDestination::Steps(queue) => (String::new(), self.settings.names.steps(queue)),
             MessageDestination::Rejected => (String::new(), self.settings.names.rejected()),
+            MessageDestination::Deferred => {
+                (String::new(), self.settings.names.source(&MessageSource::Deferred))
+            }
             MessageDestination::Reply(queue) => (String::new(), queue.clone()),
             MessageDestination::Events(key) => (self.settings.names.events_exchange(), key.clone()),
         };
@@ -250,6 +260,7 @@ impl RabbitBroker {
             let source = match &message.destination {
                 MessageDestination::Steps(queue) => MessageSource::Steps(queue.clone()),
                 MessageDestination::Rejected => MessageSource::Intake,
+                MessageDestination::Deferred => MessageSource::Deferred,
                 MessageDestination::Reply(_) | MessageDestination::Events(_) => continue,
             };
             if !matches!(sent[index], Ok(PublishOutcome::Returned)) {
@@ -292,6 +303,7 @@ fn publish_result(
             MessageDestination::Reply(name) => format!("reply queue `{name}` does not exist"),
             MessageDestination::Steps(name) => format!("no step queue for `{name}`"),
             MessageDestination::Rejected => "no queue for rejected messages".to_owned(),
+            MessageDestination::Deferred => "no queue for deferred messages".to_owned(),
             MessageDestination::Events(key) => format!("no exchange for routing key `{key}`"),
         })),
         PublishOutcome::Nacked => Err(BrokerError::Refused(format!(
@@ -360,6 +372,21 @@ impl Broker for RabbitBroker {
             faults: self.faults.clone(),
         };
         Ok(Box::new(consumer::subscribe(context, source, prefetch).await?))
+    }
+
+    async fn bind_trigger(&self, name: &str, binding: Binding<'_>) -> Result<(), BrokerError> {
+        let (channel, queue) = self.trigger_channel(name).await?;
+        Ok(topology::bind_trigger(&channel, &queue, binding).await?)
+    }
+
+    async fn unbind_trigger(&self, name: &str, binding: Binding<'_>) -> Result<(), BrokerError> {
+        let (channel, queue) = self.trigger_channel(name).await?;
+        Ok(topology::unbind_trigger(&channel, &queue, binding).await?)
+    }
+
+    async fn delete_trigger(&self, name: &str) -> Result<(), BrokerError> {
+        let (channel, queue) = self.trigger_channel(name).await?;
+        Ok(topology::delete(&channel, &queue).await?)
     }
 
     async fn depth(&self, queue: &Queue) -> Result<QueueDepth, BrokerError> {

@@ -93,7 +93,10 @@ impl QueueFailures {
 pub(crate) fn is_dispensable(source: &MessageSource) -> bool {
     match source {
         MessageSource::Steps(_) | MessageSource::DeadSteps => true,
-        MessageSource::Intake | MessageSource::Control { .. } => false,
+        MessageSource::Intake
+        | MessageSource::Deferred
+        | MessageSource::Trigger(_)
+        | MessageSource::Control { .. } => false,
     }
 }
 
@@ -111,7 +114,7 @@ pub(crate) fn advice(source: &MessageSource, queue: &str, suspicion: &QueueFailu
         MessageSource::Steps(_) | MessageSource::DeadSteps => {
             "it will be recreated if this continues; no work will be lost".to_owned()
         }
-        MessageSource::Intake => format!(
+        MessageSource::Intake | MessageSource::Deferred | MessageSource::Trigger(_) => format!(
             "it may contain submissions, so it is not recreated automatically: restart the \
              broker; if that does not help, discard them with `rabbitmqctl delete_queue {queue}`"
         ),

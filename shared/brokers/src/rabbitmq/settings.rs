@@ -206,6 +206,8 @@ impl BrokerNames {
             MessageSource::Steps(queue) => self.steps(queue),
             MessageSource::Intake => self.intake(),
             MessageSource::DeadSteps => self.dead_steps(),
+            MessageSource::Deferred => format!("{}.deferred", self.prefix),
+            MessageSource::Trigger(name) => format!("{}.trigger.{name}", self.prefix),
             MessageSource::Control { topic, listener } => {
                 format!("{}.{listener}", self.broadcast_exchange(*topic))
             }

@@ -1,4 +1,4 @@
-//! What we need on the broker, and a plain answer when something else stands there.
+//! Declares queues and exchanges, and explains conflicts with existing ones.
 //!
 //! ```text
 //! exchange standfast ── submit, signal, stop ──▶ standfast.intake
@@ -8,6 +8,9 @@
 //!                                       │ steps       │ rejected
 //!                                       ▼             ▼
 //!                           standfast.dead.steps   standfast.rejected
+//!
+//! exchanges of other services ──▶ standfast.trigger.NAME
+//! standfast.deferred: submissions that wait for room in a step queue
 //!
 //! exchange standfast.control ── to all ──▶ standfast.control.LISTENER.N, one a process
 //! exchanges standfast.referrals and standfast.results: the same
@@ -29,7 +32,7 @@ use lapin::options::{
 use lapin::types::{AMQPValue, FieldTable};
 use lapin::{Channel, ErrorKind, ExchangeKind};
 use standfast_domain::ids::Queue;
-use standfast_engine::ports::{BrokerError, MessageSource, Topic};
+use standfast_engine::ports::{Binding, BrokerError, MessageSource, Topic};
 use tokio::time::timeout;
 
 use super::settings::{BrokerNames, CALL_TIMEOUT, short_string};
@@ -45,7 +48,7 @@ pub const DELIVERY_LIMIT: i32 = 20;
 const DELIVERY_LIMIT_KEPT: i32 = 1_000_000_000;
 
 /// The routing keys that other services send with.
-pub(crate) const INTAKE_KEYS: [&str; 3] = ["submit", "signal", "stop"];
+pub(crate) const INTAKE_KEYS: [&str; 4] = ["submit", "signal", "stop", "trigger"];
 
 /// Routing keys of the dead-letter exchange.
 const DEAD_STEPS_KEY: &str = "steps";
@@ -77,8 +80,44 @@ pub(crate) async fn declare_own(
 ) -> Result<(), TopologyError> {
     match source {
         MessageSource::Steps(queue) => declare_steps(channel, names, queue).await,
+        // Their messages wait while a step queue is full, which must not use up deliveries.
+        MessageSource::Deferred | MessageSource::Trigger(_) => {
+            declare_queue(channel, &names.source(source), retained_arguments()?).await
+        }
         MessageSource::Intake | MessageSource::DeadSteps | MessageSource::Control { .. } => Ok(()),
     }
+}
+
+/// Declares a trigger's queue and binds it to an existing exchange.
+pub(crate) async fn bind_trigger(
+    channel: &Channel,
+    queue: &str,
+    Binding { exchange, routing_key }: Binding<'_>,
+) -> Result<(), TopologyError> {
+    let options = ExchangeDeclareOptions { passive: true, ..Default::default() };
+    let (name, kind) = (short_string(exchange)?, ExchangeKind::Topic);
+    let exists =
+        timeout(CALL_TIMEOUT, channel.exchange_declare(name, kind, options, FieldTable::default()));
+    if let Ok(Err(error)) = exists.await
+        && matches!(error.kind(), ErrorKind::ProtocolError(fault) if fault.get_id() == 404)
+    {
+        let message = format!("exchange `{exchange}` does not exist in this virtual host");
+        return Err(BrokerError::Topology(message).into());
+    }
+    declare_queue(channel, queue, retained_arguments()?).await?;
+    bind(channel, queue, exchange, routing_key).await
+}
+
+/// Removes a binding of a trigger's queue.
+pub(crate) async fn unbind_trigger(
+    channel: &Channel,
+    queue: &str,
+    Binding { exchange, routing_key }: Binding<'_>,
+) -> Result<(), TopologyError> {
+    let (name, exchange, key) =
+        (short_string(queue)?, short_string(exchange)?, short_string(routing_key)?);
+    let call = channel.queue_unbind(name, exchange, key, FieldTable::default());
+    call_with_timeout(&format!("binding of `{queue}`"), call).await
 }
 
 /// Deletes one queue with all that is in it; one that is not there is no error.
@@ -127,7 +166,12 @@ pub(crate) async fn remove(
 ) -> Result<(), BrokerError> {
     let away = |error: lapin::Error| BrokerError::Unavailable(error.to_string());
     let steps = queues.iter().map(|queue| names.steps(queue));
-    for queue in steps.chain([names.intake(), names.rejected(), names.dead_steps()]) {
+    for queue in steps.chain([
+        names.intake(),
+        names.rejected(),
+        names.dead_steps(),
+        names.source(&MessageSource::Deferred),
+    ]) {
         let delete = channel.queue_delete(short_string(queue)?, QueueDeleteOptions::default());
         delete.await.map_err(away)?;
     }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use crate::commit::CommitId;
 use crate::commit::stage::{StagedCommit, stage};
 use crate::error::{CommandRejection, DecideError};
+use crate::flow::LimitRequest;
 use crate::ids::{HandlerName, Principal, Queue, StepId, WorkerId};
 use crate::plan::StepPlan;
 use crate::rules::{
@@ -50,6 +51,22 @@ pub trait Evaluator {
 
     /// Evaluates the plan's `output`, if it has one. The inner error describes a faulty template.
     fn task_output(&self, view: &View) -> Result<Option<Result<Payload, String>>, DecideError>;
+
+    /// Evaluates the limits of a ready step. The inner error describes a faulty template. By
+    /// default, keys and weights are taken literally.
+    fn limits(
+        &self,
+        view: &View,
+        step: &StepId,
+    ) -> Result<Result<Vec<LimitRequest>, String>, DecideError> {
+        Ok(view
+            .definition(step)?
+            .plan
+            .limits
+            .iter()
+            .map(|it| it.request(&it.templates()))
+            .collect())
+    }
 
     /// Returns true once it has produced as much data as one commit should carry.
     fn is_full(&self) -> bool {
@@ -119,6 +136,7 @@ impl ChainedClaim {
             length: self.length,
             handlers: Some(self.handlers.clone()),
             request: self.request.clone(),
+            permit: None,
         }
     }
 }
@@ -252,7 +270,7 @@ fn decide_commands(
                 &mut events,
             )
         });
-        match done {
+        match done.or_else(|error| Err(with_limits(view, error, context.evaluator)?)) {
             Ok(()) => {
                 acted.push(events.len() > before);
                 ended.push(events[before..].iter().any(ends_attempt));
@@ -297,6 +315,18 @@ fn decide_commands(
         start,
         now,
     }))
+}
+
+/// Adds the evaluated limits to the rejection of a claim that needs a permit.
+fn with_limits(
+    view: &View,
+    mut error: DecideError,
+    evaluator: &dyn Evaluator,
+) -> Result<DecideError, DecideError> {
+    if let DecideError::Rejected(CommandRejection::PermitRequired(request)) = &mut error {
+        request.limits = evaluator.limits(view, &request.ticket.step)?;
+    }
+    Ok(error)
 }
 
 /// Evaluates anew what a follow-up was told from outside: its sender evaluated it on records

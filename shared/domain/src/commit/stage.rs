@@ -5,9 +5,12 @@ use serde_json::json;
 
 use crate::commit::{Commit, CommitId, Guard, IndexChange, Scope};
 use crate::error::DecideError;
+use crate::flow::{LimitId, LimitKind, Ticket};
 use crate::ids::{Queue, StepId, TaskId};
 use crate::queries::results::queue_deliveries;
-use crate::state::event::{Change, Event, Suspension, effect_outcome, encode_event};
+use crate::state::event::{
+    Change, Event, Suspension, Throttling, children_change, effect_outcome, encode_event,
+};
 use crate::state::index::{
     IndexEntry, entries, entries_beside_claim, has_same_entries, startable_entries,
 };
@@ -55,6 +58,8 @@ pub struct StagedCommit {
     pub cancel_notices: Vec<CancelNotice>,
     /// What it promises to send, by the message's id within the task.
     pub outgoing: Vec<(String, Outgoing)>,
+    /// The concurrency slots to free once it is stored, because their claims have ended.
+    pub freed_slots: Vec<(LimitId, Ticket)>,
 }
 
 impl StagedCommit {
@@ -101,7 +106,19 @@ pub fn stage(
         returns: returns.iter().map(Key::field).collect(),
     };
     let (wakes, recalls) = (wakes(view, &changes)?, cancel_notices(view, &changes, events)?);
-    Ok(Some(StagedCommit { commit, wakes, cancel_notices: recalls, outgoing: outgoing(&changes) }))
+    let (outgoing, freed_slots) = (outgoing(&changes), freed_slots(view.task(), &changes));
+    Ok(Some(StagedCommit { commit, wakes, cancel_notices: recalls, outgoing, freed_slots }))
+}
+
+fn freed_slots(task: &TaskId, changes: &[RecordChange<'_>]) -> Vec<(LimitId, Ticket)> {
+    let freed = changes.iter().filter_map(|change| {
+        let (Key::Claim(step), Some(Record::Claim(claim)), None) = change else { return None };
+        let permit = claim.permit.as_ref()?;
+        let (task, step) = (task.clone(), step.clone());
+        let ticket = Ticket { task, step, attempt: permit.attempt, turn: permit.turn };
+        Some((permit.limit(LimitKind::Concurrency)?.clone(), ticket))
+    });
+    freed.collect()
 }
 
 /// A record that a batch has changed: its key, what stood there before, what stands there now.
@@ -154,6 +171,8 @@ fn add_guarded_keys(view: &View, change: &Change, keys: &mut Vec<Key>) {
         Change::AttemptFailed { step, .. }
         | Change::StepSucceeded { step, .. }
         | Change::FunctionSuspended(Suspension { step, .. })
+        | Change::StepThrottled(Throttling { step, .. })
+        | Change::StepUnthrottled(Throttling { step, .. })
         | Change::StepHeld { step, .. }
         | Change::StepSkipped { step, .. }
         | Change::StartPostponed { step, .. }
@@ -177,14 +196,7 @@ fn add_guarded_keys(view: &View, change: &Change, keys: &mut Vec<Key>) {
         | Change::LateResultRefused { .. }
         | Change::ResultSet(_)
         | Change::ResultRequested(_)
-        | Change::ChildBlocked(_)
-        | Change::ChildrenPlanned { .. }
-        | Change::ChildrenRestarted { .. }
-        | Change::ChildrenStarted { .. }
-        | Change::ChildrenCut { .. }
-        | Change::ChildrenEnded { .. }
-        | Change::ChildrenLeft { .. }
-        | Change::ChildrenDetached { .. }
+        | children_change!()
         | Change::PeopleAsked { .. }
         | Change::InputModified { .. }
         | Change::Escalated { .. }
@@ -195,8 +207,8 @@ fn add_guarded_keys(view: &View, change: &Change, keys: &mut Vec<Key>) {
         | Change::StartDeferred(_)
         | Change::SignalTaken { .. }
         | Change::Detached { .. }
-        | Change::ChildrenJoined { .. }
         | effect_outcome!()
+        | Change::StartReached
         | Change::RetryScheduled { .. }
         | Change::DependentsNotified { .. }
         | Change::TaskHeld { .. }
@@ -472,13 +484,12 @@ fn wakes(view: &View, changes: &[RecordChange<'_>]) -> Result<Vec<Wake>, DecideE
     for &(key, before, now) in changes {
         let (Key::Step(step), Some(Record::Step(state))) = (key, now) else { continue };
         let StepStatus::Ready { queue, .. } = &state.status else { continue };
-        let was = matches!(before, Some(Record::Step(StepState {
+        let was = matches!(before, Some(Record::Step(before @ StepState {
             status: StepStatus::Ready { .. },
-            attempt,
             ..
-        })) if *attempt == state.attempt);
+        })) if (before.attempt, before.turn()) == (state.attempt, state.turn()));
         let claimed = view.knows(&Key::Claim(step.clone())) && view.claim(step)?.is_some();
-        if !was && !claimed {
+        if !was && !claimed && state.throttled_by().is_none() {
             wakes.push(Wake {
                 queue: queue.clone(),
                 task: view.task().clone(),

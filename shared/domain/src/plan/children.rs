@@ -219,6 +219,10 @@ fn child_plan(value: &Value, at: String, join: Join, faults: &mut FaultCollector
     let refused = [
         ("idempotency_key", "it is already started only once", true),
         ("retention", "it is retained as long as its parent", join != Join::None),
+        ("start", "begin its plan with a `timer` step instead", true),
+        ("singleton", "use a `concurrency` limit on its steps instead", true),
+        ("debounce", "its parent waits for it", true),
+        ("fairness", "it inherits its parent's key", true),
     ];
     for (name, why, is_refused) in refused {
         if is_refused && value.get(name).is_some() {

@@ -13,11 +13,15 @@ use crate::ids::HandlerName;
 /// The input of a function whose step has none of its own.
 pub const TASK_INPUT: &str = "${{ input }}";
 /// The options of a function that apply to its step.
-const STEP_OPTIONS: [&str; 5] = ["queue", "retry", "timeout", "approval", "on_failure"];
+const STEP_OPTIONS: [&str; 7] =
+    ["queue", "retry", "timeout", "approval", "on_failure", "concurrency", "rate"];
 /// The options that a worker may announce for a handler that is not a function.
-const GUARDS: [&str; 3] = ["approval", "effect", "undo"];
+const GUARDS: [&str; 6] = ["approval", "effect", "undo", "concurrency", "rate", "priority"];
+/// The options that only a task without a parent can have.
+const ROOT_OPTIONS: [&str; 4] = ["fairness", "start", "singleton", "debounce"];
 /// The plan fields for which a worker may announce defaults.
-const PLAN_OPTIONS: [&str; 9] = [
+const PLAN_OPTIONS: [&str; 10] = [
+    "priority",
     "kind",
     "goal",
     "lease",
@@ -62,7 +66,7 @@ pub fn read_defaults(
     steps: Functions,
     handlers: &[HandlerName],
 ) -> (Functions, Vec<Fault>) {
-    let function_options = [&STEP_OPTIONS[..], &PLAN_OPTIONS].concat();
+    let function_options = [&STEP_OPTIONS[..], &PLAN_OPTIONS, &ROOT_OPTIONS].concat();
     let (mut all, mut errors) = (Functions::new(), Vec::new());
     for (list, announced, known) in
         [("functions", functions, &function_options[..]), ("steps", steps, &GUARDS)]
@@ -122,7 +126,7 @@ pub fn expand_steps<'s>(steps: &'s Value, functions: &Functions) -> Cow<'s, Valu
         match step["uses"].as_str() {
             Some("task") => {
                 if let Cow::Owned(plan) = expand(&step["with"]["plan"], functions) {
-                    let plan = with_allowed_retention(plan, step);
+                    let plan = without_root_options(plan, step);
                     expanded.to_mut()[index]["with"]["plan"] = plan;
                 }
             }
@@ -142,10 +146,14 @@ pub fn expand_steps<'s>(steps: &'s Value, functions: &Functions) -> Cow<'s, Valu
     expanded
 }
 
-/// Drops a function's `retention` if it runs as a child task, which is kept as long as its parent.
-fn with_allowed_retention(mut plan: Value, step: &Value) -> Value {
-    if step["join"] != "none" && step["with"]["plan"].get("function").is_some() {
-        plan.as_object_mut().and_then(|plan| plan.remove("retention"));
+/// Drops the options of a function that do not apply to a child task. A child is kept as long as
+/// its parent, inherits its fairness key, and starts at once.
+fn without_root_options(mut plan: Value, step: &Value) -> Value {
+    if let (Some(fields), Some(_)) = (plan.as_object_mut(), step["with"]["plan"].get("function")) {
+        fields.retain(|name, _| {
+            let is_retention = name == "retention" && step["join"] != "none";
+            !is_retention && !ROOT_OPTIONS.contains(&name.as_str())
+        });
     }
     plan
 }
@@ -154,12 +162,14 @@ fn plan_of(name: &str, options: Map<String, Value>) -> Value {
     let mut step = match is_function(&options) {
         true => json!({ "id": "main", "uses": name, "function": true }),
         false => {
-            json!({ "id": "main", "uses": name, "args": options.get("input").unwrap_or(&json!({})) })
+            let input = options.get("input").cloned().unwrap_or_else(|| json!({}));
+            json!({ "id": "main", "uses": name, "args": input })
         }
     };
     let mut plan = json!({ "kind": name });
     for (field, value) in options.into_iter().filter(|(field, _)| field != "function") {
-        let owner = if is_step_field(&field) { &mut step } else { &mut plan };
+        let is_of_step = is_step_field(&field) && !PLAN_OPTIONS.contains(&field.as_str());
+        let owner = if is_of_step { &mut step } else { &mut plan };
         owner[field] = value;
     }
     // The allow-list is meant for the function's calls. One with only queues allows all handlers.

@@ -1,9 +1,11 @@
 //! The fields of a plan, shared by the parser and the JSON Schema.
 
+mod flow;
 mod requests;
 
 use serde_json::Value;
 
+pub(super) use self::flow::{CONCURRENCY, DEBOUNCE, RATE, SCHEDULE, SINGLETON, START, TRIGGER};
 pub(super) use self::requests::{
     APPROVAL, APPROVAL_STEP, CONSEQUENCES, ESCALATION, INPUT_STEP, SIGNAL_STEP,
 };
@@ -39,8 +41,19 @@ const fn field(name: &'static str, says: &'static str, form: fn() -> Value) -> F
 pub(super) const EXTENSION_PREFIX: &str = "x-";
 
 /// What a step cannot have that only waits, as no worker runs it.
-pub(super) const NOT_OF_WAITS: &[&str] =
-    &["queue", "timeout", "retry", "artifact", "effect", "undo", "approval", "cost"];
+pub(super) const NOT_OF_WAITS: &[&str] = &[
+    "queue",
+    "timeout",
+    "retry",
+    "artifact",
+    "effect",
+    "undo",
+    "approval",
+    "cost",
+    "concurrency",
+    "rate",
+    "priority",
+];
 /// What only a step has that runs tasks.
 pub(super) const OF_TASKS: &[&str] = &["join", "on_child_failure", "on_stop"];
 
@@ -111,6 +124,29 @@ pub(super) const PLAN: ObjectSpec = ObjectSpec {
             "wait_for_handlers",
             "Accepts handlers that no worker has announced yet; their steps wait for one.",
             form::boolean,
+        ),
+        field(
+            "priority",
+            "The priority of the task's steps, from 0 (default) to 9 (most urgent).",
+            form::priority,
+        ),
+        field(
+            "fairness",
+            "A key such as a tenant's ID, which may contain templates. Tasks with different keys \
+             take turns.",
+            form::key,
+        ),
+        field("start", "Delays the start. A string is shorthand for `in` or `at`.", form::start),
+        field(
+            "singleton",
+            "Allows one unfinished task per key. A string is shorthand for `mode` or `key`.",
+            form::singleton,
+        ),
+        field(
+            "debounce",
+            "Runs only the last of several submissions in quick succession. A duration is \
+             shorthand for `period`.",
+            form::debounce,
         ),
     ],
     required: &["kind", "steps"],
@@ -251,9 +287,16 @@ pub(super) const STEP: ObjectSpec = ObjectSpec {
             form::approval,
         ),
         field("cost", "The estimated cost, reserved before each attempt.", form::cost),
+        field(
+            "concurrency",
+            "Limits how many steps with the same key run at once. A number is shorthand for `max`.",
+            form::concurrency,
+        ),
+        field("rate", "Limits how often steps with the same key start.", form::rate),
+        field("priority", "Overrides the task's priority for this step.", form::priority),
     ],
     required: &["id", "uses"],
-    later: &["concurrency", "priority", "reads", "workspace"],
+    later: &["reads", "workspace"],
 };
 
 /// A step's `timeout`.
@@ -380,7 +423,6 @@ pub(super) const TASK: ObjectSpec = ObjectSpec {
     later: &[],
 };
 
-/// What all who are asked are told, and who that is.
 /// A step's `join` as an object.
 pub(super) const QUORUM: ObjectSpec = ObjectSpec {
     what: "a join",

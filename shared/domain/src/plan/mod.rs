@@ -4,10 +4,12 @@
 
 mod args;
 mod ask;
+pub mod automation;
 mod children;
 mod effect;
 pub mod faults;
 mod fields;
+pub mod flow;
 pub mod function;
 mod grammar;
 pub mod graph;
@@ -104,6 +106,9 @@ pub struct Plan {
     /// Whether steps may use handlers that no worker has announced yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub wait_for_handlers: bool,
+    /// Its priority and the conditions of its start.
+    #[serde(default, skip_serializing_if = "flow::TaskFlow::is_empty")]
+    pub flow: flow::TaskFlow,
     /// What the task may do.
     #[serde(default, skip_serializing_if = "Lease::is_empty")]
     pub lease: Lease,
@@ -221,6 +226,12 @@ pub struct StepPlan {
     /// Whether the handler is a durable function.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub function: bool,
+    /// The concurrency and rate limits that each attempt must pass.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub limits: Vec<flow::LimitPlan>,
+    /// Its priority; `None`: that of its task.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub priority: Option<u8>,
 }
 
 impl StepPlan {

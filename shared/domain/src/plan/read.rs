@@ -150,6 +150,7 @@ fn plan(fields: &ObjectFields<'_>, faults: &mut FaultCollector) -> Plan {
         wait_for_handlers: fields
             .read("wait_for_handlers", faults, values::boolean)
             .unwrap_or(false),
+        flow: super::flow::read(fields, faults),
         lease,
         approve,
         steps: bare(steps),
@@ -238,8 +239,7 @@ fn required_artifact(value: &Value) -> Result<String, String> {
 
 fn deadline(fields: &ObjectFields<'_>, faults: &mut FaultCollector) -> Option<Deadline> {
     let value = fields.value("deadline")?;
-    let is_date = value.as_str().is_some_and(|text| text.get(4..5) == Some("-"));
-    let (at, field) = (fields.field_pointer("deadline"), if is_date { "at" } else { "in" });
+    let (at, field) = (fields.field_pointer("deadline"), values::time_field(value));
     let fields = ObjectFields::open_or_shorthand(value, at, &DEADLINE, field, faults);
     match (fields.has("in"), fields.has("at")) {
         (true, true) => faults.push(fields.pointer(), "expected one of `in` and `at`, found both"),

@@ -3,9 +3,15 @@
 //! The parser rejects everything that the schema rejects. It also checks references, cycles, redos
 //! and byte limits, which a schema cannot express.
 
+mod flow;
+
 use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
+pub(super) use self::flow::{
+    concurrency, concurrency_max, debounce, key, period, priority, rate, rate_limit, singleton,
+    singleton_mode, start, weight,
+};
 use super::ask::{EVIDENCE_MAX, QUORUM_MAX};
 use super::grammar::{
     APPROVAL, APPROVAL_STEP, CHECK, CONSEQUENCES, COST, DEADLINE, EFFECT, ESCALATION,

@@ -81,6 +81,8 @@ fn read(value: &Value, at: String, number: usize, faults: &mut FaultCollector) -
         approval: approval(&fields, faults).map(Box::new),
         estimate: lease::estimate(&fields, faults),
         function,
+        limits: super::flow::limits(&fields, faults),
+        priority: super::flow::priority(&fields, faults),
     };
     let need_places = needs.into_iter().map(|(place, _)| place).collect();
     let has_artifact = fields.has("artifact");

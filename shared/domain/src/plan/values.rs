@@ -106,6 +106,11 @@ pub(super) fn time(value: &Value) -> Result<Time, String> {
     })
 }
 
+/// Returns the field that a shorthand for a duration or a time sets: `in` or `at`.
+pub(super) fn time_field(value: &Value) -> &'static str {
+    if value.as_str().is_some_and(|text| text.get(4..5) == Some("-")) { "at" } else { "in" }
+}
+
 /// Reads a whole number within a range.
 pub(super) fn integer(value: &Value, range: RangeInclusive<u32>) -> Result<u32, String> {
     let number = value.as_u64().and_then(|number| u32::try_from(number).ok());

@@ -6,6 +6,7 @@ mod approvals;
 pub(crate) mod attempts;
 mod children;
 mod effects;
+pub mod flow;
 pub mod fork;
 pub mod functions;
 pub mod leases;
@@ -18,6 +19,7 @@ pub(crate) mod tasks;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use self::attempts::claim::ClaimParams;
 use crate::amounts::Amounts;
 use crate::error::DecideError;
 use crate::ids::{HandlerName, Principal, StepId, TaskId, WorkerId};
@@ -113,6 +115,8 @@ pub enum Command {
         handlers: Option<Arc<BTreeSet<HandlerName>>>,
         /// Names the request: repeated, it gets the same claim.
         request: Option<ClaimRequestId>,
+        /// Required if the step has limits.
+        permit: Option<Box<crate::flow::Permit>>,
     },
     /// Keep a claim alive.
     RenewClaim {
@@ -286,6 +290,8 @@ pub enum Command {
     Tree(TreeCommand),
     /// Handle a request from a running function.
     Function(Box<functions::FunctionRequest>),
+    /// Throttle or wake a step, or start a delayed task.
+    Flow(Box<flow::FlowCommand>),
     /// Execute a command on behalf of a caller whose token has a ceiling.
     Restricted {
         /// The ceiling.
@@ -378,6 +384,7 @@ pub fn prefetch_keys(command: &Command) -> Vec<Key> {
         | Command::Resume { .. }
         | Command::ChangeLease(_)
         | Command::Tree(_)
+        | Command::Flow(_)
         | Command::IndexEntriesCleared
         | Command::GoOnRewinding
         | Command::Rewind(_) => {}
@@ -418,9 +425,7 @@ pub fn prefetch_keys(command: &Command) -> Vec<Key> {
             keys.extend(step_keys(&by.step));
             keys.push(Key::Effects(by.step.clone()));
         }
-        Command::Function(request) => {
-            keys.extend(step_keys(&request.at.step).into_iter().chain([Key::Meta]))
-        }
+        Command::Function(it) => keys.extend(step_keys(&it.at.step).into_iter().chain([Key::Meta])),
         Command::Signal(_) => keys.extend([Key::Signals, Key::Meta]),
         Command::AnswerAsk(said) => {
             keys.extend([Key::Definition(said.step.clone()), Key::Step(said.step.clone())]);
@@ -472,13 +477,13 @@ fn decide_command(
         }
         Command::AdvanceEnding { claimed } => stop::advance::decide(view, claimed, given),
         Command::Children { step, command } => children::decide(view, step, command, given),
-        Command::ClaimStep { step, attempt, worker, length, handlers, request } => {
-            let (attempt, length) = (*attempt, *length);
+        Command::ClaimStep { step, attempt, worker, length, handlers, request, permit } => {
+            let (attempt, length, permit) = (*attempt, *length, permit.as_deref());
             let (handlers, request) = (handlers.as_deref(), request.as_ref());
-            let params =
-                attempts::claim::ClaimParams { step, attempt, worker, length, handlers, request };
+            let params = ClaimParams { step, attempt, worker, length, handlers, request, permit };
             attempts::claim::claim(view, &params, given)
         }
+        Command::Flow(command) => flow::decide(view, command, given),
         Command::RenewClaim { at, details, alive, cost } => {
             attempts::claim::renew(view, at, (details.clone(), *alive, cost.clone()), given)
         }

@@ -2,6 +2,7 @@
 
 mod change;
 mod codec;
+mod flow;
 mod function;
 mod parts;
 mod tree;
@@ -12,7 +13,9 @@ use crate::ids::Principal;
 use crate::time::Time;
 
 pub use change::Change;
+pub use flow::Throttling;
 pub use function::{JournalChange, Suspension};
+pub use parts::AddedApprover;
 pub use parts::AmendedInput;
 pub use parts::Amendment;
 pub use parts::ChildCount;
@@ -48,6 +51,22 @@ macro_rules! effect_outcome {
     };
 }
 pub(crate) use effect_outcome;
+
+/// A pattern for the events that record the progress of a step's child tasks.
+macro_rules! children_change {
+    () => {
+        Change::ChildBlocked(_)
+            | Change::ChildrenPlanned { .. }
+            | Change::ChildrenRestarted { .. }
+            | Change::ChildrenStarted { .. }
+            | Change::ChildrenCut { .. }
+            | Change::ChildrenEnded { .. }
+            | Change::ChildrenLeft { .. }
+            | Change::ChildrenDetached { .. }
+            | Change::ChildrenJoined { .. }
+    };
+}
+pub(crate) use children_change;
 
 impl Change {
     /// True if the change goes into the log and so moves the header.

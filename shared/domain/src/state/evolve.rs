@@ -9,6 +9,7 @@ mod ask;
 mod attempts;
 mod children;
 mod effects;
+mod flow;
 mod functions;
 mod inherited;
 mod lease;
@@ -26,7 +27,7 @@ pub(crate) use self::effects::intended as intended_effect;
 use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::plan::TimeSpec;
-use crate::state::event::{Change, Event, effect_outcome};
+use crate::state::event::{Change, Event, children_change, effect_outcome};
 use crate::state::hold::{Hold, HoldClass};
 use crate::state::record::{
     Dependent, Header, Key, Phase, Record, RoundResult, SkipReason, StepGroup, StepState,
@@ -103,18 +104,10 @@ fn apply_change(view: &mut View, event: &Event, at: Time) -> Result<(), DecideEr
         Change::LateResultRefused { .. } => attempts::late_result_refused(view, event),
         Change::ResultSet(set) => results::set(view, set),
         Change::ResultRequested(queue) => results::requested(view, queue),
-        Change::ChildBlocked(child) => children::blocked(view, child),
+        children_change!() => children_changed(view, event),
         effect_outcome!() => effects::outcome(view, event),
         Change::EffectIntended { .. } => effects::effect_intended(view, event),
-        Change::ChildrenPlanned { .. } => children::planned(view, event),
-        Change::ChildrenRestarted { .. } => children::restarted(view, event),
-        Change::ChildrenStarted { .. } => children::started(view, event),
-        Change::ChildrenCut(cut) => children::cut(view, &cut.step, cut.count),
-        Change::ChildrenEnded { .. } => children::ended(view, event),
-        Change::ChildrenLeft { .. } => children::left(view, event),
-        Change::ChildrenDetached { step } => children::detached(view, step),
         Change::Detached { .. } => lifecycle::detached(view),
-        Change::ChildrenJoined { .. } => children::joined(view, event),
         Change::PeopleAsked { .. } => ask::people_asked(view, event),
         Change::InputModified { .. } => ask::input_modified(view, event),
         Change::Escalated { .. } => ask::escalated(view, event),
@@ -133,6 +126,9 @@ fn apply_change(view: &mut View, event: &Event, at: Time) -> Result<(), DecideEr
         Change::TreeChanged(change) => tree::changed(view, event, change),
         Change::FunctionSuspended(suspension) => attempts::suspended(view, at, suspension),
         Change::JournalChanged(change) => functions::journal_changed(view, change),
+        Change::StepThrottled(event) => flow::throttled(view, event),
+        Change::StepUnthrottled(event) => flow::unthrottled(view, event),
+        Change::StartReached => start(view),
         Change::TaskForked(fork) => inherited::task_forked(view, at, fork),
         Change::TaskAmended(amendment) => amend::amended(view, event, amendment),
         Change::LeaseChanged(change) => lease::changed(view, change),
@@ -152,6 +148,21 @@ fn apply_change(view: &mut View, event: &Event, at: Time) -> Result<(), DecideEr
     }
 }
 
+fn children_changed(view: &mut View, event: &Event) -> Result<(), DecideError> {
+    match &event.change {
+        Change::ChildBlocked(child) => children::blocked(view, child),
+        Change::ChildrenPlanned { .. } => children::planned(view, event),
+        Change::ChildrenRestarted { .. } => children::restarted(view, event),
+        Change::ChildrenStarted { .. } => children::started(view, event),
+        Change::ChildrenCut(cut) => children::cut(view, &cut.step, cut.count),
+        Change::ChildrenEnded { .. } => children::ended(view, event),
+        Change::ChildrenLeft { .. } => children::left(view, event),
+        Change::ChildrenDetached { step } => children::detached(view, step),
+        Change::ChildrenJoined { .. } => children::joined(view, event),
+        _ => unreachable!("not a change to child tasks"),
+    }
+}
+
 fn task_submitted(view: &mut View, at: Time, steps: u32) -> Result<(), DecideError> {
     let meta = view.meta()?;
     let deadline_at = meta.deadline.map(|deadline| match deadline.when {
@@ -160,13 +171,25 @@ fn task_submitted(view: &mut View, at: Time, steps: u32) -> Result<(), DecideErr
     });
     let finally_open = u32::try_from(meta.finally.len()).expect("fewer than the limit of steps");
     let (is_child, results) = (meta.was_child(), meta.inherited_results);
-    let header = Header { is_child, results, ..Header::new(at, steps, finally_open, deadline_at) };
+    let (rank, start_at) = (meta.flow.rank(), meta.flow.start_at(at));
+    let start_by = meta.flow.expires.map(|expires| start_at.unwrap_or(at).after(expires));
+    let new = Header::new(at, steps, finally_open, deadline_at);
+    let header = Header { is_child, results, rank, start_at, start_by, ..new };
     view.put(Key::Header, Some(Record::Header(header)))?;
     owner::set_first_owner(view)?;
     lease::begin(view, at)?;
     if view.get(&Key::Prewrite)?.is_some() {
         view.put(Key::Prewrite, None)?; // and with it the timer that would clean up
     }
+    if start_at.is_some() { Ok(()) } else { open_roots(view) }
+}
+
+fn start(view: &mut View) -> Result<(), DecideError> {
+    view.edit_header(|header| header.start_at = None)?;
+    open_roots(view)
+}
+
+fn open_roots(view: &mut View) -> Result<(), DecideError> {
     if view.names(&Key::Roots(1))?.is_empty() {
         return roots_opened(view, 0);
     }
@@ -216,6 +239,7 @@ fn status_counter(status: &StepStatus) -> Option<fn(&mut Header) -> &mut u32> {
 /// Takes a step out of the count that its status stands in.
 fn leave_status(view: &mut View, step: &StepId, at: Time) -> Result<(), DecideError> {
     signal::end_wait(view, step)?;
+    flow::leave_queue(view, step)?;
     if let StepStatus::Held { hold } = &view.step(step)?.status
         && hold.reason.needs_person()
     {

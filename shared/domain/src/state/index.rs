@@ -56,6 +56,18 @@ pub fn ready_index(queue: &Queue) -> String {
     ["ready:", queue.as_str()].concat()
 }
 
+/// Returns the index of a queue's steps that are waiting for a limit. Members are as in
+/// [`ready_index`].
+pub fn throttled_index(queue: &Queue) -> String {
+    ["throttled:", queue.as_str()].concat()
+}
+
+/// Returns the index of a queue's ready steps that may start out of order. A member is a
+/// [group](crate::flow::Rank::group), a separator and a member of [`ready_index`].
+pub fn ranked_index(queue: &Queue) -> String {
+    ["ranked:", queue.as_str()].concat()
+}
+
 /// Gives the index of what a principal owns.
 pub fn owner_index(owner: &Principal) -> String {
     format!("owner:{owner}")
@@ -381,6 +393,8 @@ pub(crate) fn has_same_entries(before: Option<&Record>, now: Option<&Record>) ->
         && before.created_at == now.created_at
         && before.remove_at == now.remove_at
         && deadline_due(before) == deadline_due(now)
+        && before.pending_start() == now.pending_start()
+        && before.expires_at() == now.expires_at()
         && needs_follow_up(before) == needs_follow_up(now)
 }
 
@@ -418,6 +432,12 @@ fn header_entries(task: &TaskId, header: &Header, entries: &mut Vec<IndexEntry>)
     }
     if let Some(due) = deadline_due(header) {
         timer(task, None, TimerKind::Deadline, due, entries);
+    }
+    if let Some(due) = header.pending_start() {
+        timer(task, None, TimerKind::Start, due, entries);
+    }
+    if let Some(due) = header.expires_at() {
+        timer(task, None, TimerKind::Expiry, due, entries);
     }
     if let Some(due) = header.remove_at.filter(|_| !header.is_child) {
         timer(task, None, TimerKind::Remove, due, entries);
@@ -460,7 +480,16 @@ pub(crate) fn startable_entries(
     state: &StepState,
 ) -> Vec<IndexEntry> {
     let StepStatus::Ready { since, queue } = &state.status else { return Vec::new() };
-    let mut entries = vec![(ready_index(queue), ready_member(*since, task, step))];
+    let member = ready_member(*since, task, step);
+    let mut entries = match state.flow.as_deref() {
+        Some(flow) if flow.throttled_by.is_some() => vec![(throttled_index(queue), member)],
+        // A step that a limit has woken has waited for a worker once already.
+        Some(flow) if flow.resumed_by.is_some() || !flow.rank.is_default() => {
+            let ranked = [flow.rank.group().as_str(), &member].join(SEPARATOR);
+            vec![(ready_index(queue), member), (ranked_index(queue), ranked)]
+        }
+        Some(_) | None => vec![(ready_index(queue), member)],
+    };
     entries.extend(state.start_by.filter(|_| !state.timer_suspended).map(|due| {
         let (step, kind) = (Some(step.clone()), TimerKind::Queue);
         (TIMERS.to_owned(), TimerEntry { due, task: task.clone(), step, kind }.member())

@@ -9,6 +9,7 @@ mod children;
 mod codec;
 mod definition;
 mod effect;
+mod flow;
 mod function;
 mod header;
 mod inherited;
@@ -53,6 +54,7 @@ pub use effect::EffectStatus;
 pub use effect::Effects;
 pub use effect::MAIN_EFFECT;
 pub use effect::effect_key;
+pub use flow::StepFlow;
 pub use function::{Call, CallKind, Delta, FunctionState, JOURNAL_CHUNK, Rejection};
 pub use header::FIRST_HASH;
 pub use header::Gate;
@@ -94,7 +96,7 @@ pub use crate::state::outcome::NotAppliedReason;
 pub use crate::state::outcome::Payload;
 
 /// The highest format this program reads; it refuses a higher one by name.
-pub const FORMAT: u32 = 9;
+pub const FORMAT: u32 = 10;
 /// The format of all that the first release can read and write back without losing anything.
 pub const FIRST_FORMAT: u32 = 1;
 /// The format of timers that a pause has suspended: an older program would never resume them.
@@ -119,6 +121,8 @@ pub const RESULTS_FORMAT: u32 = 7;
 pub const GUARDS_FORMAT: u32 = 8;
 /// The format of durable functions. An older program would not journal their calls.
 pub const FUNCTIONS_FORMAT: u32 = 9;
+/// The format of flow control. An older program would ignore limits and start times.
+pub const FLOW_FORMAT: u32 = 10;
 /// The maximum number of guards that a step stores. The nearest ones are kept.
 pub const GUARDS_MAX: usize = 16;
 /// Dependents kept within a step's definition; more stand in chunks of this size, so that no

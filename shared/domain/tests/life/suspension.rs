@@ -218,7 +218,13 @@ fn call((name, kind): (&str, CallKind)) -> NewCall {
 
 fn sync(at: &Attempt, action: FunctionAction, start: &[&str]) -> Command {
     let (at, start) = (at.clone(), start.iter().map(|name| id(name)).collect());
-    Command::Function(Box::new(FunctionRequest { at, action, start, ceiling: Arc::default() }))
+    Command::Function(Box::new(FunctionRequest {
+        at,
+        action,
+        start,
+        ceiling: Arc::default(),
+        is_queue_paused: false,
+    }))
 }
 
 struct Suspension;

@@ -319,6 +319,7 @@ impl ModelScenario {
             length: CLAIM,
             handlers: None,
             request: None,
+            permit: None,
         };
         if self.execute(next, worker, &command) != Ok(true) {
             return; // the message has done its work

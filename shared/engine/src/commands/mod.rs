@@ -2,9 +2,11 @@
 
 pub mod answer_schema;
 pub mod answers;
+pub mod automation;
 pub mod bulk;
 pub mod children;
 pub mod fork;
+pub mod limits;
 pub mod overrides;
 pub mod plan_analysis;
 pub mod repair;

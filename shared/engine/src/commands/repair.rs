@@ -203,6 +203,7 @@ impl Repair<'_> {
             cost: None,
             is_over_limit: false,
             reserved_above: Default::default(),
+            permit: None,
         })
     }
 

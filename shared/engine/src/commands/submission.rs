@@ -3,6 +3,7 @@
 
 mod added_steps;
 mod announced;
+pub(crate) mod flow;
 mod upstream;
 
 use std::borrow::Cow;
@@ -85,6 +86,7 @@ pub fn prepare_submission(
         wait_for_handlers: plan.wait_for_handlers,
     };
     let expressions = check.plan(&mut plan, "", &mut faults);
+    flow::evaluate_keys(&mut plan, &mut faults);
     let key = reconcile_keys(submitted.key, plan.idempotency_key.clone(), &mut faults);
     if !faults.is_empty() {
         faults.sort();
@@ -372,6 +374,7 @@ impl PlanChecker<'_> {
             let place = format!("{base}{}", step.literal.locate("/schema"));
             faults.extend(schema_fault(schema).map(|message| fault_at(place, message)));
         }
+        flow::check_limits(step, base, faults);
         if let Some(undo) = &step.undo {
             self.undo(step, undo, &format!("{base}/undo"), reachable, faults);
         }
@@ -530,6 +533,9 @@ impl PlanChecker<'_> {
             if let Err(why) = reachable(step) {
                 faults.push(fault_at(place, format!("step `{step}` {why}")));
             }
+        }
+        for name in &references.locals {
+            faults.push(fault_at(place, format!("`{name}` is not available here")));
         }
         if references.each && !self.has_each {
             let message = "`each` is only available in child tasks that are created from a list";

@@ -52,6 +52,7 @@ impl<W: Worker> Feed<W> {
             (ClaimResult::Rejected(reason), Some(acker)) => {
                 drop(slot);
                 self.settings.gauges.unneeded.add(reason);
+                queue.backlog.repeat_turn();
                 if reason == NOT_CLAIMABLE {
                     Box::pin(self.dispatcher.refer(&message, Some(&self.settings.claimant))).await;
                 }
@@ -109,7 +110,8 @@ impl<W: Worker> Feed<W> {
         let (name, claimant) = (&queue.backlog.queue, &self.settings.claimant);
         let (mut next, mut left) = (Some(first), self.settings.chained_steps_max);
         while let Some((claimed, requested_at, listener)) = next.take() {
-            let chain = (left > 0).then(|| claimant.chain(name, self.worker.claim_request()));
+            let may_chain = left > 0 && !self.dispatcher.engine().is_queue_paused(name).await;
+            let chain = may_chain.then(|| claimant.chain(name, self.worker.claim_request()));
             left = left.saturating_sub(1);
             let next_listener = self.dispatcher.cancel_notices.listen_for_next(&claimed.task);
             let (task, step) = (claimed.task.clone(), claimed.step.clone());
@@ -143,6 +145,7 @@ fn label(rejection: &CommandRejection) -> &'static str {
         CommandRejection::TaskNotFound(_) => "no_task",
         CommandRejection::StepNotFound(_) => "no_step",
         CommandRejection::NotClaimable { .. } => NOT_CLAIMABLE,
+        CommandRejection::Throttled(_) => "throttled",
         _ => "refused",
     }
 }

@@ -4,13 +4,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use standfast_domain::ids::{HandlerName, Queue};
 use tokio::sync::watch;
 
 use super::Claimant;
+use super::ranking::Ranking;
 use super::ready_step::ReadyStep;
 use super::scan::ScanPosition;
 
@@ -55,6 +56,9 @@ pub(super) struct Backlog {
     /// True if steps were dropped for lack of room since the last complete scan.
     pub overflowed: AtomicBool,
     pub scan: tokio::sync::Mutex<ScanPosition>,
+    pub ranking: tokio::sync::Mutex<Ranking>,
+    /// Turns that the queue gets back, because its messages were obsolete.
+    pub owed_turns: AtomicU32,
 }
 
 #[derive(Default)]
@@ -86,7 +90,7 @@ impl Backlog {
 pub(super) struct WorkerBacklog {
     pub queue: Queue,
     backlog: Arc<Backlog>,
-    claimant: Claimant,
+    pub claimant: Claimant,
 }
 
 impl WorkerBacklog {

@@ -14,6 +14,7 @@ use standfast_domain::amounts::Amounts;
 use standfast_domain::commit::IndexScope;
 use standfast_domain::commit::batch::claim_keys;
 use standfast_domain::error::{CommandRejection, DecideError};
+use standfast_domain::flow::{LimitKind, Permit, PermitRequest};
 use standfast_domain::ids::{HandlerName, Partition, Principal, StepId, TaskId, WorkerId};
 use standfast_domain::plan::LiteralInput;
 use standfast_domain::rules::Command;
@@ -175,7 +176,42 @@ impl ClaimService {
     /// Claims an attempt. A claim is given once, also to the same worker, since giving it again
     /// could start the step twice; but to each try of the same request.
     pub async fn claim(&self, ask: &StepClaimRequest) -> Result<ClaimedAttempt, EngineError> {
+        self.assemble_attempt(ask, self.store_claim(ask).await?).await
+    }
+
+    /// Stores a claim, and returns the step's records.
+    async fn store_claim(&self, ask: &StepClaimRequest) -> Result<View, EngineError> {
+        match self.claim_with(ask, None).await {
+            Err(EngineError::Refused(CommandRejection::PermitRequired(request))) => {
+                Box::pin(self.claim_limited(ask, *request)).await
+            }
+            result => result,
+        }
+    }
+
+    /// Passes a step's limits and claims it. If that claim fails, its slot is freed.
+    async fn claim_limited(
+        &self,
+        ask: &StepClaimRequest,
+        request: PermitRequest,
+    ) -> Result<View, EngineError> {
+        let ticket = request.ticket.clone();
+        let permit = self.engine.acquire_permit(request).await?;
+        let slot = permit.limit(LimitKind::Concurrency).cloned();
+        let claimed = self.claim_with(ask, Some(Box::new(permit))).await;
+        if let (Err(EngineError::Refused(_)), Some(limit)) = (&claimed, slot) {
+            self.engine.revoke_permit(&limit, &ticket).await?;
+        }
+        claimed
+    }
+
+    async fn claim_with(
+        &self,
+        ask: &StepClaimRequest,
+        permit: Option<Box<Permit>>,
+    ) -> Result<View, EngineError> {
         let command = Command::ClaimStep {
+            permit,
             step: ask.step.clone(),
             attempt: ask.attempt,
             worker: ask.worker.clone(),
@@ -185,7 +221,7 @@ impl ClaimService {
         };
         let wants = claim_keys(&ask.step);
         let done = self.engine.execute(&ask.task, command, ask.principal.clone(), wants).await?;
-        self.assemble_attempt(ask, done.records).await
+        Ok(done.records)
     }
 
     /// Finds the step whose claim answers a request that named none, if there is one.

@@ -9,6 +9,7 @@ use futures::FutureExt;
 use standfast_domain::ids::Queue;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
@@ -21,6 +22,8 @@ use crate::ports::{Acker, BrokerError, Delivery, MessageSource, Subscription};
 
 /// How often a queue's loop checks its subscription and its waiting messages.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// How often a paused queue is checked for its resumption.
+const PAUSE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The configuration of a feed.
 pub struct FeedSettings {
@@ -147,10 +150,12 @@ impl<W: Worker> Feed<W> {
             (tokio::time::interval(CHECK_INTERVAL), backlog.added.subscribe());
         let mut waiting: VecDeque<Waiting> = VecDeque::new();
         let (mut has_backlog, mut backlog_turn) = (backlog.peek().is_some(), false);
+        let mut paused_until = None;
         // Kept across iterations, so that this queue keeps its turn among the worker's queues.
         let acquire = || self.settings.slots.clone().acquire_owned();
         let mut slot = std::pin::pin!(acquire());
         loop {
+            let has_steps = has_backlog || !waiting.is_empty();
             tokio::select! {
                 biased;
                 _ = checks.tick() => {
@@ -164,18 +169,19 @@ impl<W: Worker> Feed<W> {
                     Some(delivery) => waiting.extend(self.receive(delivery)),
                     None => break,
                 },
-                free = &mut slot, if has_backlog || !waiting.is_empty() => {
+                () = sleep_until(paused_until), if paused_until.is_some() => paused_until = None,
+                free = &mut slot, if paused_until.is_none() && has_steps => {
                     slot.set(acquire());
                     let Ok(free) = free else { break };
-                    backlog_turn = has_backlog && (!backlog_turn || waiting.is_empty());
-                    if backlog_turn {
-                        let step = backlog.pop();
-                        has_backlog = backlog.peek().is_some();
-                        let Some(step) = step else { continue };
-                        self.spawn_attempt(&queue, step.message, None, free);
-                    } else if let Some(Waiting { message, acker, .. }) = waiting.pop_front() {
-                        self.spawn_attempt(&queue, message, Some(acker), free);
+                    if self.dispatcher.engine().is_queue_paused(name).await {
+                        paused_until = Some(Instant::now() + PAUSE_INTERVAL);
+                        continue;
                     }
+                    let next = self.next_step(backlog, &mut waiting, &mut backlog_turn).await;
+                    if let Some((message, acker)) = next {
+                        self.spawn_attempt(&queue, message, acker, free);
+                    }
+                    has_backlog = has_backlog && backlog.peek().is_some();
                     consumer.adjust_reserve(queue.attempts_ended.load(Ordering::Relaxed)).await;
                 }
             }
@@ -186,6 +192,24 @@ impl<W: Worker> Feed<W> {
         let requeued = waiting.into_iter().map(|it| self.requeue(name, it.message, it.acker));
         futures::future::join_all(requeued).await;
         subscriptions
+    }
+
+    /// Chooses a step for a free slot: a ranked one, else from the backlog and queue in turn.
+    async fn next_step(
+        &self,
+        backlog: &WorkerBacklog,
+        waiting: &mut VecDeque<Waiting>,
+        backlog_turn: &mut bool,
+    ) -> Option<(StepMessage, Option<Box<dyn Acker>>)> {
+        if let Some(message) = backlog.next_ranked(self.dispatcher.engine()).await {
+            let own = waiting.iter().position(|it| it.message == message);
+            return Some((message, own.and_then(|at| waiting.remove(at)).map(|it| it.acker)));
+        }
+        *backlog_turn = !*backlog_turn || waiting.is_empty();
+        if let Some(step) = backlog_turn.then(|| backlog.pop()).flatten() {
+            return Some((step.message, None));
+        }
+        waiting.pop_front().map(|it| (it.message, Some(it.acker)))
     }
 
     fn spawn_attempt(
@@ -258,5 +282,11 @@ impl<W: Worker> Feed<W> {
             let is_subscribed = queue.is_subscribed.load(Ordering::Relaxed);
             interval = backlog.scan_if_due(self.dispatcher.engine(), is_subscribed).await;
         }
+    }
+}
+
+async fn sleep_until(deadline: Option<Instant>) {
+    if let Some(deadline) = deadline {
+        tokio::time::sleep_until(deadline).await;
     }
 }

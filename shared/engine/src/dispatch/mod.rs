@@ -18,6 +18,7 @@ pub mod claims;
 mod consumer;
 mod feed;
 mod polling;
+mod ranking;
 mod ready_step;
 mod recovery;
 mod referrals;

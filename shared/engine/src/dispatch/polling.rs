@@ -111,13 +111,22 @@ impl Poll<'_> {
         &self,
         request: Option<&ClaimRequestId>,
     ) -> Result<Option<ClaimedAttempt>, EngineError> {
+        let engine = self.dispatcher.engine();
+        let settings = engine.queue_settings().await;
         loop {
-            let heads = self.backlogs.iter().filter_map(|it| Some((it.peek()?.since, it)));
+            let open = self.backlogs.iter().filter(|it| !settings.of(&it.queue).paused);
+            let heads = open.filter_map(|it| Some((it.peek()?.since, it)));
             let Some((_, oldest)) = heads.min_by_key(|(since, _)| *since) else { return Ok(None) };
-            let Some(step) = oldest.pop() else { continue };
-            let request = self.claimant.request(step.message.ids(), None, request.cloned());
+            let ranked = oldest.next_ranked(engine).await;
+            let Some(step) = ranked.or_else(|| Some(oldest.pop()?.message)) else { continue };
+            let request = self.claimant.request(step.ids(), None, request.cloned());
             match self.dispatcher.claims.claim(&request).await {
                 Err(EngineError::Refused(_)) => {}
+                // As in a feed, one damaged task must not fail the polls for others.
+                Err(error) if !error.is_outage() => {
+                    let (task, step) = step.ids();
+                    tracing::error!(%task, %step, %error, "step skipped; run `standfast verify`");
+                }
                 claimed => return claimed.map(Some),
             }
         }

@@ -85,6 +85,9 @@ impl ReadyStep {
         if view.claim(step).ok()?.is_some() || !gate.holds.is_empty() || view.must_end(step).ok()? {
             return None;
         }
+        if state.throttled_by().is_some() {
+            return None;
+        }
         let (task, step) = (task.clone(), step.clone());
         let votes = state.ask.iter().flat_map(|ask| &ask.votes);
         Some(Self {

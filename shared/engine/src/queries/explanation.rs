@@ -1,6 +1,7 @@
 //! Gathers the facts that explain a task's state.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::StepId;
@@ -23,7 +24,7 @@ use crate::queries::questions::{PendingQuestion, descendant_question, own_questi
 use crate::queries::records::{TaskRecords, read_record, read_task_records};
 use crate::queries::step_status::online_workers;
 use crate::queries::summary::{TaskSummary, summarize_task};
-use crate::{Engine, EngineError, RequestError};
+use crate::{Engine, EngineError, LimitStatus, QueueSettings, RequestError};
 
 /// Definitions read to predict the next steps.
 const DEFINITIONS_MAX: usize = 200;
@@ -67,8 +68,19 @@ pub struct Explanation {
     pub stop: StopStatus,
     /// Totals of the descendants, if any.
     pub descendants: Option<TasksBelow>,
+    /// What flow control delays.
+    pub flow: FlowStatus,
     /// The result or error of a finished task, unless its records are damaged.
     pub result: Option<ResultStatus>,
+}
+
+/// The limits and queue settings that delay a task's steps.
+#[derive(Default)]
+pub struct FlowStatus {
+    /// The limits that its steps are waiting for.
+    pub limits: Vec<LimitStatus>,
+    /// The settings of all queues.
+    pub queues: Arc<QueueSettings>,
 }
 
 /// Whether a task can be stopped.
@@ -103,7 +115,13 @@ pub async fn explain_task(
         let found = descendant_question(engine, caller, blocked).await?;
         questions.extend(found.map(|found| (step.clone(), found)));
     }
+    let limits = summary.active_steps.iter().filter_map(|live| live.state.throttled_by());
+    let limits = Vec::from_iter(BTreeSet::from_iter(limits.cloned()));
     Ok(Explanation {
+        flow: FlowStatus {
+            limits: engine.read_limits(&limits).await?,
+            queues: engine.queue_settings().await,
+        },
         reapprovals: reapprovals(engine, &summary, &definitions).await?,
         artifacts: list_artifacts(engine, base).await?,
         workers: online_workers(registry.filter(|_| !summary.active_steps.is_empty())).await?,

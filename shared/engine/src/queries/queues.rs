@@ -6,7 +6,7 @@ use standfast_domain::time::{Span, Time};
 use crate::dispatch::registry::WorkerRegistry;
 use crate::queries::step_status::online_workers;
 use crate::runtime::statistics::AttemptCounts;
-use crate::{Engine, EngineError};
+use crate::{Engine, EngineError, QueueOptions};
 
 /// The current load of a queue.
 pub struct QueueStatus {
@@ -14,6 +14,10 @@ pub struct QueueStatus {
     pub queue: Queue,
     /// The number of ready steps.
     pub ready: u64,
+    /// The number of steps that are waiting for a limit.
+    pub throttled: u64,
+    /// Its settings.
+    pub options: QueueOptions,
     /// How long the oldest ready step has waited.
     pub oldest_ready: Option<Span>,
     /// The number of subscribed workers.
@@ -37,6 +41,8 @@ pub async fn list_queues(
         });
         queues.push(QueueStatus {
             ready: ready.count,
+            throttled: engine.throttled_steps(&queue).await?,
+            options: engine.queue_settings().await.of(&queue),
             oldest_ready: ready.oldest_since.map(|since| now.since(since)),
             workers: subscribed.count(),
             minutes: history.remove(&queue).into_iter().flatten().collect(),

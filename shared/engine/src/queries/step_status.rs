@@ -44,8 +44,8 @@ pub fn step_wait_reason(
     else {
         return None;
     };
-    if definition.is_call(CallKind::Inline) {
-        return None; // it waits for its function, which has its own reason
+    if definition.is_call(CallKind::Inline) || state.throttled_by().is_some() {
+        return None; // it waits for its function or a limit, not for a worker
     }
     let workers = workers.iter().filter(|worker| !worker.has_approved(state));
     wait_reason(workers, queue, handler)

@@ -1,5 +1,6 @@
 //! The state that a process's lanes share: ports, time and post-commit work.
 
+pub(crate) mod limiter;
 mod outbox_sender;
 mod webhook_deliveries;
 
@@ -10,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use standfast_domain::commit::stage::{CancelNotice, Wake};
 use standfast_domain::commit::{Commit, CommitId, CommitResult, StoredRecord};
+use standfast_domain::flow::{LimitId, Ticket, Upkeep};
 use standfast_domain::ids::{Queue, StepId, TaskId};
 use standfast_domain::queries::results::may_have_result;
 use standfast_domain::rules::TreeCommand;
@@ -17,6 +19,7 @@ use standfast_domain::state::view::View;
 use standfast_domain::time::Time;
 use tokio::sync::{broadcast, mpsc, watch};
 
+use self::limiter::Limiter;
 use crate::blobs::BlobBackedStore;
 use crate::commands::children::ActiveDrivers;
 use crate::dispatch::claims::effects::DurabilityCache;
@@ -57,6 +60,12 @@ pub(crate) enum DeferredWork {
     WakeOverflow(TaskId, Queue),
     /// Send a command to another task of the tree.
     Tell(TaskId, TreeCommand),
+    /// Return a step that a limit has woken to its queue.
+    WakeWaiter(LimitId, Ticket),
+    /// Compare a limit's holders and woken steps with their tasks.
+    CheckLimit(LimitId, Upkeep),
+    /// Pass on the singleton key of a task that has ended.
+    ReleaseKey(TaskId),
 }
 
 /// Counts since the process started, for metrics.
@@ -122,6 +131,7 @@ pub(crate) struct EngineCore {
     changed_tasks: broadcast::Sender<TaskId>,
     pub result_notices: ResultNotices,
     pub outbox: Outbox,
+    pub limiter: Limiter,
     pub counters: EngineCounters,
     /// How the attempts ended that this process has stored.
     pub statistics: AttemptStatistics,
@@ -143,6 +153,7 @@ impl EngineCore {
         let (changed, _) = broadcast::channel(CHANGED_BUFFER);
         let (time, counters) = (StoreClock::default(), EngineCounters::default());
         let (durability, (outbox, promises)) = (DurabilityCache::default(), Outbox::new());
+        let (limiter, limit_operations) = Limiter::new();
         let standing = Arc::new(StoreMonitor::default());
         let large_records = Arc::new(BlobBackedStore::new(store));
         let store = large_records.clone();
@@ -161,6 +172,7 @@ impl EngineCore {
             pending_work: watch::Sender::new(0),
             changed_tasks: changed,
             outbox,
+            limiter,
             counters,
             statistics: AttemptStatistics::default(),
             durability,
@@ -170,6 +182,7 @@ impl EngineCore {
         };
         let core = Arc::new(core);
         tokio::spawn(outbox_sender::run_outbox_sender(Arc::downgrade(&core), promises));
+        tokio::spawn(limiter::run(Arc::downgrade(&core), limit_operations));
         (core, later_receiver)
     }
 

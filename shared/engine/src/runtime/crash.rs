@@ -12,12 +12,17 @@ pub const COMPILED: bool = cfg!(debug_assertions);
 /// that and before the answer. Of `send`, `before` is before anything leaves, `sent` when it has
 /// left and its answer is not there or not read, `answered` before anybody is told of the answer.
 #[cfg(debug_assertions)]
-pub const POINTS: [&str; 22] = [
+pub const POINTS: [&str; 27] = [
+    "schedule.submitted",
     "submit.before",
     "submit.stored",
     "submit.woken",
+    "singleton.created",
     "outbox.before",
     "outbox.confirmed",
+    "limit.queued",
+    "limit.woken",
+    "limit.acquired",
     "claim.before",
     "claim.stored",
     "handler.before",

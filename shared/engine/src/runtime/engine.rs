@@ -3,8 +3,11 @@
 mod deliveries;
 mod follow_ups;
 mod held_tasks;
+mod limits;
+mod queue_settings;
 mod queues;
 mod records;
+mod singletons;
 mod statistics;
 mod webhooks;
 
@@ -22,6 +25,9 @@ use tokio::sync::{broadcast, mpsc, oneshot};
 pub use self::deliveries::{DeliveryOutcome, DueDelivery};
 use self::follow_ups::run_deferred_work;
 pub(crate) use self::held_tasks::partitions_of;
+pub use self::limits::LimitStatus;
+use self::queue_settings::QueueCache;
+pub use self::queue_settings::{QueueOptions, QueueSettings};
 use self::queues::KnownQueues;
 pub use self::queues::ReadySteps;
 use crate::ports::{Broker, Clock, RandomSource, Store, StoreError};
@@ -40,21 +46,29 @@ const CREATION_RECORDS_MAX: usize = 150;
 #[derive(Clone)]
 pub struct Engine {
     pub(crate) core: Arc<EngineCore>,
-    queues: Arc<Mutex<KnownQueues>>,
+    shared: Arc<EngineState>,
     lanes: Arc<Vec<mpsc::UnboundedSender<LaneMessage>>>,
+}
+
+/// What the clones of an engine share besides its lanes.
+#[derive(Default)]
+struct EngineState {
+    queues: Mutex<KnownQueues>,
+    queue_cache: Mutex<QueueCache>,
+    key_locks: singletons::KeyLocks,
 }
 
 /// An engine for its own tasks: it ends with the last [`Engine`].
 struct WeakEngine {
     core: Weak<EngineCore>,
-    queues: Arc<Mutex<KnownQueues>>,
+    shared: Arc<EngineState>,
     lanes: Weak<Vec<mpsc::UnboundedSender<LaneMessage>>>,
 }
 
 impl WeakEngine {
     fn upgrade(&self) -> Option<Engine> {
         let (core, lanes) = (self.core.upgrade()?, self.lanes.upgrade()?);
-        Some(Engine { core, queues: self.queues.clone(), lanes })
+        Some(Engine { core, shared: self.shared.clone(), lanes })
     }
 }
 
@@ -68,7 +82,7 @@ impl Engine {
     ) -> Self {
         let (core, later) = EngineCore::start(store, broker, clock, ids);
         let lanes = (0..LANES).map(|_| lane::start(core.clone())).collect();
-        let engine = Self { core, queues: Arc::default(), lanes: Arc::new(lanes) };
+        let engine = Self { core, shared: Arc::default(), lanes: Arc::new(lanes) };
         let weak = engine.downgrade();
         engine.core.outbox.attach(move || weak.upgrade());
         tokio::spawn(run_deferred_work(engine.downgrade(), later));
@@ -119,7 +133,7 @@ impl Engine {
 
     fn downgrade(&self) -> WeakEngine {
         let (core, lanes) = (Arc::downgrade(&self.core), Arc::downgrade(&self.lanes));
-        WeakEngine { core, queues: self.queues.clone(), lanes }
+        WeakEngine { core, shared: self.shared.clone(), lanes }
     }
 
     fn lane(&self, task: &TaskId) -> &mpsc::UnboundedSender<LaneMessage> {
@@ -145,6 +159,10 @@ impl Engine {
         self.prepare(&submission).await?;
         let by = submission.submitted_by.clone();
         let task = self.new_task(&by, submission.idempotency_key.as_deref());
+        if submission.plan.flow.singleton.is_some() {
+            return Box::pin(self.submit_singleton(&task, submission, wants)).await;
+        }
+        self.require_room(&task, &submission).await?;
         self.create(&task, submission, by, wants).await
     }
 

@@ -38,6 +38,7 @@ use self::shared_leases::PendingLeases;
 use self::view_cache::{LARGE_BYTES_MAX, ViewCache, large_record_bytes};
 use crate::EngineError;
 use crate::ports::{BATCH_MAX, LoadRequest, StoreError};
+use crate::runtime::core::limiter::LimitOperation;
 use crate::runtime::core::{DeferredWork, EngineCore};
 use crate::runtime::outbox;
 use crate::runtime::resolve::BatchEvaluator;
@@ -445,7 +446,10 @@ impl Lane {
                 }
                 self.core.queue_outgoing(&batch.task, staged.commit.id, staged.outgoing);
                 self.core.send_cancel_notices(&staged.cancel_notices);
-                wakes.extend(staged.wakes);
+                wakes.extend(staged.wakes.into_iter().filter(|it| !batch.will_claim(&it.step)));
+                for (limit, ticket) in staged.freed_slots {
+                    self.core.limiter.send(limit, LimitOperation::Release(ticket, true));
+                }
             }
             stored.push((batch, decided));
         }

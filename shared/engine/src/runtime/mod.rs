@@ -17,3 +17,4 @@ pub mod result_notices;
 pub mod statistics;
 pub(crate) mod store_monitor;
 pub mod time;
+pub(crate) mod versioned;

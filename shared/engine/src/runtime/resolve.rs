@@ -5,6 +5,7 @@
 use serde_json::{Value, json};
 use standfast_domain::commit::batch::Evaluator;
 use standfast_domain::error::DecideError;
+use standfast_domain::flow::LimitRequest;
 use standfast_domain::ids::StepId;
 use standfast_domain::plan::function::TASK_INPUT;
 use standfast_domain::plan::read::timer_due;
@@ -28,6 +29,7 @@ pub use standfast_expressions::secrets::{secret_names, secret_references};
 
 mod batch_evaluator;
 mod context;
+mod limits;
 mod reads;
 
 /// Where the input of an effect's check stands within its step.
@@ -65,6 +67,14 @@ impl Evaluator for ExpressionEvaluator {
 
     fn reads(&self, step: &StepPlan) -> StepReads {
         reads::of(step)
+    }
+
+    fn limits(
+        &self,
+        view: &View,
+        step: &StepId,
+    ) -> Result<Result<Vec<LimitRequest>, String>, DecideError> {
+        limits::evaluate(view, step)
     }
 
     fn completion_fault(&self, view: &View) -> Result<Option<String>, DecideError> {

@@ -2,6 +2,7 @@
 
 mod background;
 mod batches;
+mod flow;
 mod handle;
 mod journal;
 mod result_streams;

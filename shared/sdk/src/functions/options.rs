@@ -71,6 +71,17 @@ impl StepOptions {
         self.field("on_failure", "continue")
     }
 
+    /// Limits how many steps with a key run at once, across all tasks. The key can read the step's
+    /// input, as in `customer-${{ args.customer }}`.
+    pub fn concurrency(self, key: &str, max: u32) -> Self {
+        self.field("concurrency", json!({ "key": key, "max": max }))
+    }
+
+    /// Limits how many steps with a key start within any period, across all tasks.
+    pub fn rate(self, key: &str, limit: u32, per: Duration) -> Self {
+        self.field("rate", json!({ "key": key, "limit": limit, "per": millis(per) }))
+    }
+
     /// Sets any field of a plan's step. An object is merged into the field's current value.
     pub fn field(mut self, name: &str, value: impl Into<Value>) -> Self {
         merge(self.0.entry(name).or_insert(Value::Null), value.into());
@@ -111,12 +122,23 @@ impl TaskOptions {
         self.field("lease", json!({ "limits": limits }))
     }
 
+    /// Sets the priority, from 0 (the default) to 9 (most urgent).
+    pub fn priority(self, priority: u8) -> Self {
+        self.field("priority", priority)
+    }
+
+    /// Makes tasks with different keys take turns. The key can read the task's input, as in
+    /// `${{ input.tenant }}`.
+    pub fn fairness(self, key: &str) -> Self {
+        self.field("fairness", key)
+    }
+
     /// Adds a label.
     pub fn label(self, name: &str, value: &str) -> Self {
         self.field("labels", json!({ name: value }))
     }
 
-    /// Sets a field such as `lease`, `deadline`, `retention`, `approvers` or `retry`, written as in
+    /// Sets a field such as `lease`, `deadline`, `singleton`, `debounce` or `retry`, written as in
     /// a plan. An object is merged into the field's current value.
     pub fn field(mut self, name: &str, value: impl Into<Value>) -> Self {
         merge(self.0.entry(name).or_insert(Value::Null), value.into());

@@ -7,6 +7,7 @@ mod added_steps;
 mod approvals;
 mod data;
 mod effects;
+mod flow;
 mod functions;
 mod guards;
 mod previews;
@@ -70,6 +71,9 @@ checks! {
     CeilingApplies,
     PauseAndStopApply,
     UndoReachesChildren,
+    ConcurrencyIsKept,
+    RateIsKept,
+    StartIsDelayed,
 }
 
 struct Oracle<'a> {
@@ -91,6 +95,7 @@ pub fn check(journal: &Journal, world: &Simulation, data: &Value) -> Vec<String>
     oracle.check_data(data);
     oracle.check_guards();
     oracle.check_functions();
+    oracle.check_flow();
     oracle.violations.into_inner()
 }
 

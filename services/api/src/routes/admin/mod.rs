@@ -2,6 +2,7 @@
 
 pub(crate) mod console;
 pub mod health;
+pub(crate) mod limits;
 pub(crate) mod openapi;
 pub(crate) mod queues;
 pub(crate) mod repairs;

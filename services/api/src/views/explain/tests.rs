@@ -27,6 +27,8 @@ fn id(name: &str) -> StepId {
 fn definition(name: &str, dependents: &[&str]) -> (StepId, Definition) {
     let plan = StepPlan {
         function: false,
+        limits: Vec::new(),
+        priority: None,
         literal: Default::default(),
         id: id(name),
         uses: Uses::Handler(HandlerName::new("exec").unwrap()),
@@ -193,6 +195,7 @@ fn explanation(
     let staged = [id("mail"), id("pay")];
     let stopping = stopping(&summary, &outside);
     let facts = ExplainContext {
+        flow: &Default::default(),
         summary: &summary,
         definitions: &definitions,
         reapprovals: &Reapprovals::default(),

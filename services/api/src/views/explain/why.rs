@@ -15,7 +15,7 @@ use standfast_protocol::steps::{StepState, WaitingFor};
 use standfast_protocol::tasks::TaskView;
 
 use super::super::step::{self, waiting_for};
-use super::{ExplainContext, SHOWN_MAX, ago, effects, questions};
+use super::{ExplainContext, SHOWN_MAX, ago, effects, flow, questions};
 use crate::views::text::{clock, count, line, plain, shell_word};
 
 /// Characters of a message within a line.
@@ -48,6 +48,7 @@ pub(super) fn why(facts: &ExplainContext<'_>, view: &TaskView) -> TaskBlockers {
             | StepState::Cancelled => {}
         }
     }
+    text.extend(flow::start_lines(facts, &facts.summary.records.header));
     text.extend(waiting_descendants(facts));
     text.extend(advice.filter(|advice| !text.contains(advice)));
     if text.is_empty() && !view.state.is_ended() {
@@ -133,6 +134,7 @@ fn not_starting(facts: &ExplainContext<'_>, live: &ActiveStep, since: Time) -> W
         since: since.rfc3339(),
         waiting_for: definition
             .and_then(|found| waiting_for(step_wait_reason(found, &live.state, facts.workers)?)),
+        limit: live.state.throttled_by().and_then(|id| flow::limit_view(facts, id)),
         retry_at: match &live.state.status {
             StepStatus::Retrying { at } => Some(at.rfc3339()),
             StepStatus::Pending
@@ -196,6 +198,36 @@ fn waiting_descendants(facts: &ExplainContext<'_>) -> Vec<String> {
     }
 }
 
+fn is_in_paused_queue(facts: &ExplainContext<'_>, live: &ActiveStep) -> bool {
+    let StepStatus::Ready { queue, .. } = &live.state.status else { return false };
+    facts.flow.queues.of(queue).paused
+}
+
+/// Says why no worker takes a step, and how to start one.
+fn worker_lines(
+    facts: &ExplainContext<'_>,
+    live: &ActiveStep,
+    (reason, queue): (WaitingFor, &str),
+    waited: &str,
+) -> Vec<String> {
+    let name = &live.step;
+    let definition = facts.definitions.get(&live.step);
+    let handler = definition.map_or("timer", |found| found.plan.uses.as_str());
+    let (word, message) = (reason.as_str(), reason.message(queue, handler));
+    let mut lines = vec![format!("`{name}` has waited {waited}: {word}, {message}")];
+    if reason == WaitingFor::NoWorker && facts.unattended != Some(MissingProcess::Nobody) {
+        lines.push(match handler {
+            "exec" | "http" => format!("start one: standfast worker --queue {queue}"),
+            own => format!("start a worker with handler `{own}` on queue `{queue}`"),
+        });
+    }
+    if reason == WaitingFor::Unsubscribed {
+        let hint = "workers are online but not subscribed to the queue; check their /readyz";
+        lines.push(hint.to_owned());
+    }
+    lines
+}
+
 fn not_starting_lines(
     facts: &ExplainContext<'_>,
     live: &ActiveStep,
@@ -224,6 +256,13 @@ fn not_starting_lines(
         (_, None) if facts.summary.records.gate.paused_by_ancestor => {
             vec![format!("`{name}` is ready, but a parent task is paused")]
         }
+        (_, None) if let Some(id) = live.state.throttled_by() => {
+            flow::limit_lines(facts, name.as_str(), id)
+        }
+        (_, None) if is_in_paused_queue(facts, live) => vec![
+            format!("`{name}` has waited {waited}: queue `{queue}` is paused"),
+            format!("to resume it: standfast queue resume {queue}"),
+        ],
         (_, None) if let Some((why, _)) = budget_lines(facts, live) => vec![why],
         (Some(WaitingFor::NoWorker), None)
             if let Some(approver) = approving_worker(facts, live) =>
@@ -236,24 +275,7 @@ fn not_starting_lines(
                     .to_owned(),
             ]
         }
-        (Some(reason), None) => {
-            let definition = facts.definitions.get(&live.step);
-            let handler = definition.map_or("timer", |found| found.plan.uses.as_str());
-            let (word, message) = (reason.as_str(), reason.message(queue, handler));
-            let mut lines = vec![format!("`{name}` has waited {waited}: {word}, {message}")];
-            if reason == WaitingFor::NoWorker && facts.unattended != Some(MissingProcess::Nobody) {
-                lines.push(match handler {
-                    "exec" | "http" => format!("start one: standfast worker --queue {queue}"),
-                    own => format!("start a worker with handler `{own}` on queue `{queue}`"),
-                });
-            }
-            if reason == WaitingFor::Unsubscribed {
-                let hint =
-                    "workers are online but not subscribed to the queue; check their /readyz";
-                lines.push(hint.to_owned());
-            }
-            lines
-        }
+        (Some(reason), None) => worker_lines(facts, live, (reason, queue), &waited),
         (None, None) => {
             vec![format!("`{name}` has waited {waited} for a free worker on queue `{queue}`")]
         }

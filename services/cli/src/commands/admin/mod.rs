@@ -6,6 +6,8 @@ pub mod completions;
 pub mod dead;
 pub mod doctor;
 pub mod health;
+pub mod limit;
+pub mod queue;
 pub mod token;
 pub mod verify;
 pub mod webhook;

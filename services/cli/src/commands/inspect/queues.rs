@@ -48,6 +48,7 @@ fn table(queues: &[QueueView]) -> Table {
         ("WORKERS", 10),
         ("SUCCEEDED (1H)", 20),
         ("FAILED (1H)", 20),
+        ("NOTE", usize::MAX),
     ]);
     for queue in queues {
         let [succeeded, failed] =
@@ -61,9 +62,19 @@ fn table(queues: &[QueueView]) -> Table {
             queue.workers.to_string(),
             succeeded.to_string(),
             failed.to_string(),
+            note(queue),
         ]);
     }
     table
+}
+
+fn note(queue: &QueueView) -> String {
+    let parts = [
+        queue.paused.then(|| "paused".to_owned()),
+        (queue.throttled > 0).then(|| format!("{} throttled", queue.throttled)),
+        queue.max_depth.map(|max| format!("max depth {max}")),
+    ];
+    Vec::from_iter(parts.into_iter().flatten()).join(", ")
 }
 
 #[cfg(test)]
@@ -78,6 +89,9 @@ mod tests {
         let minute = |succeeded, failed| QueueMinute { at: String::new(), succeeded, failed };
         let queues = [QueueView {
             queue: "default".to_owned(),
+            throttled: 0,
+            paused: false,
+            max_depth: None,
             ready: 12,
             oldest_ready_ms: Some(65_000),
             workers: 2,

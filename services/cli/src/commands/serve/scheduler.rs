@@ -60,7 +60,8 @@ pub async fn execute(args: SchedulerArgs) -> Result<Exit, CliError> {
         allow_private_addresses: args.allow_private_addresses,
         ..SchedulerSettings::new(process_id("s"))
     };
-    let scheduler = Scheduler::new(parts.engine.clone(), parts.blobs.clone(), settings);
+    let scheduler = Scheduler::new(parts.engine.clone(), parts.blobs.clone(), settings)
+        .with_schedules(parts.schedules(args.retain.retain));
     let intake = Intake {
         engine: parts.engine.clone(),
         tokens: parts.tokens.clone(),

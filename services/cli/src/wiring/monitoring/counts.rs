@@ -103,6 +103,8 @@ fn of_scheduler(
     }
     let name = "standfast_scheduler_steps_dead";
     page.tally(name, "Dead-lettered step messages, by reason", "reason", &gauges.dead)?;
+    let help = "Runs of schedules that came due, by outcome: started, skipped or failed";
+    page.tally("standfast_schedule_runs", help, "outcome", &gauges.schedule_runs)?;
     let name = "standfast_intake_messages";
     let help = "AMQP intake messages processed, by outcome: created, known or an error type";
     page.tally(name, help, "outcome", &gauges.intake.messages)?;

@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use standfast_api::admin::{GaugeSample, GaugeSource};
 use standfast_domain::ids::Queue;
 use standfast_domain::time::Time;
-use standfast_engine::{Engine, EngineError};
+use standfast_engine::{Engine, EngineError, ReadySteps};
 
 /// The depths of all queues that plans have named.
 pub struct QueueDepths(pub Engine);
@@ -31,8 +31,11 @@ async fn all(engine: &Engine) -> Result<Vec<GaugeSample>, EngineError> {
     Ok(gauges)
 }
 
-async fn one(engine: &Engine, queue: &Queue, now: Time) -> Result<[GaugeSample; 2], EngineError> {
-    let ready = engine.ready_steps(queue).await?;
+async fn one(engine: &Engine, queue: &Queue, now: Time) -> Result<[GaugeSample; 4], EngineError> {
+    // More workers would not help a paused queue, so it reports no demand.
+    let is_paused = engine.is_queue_paused(queue).await;
+    let ready = if is_paused { ReadySteps::default() } else { engine.ready_steps(queue).await? };
+    let throttled = engine.throttled_steps(queue).await?;
     let age = ready.oldest_since.map_or(0, |since| now.since(since).0 / 1_000);
     let gauge = |name, help, value: u64| GaugeSample {
         name,
@@ -47,5 +50,7 @@ async fn one(engine: &Engine, queue: &Queue, now: Time) -> Result<[GaugeSample; 
             "Seconds that the oldest ready step has been waiting",
             age,
         ),
+        gauge("standfast_queue_throttled", "Steps that are waiting for a limit", throttled),
+        gauge("standfast_queue_paused", "1 if the queue is paused", is_paused.into()),
     ])
 }

@@ -54,6 +54,7 @@ impl IntakeFixture {
             length,
             handlers: None,
             request: None,
+            permit: None,
         };
         self.execute(claim).await.unwrap();
         let (outcome, added, cost) = (Box::new(outcome), Vec::new(), Amounts::default());

@@ -175,7 +175,7 @@ fn the_people_of_a_task_are_principals_and_few() {
 
 #[test]
 fn grammar_of_later_versions_is_refused_by_name() {
-    let of_steps = ["concurrency", "priority", "reads", "workspace"];
+    let of_steps = ["reads", "workspace"];
     for name in of_steps {
         let right = format!("/steps/1/{name}: `{name}` is not available in this version");
         refused(with_step(json!({name: null})), &right);
@@ -462,7 +462,7 @@ fn faults_of_added_steps_stand_within_the_outcome() {
         &json!([
             {"id": "x", "uses": "exec", "needs": ["y"]},
             {"id": "y", "uses": "exec", "needs": ["x"]},
-            {"id": "x", "uses": "exec", "priority": 1},
+            {"id": "x", "uses": "exec", "priority": 10},
             {"id": "z", "uses": "exec", "on_failure": {"redo": "x", "max": 1}}
         ]),
         "/then",

@@ -25,7 +25,7 @@ use crate::rules::permissions::Groups;
 use crate::rules::steps::release;
 use crate::rules::steps::release::ReadyReason;
 use crate::rules::{Decision, DecisionContext, digest, effects, stop};
-use crate::state::event::Change;
+use crate::state::event::{AddedApprover, Change};
 use crate::state::hold::{Answer, Hold, HoldReason};
 use crate::state::outcome::{FailureClass, Payload, truncate};
 use crate::state::record::{
@@ -393,10 +393,9 @@ pub(crate) fn expired(
             let by = vec![to.clone()];
             let hold = self::hold(view, &next, hold.reason, by, given)?;
             view.require([Key::Owner, Key::Meta])?;
-            let (quorum, reason) = (1, None);
-            let escalated =
-                Change::Escalated { step: step.clone(), to: to.clone(), quorum, reason };
-            Ok(vec![escalated, Change::StepHeld { step, hold }].into())
+            let added =
+                AddedApprover { step: step.clone(), to: to.clone(), quorum: 1, reason: None };
+            Ok(vec![Change::Escalated(added), Change::StepHeld { step, hold }].into())
         }
         Some(OnExpiry::Fail) | None => {
             let span = plan.expires.map_or_else(String::new, |span| format!(" within {span}"));

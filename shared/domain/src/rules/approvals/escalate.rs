@@ -7,7 +7,7 @@ use crate::error::{CommandRejection, DecideError};
 use crate::ids::{Principal, StepId};
 use crate::rules::permissions::Groups;
 use crate::rules::{Decision, DecisionContext, stop};
-use crate::state::event::Change;
+use crate::state::event::{AddedApprover, Change};
 use crate::state::hold::{Hold, HoldReason};
 use crate::state::outcome::truncate;
 use crate::state::record::{Key, StepStatus};
@@ -60,12 +60,12 @@ pub(crate) fn decide(
     }
     let asked: Vec<Principal> = people.into_iter().chain([wanted.to.clone()]).collect();
     let message = ask::waits_for(hold.reason, &asked);
-    let escalated = Change::Escalated {
+    let escalated = Change::Escalated(AddedApprover {
         step: step.clone(),
         to: wanted.to.clone(),
         quorum: question.quorum,
         reason: wanted.reason.as_deref().map(|why| truncate(why, stop::NOTE_BYTES_MAX)),
-    };
+    });
     let every = definition.plan.ask().and_then(|ask| ask.remind);
     let remind_at = every.map(|span| given.now.after(span));
     let hold = Hold { asked, message, remind_at, reminders: 0, ..(**hold).clone() };

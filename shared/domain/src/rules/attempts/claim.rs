@@ -8,7 +8,7 @@ use crate::error::{CommandRejection, DecideError};
 use crate::ids::{HandlerName, StepId, WorkerId};
 use crate::plan::Uses;
 use crate::rules::steps::release;
-use crate::rules::{Decision, DecisionContext, functions, leases, step_keys};
+use crate::rules::{Decision, DecisionContext, flow, functions, leases, step_keys};
 use crate::state::event::{Change, ClaimRenewal};
 use crate::state::record::{
     CallKind, Claim, ClaimRequestId, Definition, Gate, Key, OVERRUN, Phase, StepGroup, StepState,
@@ -24,6 +24,7 @@ pub(crate) struct ClaimParams<'a> {
     pub length: Span,
     pub handlers: Option<&'a BTreeSet<HandlerName>>,
     pub request: Option<&'a ClaimRequestId>,
+    pub permit: Option<&'a crate::flow::Permit>,
 }
 
 impl ClaimParams<'_> {
@@ -49,8 +50,7 @@ pub(crate) fn claim(
         return Ok(Decision::unchanged());
     }
     let refuse = |why| Err(CommandRejection::NotClaimable { step: step.clone(), why }.into());
-    let header = view.header()?;
-    let definition = view.definition(step)?;
+    let (header, definition) = (view.header()?, view.definition(step)?);
     let (gate, state) = (view.gate()?, view.step(step)?);
     if let Some(why) = forbidden_by_task(view, definition, &gate)? {
         return refuse(why);
@@ -72,6 +72,9 @@ pub(crate) fn claim(
     if give_up_at.is_some_and(|at| at <= given.now) {
         return refuse("has exceeded its total timeout");
     }
+    if flow::is_expired(view, given)? {
+        return refuse("belongs to a task that has expired");
+    }
     if let Some(request) =
         crate::rules::approvals::ask::check_at_claim(view, (definition, &state), given)?
     {
@@ -81,10 +84,10 @@ pub(crate) fn claim(
         Ok(permit) => permit,
         Err(instead) => return Ok(instead),
     };
+    flow::require_permit(view, (definition, &state), ask.permit)?;
     let (longest, heartbeat) = time_limits(definition);
-    let ends_at = given.now.after(longest);
-    let ends_at = permit.ends_at.map_or(ends_at, |end| ends_at.min(end));
-    let ends_at = give_up_at.map_or(ends_at, |give_up| ends_at.min(give_up));
+    let ends_at =
+        permit.ends_at.into_iter().chain(give_up_at).fold(given.now.after(longest), Ord::min);
     let claim = Claim {
         worker: ask.worker.clone(),
         principal: given.actor.clone(),
@@ -102,6 +105,7 @@ pub(crate) fn claim(
         cost: None,
         is_over_limit: false,
         reserved_above: permit.reserved_above,
+        permit: ask.permit.cloned().map(Box::new),
     };
     let claimed = Change::StepClaimed { step: step.clone(), claim };
     if header.started {

@@ -331,6 +331,8 @@ fn undo_step(
         approval: None,
         estimate: BTreeMap::new(),
         function: false,
+        limits: Vec::new(),
+        priority: None,
     };
     // It needs no approval: requesting the undo is the decision.
     Definition {

@@ -161,6 +161,7 @@ pub fn plan_of(task: &View) -> Result<PlanOfTask, DecideError> {
         complete_when: meta.complete_when.clone(),
         output: meta.output.clone(),
         wait_for_handlers: meta.wait_for_handlers,
+        flow: meta.flow.inherited(),
         lease: meta.lease.clone(),
         approve: meta.approve.clone(),
         steps,

@@ -15,14 +15,14 @@ use std::sync::Arc;
 
 pub use self::calls::{CALLS_MAX, NewCall};
 use super::attempts::{claim, end_attempt};
-use super::{Command, Decision, DecisionContext};
+use super::{Command, Decision, DecisionContext, flow};
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::StepId;
 use crate::plan::OnFailure;
 use crate::state::ceiling::Ceiling;
 use crate::state::event::{Change, Suspension};
 use crate::state::outcome::FailureClass;
-use crate::state::record::{Claim, ClaimRequestId, Definition, Phase, StepStatus};
+use crate::state::record::{CallKind, Claim, ClaimRequestId, Definition, Phase, StepStatus};
 use crate::state::view::{Attempt, View};
 
 /// A request from a running function.
@@ -36,6 +36,8 @@ pub struct FunctionRequest {
     pub start: Vec<StepId>,
     /// The ceiling of the worker's token.
     pub ceiling: Arc<Ceiling>,
+    /// Whether the function's queue is paused, so that only inline calls may start.
+    pub is_queue_paused: bool,
 }
 
 /// What a running function does.
@@ -64,6 +66,7 @@ impl FunctionRequest {
         let (held, call) = (claim::held_claim(view, &self.at)?, view.definition(step)?);
         let is_local = call.called_by() == Some(&self.at.step)
             && call.plan.queue == view.definition(&self.at.step)?.plan.queue
+            && (!self.is_queue_paused || call.is_call(CallKind::Inline))
             && matches!(view.step(step)?.status, StepStatus::Ready { .. })
             && (self.ceiling.is_unlimited() || self.ceiling.tool_violation(&call.plan).is_none());
         Ok(is_local.then(|| Command::ClaimStep {
@@ -73,7 +76,15 @@ impl FunctionRequest {
             length: held.length,
             handlers: None,
             request: Some(self.claim_request()),
+            permit: None,
         }))
+    }
+
+    /// Returns true if a call would be claimed for the function's worker, once it has a permit.
+    pub fn awaits_permit(&self, view: &View, step: &StepId) -> bool {
+        self.start.contains(step)
+            && flow::needs_permit(view, step)
+            && self.claim(view, step).is_ok_and(|claim| claim.is_some())
     }
 }
 

@@ -36,6 +36,7 @@ fn meta() -> Meta {
         complete_when: None,
         output: None,
         wait_for_handlers: false,
+        flow: Default::default(),
         inherited_results: 0,
         artifacts: Vec::new(),
         deadline: None,

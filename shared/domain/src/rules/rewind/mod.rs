@@ -112,6 +112,10 @@ pub(super) fn decide(
     if wanted.digest.is_some() && wanted.digest == last_confirmed(view)? {
         return Ok(Decision::unchanged()); // the same request once more
     }
+    if view.header()?.start_at.is_some() {
+        let why = "it has not started; cancel it and submit it again".to_owned();
+        return Err(CommandRejection::RewindRefused(why).into());
+    }
     if let Some(filter) = &wanted.if_failed {
         require_failure(view, filter)?;
     }

@@ -79,7 +79,8 @@ fn is_releasable(
     definition: &Definition,
     state: &StepState,
 ) -> Result<bool, DecideError> {
-    let wanted = may_progress(&view.header()?.phase, definition);
+    let header = view.header()?;
+    let wanted = may_progress(&header.phase, definition) && header.pending_start().is_none();
     Ok(wanted && state.status == StepStatus::Pending && state.remaining == 0)
 }
 

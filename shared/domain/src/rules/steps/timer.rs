@@ -8,7 +8,7 @@ use crate::plan::DeadlineAction;
 use crate::rules::approvals::ask;
 use crate::rules::attempts::end_attempt;
 use crate::rules::children::tree;
-use crate::rules::{Decision, DecisionContext, leases, stop};
+use crate::rules::{Decision, DecisionContext, flow, leases, stop};
 use crate::state::event::Change;
 use crate::state::hold::{Hold, HoldReason};
 use crate::state::record::{Gate, Key, Phase, StepState, StepStatus, StopMode};
@@ -36,11 +36,15 @@ pub enum TimerKind {
     Remove,
     /// A submission that wrote ahead may have been given up.
     Creation,
+    /// A delayed or singleton task may start. The engine checks its key first.
+    Start,
+    /// A task that has not started expires.
+    Expiry,
 }
 
 impl TimerKind {
     /// All kinds.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 11] = [
         Self::Retry,
         Self::Hold,
         Self::Remind,
@@ -50,6 +54,8 @@ impl TimerKind {
         Self::Lease,
         Self::Remove,
         Self::Creation,
+        Self::Start,
+        Self::Expiry,
     ];
 
     /// Gives the word in index entries.
@@ -64,6 +70,8 @@ impl TimerKind {
             Self::Lease => "lease",
             Self::Remove => "remove",
             Self::Creation => "birth",
+            Self::Start => "start",
+            Self::Expiry => "expiry",
         }
     }
 }
@@ -84,6 +92,7 @@ pub(crate) fn fire(
     match (step, kind) {
         (Some(step), TimerKind::Queue) => queue_timed_out(view, step, why, given),
         (Some(step), _) => fire_step(view, step, kind, given),
+        (None, TimerKind::Expiry) => flow::expire(view, given),
         (None, _) => fire_task(view, kind, given),
     }
 }
@@ -145,7 +154,9 @@ fn fire_step(
             | TimerKind::Deadline
             | TimerKind::Lease
             | TimerKind::Remove
-            | TimerKind::Creation,
+            | TimerKind::Creation
+            | TimerKind::Start
+            | TimerKind::Expiry,
             _,
         ) => Ok(Decision::unchanged()),
     }
@@ -199,7 +210,10 @@ fn queue_timed_out(
     if let Some(start_by) = start_by {
         return Ok(Change::StartPostponed { step: step.clone(), start_by }.into());
     }
-    let why = why.map_or_else(String::new, |why| format!(": {why}"));
+    let why = match state.throttled_by() {
+        Some(limit) => format!(": it was waiting for {limit}"),
+        None => why.map_or_else(String::new, |why| format!(": {why}")),
+    };
     let message = format!("no worker started the step within its queue timeout of {most}{why}");
     end_attempt::fail_timed_out(view, definition, &state, &message, given)
 }

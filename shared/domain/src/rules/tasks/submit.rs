@@ -182,6 +182,7 @@ fn meta(submission: &Submission, given: &DecisionContext) -> Meta {
         complete_when: plan.complete_when.clone(),
         output: plan.output.clone(),
         wait_for_handlers: plan.wait_for_handlers,
+        flow: plan.flow.clone(),
         inherited_results: submission.inherited.as_ref().map_or(0, |it| it.last_result()),
         artifacts: plan.artifacts.clone(),
         deadline: plan.deadline,

@@ -58,7 +58,8 @@ pub(crate) fn finish(
     ending: TaskOutcome,
     given: &DecisionContext,
 ) -> Result<Vec<Change>, DecideError> {
-    if view.header()?.finally_open > 0 || view.header()?.cleans_again {
+    let has_finally = view.header()?.finally_open > 0 || view.header()?.cleans_again;
+    if has_finally && !crate::rules::flow::is_withdrawn(view)? {
         return Ok(vec![Change::FinallyStarted { ending }]);
     }
     let remove_at = given.now.after(view.meta()?.retention);

@@ -3,10 +3,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Amendment, ArtifactSummary, ClaimRenewal, EffectsSuperseded, EndedChildren, Forking, HandOver,
-    Inheriting, IntentRecord, JournalChange, LateResult, LeaseChange, ReceivedSignal,
-    RepeatDecided, Rewinding, SetResult, StepsRevised, StepsRewound, Suspension, TakenSignal,
-    TreeChange,
+    AddedApprover, Amendment, ArtifactSummary, ClaimRenewal, EffectsSuperseded, EndedChildren,
+    Forking, HandOver, Inheriting, IntentRecord, JournalChange, LateResult, LeaseChange,
+    ReceivedSignal, RepeatDecided, Rewinding, SetResult, StepsRevised, StepsRewound, Suspension,
+    TakenSignal, Throttling, TreeChange,
 };
 use crate::amounts::Amounts;
 use crate::ids::{Principal, Queue, StepId, TaskId, TaskKind, WorkerId};
@@ -229,6 +229,12 @@ pub enum Change {
     FunctionSuspended(Suspension),
     /// A function's journal was rewound, or does not match its code.
     JournalChanged(JournalChange),
+    /// A ready step is waiting for a limit.
+    StepThrottled(Throttling),
+    /// A ready step may try its limits again.
+    StepUnthrottled(Throttling),
+    /// A delayed or singleton task releases its first steps.
+    StartReached,
     /// An attempt is about to change something outside.
     EffectIntended {
         /// The step.
@@ -409,18 +415,8 @@ pub enum Change {
         /// Digest of all that is asked now.
         digest: String,
     },
-    /// Somebody else is asked: nobody has answered in time, or one who was asked wants it so.
-    Escalated {
-        /// The step.
-        step: StepId,
-        /// Who.
-        to: Principal,
-        /// How many must approve now; if that is another number, approvals so far are void.
-        quorum: u32,
-        /// In the person's words.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        reason: Option<String>,
-    },
+    /// Another approver was added, by an approver or because the request expired.
+    Escalated(AddedApprover),
     /// A person has changed what is still to come.
     TaskAmended(Amendment),
     /// A person has changed what the task may do.

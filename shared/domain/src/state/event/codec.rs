@@ -11,15 +11,16 @@ use crate::plan::OnStop;
 use crate::state::hold::{Answer, Hold, HoldReason};
 use crate::state::outcome::FailureClass;
 use crate::state::record::{
-    CHILDREN_FORMAT, DecodeError, FIRST_FORMAT, FIRST_HASH, FORK_FORMAT, FORMAT, FUNCTIONS_FORMAT,
-    GUARDS_FORMAT, LEASE_FORMAT, PEOPLE_FORMAT, RESULTS_FORMAT, SUSPENDED_TIMERS_FORMAT,
-    SkipReason,
+    CHILDREN_FORMAT, DecodeError, FIRST_FORMAT, FIRST_HASH, FLOW_FORMAT, FORK_FORMAT, FORMAT,
+    FUNCTIONS_FORMAT, GUARDS_FORMAT, LEASE_FORMAT, PEOPLE_FORMAT, RESULTS_FORMAT,
+    SUSPENDED_TIMERS_FORMAT, SkipReason,
 };
 
 impl Change {
     /// The lowest format that knows it.
     fn format(&self) -> u32 {
         match self {
+            Self::StepThrottled(_) | Self::StepUnthrottled(_) | Self::StartReached => FLOW_FORMAT,
             Self::FunctionSuspended(_)
             | Self::JournalChanged(_)
             | Self::StepSkipped { reason: SkipReason::Cancelled, .. } => FUNCTIONS_FORMAT,

@@ -349,3 +349,17 @@ pub struct ChildCount {
     /// The number of child tasks.
     pub count: u32,
 }
+
+/// An approver who was added to a pending request.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AddedApprover {
+    /// The step.
+    pub step: StepId,
+    /// The approver.
+    pub to: Principal,
+    /// How many must approve now. A change voids the approvals so far.
+    pub quorum: u32,
+    /// The reason that the person gave.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+}

@@ -65,7 +65,8 @@ pub(super) fn input_modified(view: &mut View, event: &Event) -> Result<(), Decid
 
 /// Asks somebody else, whom the step's next hold names. Approvals of a former quorum are void.
 pub(super) fn escalated(view: &mut View, event: &Event) -> Result<(), DecideError> {
-    let Change::Escalated { step, to, quorum, .. } = &event.change else { return Ok(()) };
+    let Change::Escalated(added) = &event.change else { return Ok(()) };
+    let (step, to, quorum) = (&added.step, &added.to, &added.quorum);
     owner::asked(view, to)?;
     view.edit_step(step, |state| {
         if let Some(ask) = state.ask.as_mut().filter(|ask| ask.quorum != *quorum) {

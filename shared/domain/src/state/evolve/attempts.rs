@@ -49,6 +49,7 @@ pub(super) fn step_ready(view: &mut View, event: &Event) -> Result<(), DecideErr
         timers::reset(state);
         state.start_by = *start_by;
     })?;
+    super::flow::set_rank(view, step)?;
     functions::call_ready(view, step, event.at)
 }
 

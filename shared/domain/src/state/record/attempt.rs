@@ -62,6 +62,9 @@ pub struct Claim {
     /// Its reservations in the budgets of ancestor tasks.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub reserved_above: BTreeMap<TaskId, Amounts>,
+    /// The limits that it has passed. Its concurrency slot is freed when the claim ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub permit: Option<Box<crate::flow::Permit>>,
 }
 
 /// Names a request for a claim: each try of it gets the same claim, however often its answer is

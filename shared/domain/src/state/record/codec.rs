@@ -111,6 +111,9 @@ pub enum DecodeError {
 impl Record {
     /// The lowest format that knows all it holds, so that older programs read what they can.
     fn format(&self) -> u32 {
+        if self.needs_flow_format() {
+            return super::FLOW_FORMAT;
+        }
         if self.needs_functions_format() {
             return super::FUNCTIONS_FORMAT;
         }

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::{ApprovalGuard, Call, CallKind, ForkOrigin, ParentLink, is_zero};
 use crate::ids::{Principal, StepId, TaskKind};
+use crate::plan::flow::TaskFlow;
 use crate::plan::{Deadline, EffectClass, StepPlan, present};
 use crate::state::ceiling::Ceiling;
 use crate::state::lease::Lease;
@@ -78,6 +79,9 @@ pub struct Meta {
     /// Whether steps may use handlers that no worker has announced yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub wait_for_handlers: bool,
+    /// Its priority and the conditions of its start, with templates evaluated.
+    #[serde(default, skip_serializing_if = "TaskFlow::is_empty")]
+    pub flow: TaskFlow,
     /// In a fork: the highest number of an inherited result. Its own results follow that number.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub inherited_results: u32,

@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{Cascade, LIST_CHUNK, StepGroup, is_one, is_zero, is_zero_u64, one};
+use crate::flow::Rank;
 use crate::ids::Principal;
 use crate::state::hold::{Hold, HoldReason};
 use crate::time::{Span, Time};
@@ -312,6 +313,15 @@ pub struct Header {
     /// Whether any step has had `added_guards`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_added_guards: bool,
+    /// The default rank of its steps.
+    #[serde(default, skip_serializing_if = "Rank::is_default")]
+    pub rank: Rank,
+    /// Until its first steps are released: the earliest time for that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start_at: Option<Time>,
+    /// When it expires unless it has started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start_by: Option<Time>,
     /// The log's envelope: the number that the next event gets.
     pub next_event: u64,
     /// The log's envelope: the hash of the last event, in hex.
@@ -374,6 +384,9 @@ impl Header {
             revised: 0,
             has_superseded: false,
             has_added_guards: false,
+            rank: Rank::default(),
+            start_at: None,
+            start_by: None,
             next_event: 0,
             hash: FIRST_HASH.to_owned(),
         }

@@ -313,6 +313,9 @@ pub struct StepState {
     /// For a call, whether an operator kept it although the code has changed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_kept: bool,
+    /// Its priority, and its progress past its limits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub flow: Option<Box<super::StepFlow>>,
 }
 
 impl StepState {
@@ -361,6 +364,7 @@ impl StepState {
             function: None,
             position: None,
             is_kept: false,
+            flow: None,
         }
     }
 

@@ -393,5 +393,6 @@ pub fn claim_command(step: &str, worker: &str) -> Command {
         length: Span::from_secs(30),
         handlers: None,
         request: None,
+        permit: None,
     }
 }

@@ -42,6 +42,8 @@ pub fn step(name: &str, needs: &[&str]) -> StepPlan {
         approval: None,
         estimate: Default::default(),
         function: false,
+        limits: Vec::new(),
+        priority: None,
     }
 }
 
@@ -111,6 +113,7 @@ pub fn plan(steps: Vec<StepPlan>, finally: Vec<StepPlan>) -> Plan {
         complete_when: None,
         output: None,
         wait_for_handlers: false,
+        flow: Default::default(),
         lease: Default::default(),
         approve: BTreeSet::new(),
         steps,

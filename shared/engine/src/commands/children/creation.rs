@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use standfast_domain::canonical::digest_hex;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{Principal, TaskId};
+use standfast_domain::plan::flow::TaskFlow;
 use standfast_domain::plan::{ChildrenInput, ChildrenPlan, Fault, Join, OnStop, Plan, Uses};
 use standfast_domain::rules::{
     ChildrenCommand, Submission, TreeCommand, child_guards, child_lease,
@@ -200,6 +201,10 @@ impl Family {
                 operators: inherit(&plan.operators, &meta.operators),
                 approvers: inherit(&plan.approvers, &meta.approvers),
                 lease: self.lease.clone(),
+                flow: TaskFlow {
+                    priority: plan.flow.priority.or(meta.flow.priority),
+                    ..meta.flow.inherited()
+                },
                 ..plan.clone()
             },
             sha256: self.sha256.clone(),

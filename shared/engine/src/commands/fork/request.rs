@@ -81,6 +81,7 @@ pub async fn prepare_fork(
         }
         None => same_plan(engine, caller, of, point.plan().await?).await?,
     };
+    submission.plan.flow = submission.plan.flow.inherited();
     if let Some(fields) = input {
         replace_fields(&mut submission.plan.input, fields)?;
     }

@@ -6,10 +6,12 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 use standfast_domain::commit::batch::claim_keys;
+use standfast_domain::commit::stage::Wake;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{Principal, StepId, TaskId};
 use standfast_domain::queries::journal::JournalEntry;
 use standfast_domain::rules::Command;
+use standfast_domain::rules::flow::needs_permit;
 use standfast_domain::rules::functions::{FunctionAction, FunctionRequest};
 use standfast_domain::state::record::{ClaimRequestId, Key};
 use standfast_domain::state::view::{Attempt, View};
@@ -62,6 +64,10 @@ impl ClaimService {
         if let FunctionAction::Call(calls) = &request.action {
             sent.extend(calls.iter().map(|it| (it.plan.id.clone(), it.call.fingerprint.clone())));
         }
+        let ceiling = request.ceiling.clone();
+        let (action, is_queue_paused) = (FunctionAction::Call(Vec::new()), request.is_queue_paused);
+        // The request without its calls, which may be large.
+        let starter = FunctionRequest { at: at.clone(), action, start, ceiling, is_queue_paused };
         let view = self.execute_request(task, request, actor).await?;
         let state = view.step(&at.step).map_err(view_error)?;
         let function = view.function(&at.step).map_err(view_error)?;
@@ -77,9 +83,16 @@ impl ClaimService {
             open: function.open.clone(),
             claims: Vec::new(),
         };
-        for step in start {
-            let sent = sent.get(&step).map(String::as_str);
-            synced.claims.extend(self.claimed_call(&view, step, &id, sent).await?);
+        let (limited, others): (Vec<_>, Vec<_>) =
+            starter.start.iter().partition(|step| needs_permit(&view, step));
+        let claims = limited.iter().map(|step| self.claim_limited_call(&view, &starter, step));
+        let claimed = futures::future::join_all(Vec::from_iter(claims)).await;
+        let claimed = limited.into_iter().zip(&claimed);
+        let mut calls = Vec::from_iter(claimed.filter_map(|(step, it)| Some((step, it.as_ref()?))));
+        calls.extend(others.into_iter().map(|step| (step, &view)));
+        for (step, view) in calls {
+            let sent = sent.get(step).map(String::as_str);
+            synced.claims.extend(self.claimed_call(view, step.clone(), &id, sent).await?);
         }
         if from < function.length && synced.status == AttemptStatus::Running {
             let (store, range) = ((&self.engine, &self.blobs), (from, function.length));
@@ -95,7 +108,11 @@ impl ClaimService {
         actor: Principal,
     ) -> Result<View, EngineError> {
         let execute = |request: FunctionRequest| {
-            let wants = vec![Key::Header, Key::Step(request.at.step.clone())];
+            let function = || request.at.step.clone();
+            let mut wants = vec![Key::Header, Key::Step(function())];
+            if !request.start.is_empty() {
+                wants.extend([Key::Gate, Key::Claim(function()), Key::Definition(function())]);
+            }
             self.engine.execute(task, Command::Function(Box::new(request)), actor.clone(), wants)
         };
         let suspension =
@@ -108,6 +125,38 @@ impl ClaimService {
             }
             (result, _) => Ok(result?.records),
         }
+    }
+
+    /// Passes a call's limits and claims it for the function's worker. The call has no message, so
+    /// one is sent unless it is claimed or throttled. After a crash, the ready sweep does that.
+    async fn claim_limited_call(
+        &self,
+        view: &View,
+        request: &FunctionRequest,
+        step: &StepId,
+    ) -> Option<View> {
+        let (task, function) = (view.task().clone(), view.claim(&request.at.step).ok().flatten());
+        if let Some(function) = function.filter(|_| request.awaits_permit(view, step)) {
+            let ask = StepClaimRequest {
+                task: task.clone(),
+                step: step.clone(),
+                attempt: None,
+                worker: function.worker.clone(),
+                principal: function.principal.clone(),
+                length: function.length,
+                handlers: None,
+                request: Some(request.claim_request()),
+            };
+            match self.store_claim(&ask).await {
+                Ok(records) => return Some(records),
+                Err(EngineError::Refused(CommandRejection::Throttled(_))) => return None,
+                Err(_) => {}
+            }
+        }
+        let (queue, epoch) = (view.definition(step).ok()?.plan.queue.clone(), request.at.epoch);
+        let attempt = view.step(step).ok()?.attempt;
+        self.engine.resend_wakes(&[Wake { queue, task, step: step.clone(), epoch, attempt }]).await;
+        None
     }
 
     /// Assembles the attempt of a call, if this request holds its claim.

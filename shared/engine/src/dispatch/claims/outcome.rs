@@ -139,6 +139,15 @@ impl ClaimService {
         actor: Principal,
         stay: Option<ChainedClaim>,
     ) -> Result<ExecutionResult, EngineError> {
+        // Before the failure is stored, so that no other step takes its slot in between.
+        if let OutcomeReport::Failed {
+            class: FailureClass::RateLimited,
+            retry_after: Some(delay),
+            ..
+        } = &report
+        {
+            Box::pin(self.engine.back_off(task, &at, *delay)).await?;
+        }
         let (outcome, added, cost) = self.check_report(task, &at.step, report).await?;
         let (outcome, usd_micros) = (Box::new(outcome), cost.get(USD));
         let (step, attempt, worker) = (at.step.clone(), at.attempt, at.worker.clone());

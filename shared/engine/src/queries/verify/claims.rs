@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use standfast_domain::amounts::Amounts;
 use standfast_domain::commit::IndexScope;
 use standfast_domain::ids::StepId;
-use standfast_domain::state::index::{ready_index, ready_member};
+use standfast_domain::state::index::{ready_index, ready_member, throttled_index};
 use standfast_domain::state::record::{Key, Record, StepState, StepStatus};
 
 use super::stored::{FoundRecord, read_found};
@@ -101,7 +101,9 @@ impl TaskCheck<'_> {
             let member = ready_member(*since, &self.task, step);
             let range = IndexRange {
                 index_scope: IndexScope::Partition(self.task.partition()),
-                index: ready_index(queue),
+                index: state
+                    .throttled_by()
+                    .map_or_else(|| ready_index(queue), |_| throttled_index(queue)),
                 after: String::new(),
                 before: Some([member.as_str(), BEFORE_NAMES].concat()),
                 limit: 1,

@@ -214,6 +214,11 @@ pub(super) async fn run_deferred_work(
                 DeferredWork::Tell(task, command) => {
                     engine.command_tree(task, command.clone()).await.map(drop)
                 }
+                DeferredWork::WakeWaiter(limit, ticket) => engine.wake_waiter(limit, ticket).await,
+                DeferredWork::CheckLimit(limit, upkeep) => {
+                    engine.check_holders(limit, upkeep).await
+                }
+                DeferredWork::ReleaseKey(task) => engine.release_key(task).await,
             };
             if let Err(error) = done {
                 tracing::debug!(%error, ?next, "follow-up work failed; a scheduler will retry it");

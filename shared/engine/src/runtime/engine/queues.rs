@@ -45,7 +45,7 @@ impl Engine {
     ) -> Result<(), EngineError> {
         let outages = self.store_monitor().outages();
         let new: BTreeSet<Queue> = {
-            let mut known = self.queues.lock().expect("no panic while held");
+            let mut known = self.shared.queues.lock().expect("no panic while held");
             if known.outages != outages {
                 *known = KnownQueues { names: BTreeSet::new(), outages };
             }
@@ -65,7 +65,7 @@ impl Engine {
                 Err(_) => tracing::warn!(%queue, "timed out declaring a queue"),
             }
         }
-        let mut known = self.queues.lock().expect("no panic while held");
+        let mut known = self.shared.queues.lock().expect("no panic while held");
         if known.outages == outages {
             known.names.extend(new);
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use standfast_domain::commit::{Commit, IndexChange, IndexScope, Scope, StoredRecord};
+use standfast_domain::commit::{Commit, CommitId, IndexChange, IndexScope, Scope, StoredRecord};
 use standfast_domain::error::DecideError;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::state::record::{Header, Key, Record};
@@ -10,6 +10,7 @@ use standfast_domain::state::view::View;
 
 use super::Engine;
 use crate::ports::{BATCH_MAX, IndexRange, LoadRequest, READ_RETRY_TIMEOUT, StoreError};
+use crate::runtime::versioned;
 use crate::{EngineError, retry_on_conflict};
 
 impl Engine {
@@ -110,6 +111,17 @@ impl Engine {
         let (_, records) = self.core.store.load(&[load]).await?;
         let mut records = records.into_iter().flatten();
         Ok(std::array::from_fn(|_| records.next().flatten()))
+    }
+
+    /// Reads a record that belongs to no task, and its version.
+    pub(crate) async fn load_shared<T: serde::de::DeserializeOwned>(
+        &self,
+        scope: Scope,
+        field: &str,
+    ) -> Result<(Option<T>, Option<CommitId>), EngineError> {
+        let [stored] = self.load_stored(scope, [field.to_owned()]).await?;
+        let record = stored.as_ref().map(|it| versioned::decode(field, &it.bytes)).transpose()?;
+        Ok((record, stored.map(|it| it.version)))
     }
 
     /// Reads a record of the installation, or writes it as `fresh` makes it; of processes that

@@ -28,7 +28,12 @@ pub(super) fn defer(core: &EngineCore, view: &View, events: &[Event]) {
             Change::StopStrengthened { .. } => core.defer(DeferredWork::MoveAllChildren(task())),
             Change::TreeChanged(TreeChange::CascadeRequested(_)) => continues = true,
             Change::StepSucceeded { step, .. } => withdraw_shortfalls(core, view, step),
-            Change::TaskEnded { .. } => notify_parent(core, view),
+            Change::TaskEnded { .. } | Change::StartReached => {
+                if view.meta().is_ok_and(|meta| meta.flow.singleton.is_some()) {
+                    core.defer(DeferredWork::ReleaseKey(task()));
+                }
+                notify_parent(core, view);
+            }
             _ => {}
         }
     }

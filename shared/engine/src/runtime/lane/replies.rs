@@ -41,6 +41,17 @@ pub(super) fn reply(batch: &mut TaskBatch, decided: Box<DecidedBatch>) {
     }
 }
 
+impl TaskBatch {
+    /// Returns true if a function's request goes on to claim a limited call. It then needs no
+    /// message, which would only race with that claim.
+    pub(super) fn will_claim(&self, step: &StepId) -> bool {
+        self.requests.iter().any(|request| match &request.command {
+            Command::Function(function) => function.awaits_permit(&self.view, step),
+            _ => false,
+        })
+    }
+}
+
 fn started_calls(command: &Command) -> &[StepId] {
     if let Command::Function(request) = command { &request.start } else { &[] }
 }

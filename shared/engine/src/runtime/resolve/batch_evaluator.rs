@@ -4,6 +4,7 @@ use std::cell::Cell;
 
 use standfast_domain::commit::batch::Evaluator;
 use standfast_domain::error::DecideError;
+use standfast_domain::flow::LimitRequest;
 use standfast_domain::ids::StepId;
 use standfast_domain::plan::StepPlan;
 use standfast_domain::rules::{Resolution, StepReads};
@@ -43,6 +44,14 @@ impl Evaluator for BatchEvaluator {
 
     fn reads(&self, step: &StepPlan) -> StepReads {
         ExpressionEvaluator.reads(step)
+    }
+
+    fn limits(
+        &self,
+        view: &View,
+        step: &StepId,
+    ) -> Result<Result<Vec<LimitRequest>, String>, DecideError> {
+        ExpressionEvaluator.limits(view, step)
     }
 
     fn completion_fault(&self, view: &View) -> Result<Option<String>, DecideError> {

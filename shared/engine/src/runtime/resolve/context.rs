@@ -66,6 +66,7 @@ pub(super) fn context(
             false => None,
         },
         effect: None,
+        local: None,
         each: meta.parent.as_ref().and_then(|parent| {
             let value = parent.item.as_ref()?;
             Some(json!({ "value": value, "index": parent.position.index }))

@@ -42,6 +42,11 @@ pub struct FunctionContext {
 }
 
 impl FunctionContext {
+    /// Returns the function's queue.
+    pub fn queue(&self) -> &Queue {
+        &self.queue
+    }
+
     /// Keeps the queue and labels of a function that continues as a new task.
     fn pass_on_options(&self, step: &mut Value) {
         if step["join"] == "none"
@@ -102,6 +107,9 @@ impl ClaimService {
             if is_built_in || step.get("queue").is_some_and(|it| it != context.queue.as_str()) {
                 return Err(invalid(&id, "an inline step cannot have a built-in name or a queue"));
             }
+            if ["concurrency", "rate"].iter().any(|name| step.get(name).is_some()) {
+                return Err(invalid(&id, "an inline step cannot have limits; use a named step"));
+            }
             steps.to_mut().wait_for_handlers = true;
         }
         if !is_built_in && step.get("queue").is_none() {
@@ -120,6 +128,9 @@ impl ClaimService {
         }
         let prepared = self.prepare_steps(&Value::Array(vec![step]), &steps).await?;
         let (mut plans, info) = prepared.map_err(|errors| invalid_step(&id, &errors))?;
+        if call.kind == CallKind::Inline {
+            plans[0].limits.clear(); // those of an announced step with the same name
+        }
         Ok(NewCall { plan: plans.remove(0), templated: info[0].templated, call, delta })
     }
 }

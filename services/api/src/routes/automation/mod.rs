@@ -1,0 +1,4 @@
+//! Routes for schedules and event triggers.
+
+pub(crate) mod schedules;
+pub(crate) mod triggers;

@@ -1,0 +1,67 @@
+//! Explains waits for a limit or a start time.
+
+use standfast_domain::flow::{LimitId, LimitKind};
+use standfast_domain::state::record::Header;
+use standfast_protocol::flow::LimitView;
+
+use super::ExplainContext;
+use crate::views::limit;
+use crate::views::text::{clock, count, plain, shell_word};
+
+/// The holders that a line names.
+const HOLDERS_NAMED_MAX: usize = 5;
+
+pub(super) fn limit_view(facts: &ExplainContext<'_>, id: &LimitId) -> Option<LimitView> {
+    let status = facts.flow.limits.iter().find(|status| status.id == *id)?;
+    Some(limit::view(status, facts.now()))
+}
+
+/// Describes the limit that a step is waiting for, and how to change it.
+pub(super) fn limit_lines(facts: &ExplainContext<'_>, step: &str, id: &LimitId) -> Vec<String> {
+    let mut lines = vec![plain(&format!("`{step}` is waiting for {id}"))];
+    let Some(status) = facts.flow.limits.iter().find(|status| status.id == *id) else {
+        return lines;
+    };
+    let (now, view) = (facts.now(), limit::view(status, facts.now()));
+    let source = if view.overridden { ", set by an operator" } else { "" };
+    lines[0] += &format!(" ({}{source}); {} in line", view.allows, count(view.waiting, "step"));
+    if !view.holders.is_empty() {
+        let named = &view.holders[..view.holders.len().min(HOLDERS_NAMED_MAX)];
+        let more = view.used.saturating_sub(named.len() as u64);
+        let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+        lines.push(format!("held by {}{more}", named.join(", ")));
+    }
+    if id.kind == LimitKind::Rate {
+        lines.push(format!("{} used within the last period", view.used));
+    }
+    lines.extend(status.limit.backoff_until.filter(|until| *until > now).map(|until| {
+        format!("a step was rate limited, so none starts before {}", clock(until, now))
+    }));
+    let terms = match id.kind {
+        LimitKind::Concurrency => "--max N",
+        LimitKind::Rate => "--limit N --per DURATION",
+    };
+    lines.push(format!("to change the limit: standfast limit set {} {terms}", shell_word(&id.key)));
+    lines
+}
+
+/// Describes the start time and expiry of a task that has not started.
+pub(super) fn start_lines(facts: &ExplainContext<'_>, header: &Header) -> Vec<String> {
+    let (now, key) = (facts.now(), facts.summary.records.meta.flow.singleton.as_ref());
+    let start = header.pending_start().map(|at| match key {
+        Some(key) if key.exclusion.is_debounce() => plain(&format!(
+            "starts at {}, unless a newer task with debounce key `{}` replaces it",
+            clock(at, now),
+            key.key
+        )),
+        Some(key) if at <= now => plain(&format!(
+            "starts once the previous task with singleton key `{}` has ended",
+            key.key
+        )),
+        Some(_) | None => format!("starts at {}", clock(at, now)),
+    });
+    let expiry = header
+        .expires_at()
+        .map(|at| format!("is cancelled unless a step starts by {}", clock(at, now)));
+    start.into_iter().chain(expiry).collect()
+}

@@ -1,0 +1,5 @@
+//! Commands that start tasks automatically.
+
+mod definition;
+pub mod schedule;
+pub mod trigger;

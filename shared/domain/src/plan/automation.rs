@@ -1,0 +1,131 @@
+//! Parses schedules and event triggers, which start tasks automatically.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::faults::{FaultCollector, found};
+use super::fields::ObjectFields;
+use super::grammar::{SCHEDULE, TRIGGER};
+use super::{Fault, values};
+use crate::ids::HandlerName;
+use crate::schedule::{Calendar, CatchUp, Overlap, Recurrence, ScheduleSpec, Target, Timing};
+use crate::time::{Span, Time};
+
+/// The shortest interval of a schedule.
+const INTERVAL_MIN: Span = Span::from_secs(1);
+/// Bytes of an exchange's name and of a binding key in AMQP 0-9-1.
+const AMQP_NAME_BYTES_MAX: usize = 255;
+
+/// An event trigger as its author defined it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct TriggerSpec {
+    /// The exchange.
+    pub exchange: String,
+    /// The binding key.
+    pub routing_key: String,
+    /// The expression that selects messages.
+    pub filter: Option<String>,
+    /// The template of the deduplication key. `None`: the message ID.
+    pub key: Option<String>,
+    /// What it starts.
+    pub target: Target,
+}
+
+/// Parses a schedule, and rejects one that has no slot after `now`.
+pub fn read_schedule(value: &Value, now: Time) -> Result<(ScheduleSpec, Calendar), Vec<Fault>> {
+    let mut collector = FaultCollector::new();
+    let errors = &mut collector;
+    let fields = ObjectFields::open(value, String::new(), &SCHEDULE, errors);
+    let catch_ups = [("none", CatchUp::None), ("latest", CatchUp::Latest), ("all", CatchUp::All)];
+    let catch_up = fields.read("catch_up", errors, |value| values::one_of(value, &catch_ups));
+    let overlaps = [
+        ("skip", Overlap::Skip),
+        ("queue", Overlap::Queue),
+        ("replace", Overlap::Replace),
+        ("allow", Overlap::Allow),
+    ];
+    // With `skip`, the first missed run would displace all others.
+    let usual = if catch_up == Some(CatchUp::All) { Overlap::Queue } else { Overlap::Skip };
+    let overlap = fields.read("overlap", errors, |value| values::one_of(value, &overlaps));
+    let (overlap, catch_up) = (overlap.unwrap_or(usual), catch_up.unwrap_or(CatchUp::Latest));
+    let jitter = fields.read("jitter", errors, values::span).unwrap_or_default();
+    let (target, timing) = (target(&fields, errors), timing(&fields, now, errors));
+    let errors = collector.into_sorted();
+    let (timing, calendar) = timing.filter(|_| errors.is_empty()).ok_or(errors)?;
+    Ok((ScheduleSpec { timing, overlap, catch_up, jitter, target }, calendar))
+}
+
+fn timing(
+    fields: &ObjectFields<'_>,
+    now: Time,
+    errors: &mut FaultCollector,
+) -> Option<(Timing, Calendar)> {
+    require_one_of(fields, ["cron", "every"], errors);
+    let text = |what| move |value: &Value| values::text(value, what, values::WORDS_BYTES_MAX);
+    let cron = fields.read("cron", errors, text("a cron expression")).map(Recurrence::Cron);
+    let every = fields.read("every", errors, |value| match values::span(value)? {
+        interval if interval >= INTERVAL_MIN && interval.0 % 1_000 == 0 => Ok(interval),
+        _ => Err(format!("expected a whole number of seconds, at least 1, found {}", found(value))),
+    });
+    let timezone = fields.read("timezone", errors, text("a time zone"));
+    let recurrence = cron.or(every.map(Recurrence::Every))?;
+    let timing = Timing { recurrence, timezone: timezone.unwrap_or_else(|| "UTC".to_owned()) };
+    match timing.calendar() {
+        Ok(calendar) if calendar.after(now).is_some() => return Some((timing, calendar)),
+        Ok(_) => errors.push("/cron", "no future date matches this expression"),
+        Err((field, message)) => errors.push(fields.field_pointer(field), message),
+    }
+    None
+}
+
+/// Parses a trigger. The engine validates its expressions.
+pub fn read_trigger(value: &Value) -> Result<TriggerSpec, Vec<Fault>> {
+    let mut collector = FaultCollector::new();
+    let errors = &mut collector;
+    let fields = ObjectFields::open(value, String::new(), &TRIGGER, errors);
+    let exchange = fields.read("exchange", errors, |value| {
+        let name = values::text(value, "an exchange's name", AMQP_NAME_BYTES_MAX)?;
+        let message = "expected an exchange's name; the default exchange cannot be bound";
+        Some(name).filter(|name| !name.is_empty()).ok_or_else(|| message.to_owned())
+    });
+    let binding = |value: &Value| values::text(value, "a routing key", AMQP_NAME_BYTES_MAX);
+    let spec = TriggerSpec {
+        exchange: exchange.unwrap_or_default(),
+        routing_key: fields.read("routing_key", errors, binding).unwrap_or_default(),
+        filter: fields.read("if", errors, values::expression),
+        key: fields.read("key", errors, |value| {
+            let key = values::text(value, "a template", values::EXPRESSION_BYTES_MAX)?;
+            let message = "expected a template such as `${{ event.body.id }}`; with a constant \
+                           key, only the first message would start a task";
+            Some(key).filter(|key| key.contains("${{")).ok_or_else(|| message.to_owned())
+        }),
+        target: target(&fields, errors),
+    };
+    let errors = collector.into_sorted();
+    if errors.is_empty() { Ok(spec) } else { Err(errors) }
+}
+
+fn target(fields: &ObjectFields<'_>, errors: &mut FaultCollector) -> Target {
+    require_one_of(fields, ["function", "plan"], errors);
+    let object = |value: &Value| match value.is_object() {
+        true => Ok(value.clone()),
+        false => Err(format!("expected an object, found {}", found(value))),
+    };
+    let function = fields.read("function", errors, |value| values::name(value, HandlerName::new));
+    let plan = fields.read("plan", errors, object);
+    if plan.as_ref().is_some_and(|plan| plan.get("idempotency_key").is_some()) {
+        errors.push("/plan/idempotency_key", "each run gets its own key; remove this field");
+    }
+    let plan = plan.unwrap_or_else(|| json!({ "function": function }));
+    Target { plan, input: fields.read("input", errors, object) }
+}
+
+fn require_one_of(fields: &ObjectFields<'_>, [a, b]: [&str; 2], errors: &mut FaultCollector) {
+    if fields.is_object() && fields.has(a) == fields.has(b) {
+        let found = if fields.has(a) { "both" } else { "neither" };
+        errors.push(
+            fields.field_pointer(a),
+            format!("expected one of `{a}` and `{b}`, found {found}"),
+        );
+    }
+}

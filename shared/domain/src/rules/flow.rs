@@ -1,0 +1,132 @@
+//! Flow control within a task: steps that wait for a limit, and delayed starts.
+//!
+//! A claim of a limited step needs a permit for the step's current turn. The commands here end
+//! that turn, so a permit that they revoke can never be used, however late its claim arrives.
+
+use super::attempts::end_attempt;
+use super::steps::release;
+use super::{Decision, DecisionContext, step_keys, stop};
+use crate::error::{CommandRejection, DecideError};
+use crate::flow::{LimitId, Permit, PermitRequest, Ticket};
+use crate::ids::{Principal, StepId, TaskId};
+use crate::state::event::{Change, Throttling};
+use crate::state::outcome::FailureClass;
+use crate::state::record::{Definition, Key, StepState, StepStatus, StopMode};
+use crate::state::view::View;
+
+/// A command of flow control. All are idempotent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum FlowCommand {
+    /// Takes a step out of its queue, because a limit has queued it.
+    Throttle(Ticket, LimitId),
+    /// Returns a step to its queue and revokes its permits, unless it has been claimed.
+    Unthrottle(Ticket),
+    /// Fails a step whose limits cannot be evaluated.
+    FailLimits(Ticket, String),
+    /// Releases the first steps of a task, if its start time has come.
+    Start,
+    /// Cancels a task that has not released its first steps, in favour of this one.
+    Withdraw(TaskId),
+}
+
+/// Returns true for a limited step that is ready, and neither claimed nor throttled.
+pub fn needs_permit(view: &View, step: &StepId) -> bool {
+    let is_ready = |state: &StepState| {
+        matches!(state.status, StepStatus::Ready { .. }) && state.throttled_by().is_none()
+    };
+    view.definition(step).is_ok_and(|definition| !definition.plan.limits.is_empty())
+        && view.step(step).is_ok_and(|state| is_ready(&state))
+        && view.claim(step).is_ok_and(|claim| claim.is_none())
+}
+
+/// Rejects the claim of a limited step, unless it has a valid permit.
+pub(super) fn require_permit(
+    view: &View,
+    (definition, state): (&Definition, &StepState),
+    permit: Option<&Permit>,
+) -> Result<(), DecideError> {
+    let (step, attempt, turn) = (definition.plan.id.clone(), state.attempt, state.turn());
+    let is_valid = |permit: &Permit| (permit.attempt, permit.turn) == (attempt, turn);
+    if state.throttled_by().is_some() || permit.is_some_and(|permit| !is_valid(permit)) {
+        return Err(CommandRejection::Throttled(step).into());
+    }
+    if permit.is_some() || definition.plan.limits.is_empty() {
+        return Ok(());
+    }
+    let flow = state.flow.as_deref().cloned().unwrap_or_default();
+    let request = PermitRequest {
+        ticket: Ticket { task: view.task().clone(), step, attempt, turn },
+        rank: flow.rank,
+        resumed_by: flow.resumed_by,
+        limits: Ok(Vec::new()),
+    };
+    Err(CommandRejection::PermitRequired(Box::new(request)).into())
+}
+
+pub(super) fn decide(
+    view: &View,
+    command: &FlowCommand,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    view.require([Key::Header, Key::Gate])?;
+    let start_at = view.header()?.pending_start();
+    match command {
+        FlowCommand::Throttle(ticket, limit)
+            if is_current(view, ticket)? && view.step(&ticket.step)?.throttled_by().is_none() =>
+        {
+            let (step, limit) = (ticket.step.clone(), Some(limit.clone()));
+            Ok(Change::StepThrottled(Throttling { step, limit }).into())
+        }
+        FlowCommand::Unthrottle(ticket) if is_current(view, ticket)? => {
+            let limit = view.step(&ticket.step)?.throttled_by().cloned();
+            Ok(Change::StepUnthrottled(Throttling { step: ticket.step.clone(), limit }).into())
+        }
+        FlowCommand::FailLimits(ticket, message) if is_current(view, ticket)? => {
+            let (definition, state) = (view.definition(&ticket.step)?, view.step(&ticket.step)?);
+            let class = FailureClass::Permanent;
+            end_attempt::fail_for_good(view, definition, &state, class, message, given)
+        }
+        FlowCommand::Start if is_expired(view, given)? => expire(view, given),
+        FlowCommand::Start if start_at.is_some_and(|at| at <= given.now) => {
+            Ok(Change::StartReached.into())
+        }
+        FlowCommand::Withdraw(other) if start_at.is_some() => {
+            stop::decide(view, Some(format!("superseded by task {other}")), StopMode::Halt)
+        }
+        FlowCommand::Throttle(..)
+        | FlowCommand::Unthrottle(_)
+        | FlowCommand::FailLimits(..)
+        | FlowCommand::Start
+        | FlowCommand::Withdraw(_) => Ok(Decision::unchanged()),
+    }
+}
+
+/// Returns true if the ticket's step is still waiting to be claimed in that turn.
+fn is_current(view: &View, ticket: &Ticket) -> Result<bool, DecideError> {
+    view.require(step_keys(&ticket.step))?;
+    let state = view.step(&ticket.step)?;
+    Ok(release::may_progress(&view.header()?.phase, view.definition(&ticket.step)?)
+        && matches!(state.status, StepStatus::Ready { .. })
+        && (state.attempt, state.turn()) == (ticket.attempt, ticket.turn)
+        && view.claim(&ticket.step)?.is_none())
+}
+
+/// Returns true if the task has missed its `start.expires`.
+pub(super) fn is_expired(view: &View, given: &DecisionContext) -> Result<bool, DecideError> {
+    Ok(view.header()?.expires_at().is_some_and(|at| at <= given.now))
+}
+
+/// Cancels a task that has expired.
+pub(super) fn expire(view: &View, given: &DecisionContext) -> Result<Decision, DecideError> {
+    match is_expired(view, given)? {
+        true => stop::decide(view, Some("it expired before it started".to_owned()), StopMode::Halt),
+        false => Ok(Decision::unchanged()),
+    }
+}
+
+/// Returns true for a task that expired or was superseded before its start. Its `finally` steps
+/// do not run: they could clean up after the task that took its place.
+pub(super) fn is_withdrawn(view: &View) -> Result<bool, DecideError> {
+    let by_system = view.gate()?.stop.is_some_and(|stop| stop.by == Principal::system());
+    Ok(by_system && view.header()?.start_at.is_some())
+}

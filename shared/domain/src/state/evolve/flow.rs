@@ -1,0 +1,42 @@
+//! Applies the changes of flow control.
+
+use crate::error::DecideError;
+use crate::flow::Rank;
+use crate::ids::StepId;
+use crate::state::event::Throttling;
+use crate::state::view::View;
+
+/// Gives a step that becomes ready its rank.
+pub(super) fn set_rank(view: &mut View, step: &StepId) -> Result<(), DecideError> {
+    let task = &view.header()?.rank;
+    let priority = view.definition(step)?.plan.priority.unwrap_or(task.priority);
+    let rank = Rank { priority, ..task.clone() };
+    if rank.is_default() && view.step(step)?.flow.is_none() {
+        return Ok(());
+    }
+    view.edit_step(step, |state| state.flow.get_or_insert_default().rank = rank)
+}
+
+pub(super) fn throttled(view: &mut View, event: &Throttling) -> Result<(), DecideError> {
+    view.edit_step(&event.step, |state| {
+        state.flow.get_or_insert_default().throttled_by.clone_from(&event.limit);
+    })
+}
+
+pub(super) fn unthrottled(view: &mut View, event: &Throttling) -> Result<(), DecideError> {
+    view.edit_step(&event.step, |state| {
+        let flow = state.flow.get_or_insert_default();
+        flow.turn += 1;
+        flow.throttled_by = None;
+        flow.resumed_by.clone_from(&event.limit);
+    })
+}
+
+/// Ends the wait of a step that is no longer ready, and with it the permits of that wait.
+pub(super) fn leave_queue(view: &mut View, step: &StepId) -> Result<(), DecideError> {
+    let state = view.step(step)?;
+    if state.flow.as_ref().is_none_or(|it| it.throttled_by.is_none() && it.resumed_by.is_none()) {
+        return Ok(());
+    }
+    unthrottled(view, &Throttling { step: step.clone(), limit: None })
+}

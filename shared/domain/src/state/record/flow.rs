@@ -1,0 +1,93 @@
+//! The flow control state of steps and tasks.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Header, Phase, Record, StepState, is_zero};
+use crate::flow::{Contender, Exclusion, LimitId, Liveness, Rank};
+use crate::plan::StepPlan;
+use crate::time::Time;
+
+/// A step's place among those that wait for a worker or a limit.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StepFlow {
+    /// Its priority and fairness key.
+    #[serde(skip_serializing_if = "Rank::is_default")]
+    pub rank: Rank,
+    /// Fences permits: it rises whenever the step is woken or a permit is revoked.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub turn: u32,
+    /// The limit that it is waiting for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub throttled_by: Option<LimitId>,
+    /// The limit that has woken it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resumed_by: Option<LimitId>,
+}
+
+impl StepState {
+    /// Returns the limit that a ready step is waiting for.
+    pub fn throttled_by(&self) -> Option<&LimitId> {
+        self.flow.as_ref()?.throttled_by.as_ref()
+    }
+
+    /// Returns the step's [turn](StepFlow::turn).
+    pub fn turn(&self) -> u32 {
+        self.flow.as_ref().map_or(0, |flow| flow.turn)
+    }
+}
+
+impl Header {
+    /// Returns when the task expires, as long as nothing of it has begun.
+    pub fn expires_at(&self) -> Option<Time> {
+        let progress = self.waiting + self.blocked + self.succeeded + self.failed + self.children;
+        self.start_by.filter(|_| self.phase == Phase::Main && !self.started && progress == 0)
+    }
+
+    /// Returns the start time of a task that has not released its first steps.
+    pub fn pending_start(&self) -> Option<Time> {
+        self.start_at.filter(|_| self.phase == Phase::Main)
+    }
+}
+
+impl Exclusion {
+    /// Classifies a contender by its header.
+    pub fn liveness(self, contender: &Contender, header: Option<&Header>) -> Liveness {
+        let Some(header) = header.filter(|it| it.created_at == contender.created_at) else {
+            return Liveness::Closed;
+        };
+        match (header.phase, self.is_debounce()) {
+            (Phase::Main, false) => Liveness::Open,
+            (Phase::Main, true) if header.start_at.is_some() => Liveness::Open,
+            (Phase::Ended { .. }, _) | (_, true) => Liveness::Closed,
+            (_, false) => Liveness::Ending,
+        }
+    }
+}
+
+impl Record {
+    /// Returns true if it contains a field that [`super::FLOW_FORMAT`] introduced.
+    pub(super) fn needs_flow_format(&self) -> bool {
+        match self {
+            Self::Header(it) => it.start_at.or(it.start_by).is_some() || !it.rank.is_default(),
+            Self::Meta(meta) => !meta.flow.is_empty(),
+            Self::Definition(step) => has_flow_control(&step.plan),
+            Self::Step(state) => state.flow.is_some(),
+            Self::Claim(claim) => claim.permit.is_some(),
+            Self::Inherited(step) => {
+                let mut added = step.result.iter().flat_map(|result| &result.added);
+                added.any(|added| has_flow_control(&added.definition.plan))
+            }
+            _ => false,
+        }
+    }
+}
+
+fn has_flow_control(step: &StepPlan) -> bool {
+    let child = step.uses.children().map(|children| &children.plan);
+    !step.limits.is_empty()
+        || step.priority.is_some()
+        || child.is_some_and(|plan| {
+            !plan.flow.is_empty() || plan.steps.iter().chain(&plan.finally).any(has_flow_control)
+        })
+}

@@ -1,0 +1,210 @@
+//! Starts delayed, singleton and debounced tasks.
+
+use standfast_domain::commit::{CommitId, Scope};
+use standfast_domain::error::CommandRejection;
+use standfast_domain::flow::{
+    Admission, Contender, Exclusion, Liveness, SingletonKey, SingletonState, partition_of,
+};
+use standfast_domain::ids::{PARTITIONS, Principal, TaskId, TaskKind};
+use standfast_domain::rules::flow::FlowCommand;
+use standfast_domain::rules::{Command, Submission};
+use standfast_domain::state::record::{FLOW_FORMAT, Key, Record, StopMode};
+
+use super::Engine;
+use crate::runtime::{crash, versioned};
+use crate::{EngineError, ExecutionResult, retry_on_conflict};
+
+/// Serialises a process's submissions with one key, so that few are created only to be withdrawn.
+pub(super) struct KeyLocks([tokio::sync::Mutex<()>; PARTITIONS as usize]);
+
+impl Default for KeyLocks {
+    fn default() -> Self {
+        Self(std::array::from_fn(|_| tokio::sync::Mutex::new(())))
+    }
+}
+
+/// Where a key's record is stored.
+struct KeyRecord {
+    field: String,
+    exclusion: Exclusion,
+}
+
+impl KeyRecord {
+    fn new(submitter: &Principal, kind: &TaskKind, key: &SingletonKey) -> Self {
+        let prefix = if key.exclusion.is_debounce() { "debounce" } else { "singleton" };
+        Self { field: format!("{prefix}/{submitter}/{kind}/{}", key.key), exclusion: key.exclusion }
+    }
+
+    fn scope(&self) -> Scope {
+        Scope::Partition(partition_of(&self.field))
+    }
+}
+
+/// A key's record, and the status of each task that it names.
+struct KeyStatus {
+    state: Option<SingletonState>,
+    version: Option<CommitId>,
+    tasks: Vec<(Contender, Liveness)>,
+}
+
+impl KeyStatus {
+    fn liveness(&self, task: &Contender) -> Liveness {
+        self.tasks.iter().find(|(known, _)| known == task).map_or(Liveness::Closed, |it| it.1)
+    }
+}
+
+impl Engine {
+    /// Creates a task that has a key. Returns the key's owner instead if the task joins that.
+    pub(super) async fn submit_singleton(
+        &self,
+        task: &TaskId,
+        mut submission: Submission,
+        wants: Vec<Key>,
+    ) -> Result<ExecutionResult, EngineError> {
+        let (by, plan) = (submission.submitted_by.clone(), &submission.plan);
+        let key = plan.flow.singleton.as_ref().expect("the caller has checked it");
+        let key = KeyRecord::new(&by, &plan.kind, key);
+        let partition = usize::from(partition_of(&key.field).number());
+        let _lock = self.shared.key_locks.0[partition].lock().await;
+        let (status, now) = (self.read_key(&key).await?, self.now().await?);
+        let open = status.state.as_ref().filter(|it| status.liveness(&it.owner) == Liveness::Open);
+        let yields = matches!(key.exclusion, Exclusion::Skip | Exclusion::Join);
+        if let Some(state) = open.filter(|_| yields)
+            && !self.task_exists(task).await?
+        {
+            return self.yield_to(&key, &state.owner.task, wants).await;
+        }
+        submission.plan.flow.debounce(open.map_or(now, |state| state.since), now);
+        self.require_room(task, &submission).await?;
+        let created = self.create(task, submission, by, wants.clone()).await?;
+        crash::point("singleton.created");
+        match self.start_task(task).await? {
+            Some(owner) if yields => self.yield_to(&key, &owner, wants).await,
+            Some(_) | None => Ok(created),
+        }
+    }
+
+    async fn yield_to(
+        &self,
+        key: &KeyRecord,
+        owner: &TaskId,
+        wants: Vec<Key>,
+    ) -> Result<ExecutionResult, EngineError> {
+        if key.exclusion == Exclusion::Skip {
+            return Err(CommandRejection::AlreadyRunning(owner.clone()).into());
+        }
+        let (records, now) = (self.view(owner, &wants).await?, self.now().await?);
+        Ok(ExecutionResult { now, changed: false, records, chained_step: None })
+    }
+
+    /// Asks for a task's key, and starts the task if its time has come. If another task has the
+    /// key, this one is withdrawn and the other returned. Idempotent.
+    pub async fn start_task(&self, task: &TaskId) -> Result<Option<TaskId>, EngineError> {
+        let view = self.view(task, &[Key::Header, Key::Meta]).await?;
+        let (Ok(header), Ok(meta)) = (view.header(), view.meta()) else { return Ok(None) };
+        if header.pending_start().is_none() {
+            return Ok(None);
+        }
+        if let Some(key) = &meta.flow.singleton {
+            let key = KeyRecord::new(&meta.submitted_by, &meta.kind, key);
+            let own = Contender { task: task.clone(), created_at: header.created_at };
+            match self.ask_for_key(&key, &own).await? {
+                Admission::Lost(owner) => {
+                    self.execute_flow(task, FlowCommand::Withdraw(owner.clone()), Vec::new())
+                        .await?;
+                    return Ok(Some(owner));
+                }
+                Admission::Owns(state) if !self.cancel_replaced(&key, &state).await? => {
+                    return Ok(None);
+                }
+                Admission::Owns(_) => {}
+            }
+        }
+        self.execute_flow(task, FlowCommand::Start, Vec::new()).await?;
+        Ok(None)
+    }
+
+    async fn ask_for_key(
+        &self,
+        key: &KeyRecord,
+        own: &Contender,
+    ) -> Result<Admission, EngineError> {
+        retry_on_conflict(|| async {
+            let status = self.read_key(key).await?;
+            let liveness = |task: &Contender| status.liveness(task);
+            let admission =
+                SingletonState::admit(status.state.as_ref(), own, key.exclusion, liveness);
+            let is_stored = match &admission {
+                Admission::Owns(state) if status.state.as_ref() != Some(state) => {
+                    let commit = self.new_commit(key.scope()).guard(&*key.field, status.version);
+                    let bytes = versioned::encode(FLOW_FORMAT, state);
+                    self.commit_raw(commit.put(&*key.field, bytes)).await?
+                }
+                Admission::Owns(_) | Admission::Lost(_) => true,
+            };
+            Ok(is_stored.then_some(admission))
+        })
+        .await
+    }
+
+    /// Cancels a key's former owners, and returns whether its owner may start. The end of the last
+    /// one starts it otherwise.
+    async fn cancel_replaced(
+        &self,
+        key: &KeyRecord,
+        state: &SingletonState,
+    ) -> Result<bool, EngineError> {
+        let owner = &state.owner.task;
+        for replaced in &state.replaced {
+            let reason = Some(format!("superseded by task {owner}"));
+            let command = match key.exclusion {
+                Exclusion::Replace => Command::Stop { reason, mode: StopMode::Halt },
+                Exclusion::Debounce { .. } => {
+                    Command::Flow(Box::new(FlowCommand::Withdraw(owner.clone())))
+                }
+                Exclusion::Skip | Exclusion::Join => continue,
+            };
+            match self.execute(&replaced.task, command, Principal::system(), Vec::new()).await {
+                Ok(_) | Err(EngineError::Refused(_)) => {} // it is ending by itself
+                Err(error) => return Err(error),
+            }
+        }
+        if state.replaced.is_empty() || key.exclusion.is_debounce() {
+            return Ok(true);
+        }
+        // A task that ended before the record named its successor has started nothing.
+        let status = self.read_key(key).await?;
+        Ok(state.replaced.iter().all(|task| status.liveness(task) == Liveness::Closed))
+    }
+
+    /// Starts the next owner of a task's key, or removes the key's record if there is none.
+    pub(super) async fn release_key(&self, task: &TaskId) -> Result<(), EngineError> {
+        let meta = self.read_each(&[(task.clone(), Key::Meta)]).await?.pop();
+        let Some(Some(Record::Meta(meta))) = meta else { return Ok(()) };
+        let Some(key) = &meta.flow.singleton else { return Ok(()) };
+        let key = KeyRecord::new(&meta.submitted_by, &meta.kind, key);
+        let status = self.read_key(&key).await?;
+        let Some(state) = &status.state else { return Ok(()) };
+        if status.tasks.iter().all(|(_, liveness)| *liveness == Liveness::Closed) {
+            let commit = self.new_commit(key.scope()).guard(&*key.field, status.version);
+            self.commit_raw(commit.remove(&*key.field)).await?;
+        } else if state.owner.task != *task && !key.exclusion.is_debounce() {
+            Box::pin(self.start_task(&state.owner.task)).await?;
+        }
+        Ok(())
+    }
+
+    async fn read_key(&self, key: &KeyRecord) -> Result<KeyStatus, EngineError> {
+        let (state, version) = self.load_shared::<SingletonState>(key.scope(), &key.field).await?;
+        let tasks: Vec<Contender> = state.iter().flat_map(|it| it.contenders()).cloned().collect();
+        let keys: Vec<_> = tasks.iter().map(|it| (it.task.clone(), Key::Header)).collect();
+        let mut statuses = Vec::new();
+        for (task, record) in tasks.into_iter().zip(self.read_each(&keys).await?) {
+            let header =
+                if let Some(Record::Header(header)) = &record { Some(header) } else { None };
+            let liveness = key.exclusion.liveness(&task, header);
+            statuses.push((task, liveness));
+        }
+        Ok(KeyStatus { state, version, tasks: statuses })
+    }
+}
