@@ -22,6 +22,7 @@ from .durable import (
     wait_for_signal,
 )
 from .errors import (
+    AlreadyRunning,
     ApiError,
     AttemptEnded,
     BatchError,
@@ -33,6 +34,7 @@ from .errors import (
     LimitReached,
     NotSent,
     Permanent,
+    QueueFull,
     RateLimited,
     Rejected,
     ResultTimeout,
@@ -50,6 +52,7 @@ from .handles import AsyncTaskHandle, TaskHandle
 from .worker import Worker
 
 __all__ = [
+    "AlreadyRunning",
     "ApiError",
     "App",
     "AsyncAttempt",
@@ -67,6 +70,7 @@ __all__ = [
     "LimitReached",
     "NotSent",
     "Permanent",
+    "QueueFull",
     "RateLimited",
     "Rejected",
     "ResultTimeout",

@@ -188,7 +188,7 @@ class AmqpPublisher:
             return {"message_id": properties.message_id}
         ((name, response),) = json.loads(reply).items()
         if name == "problem":
-            raise ApiError(response["status"], response)
+            raise ApiError.of(response["status"], response)
         return cast(Json, response)
 
 

@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import functools
 import weakref
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, ParamSpec, Protocol, TypeVar, overload
 
 from typing_extensions import TypedDict, Unpack
 
-from ._client.plans import function_fields
+from ._client.plans import check_options, function_fields, schedule_fields
 from ._functions.cache import CACHE_BYTES, CACHE_SIZE, Cache
 from ._functions.handlers import StepHandler, TaskHandler
 from ._functions.steps import step_defaults
 from ._worker.costs import NAME
+from ._worker.schedules import DeclaredSchedules
 from .client import Client
 from .definitions import Step, Task
-from .types import StepOptions, TaskOptions
+from .types import Json, ScheduleOptions, StepOptions, TaskOptions
 from .worker import Worker
 
 P = ParamSpec("P")
@@ -59,6 +60,7 @@ class App:
     ) -> None:
         self._url, self._token, self._queue = url, token, queue
         self._handlers: dict[str, StepHandler] = {}
+        self._schedules: dict[str, Json] = {}
         self._workers: weakref.WeakSet[Worker] = weakref.WeakSet()
 
     @functools.cached_property
@@ -91,20 +93,33 @@ class App:
 
     @overload
     def task(
-        self, /, *, name: str | None = None, **options: Unpack[TaskOptions]
+        self,
+        /,
+        *,
+        name: str | None = None,
+        cron: str | ScheduleOptions | None = None,
+        **options: Unpack[TaskOptions],
     ) -> _TaskDecorator: ...
 
-    def task(self, function: Any = None, /, *, name: str | None = None, **options: Any) -> Any:
+    def task(
+        self, function: Any = None, /, *, name: str | None = None, cron: Any = None, **options: Any
+    ) -> Any:
         """Defines a task: a function that survives restarts by replaying its calls' results.
 
         Given the same results, it must make the same calls, so put I/O in steps.
+
+        With `cron`, each worker creates or updates a schedule with the task's name when it starts.
+        Removing `cron` does not delete the schedule.
         """
 
         def define(function: Callable[P, R]) -> Task[P, R]:
             defaults = {"queue": self._queue, **function_fields(options)}
             handler = TaskHandler(function, name, defaults)
             task: Task[P, R] = Task(self, handler, defaults)
+            schedule = None if cron is None else _schedule(handler, cron)
             self._register(handler, task, defaults["queue"])
+            if schedule:
+                self._schedules[handler.name] = schedule
             return task
 
         return define if function is None else define(function)
@@ -132,6 +147,9 @@ class App:
         worker = Worker(self._url, self._token, **given)
         worker._handlers.update(self._handlers)
         worker._cache = cache
+        if self._schedules:
+            target = self.client._operations._connections.target
+            worker._schedules = DeclaredSchedules(target, dict(self._schedules))
         self._workers.add(worker)
         return worker
 
@@ -145,3 +163,18 @@ class App:
 
     def _is_serving(self) -> bool:
         return any(worker._is_running for worker in self._workers)
+
+
+def _schedule(handler: TaskHandler, cron: str | ScheduleOptions) -> Json:
+    options = {"cron": cron} if isinstance(cron, str) else cron
+    if not isinstance(options, Mapping):
+        raise TypeError('`cron` must be an expression, or a mapping such as {"every": "5m"}')
+    check_options(options, ScheduleOptions)
+    schedule = schedule_fields({**options, "function": handler.name})
+    try:
+        handler.signature.bind(**schedule.get("input", {}))
+    except TypeError as error:
+        raise TypeError(
+            f"the schedule of {handler.name} must have its arguments in `input`: {error}"
+        ) from None
+    return schedule

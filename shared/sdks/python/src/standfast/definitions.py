@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, cast, overlo
 
 from typing_extensions import Self, Unpack
 
-from ._client.plans import function_fields
+from ._client.plans import ROOT_OPTIONS, function_fields
 from ._client.submissions import batch_item
 from ._functions.calls import Call
 from ._functions.context import make
@@ -125,6 +125,8 @@ class Task(_Definition[P, R]):
     """Inside a task, a call runs as a child task. Elsewhere it is a plain function call."""
 
     _key: str | None = None
+    #: The options given to `options` that a call inside a task would have to ignore.
+    _root_options: frozenset[str] = frozenset()
 
     def options(self, *, key: str | None = None, **options: Unpack[TaskOptions]) -> Self:
         """Returns a copy with other options: `support.options(key="ticket-17").start(…)`.
@@ -132,7 +134,9 @@ class Task(_Definition[P, R]):
         Repeating a `key` with the same arguments returns a handle for the existing task.
         """
         task = copy.copy(self)
-        task._fields, task._key = self._fields | function_fields(options), key or self._key
+        fields = function_fields(options)
+        task._fields, task._key = self._fields | fields, key or self._key
+        task._root_options |= {name for name in ROOT_OPTIONS if fields.get(name)}
         return task
 
     @overload
@@ -185,4 +189,9 @@ class Task(_Definition[P, R]):
     def _child(self, args: Json, convert: Callable[[Any], Any], *, detached: bool) -> Call:
         if self._key:
             raise UsageError("remove `key`: a call inside a task already starts only one task")
+        if self._root_options:
+            raise UsageError(
+                f"`{min(self._root_options)}` does not apply to a task that another task starts; "
+                "remove it, or start the task from a step"
+            )
         return child_call(self.name, self._fields, args, convert, detached=detached)

@@ -156,6 +156,8 @@ def run_step(
         raise UsageError('`run_step` takes a function: run_step("name", lambda: work(…))')
     if "queue" in options:
         raise UsageError("a closure cannot run on another `queue`; define it with @app.step")
+    if options.keys() & {"concurrency", "rate"}:
+        raise UsageError("a closure cannot have `concurrency` or `rate`; define it with @app.step")
     handler = InlineHandler(closure, name)
     step = {"uses": valid_name(name), **step_fields(options)}
     convert = _decoder(result_type or handler.output_type)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from datetime import timedelta
 from typing import Any
 
 from .types import TaskResult
@@ -41,6 +42,13 @@ class ApiError(StandfastError):
             fields.append("pass a valid `token` or, for a client or worker, set STANDFAST_TOKEN")
         super().__init__("\n  ".join([self.detail, *fields]))
 
+    @staticmethod
+    def of(status: int, problem: dict[str, Any]) -> ApiError:
+        """Returns the most specific error for a problem."""
+        error = ApiError(status, problem)
+        kind = {"already_running": AlreadyRunning, "queue_full": QueueFull}.get(error.type)
+        return kind(status, problem) if kind else error
+
     def __reduce__(self) -> tuple[Any, ...]:
         return type(self), (self.status, self.problem)
 
@@ -48,6 +56,19 @@ class ApiError(StandfastError):
     def passes(self) -> bool:
         """Whether the error is transient, so that a retry may succeed."""
         return self.status == 429 or self.status >= 500
+
+
+class AlreadyRunning(ApiError):
+    """A singleton task was not started, because an unfinished task has the same key."""
+
+    def __init__(self, status: int, problem: dict[str, Any]) -> None:
+        super().__init__(status, problem)
+        #: The ID of the other task. `Client.task` returns its handle.
+        self.task: str = problem.get("task", "")
+
+
+class QueueFull(ApiError):
+    """A task was not accepted, because a queue stayed full for the client's `patience`."""
 
 
 class BatchError(StandfastError):
@@ -138,9 +159,12 @@ class LimitReached(StandfastError):
 
 
 class RateLimited(StandfastError):
-    """Raise this in a handler to retry later, optionally after `retry_after` seconds."""
+    """Raise this in a handler to retry later, optionally after `retry_after` seconds.
 
-    def __init__(self, message: str = "", *, retry_after: float | None = None) -> None:
+    If the step has a `rate`, the delay applies to all steps with the same key.
+    """
+
+    def __init__(self, message: str = "", *, retry_after: float | timedelta | None = None) -> None:
         super().__init__(message or "rate limited")
         self.retry_after = retry_after
 

@@ -23,7 +23,8 @@ class _Handle:
         fields: Mapping[str, Any] = task if isinstance(task, Mapping) else {"id": task}
         #: The task's ID. `Client.task` turns it into a handle again, in any process.
         self.id = task_id(fields.get("id"))
-        #: False if the task already existed, including when a lost response was retried.
+        #: False if the task already existed: a singleton was joined, the key was repeated, or a
+        #: lost response was retried.
         self.created: bool = fields.get("created", False)
         self._operations, self._result_type = operations, result_type
         self._chain = Chain(operations, self.id)

@@ -1,7 +1,7 @@
 """Types of options and responses. At run time, all of them are plain dictionaries."""
 
 from collections.abc import Callable, Mapping, Sequence
-from datetime import datetime, timedelta
+from datetime import datetime, timedelta, tzinfo
 from typing import Any, Literal
 
 from typing_extensions import NotRequired, TypedDict
@@ -19,7 +19,100 @@ StepState = Literal[
 ]
 
 
-class StartOptions(TypedDict, total=False):
+class ConcurrencyLimit(TypedDict):
+    """Limits how many steps with the same key run at once, across all tasks and workers."""
+
+    max: int
+    #: The default is the handler's name. Templates can read `args.NAME` and `input.NAME`.
+    key: NotRequired[str]
+
+
+class RateLimit(TypedDict):
+    """Limits how often steps with the same key start, across all tasks and workers."""
+
+    #: The total weight that may start within any period.
+    limit: int
+    #: A duration, or `second`, `minute`, `hour` or `day`.
+    per: Duration
+    #: The default is the handler's name. Templates can read `args.NAME` and `input.NAME`.
+    key: NotRequired[str]
+    #: The weight that may start at once. The default is `limit`.
+    burst: NotRequired[int]
+    #: The weight of one attempt, or a template for it. The default is 1.
+    weight: NotRequired[int | str]
+
+
+class Singleton(TypedDict, total=False):
+    """Allows one unfinished task per key."""
+
+    #: By default, all tasks of a kind share one key. Templates can read `input.NAME`.
+    key: str
+    #: If another task has the key: raise `AlreadyRunning` (the default), cancel that task, or
+    #: return its handle.
+    mode: Literal["skip", "replace", "join"]
+
+
+class Debounce(TypedDict):
+    """Runs only the last of several submissions in quick succession."""
+
+    #: How long a task waits for a newer one to replace it.
+    period: Duration
+    #: By default, all tasks of a kind share one key. Templates can read `input.NAME`.
+    key: NotRequired[str]
+    #: The longest delay after the first submission of a series.
+    max: NotRequired[Duration]
+
+
+DelayedStart = TypedDict(
+    "DelayedStart", {"in": Duration, "at": datetime | str, "expires": Duration}, total=False
+)
+"""A delay or a time. The task is cancelled if no step has started `expires` after that."""
+
+
+class ScheduleOptions(TypedDict, total=False):
+    """When a schedule runs, and with what input. Set either `cron` or `every`."""
+
+    cron: str
+    every: Duration
+    #: An IANA time zone, by name or as a `ZoneInfo`. The default is UTC.
+    timezone: str | tzinfo
+    #: Applies while the previous run is unfinished. The default is `skip`, or `queue` with `all`.
+    overlap: Literal["skip", "queue", "replace", "allow"]
+    #: Which missed runs to start. The default is `latest`.
+    catch_up: Literal["none", "latest", "all"]
+    #: The maximum delay that is added to each run.
+    jitter: Duration
+    #: The input of each run. Templates can read `schedule.time` and `schedule.name`.
+    input: Mapping[str, Any]
+
+
+class ScheduleDefinition(ScheduleOptions, total=False):
+    """A schedule. Set either `function` or `plan`."""
+
+    function: str
+    plan: Mapping[str, Any]
+
+
+class _StepFlow(TypedDict, total=False):
+    #: A number is the maximum number of running steps of this handler.
+    concurrency: int | ConcurrencyLimit
+    rate: RateLimit
+    #: From 0 (the default) to 9 (most urgent).
+    priority: int
+
+
+class _TaskFlow(_StepFlow, total=False):
+    #: A key such as a tenant's ID, or a template for it. Tasks with different keys take turns.
+    fairness: str
+    #: A string is the mode (`skip`, `replace` or `join`), or else the key.
+    singleton: bool | str | Singleton
+    #: A duration is the period.
+    debounce: Duration | Debounce
+    #: Delays the start by a duration, or until a time. A naive `datetime` is in local time.
+    start: Duration | datetime | DelayedStart
+
+
+class StartOptions(_TaskFlow, total=False):
     """Options of `start`. A mapping has the same form as the plan field of that name."""
 
     queue: str
@@ -43,7 +136,7 @@ class StartOptions(TypedDict, total=False):
     wait_for_handlers: bool
 
 
-class TaskOptions(TypedDict, total=False):
+class TaskOptions(_TaskFlow, total=False):
     """Options of a durable function. A mapping has the same form as the plan field of that name."""
 
     queue: str
@@ -65,7 +158,7 @@ class TaskOptions(TypedDict, total=False):
     wait_for_handlers: bool
 
 
-class StepOptions(TypedDict, total=False):
+class StepOptions(_StepFlow, total=False):
     """Options of a step. A mapping has the same form as the plan field of that name."""
 
     #: By default, a step runs in the process of the task that calls it.
@@ -96,7 +189,7 @@ class Journal(TypedDict):
 
 
 class Submission(TypedDict):
-    """The response to a submission. `created` is false if the key was already used."""
+    """The response to a submission. `created` is false for a repeated key or a joined task."""
 
     id: str
     created: bool
@@ -260,6 +353,7 @@ Step = TypedDict(
         "retry_at": NotRequired[str],
         "worker": NotRequired[str],
         "waiting_for": NotRequired[str],
+        "throttled_by": NotRequired[str],
         "stalled": NotRequired[bool],
         "summary": NotRequired[str],
         "failure": NotRequired[Failure],
@@ -346,6 +440,73 @@ class Queue(TypedDict):
     workers: int
     minutes: list[Json]
     oldest_ready_ms: NotRequired[int]
+    #: The number of steps that wait for a concurrency or rate limit.
+    throttled: int
+    paused: bool
+    max_depth: NotRequired[int]
+
+
+class FlowLimit(TypedDict):
+    """A concurrency or rate limit that is in use, or that an operator has set."""
+
+    kind: Literal["concurrency", "rate"]
+    key: str
+    #: For example, `5 at a time` or `100 per 1m`.
+    allows: str
+    overridden: bool
+    #: The number of running steps, or the weight that started within the last period.
+    used: int
+    waiting: int
+    #: Up to 20 steps that hold a concurrency slot, as `TASK/STEP`.
+    holders: list[str]
+    backoff_until: NotRequired[str]
+
+
+class FlowLimits(TypedDict):
+    """Up to 1,000 limits, those with the most waiting steps first, and the number of all."""
+
+    limits: list[FlowLimit]
+    total: int
+
+
+class ScheduledRun(TypedDict):
+    """A run of a schedule. If it was skipped, `task` is the unfinished previous run."""
+
+    time: str
+    outcome: Literal["started", "skipped", "failed"]
+    task: NotRequired[str]
+    error: NotRequired[str]
+
+
+class Schedule(TypedDict):
+    """A schedule and its state."""
+
+    name: str
+    definition: Json
+    #: The function's name or the plan's kind.
+    starts: str
+    created_by: str
+    paused: bool
+    #: The next five run times, without jitter. Empty while it is paused.
+    next_runs: list[str]
+    last_run: NotRequired[ScheduledRun]
+
+
+class Trigger(TypedDict):
+    """An event trigger."""
+
+    name: str
+    definition: Json
+    #: The function's name or the plan's kind.
+    starts: str
+    created_by: str
+
+
+class Triggered(TypedDict):
+    """The outcome of an event. `task` is absent if the trigger's condition was false."""
+
+    created: bool
+    task: NotRequired[str]
 
 
 class KindReport(TypedDict):

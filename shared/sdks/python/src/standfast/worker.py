@@ -26,6 +26,7 @@ from ._worker.invocation import Executor
 from ._worker.link import Link
 from ._worker.process import close_loop, run_until, stop_on_signals
 from ._worker.runner import Runner
+from ._worker.schedules import DeclaredSchedules
 
 GRACE_SECONDS = 20.0
 """How long running attempts may continue by default after `stop`."""
@@ -56,6 +57,7 @@ class Worker:
         self._concurrency, self._grace = concurrency, float(grace)
         self._handlers: dict[str, Handler] = {}
         self._cache = Cache()
+        self._schedules: DeclaredSchedules | None = None
         self._is_stopped = self._is_running = False
         self._active: tuple[Mailbox, Runner] | None = None
 
@@ -170,7 +172,7 @@ class Worker:
         try:
             # The ID is chosen here, so processes forked from one `Worker` each have their own.
             link = Link(f"py-{uuid.uuid4().hex}", session, mailbox, executor, self._concurrency)
-            runner = Runner(link, self._handlers, self._queues, self._cache)
+            runner = Runner(link, self._handlers, self._queues, self._cache, self._schedules)
             self._active = mailbox, runner
             if not self._is_stopped:
                 await runner.run(self._grace)

@@ -5,7 +5,10 @@ from __future__ import annotations
 import builtins
 import json
 from collections.abc import AsyncIterator, Mapping
+from datetime import datetime
 from typing import Any, TypeVar, cast
+
+from typing_extensions import Unpack
 
 from .. import types
 from .._codec import dumps, encode
@@ -14,7 +17,14 @@ from .._transport.session import RESPONSE_SECONDS, Call, path
 from ..errors import ApiError, StandfastError
 from ..types import Json
 from .connections import Connections
-from .plans import encode_plan, idempotency_key, task_id
+from .plans import (
+    duration_field,
+    encode_plan,
+    idempotency_key,
+    schedule_fields,
+    task_id,
+    time_field,
+)
 from .results import WAIT_SECONDS, timed_out
 
 T = TypeVar("T")
@@ -200,6 +210,121 @@ class Operations:
     async def queues(self) -> builtins.list[types.Queue]:
         """Lists the queues with their backlog, workers and recent throughput."""
         return [item async for item in self._items("queues", "queues")]
+
+    async def change_queue(
+        self, name: str, *, paused: bool | None = None, max_depth: int | None = None
+    ) -> types.Queue:
+        """Changes the given settings. A `max_depth` of 0 removes it. Requires the admin role."""
+        call = _post("queues", name, paused=paused, max_depth=max_depth)
+        return await self._send(types.Queue, call)
+
+    async def limits(self) -> types.FlowLimits:
+        """Lists the concurrency and rate limits that are in use. Requires the admin role."""
+        return await self._send(types.FlowLimits, _get("limits"))
+
+    async def change_limit(
+        self,
+        key: str,
+        *,
+        max: int | None = None,
+        limit: int | None = None,
+        per: types.Duration | None = None,
+        burst: int | None = None,
+        reset: bool = False,
+    ) -> types.FlowLimits:
+        """Overrides a key's concurrency (`max`) or rate (`limit`, `per` and `burst`).
+
+        `reset` restores the steps' own values. Requires the admin role.
+        """
+        rate = {"limit": limit, "per": duration_field(per), "burst": burst}
+        call = _post("limits", key=key, max=max, reset=reset, **rate)
+        return await self._send(types.FlowLimits, call)
+
+    async def apply_schedule(
+        self, name: str, **definition: Unpack[types.ScheduleDefinition]
+    ) -> types.Schedule:
+        """Creates or replaces a schedule. Its runs have the caller's permissions."""
+        call = Call("PUT", path("schedules", name), dumps(schedule_fields(definition)))
+        return await self._send(types.Schedule, call)
+
+    async def preview_schedule(
+        self, name: str, **definition: Unpack[types.ScheduleDefinition]
+    ) -> types.Schedule:
+        """Validates a schedule and returns its next run times, without saving it."""
+        call = _post("schedules", name, "preview", **schedule_fields(definition))
+        return await self._send(types.Schedule, call)
+
+    async def schedules(self) -> builtins.list[types.Schedule]:
+        """Lists the caller's schedules, or all of them for an admin."""
+        return [item async for item in self._items("schedules", "schedules")]
+
+    async def schedule(self, name: str) -> types.Schedule:
+        """Returns a schedule with its next and last runs."""
+        return await self._send(types.Schedule, _get("schedules", name))
+
+    async def pause_schedule(self, name: str) -> types.Schedule:
+        """Pauses a schedule. Tasks that it has started continue."""
+        return await self._send(types.Schedule, _post("schedules", name, "pause"))
+
+    async def resume_schedule(self, name: str) -> types.Schedule:
+        """Resumes a paused schedule."""
+        return await self._send(types.Schedule, _post("schedules", name, "resume"))
+
+    async def trigger_schedule(self, name: str) -> types.ScheduledRun:
+        """Starts a run of a schedule now, subject to its overlap policy."""
+        call = _post("schedules", name, "trigger")
+        call.key = idempotency_key()
+        return await self._send(types.ScheduledRun, call)
+
+    async def backfill_schedule(
+        self, name: str, from_: datetime | str, to: datetime | str | None = None
+    ) -> builtins.list[types.ScheduledRun]:
+        """Starts the runs from `from_` until before `to`, which defaults to now. Idempotent."""
+        call = _post("schedules", name, "backfill", from_=time_field(from_), to=time_field(to))
+        return list((await self._send(Json, call))["runs"])
+
+    async def delete_schedule(self, name: str) -> bool:
+        """Deletes a schedule, and returns whether it existed."""
+        return bool((await self._send(Json, Call("DELETE", path("schedules", name))))["deleted"])
+
+    async def apply_trigger(
+        self,
+        name: str,
+        *,
+        exchange: str,
+        routing_key: str,
+        function: str | None = None,
+        plan: Mapping[str, Any] | None = None,
+        if_: str | None = None,
+        key: str | None = None,
+        input: Mapping[str, Any] | None = None,
+    ) -> types.Trigger:
+        """Creates or replaces a trigger, which starts `function` or `plan` for each message.
+
+        All trigger methods require the admin role.
+        `if_` is a CEL expression that selects messages. `key` is a template for the deduplication
+        key, by default the message ID. `input` defaults to the message body.
+        """
+        source = {"exchange": exchange, "routing_key": routing_key, "if_": if_, "key": key}
+        call = _post("triggers", name, function=function, plan=plan, input=input, **source)
+        call.method = "PUT"
+        return await self._send(types.Trigger, call)
+
+    async def triggers(self) -> builtins.list[types.Trigger]:
+        """Lists the event triggers."""
+        return [item async for item in self._items("triggers", "triggers")]
+
+    async def send_event(
+        self, trigger: str, body: Any, *, id: str | None = None, routing_key: str | None = None
+    ) -> types.Triggered:
+        """Sends a message to a trigger over HTTP. `id` is the message ID, which deduplicates it."""
+        event = {"body": body, **_given(id=id or idempotency_key(), routing_key=routing_key)}
+        call = Call.post(path("triggers", trigger, "events"), event)
+        return await self._send(types.Triggered, call)
+
+    async def delete_trigger(self, name: str) -> bool:
+        """Deletes a trigger, and returns whether it existed."""
+        return bool((await self._send(Json, Call("DELETE", path("triggers", name))))["deleted"])
 
     async def workers(self) -> builtins.list[types.WorkerInfo]:
         """Lists the online workers with their host, PID, queues and load."""

@@ -7,21 +7,43 @@ import math
 import os
 import re
 from collections.abc import Callable, Mapping
-from datetime import datetime, timedelta
+from datetime import datetime, timedelta, tzinfo
 from types import MappingProxyType
 from typing import Any
 
 from .._codec import encode
 from .._handlers import Handler
 from ..errors import ApiError
-from ..types import Json, StartOptions, TaskOptions
+from ..types import Json, ScheduleDefinition, StartOptions, TaskOptions
 
 NO_INPUT: Any = MappingProxyType({})
 
 KEY_BYTES_MAX = 255
 """The limit on an idempotency key, which must fit an AMQP message ID."""
 
-_STEP_OPTIONS = ("queue", "retry", "timeout", "approval", "effect", "undo", "cost")
+_STEP_OPTIONS = (
+    "queue",
+    "retry",
+    "timeout",
+    "approval",
+    "effect",
+    "undo",
+    "cost",
+    "concurrency",
+    "rate",
+    "priority",
+)
+
+ROOT_OPTIONS = ("fairness", "singleton", "debounce", "start")
+"""The options that only a task without a parent can have."""
+
+_DURATION_FIELDS = {
+    "rate": ("per",),
+    "debounce": ("period", "max"),
+    "start": ("in", "expires"),
+    "schedule": ("every", "jitter"),
+}
+"""The fields of an option in which a number means seconds."""
 
 
 class HandlerCall:
@@ -45,6 +67,8 @@ class HandlerCall:
             if value is not None:
                 fields = self._step if name in _STEP_OPTIONS else self._plan
                 fields[name] = encode(_expand(name, value), name)
+        if "priority" in self._step:  # Steps that the handler adds inherit it from the task.
+            self._plan["priority"] = self._step["priority"]
 
     def plan(self, value: Any) -> Json:
         return {**self._plan, "steps": [{**self._step, "args": encode(value, "input")}]}
@@ -63,6 +87,15 @@ def function_fields(options: Mapping[str, Any]) -> Json:
 
 def function_plan(name: str, input: Any, options: Mapping[str, Any]) -> Json:
     return {"function": name, "input": input, **function_fields(options)}
+
+
+def schedule_fields(options: Mapping[str, Any]) -> Json:
+    """Converts a `ScheduleDefinition` to a request body."""
+    check_options(options, ScheduleDefinition)
+    fields = _expand("schedule", options)
+    if isinstance(fields.get("timezone"), tzinfo):
+        fields["timezone"] = str(fields["timezone"])
+    return {k: encode(v, k) for k, v in fields.items() if v is not None}
 
 
 def step_target(handler: str | Callable[..., Any]) -> Json:
@@ -117,7 +150,7 @@ def task_id(task: object) -> str:
 def _expand(name: str, value: Any) -> Any:
     """Converts the short form of an option to its plan field."""
     if isinstance(value, Mapping):
-        return {k: duration_field(v) if isinstance(v, timedelta) else v for k, v in value.items()}
+        return {k: _expand_field(name, k, v) for k, v in value.items()}
     match name, value:
         case "approval", True:
             return {}
@@ -129,13 +162,27 @@ def _expand(name: str, value: Any) -> Any:
             return {"class": value}
         case "timeout", _:
             return {"attempt": duration_field(value)}
-        case "retention", _:
+        case "start", datetime():
+            return time_field(value)
+        case "retention" | "debounce" | "start", _:
             return duration_field(value)
         case "deadline", datetime():
-            return {"at": value.astimezone().isoformat(timespec="milliseconds"), "then": "fail"}
+            return {"at": time_field(value), "then": "fail"}
         case "deadline", _:
             return {"in": duration_field(value), "then": "fail"}
     return value
+
+
+def _expand_field(option: str, field: str, value: Any) -> Any:
+    if isinstance(value, timedelta) or field in _DURATION_FIELDS.get(option, ()):
+        return duration_field(value)
+    return time_field(value) if (option, field) == ("start", "at") else value
+
+
+def time_field(value: Any) -> Any:
+    """A naive `datetime` is in local time."""
+    is_time = isinstance(value, datetime)
+    return value.astimezone().isoformat(timespec="milliseconds") if is_time else value
 
 
 def duration_field(value: Any) -> Any:

@@ -172,7 +172,8 @@ class Submissions:
             return
         for (_, future), result in zip(batch, response["results"], strict=True):
             problem = result.get("problem")
-            settle(future, ApiError(problem["status"], problem) if problem else result["submitted"])
+            rejection = ApiError.of(problem["status"], problem) if problem else None
+            settle(future, rejection or result["submitted"])
 
 
 def _fail(entries: Iterable[Entry], error: Exception) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from .._client.plans import check_options, expand_step
+from .._client.plans import ROOT_OPTIONS, check_options, expand_step
 from .._codec import encode
 from ..types import Json, StepOptions
 from .calls import Call
@@ -31,7 +31,7 @@ def step_fields(options: Mapping[str, Any]) -> Json:
 
 def step_defaults(fields: Json) -> Json:
     """Returns the fields of a step that its worker announces."""
-    names = ("approval", "effect", "undo")
+    names = ("approval", "effect", "undo", "concurrency", "rate", "priority")
     return {k: v for k, v in fields.items() if k in names and v is not False}
 
 
@@ -48,6 +48,7 @@ def child_call(
         child = output["results"][0]
         return convert(child["task"] if detached else child.get("output"))
 
+    fields = {k: v for k, v in fields.items() if k not in ROOT_OPTIONS}
     plan = {"function": name, "wait_for_handlers": True, **fields}
     if not detached:
         plan.pop("retention", None)  # A child task is kept as long as its parent.

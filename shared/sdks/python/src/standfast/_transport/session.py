@@ -217,7 +217,7 @@ class Session:
         self, endpoint: Endpoint, response: aiohttp.ClientResponse
     ) -> StandfastError:
         try:
-            error = ApiError(response.status, json.loads(await response.read()))
+            error = ApiError.of(response.status, json.loads(await response.read()))
         except (ValueError, TypeError, KeyError, AttributeError):
             return self._foreign(response)
         if not error.type.isidentifier():

@@ -23,6 +23,7 @@ from .._transport.session import RESPONSE_SECONDS, Call, path
 from ..errors import ApiError, StandfastError, Unreachable
 from ..types import Json
 from .link import Link
+from .schedules import DeclaredSchedules
 from .socket import Socket, now_ms
 
 CLAIM_SECONDS = 20
@@ -47,9 +48,14 @@ class Runner:
     """One run of a worker, on the worker's own event loop."""
 
     def __init__(
-        self, link: Link, handlers: dict[str, Handler], queues: list[str], cache: Cache
+        self,
+        link: Link,
+        handlers: dict[str, Handler],
+        queues: list[str],
+        cache: Cache,
+        schedules: DeclaredSchedules | None,
     ) -> None:
-        self._cache = cache
+        self._cache, self._schedules = cache, schedules
         self._link, self._handlers, self._queues = link, handlers, queues
         self._concurrency = link.free_slots
         self._attempts: dict[tuple[str, str, int], RunningAttempt] = {}
@@ -108,6 +114,9 @@ class Runner:
 
     async def _claim(self) -> None:
         """Announces over HTTP before each connection: that tells an outage from a bad proxy."""
+        # Only once, so that a reconnection cannot undo a newer deployment.
+        if self._schedules and await self._retry(self._announce):
+            await self._retry(self._schedules.apply)
         delays, period = backoff(), POLLING_SECONDS[0]
         upgrade_error: StandfastError | None = None
         while (announced := await self._retry(self._announce)) and not self._stopping.is_set():

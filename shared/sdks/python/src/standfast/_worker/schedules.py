@@ -1,0 +1,44 @@
+"""Applies the schedules that tasks declare with `cron=`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from .._codec import dumps
+from .._transport.endpoint import Target
+from .._transport.session import Call, Session, path
+from ..errors import ApiError
+from ..types import Json
+
+_ADVICE = {
+    403: "`cron=` needs a token with the `submit` permission, such as one with the roles "
+    "`worker` and `publisher`",
+    404: "upgrade the server to a version with schedules",
+}
+
+
+@dataclass(frozen=True)
+class DeclaredSchedules:
+    """The schedules of an app by name, and the address and credentials of its client."""
+
+    target: Target
+    schedules: Mapping[str, Json]
+
+    async def apply(self) -> None:
+        """Tries once. Idempotent."""
+        session = Session(self.target)
+        try:
+            for name, schedule in self.schedules.items():
+                try:
+                    await session.request(Call("PUT", path("schedules", name), dumps(schedule)))
+                except ApiError as error:
+                    raise error if error.passes else _rejection(name, error) from None
+        finally:
+            await session.close()
+
+
+def _rejection(name: str, error: ApiError) -> ApiError:
+    advice = f"; {_ADVICE[error.status]}" if error.status in _ADVICE else ""
+    detail = f"cannot apply the schedule of task `{name}`: {error.detail}{advice}"
+    return ApiError(error.status, {**error.problem, "detail": detail})
