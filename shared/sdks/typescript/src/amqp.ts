@@ -176,7 +176,7 @@ export class AmqpPublisher {
   ): Promise<T> {
     const content = await this.send(kind, message, { ...delivery, wantsReply: true });
     const reply = decode(String(content)) as { problem?: Schemas["Problem"] };
-    if (reply.problem) throw new ApiError(reply.problem.status, reply.problem);
+    if (reply.problem) throw ApiError.of(reply.problem.status, reply.problem);
     return Object.values(reply)[0] as T; // a reply has one field, named after its type
   }
 

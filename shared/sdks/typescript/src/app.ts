@@ -11,13 +11,13 @@ import {
   type Result,
   type StepFunction,
   type StepOptions,
+  splitSchedule,
   stepFields,
   type TaskBody,
   type TaskDefinition,
+  type TaskDefinitionOptions,
   type TaskFunction,
-  type TaskOptions,
   type TaskStartOptions,
-  taskFields,
   taskInput,
 } from "./functions/definitions.js";
 import { BUILT_IN, call, runPlain } from "./functions/operations.js";
@@ -64,17 +64,16 @@ export class App {
   task<Input extends object | undefined, Output>(
     name: string,
     body: TaskBody<Input, Output>,
-    options: TaskOptions = {},
+    options: TaskDefinitionOptions = {},
   ): TaskFunction<Input, Output> {
     this.check("task", name, body);
-    taskFields(options);
-    const task: TaskDefinition = { name, options, body, registry: this.registry };
+    const task: TaskDefinition = { name, ...splitSchedule(options), body, registry: this.registry };
     this.registry.tasks.set(name, task);
     const start = (input: object, overrides: TaskStartOptions = {}) => {
       checkOneInput(`${name}.start`, overrides);
       const parent = activeTask();
       if (parent) return this.client.task(startDetached(parent, task, input, overrides));
-      const all = { waitForHandlers: true, ...options, ...overrides };
+      const all = { waitForHandlers: true, ...task.options, ...overrides };
       return this.client.startFunction(name, input, all);
     };
     return callable(invokeTask.bind(undefined, task), { ...task, start });
@@ -88,7 +87,9 @@ export class App {
     const queues = definitions.map(({ options }) => options.queue ?? "default");
     const worker = new Worker({ ...this.#options, queues, ...options });
     for (const step of steps.values()) worker.handler(step);
-    for (const task of tasks.values()) worker.task(task);
+    // The app's token is not sent to a server other than its own.
+    const owner = options.url === undefined ? this.#options : undefined;
+    for (const task of tasks.values()) worker.task(task, owner);
     return worker;
   }
 

@@ -41,11 +41,35 @@ export class ApiError extends Error {
     this.retryAfterMs = problem.retry_after_ms ?? undefined;
   }
 
+  /** Returns the most specific error for a problem. */
+  static of(status: number, problem: Partial<Schemas["Problem"]>): ApiError {
+    if (problem.type?.endsWith("/already_running")) return new AlreadyRunning(status, problem);
+    if (problem.type?.endsWith("/queue_full")) return new QueueFull(status, problem);
+    return new ApiError(status, problem);
+  }
+
   /** Whether the error is transient, so that a retry may succeed. */
   get passes(): boolean {
     if (this.type === "") return !TOO_LARGE.includes(this.status);
     return this.status === 429 || this.status >= 500;
   }
+}
+
+/** A singleton task was not started, because an unfinished task has the same key. */
+export class AlreadyRunning extends ApiError {
+  override name = "AlreadyRunning";
+  /** The ID of the other task. `client.task` returns its handle. */
+  readonly task: string;
+
+  constructor(status: number, problem: Partial<Schemas["Problem"]>) {
+    super(status, problem);
+    this.task = problem.task ?? "";
+  }
+}
+
+/** A task was not accepted, because a queue stayed full for the client's `patienceMs`. */
+export class QueueFull extends ApiError {
+  override name = "QueueFull";
 }
 
 /** A task has no result. `stack` ends with the handler's stack trace, if there is one. */
@@ -216,7 +240,10 @@ export class LimitReached extends Error {
   override name = "LimitReached";
 }
 
-/** Throw this from a handler to retry after a delay when a service limits your request rate. */
+/**
+ * Throw this from a handler to retry after a delay when a service limits your request rate. If the
+ * step has a `rate`, the delay applies to all steps with the same key.
+ */
 export class RateLimited extends Error {
   override name = "RateLimited";
 

@@ -2,18 +2,31 @@
 
 export { App } from "./app.js";
 export { Client, type ClientOptions, type LogOptions } from "./client/client.js";
-export type { SignalOptions, StartingTask, TaskHandle } from "./client/handle.js";
+export type { SignalOptions, StartedTask, StartingTask, TaskHandle } from "./client/handle.js";
 export type { ResultOptions } from "./client/waiting.js";
 export type { Decoded } from "./codec.js";
 export * from "./errors.js";
+export type {
+  ConcurrencyLimit,
+  Debounce,
+  DelayedStart,
+  RateLimit,
+  ScheduleDefinition,
+  ScheduleOptions,
+  Singleton,
+  SingletonMode,
+  TriggerDefinition,
+} from "./flow.js";
 export type { CacheLimits } from "./functions/cache.js";
 export { continueAsNew } from "./functions/children.js";
 export { currentAttempt } from "./functions/context.js";
 export type {
   Cancellable,
+  ChildOptions,
   StepFunction,
   StepOptions,
   TaskContext,
+  TaskDefinitionOptions,
   TaskFunction,
   TaskOptions,
   TaskStartOptions,

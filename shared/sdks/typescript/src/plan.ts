@@ -2,11 +2,12 @@
 
 import { randomUUID } from "node:crypto";
 import { Snapshot } from "./codec.js";
+import { ROOT_FLOW, type RootFlow, STEP_FLOW, type StepFlow } from "./flow.js";
 import type { InputOf } from "./handler.js";
 import type { Schemas } from "./types.js";
 
 /** A plan. See `docs/reference/plans.md` for all fields. */
-export interface Plan {
+export interface Plan extends RootFlow, Pick<StepFlow, "priority"> {
   kind: string;
   steps: Step[];
   /** The task's result. May contain templates. */
@@ -15,14 +16,14 @@ export interface Plan {
 }
 
 /** Starts a durable function by name. It is accepted wherever a plan is. */
-export interface FunctionPlan {
+export interface FunctionPlan extends RootFlow, StepFlow {
   function: string;
   input?: object;
   [field: string]: unknown;
 }
 
 /** A step of a plan. */
-export interface Step {
+export interface Step extends StepFlow {
   id: string;
   /** The handler's name. */
   uses: string;
@@ -48,7 +49,7 @@ export interface LeaseTerms {
 }
 
 /** Options for calling a handler. Values are written as in a plan; durations look like `30s`. */
-export interface StartOptions {
+export interface StartOptions extends RootFlow, StepFlow {
   /** The idempotency key. Repeating a call with the same key returns the same task. */
   key?: string;
   queue?: string;
@@ -86,8 +87,25 @@ export type CallArguments<T, Options> =
     ? [input?: InputOf<T>, options?: Options]
     : [input: InputOf<T>, options?: Options];
 
-const STEP_OPTIONS = ["queue", "retry", "timeout", "approval", "effect", "undo", "cost"];
-export const PLAN_OPTIONS = ["goal", "labels", "lease", "deadline", "retention", "approvers"];
+const STEP_OPTIONS = [
+  "queue",
+  "retry",
+  "timeout",
+  "approval",
+  "effect",
+  "undo",
+  "cost",
+  ...STEP_FLOW,
+];
+export const PLAN_OPTIONS = [
+  "goal",
+  "labels",
+  "lease",
+  "deadline",
+  "retention",
+  "approvers",
+  ...ROOT_FLOW,
+];
 const OPTIONS = ["key", "waitForHandlers", ...STEP_OPTIONS, ...PLAN_OPTIONS];
 
 /** The property of an `app.step` that holds its plan fields for use outside a function. */
@@ -112,6 +130,8 @@ export function callPlan(
     if (STEP_OPTIONS.includes(option)) step[option] = expand(option, value);
     if (PLAN_OPTIONS.includes(option)) plan[option] = expand(option, value);
   }
+  // Steps that the handler adds inherit it from the task.
+  if (step.priority !== undefined) plan.priority = step.priority;
   return plan;
 }
 

@@ -299,6 +299,24 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/limits": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the limits that are in use or overridden. */
+        get: operations["limits_list"];
+        put?: never;
+        /** Overrides the limit of a key, also for steps that are already waiting. Idempotent. */
+        post: operations["limits_change"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/plan-schema.json": {
         parameters: {
             query?: never;
@@ -327,6 +345,23 @@ export interface paths {
         get: operations["queues_list"];
         put?: never;
         post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/queues/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Pauses or resumes a queue, or sets its maximum depth. Other processes follow within a second. */
+        post: operations["queues_change"];
         delete?: never;
         options?: never;
         head?: never;
@@ -415,6 +450,127 @@ export interface paths {
         put?: never;
         /** Previews a bulk rewind. */
         post: operations["bulk_rewinds_count"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/schedules": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the schedules. */
+        get: operations["schedules_list"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/schedules/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Reads a schedule. */
+        get: operations["schedules_get"];
+        /** Creates or replaces a schedule. Its runs have the caller's permissions. Idempotent. */
+        put: operations["schedules_apply"];
+        post?: never;
+        /** Deletes a schedule. Tasks that it has started continue. */
+        delete: operations["schedules_remove"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/schedules/{name}/backfill": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Starts the runs of a past range, regardless of the overlap policy. Idempotent. */
+        post: operations["schedules_backfill"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/schedules/{name}/pause": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Pauses a schedule. Idempotent. */
+        post: operations["schedules_pause"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/schedules/{name}/preview": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Validates a schedule and returns its next run times, without saving it. */
+        post: operations["schedules_preview"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/schedules/{name}/resume": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Resumes a schedule, without catching up. Idempotent. */
+        post: operations["schedules_resume"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/schedules/{name}/trigger": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Starts a run now, subject to the overlap policy. The schedule may be paused. */
+        post: operations["schedules_trigger"];
         delete?: never;
         options?: never;
         head?: never;
@@ -1137,6 +1293,58 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/triggers": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the triggers. */
+        get: operations["triggers_list"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/triggers/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        /** Creates or replaces a trigger. Its tasks have the caller's permissions. Idempotent. */
+        put: operations["triggers_apply"];
+        post?: never;
+        /** Deletes a trigger and the messages that it has not processed. */
+        delete: operations["triggers_remove"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/triggers/{name}/events": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Sends a message to a trigger, as if it had come through its exchange. */
+        post: operations["triggers_send"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/webhooks": {
         parameters: {
             query?: never;
@@ -1431,6 +1639,18 @@ export interface components {
             stopped: boolean;
             /** @description The task's ID. */
             task: string;
+        };
+        /** @description Selects past runs, at most 1,000. */
+        BackfillRequest: {
+            /** @description The start of the range, inclusive, as an RFC 3339 time. */
+            from: string;
+            /** @description Its end, exclusive. Defaults to now. */
+            to?: string | null;
+        };
+        /** @description The runs of a backfill. A run that exists already is not started again. */
+        BackfillResponse: {
+            /** @description The runs, oldest first. */
+            runs: components["schemas"]["ScheduledRun"][];
         };
         /** @description One task of a batch. */
         BatchItem: {
@@ -1806,6 +2026,11 @@ export interface components {
             /** @description The resource or recipient that the side effect affects. */
             target?: string | null;
         };
+        /** @description The result of deleting a schedule or trigger. */
+        DeleteResponse: {
+            /** @description False if it did not exist. */
+            deleted: boolean;
+        };
         /**
          * @description The durability of acknowledged writes.
          * @enum {string}
@@ -1836,7 +2061,7 @@ export interface components {
          * @enum {string}
          */
         EffectStanding: "in_flight" | "uncertain" | "landed" | "not_landed";
-        /** @description The latest generation of a side effect. */
+        /** @description One generation of a side effect. */
         EffectView: {
             /**
              * @description The answers that resolve an `uncertain` effect. Empty while a running attempt may still
@@ -2003,6 +2228,31 @@ export interface components {
              */
             pointer: string;
         };
+        /** @description A limit that is in use, or that an operator has set. */
+        FlowLimitView: {
+            /** @description What the limit allows, such as `5 at a time` or `100 per 1m`. */
+            allows: string;
+            /** @description Nothing starts before this time, because a provider sent `Retry-After`. */
+            backoff_until?: string | null;
+            /** @description Up to 20 steps that hold a concurrency slot, as `TASK/STEP`. */
+            holders: string[];
+            /** @description The key that steps share. */
+            key: string;
+            /** @description `concurrency` or `rate`. */
+            kind: string;
+            /** @description Whether an operator's values replace those of the steps. */
+            overridden: boolean;
+            /**
+             * Format: int64
+             * @description The number of running steps, or the weight that started within the last period.
+             */
+            used: number;
+            /**
+             * Format: int64
+             * @description The number of steps that are waiting for it.
+             */
+            waiting: number;
+        };
         /** @description The origin of a forked task. */
         ForkOriginView: {
             /**
@@ -2017,6 +2267,8 @@ export interface components {
         };
         /** @description A preview of a fork. */
         ForkPlan: {
+            /** @description The steps among `steps` that will wait for a new approval before they run. */
+            approvals?: string[];
             /**
              * Format: int64
              * @description The checkpoint number in the source task. 0 is the start of the task.
@@ -2443,6 +2695,40 @@ export interface components {
             /** @description The allowed handlers, and queues as `queue:NAME`. Absent if unrestricted. */
             tools?: string[] | null;
         };
+        /** @description Overrides the limit of a key. Set `max`, or `limit` and `per`, or `reset`. */
+        LimitChange: {
+            /**
+             * Format: int32
+             * @description The weight that may start at once. Defaults to `limit`.
+             */
+            burst?: number | null;
+            /** @description The key, with its templates evaluated. */
+            key: string;
+            /**
+             * Format: int32
+             * @description The weight that may start within any period.
+             */
+            limit?: number | null;
+            /**
+             * Format: int32
+             * @description The concurrency limit.
+             */
+            max?: number | null;
+            /** @description The period, such as `1m`. */
+            per?: string | null;
+            /** @description Removes the key's overrides, so that the steps' own values apply again. */
+            reset?: boolean;
+        };
+        /** @description The limits, those with the most waiting steps first. */
+        LimitList: {
+            /** @description Up to 1,000 limits. */
+            limits: components["schemas"]["FlowLimitView"][];
+            /**
+             * Format: int64
+             * @description The number of all limits.
+             */
+            total: number;
+        };
         /** @description One limit of a lease. */
         LimitView: {
             /**
@@ -2557,6 +2843,7 @@ export interface components {
         };
         /** @description A step that is waiting to start. */
         NotStarting: {
+            limit?: components["schemas"]["FlowLimitView"] | null;
             /** @description The step's queue. */
             queue: string;
             /** @description The earliest time of the next attempt. */
@@ -2667,6 +2954,8 @@ export interface components {
              */
             status: number;
             stop_plan?: components["schemas"]["StopPlan"] | null;
+            /** @description For `already_running`: the task that has the singleton key. */
+            task?: string | null;
             /** @description A short summary of the error type. */
             title: string;
             /** @description A stable URI that identifies the kind of error. */
@@ -2680,6 +2969,12 @@ export interface components {
             asked: components["schemas"]["Asked"];
             /** @description The principals that may answer, such as `user:ana` or `group:finance`. */
             by: string[];
+            /**
+             * @description The keys of the step's side effects that an earlier run has confirmed. After an approval,
+             *     the same request returns the stored receipt, and a different one is held as
+             *     `effect_changed`.
+             */
+            confirmed_effects?: string[];
             /** @description The hex SHA-256 digest of `asked` in canonical form (RFC 8785). Required to approve. */
             digest: string;
             /** @description When the request expires. */
@@ -2706,6 +3001,16 @@ export interface components {
             /** @description The handler that undoes the side effect. Absent if it cannot be undone. */
             undo?: string | null;
         };
+        /** @description Changes a queue's settings. Omitted fields stay as they are. */
+        QueueChange: {
+            /**
+             * Format: int64
+             * @description The number of ready and throttled steps at which submissions are rejected. 0 removes it.
+             */
+            max_depth?: number | null;
+            /** @description Whether workers stop taking its steps. */
+            paused?: boolean | null;
+        };
         /** @description All queues that have ever had a ready step, ordered by name. */
         QueueList: {
             /** @description The queues. */
@@ -2729,6 +3034,11 @@ export interface components {
         /** @description A queue's backlog, workers and recent throughput. */
         QueueView: {
             /**
+             * Format: int64
+             * @description The number of ready and throttled steps at which submissions are rejected.
+             */
+            max_depth?: number | null;
+            /**
              * @description Attempt outcomes per minute for the last hour, oldest first. Idle minutes are omitted, and
              *     the counts may lag by a few seconds.
              */
@@ -2738,6 +3048,8 @@ export interface components {
              * @description How long the oldest ready step has waited, in milliseconds. Absent if the queue is empty.
              */
             oldest_ready_ms?: number | null;
+            /** @description Whether the queue is paused. */
+            paused?: boolean;
             /** @description The queue's name. */
             queue: string;
             /**
@@ -2745,6 +3057,11 @@ export interface components {
              * @description The number of steps waiting for a worker.
              */
             ready: number;
+            /**
+             * Format: int64
+             * @description The number of steps waiting for a concurrency or rate limit.
+             */
+            throttled?: number;
             /**
              * Format: int32
              * @description The number of online workers that consume the queue.
@@ -2907,10 +3224,14 @@ export interface components {
         };
         /** @description A preview of a rewind. */
         RewindPlan: {
+            /** @description The steps among `steps` that will wait for a new approval before they run. */
+            approvals?: string[];
             /** @description The preview's digest, to pass in the rewind request. */
             digest: string;
             /** @description The confirmed side effects of `steps` and `withdrawn`. */
             effects: components["schemas"]["RewoundEffect"][];
+            /** @description Forks that inherited an effect that is undone. They keep its receipt and do not resend it. */
+            forks?: string[];
             /**
              * Format: int32
              * @description The number of unaffected steps.
@@ -3004,6 +3325,62 @@ export interface components {
              * @description The number of child tasks.
              */
             total: number;
+        };
+        /** @description The caller's schedules, or all of them for an admin. */
+        ScheduleList: {
+            /** @description The schedules, ordered by name. */
+            schedules: components["schemas"]["ScheduleView"][];
+        };
+        /** @description Defines a schedule. Set one of `cron` and `every`, and one of `function` and `plan`. */
+        ScheduleRequest: {
+            /** @description Which missed runs start: `none`, `latest` (the default) or `all`. */
+            catch_up?: string | null;
+            /** @description A cron expression with five fields, or six with seconds first. */
+            cron?: string | null;
+            /** @description An interval, such as `15m`. */
+            every?: string | null;
+            /** @description The function to start. */
+            function?: string | null;
+            /** @description Fields of each run's input. Templates can read `schedule.time` and `schedule.name`. */
+            input?: unknown;
+            /** @description The maximum delay that is added to each run. */
+            jitter?: string | null;
+            /**
+             * @description What happens while the previous run is unfinished: `skip`, `queue`, `replace` or `allow`.
+             *     Defaults to `queue` with `catch_up: all`, and otherwise to `skip`.
+             */
+            overlap?: string | null;
+            /** @description The plan to start, or `{"function": NAME}` with options. */
+            plan?: unknown;
+            /** @description An IANA time zone. Defaults to `UTC`. */
+            timezone?: string | null;
+        };
+        /** @description A schedule and its state. */
+        ScheduleView: {
+            /** @description The principal whose permissions its runs have. */
+            created_by: string;
+            /** @description Its definition, with defaults filled in. */
+            definition: components["schemas"]["ScheduleRequest"];
+            last_run?: components["schemas"]["ScheduledRun"] | null;
+            /** @description Its name. */
+            name: string;
+            /** @description The next five run times in its time zone, without jitter. Empty while it is paused. */
+            next_runs: string[];
+            /** @description Whether it is paused. */
+            paused: boolean;
+            /** @description The function's name or the plan's kind. */
+            starts: string;
+        };
+        /** @description What became of a run. */
+        ScheduledRun: {
+            /** @description Why it failed to start. */
+            error?: string | null;
+            /** @description `started`, `skipped` because the previous run was unfinished, or `failed` to start. */
+            outcome: string;
+            /** @description The task that was started, or the unfinished one. */
+            task?: string | null;
+            /** @description The time for which it was scheduled. */
+            time: string;
         };
         /** @description The authenticated caller. */
         SessionView: {
@@ -3276,6 +3653,8 @@ export interface components {
             state: components["schemas"]["StepState"];
             /** @description The latest progress report, such as `20 commits`. It is also passed to the next attempt. */
             summary?: string | null;
+            /** @description The limit that a `ready` step is waiting for, as `concurrency:KEY` or `rate:KEY`. */
+            throttled_by?: string | null;
             /** @description The handler name, or one of `timer`, `approval`, `input`, `signal` and `task`. */
             uses: string;
             waiting_for?: components["schemas"]["WaitingFor"] | null;
@@ -3769,6 +4148,58 @@ export interface components {
          * @enum {string}
          */
         TasksChoice: "stop" | "keep" | "adopt";
+        /** @description A message for a trigger that is sent over HTTP instead of through its exchange. */
+        TriggerEvent: {
+            /** @description The message body. */
+            body: unknown;
+            /** @description The message ID. Required unless the trigger has a `key`. */
+            id?: string | null;
+            /** @description The routing key. Defaults to the trigger's. */
+            routing_key?: string | null;
+        };
+        /** @description What a trigger did with a message. */
+        TriggerEventResponse: {
+            /** @description Whether the task is new. */
+            created: boolean;
+            /** @description The task. Absent if the trigger's `if` was false. */
+            task?: string | null;
+        };
+        /** @description All triggers. */
+        TriggerList: {
+            /** @description The triggers, ordered by name. */
+            triggers: components["schemas"]["TriggerView"][];
+        };
+        /**
+         * @description Defines a trigger. Set one of `function` and `plan`. Expressions can read `event.body`,
+         *     `event.id`, `event.routing_key` and `event.headers`.
+         */
+        TriggerRequest: {
+            /** @description An existing RabbitMQ exchange. */
+            exchange: string;
+            /** @description The function to start. */
+            function?: string | null;
+            /** @description A CEL expression. Messages for which it is false are ignored. */
+            if?: string | null;
+            /** @description Templates for the fields of the task's input. Defaults to the message body. */
+            input?: unknown;
+            /** @description The template of the deduplication key. Defaults to the message ID. */
+            key?: string | null;
+            /** @description The plan to start, or `{"function": NAME}` with options. */
+            plan?: unknown;
+            /** @description The binding key, such as `order.*`. */
+            routing_key: string;
+        };
+        /** @description A trigger. */
+        TriggerView: {
+            /** @description The principal whose permissions its tasks have. */
+            created_by: string;
+            /** @description Its definition. */
+            definition: components["schemas"]["TriggerRequest"];
+            /** @description Its name. */
+            name: string;
+            /** @description The function's name or the plan's kind. */
+            starts: string;
+        };
         /**
          * @description A process that the task needs but that is not running.
          * @enum {string}
@@ -4527,6 +4958,68 @@ export interface operations {
             };
         };
     };
+    limits_list: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The limits */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["LimitList"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    limits_change: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["LimitChange"];
+            };
+        };
+        responses: {
+            /** @description The limits with this key */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["LimitList"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     tasks_schema: {
         parameters: {
             query?: never;
@@ -4572,6 +5065,42 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["QueueList"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    queues_change: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The queue's name */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["QueueChange"];
+            };
+        };
+        responses: {
+            /** @description The queue */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["QueueView"];
                 };
             };
             /** @description An error */
@@ -4757,6 +5286,306 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["CountRewindsResponse"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    schedules_list: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The schedules */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ScheduleList"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    schedules_get: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The schedule's name */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The schedule */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ScheduleView"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    schedules_apply: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The schedule's name */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ScheduleRequest"];
+            };
+        };
+        responses: {
+            /** @description The schedule */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ScheduleView"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    schedules_remove: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The schedule's name */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The schedule does not exist */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["DeleteResponse"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    schedules_backfill: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The schedule's name */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["BackfillRequest"];
+            };
+        };
+        responses: {
+            /** @description The runs */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["BackfillResponse"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    schedules_pause: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The schedule's name */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The schedule is paused */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ScheduleView"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    schedules_preview: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The schedule's name */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ScheduleRequest"];
+            };
+        };
+        responses: {
+            /** @description The schedule, if it were saved */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ScheduleView"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    schedules_resume: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The schedule's name */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The schedule is not paused */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ScheduleView"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    schedules_trigger: {
+        parameters: {
+            query?: never;
+            header?: {
+                /** @description Makes retries safe */
+                "Idempotency-Key"?: string | null;
+            };
+            path: {
+                /** @description The schedule's name */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description What became of the run */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ScheduledRun"];
                 };
             };
             /** @description An error */
@@ -6418,6 +7247,139 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["VerifyReport"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    triggers_list: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The triggers */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TriggerList"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    triggers_apply: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The trigger's name */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["TriggerRequest"];
+            };
+        };
+        responses: {
+            /** @description The trigger */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TriggerView"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    triggers_remove: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The trigger's name */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The trigger does not exist */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["DeleteResponse"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    triggers_send: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The trigger's name */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["TriggerEvent"];
+            };
+        };
+        responses: {
+            /** @description The task, if any */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TriggerEventResponse"];
                 };
             };
             /** @description An error */

@@ -3,6 +3,7 @@
 import { randomUUID } from "node:crypto";
 import { Snapshot } from "../codec.js";
 import { ApiError } from "../errors.js";
+import type { ScheduleDefinition, TriggerDefinition } from "../flow.js";
 import {
   functionPlan,
   type Result,
@@ -116,7 +117,10 @@ export class Client {
   /** Returns the handle of a task whose ID is not known yet. */
   task<T = unknown>(id: Promise<string>): StartingTask<ResultOf<FunctionResult<T>>>;
   task(task: string | { id: string } | Promise<string>): TaskHandle | StartingTask {
-    if (task instanceof Promise) return new StartingTask(task, this, this.results);
+    if (task instanceof Promise) {
+      const started = task.then((id) => ({ id, created: false }));
+      return new StartingTask(started, this, this.results);
+    }
     const id = typeof task === "string" ? task : task?.id;
     if (typeof id !== "string" || !TASK_ID.test(id)) {
       throw new TypeError("task: expected a task ID such as t07-4k9v2mq8r5x1c");
@@ -266,6 +270,105 @@ export class Client {
     return (await this.read<Schemas["QueueList"]>(["queues"])).queues;
   }
 
+  /** Changes the given settings. A `max_depth` of 0 removes it. Requires the admin role. */
+  changeQueue(name: string, change: Schemas["QueueChange"]): Promise<Schemas["QueueView"]> {
+    return this.send({ method: "POST", path: ["queues", name], body: change });
+  }
+
+  /** Lists the concurrency and rate limits that are in use. Requires the admin role. */
+  limits(): Promise<Schemas["LimitList"]> {
+    return this.read(["limits"]);
+  }
+
+  /**
+   * Overrides a key's concurrency (`max`) or rate (`limit`, `per` and `burst`). `reset` restores the
+   * steps' own values. Requires the admin role.
+   */
+  changeLimit(
+    key: string,
+    change: Omit<Schemas["LimitChange"], "key">,
+  ): Promise<Schemas["LimitList"]> {
+    return this.send({ method: "POST", path: ["limits"], body: { ...change, key } });
+  }
+
+  /** Creates or replaces a schedule. Its runs have the caller's permissions. */
+  applySchedule(name: string, definition: ScheduleDefinition): Promise<Schemas["ScheduleView"]> {
+    return this.send({ method: "PUT", path: ["schedules", name], body: definition });
+  }
+
+  /** Validates a schedule and returns its next run times, without saving it. */
+  previewSchedule(name: string, definition: ScheduleDefinition): Promise<Schemas["ScheduleView"]> {
+    return this.send({ method: "POST", path: ["schedules", name, "preview"], body: definition });
+  }
+
+  /** Lists the caller's schedules, or all of them for an admin. */
+  async schedules(): Promise<Schemas["ScheduleView"][]> {
+    return (await this.read<Schemas["ScheduleList"]>(["schedules"])).schedules;
+  }
+
+  /** Returns a schedule with its next and last runs. */
+  schedule(name: string): Promise<Schemas["ScheduleView"]> {
+    return this.read(["schedules", name]);
+  }
+
+  /** Pauses a schedule. Tasks that it has started continue. */
+  pauseSchedule(name: string): Promise<Schemas["ScheduleView"]> {
+    return this.send({ method: "POST", path: ["schedules", name, "pause"], body: {} });
+  }
+
+  /** Resumes a paused schedule. */
+  resumeSchedule(name: string): Promise<Schemas["ScheduleView"]> {
+    return this.send({ method: "POST", path: ["schedules", name, "resume"], body: {} });
+  }
+
+  /** Starts a run of a schedule now, subject to its overlap policy. */
+  triggerSchedule(name: string): Promise<Schemas["ScheduledRun"]> {
+    const path = ["schedules", name, "trigger"];
+    return this.send({ method: "POST", path, body: {}, key: `ts-${randomUUID()}` });
+  }
+
+  /** Starts the runs from `from` until before `to`, which defaults to now. Idempotent. */
+  async backfillSchedule(
+    name: string,
+    range: { from: Date | string; to?: Date | string },
+  ): Promise<Schemas["ScheduledRun"][]> {
+    const call: Call = { method: "POST", path: ["schedules", name, "backfill"], body: range };
+    return (await this.send<Schemas["BackfillResponse"]>(call)).runs;
+  }
+
+  /** Deletes a schedule, and returns whether it existed. */
+  deleteSchedule(name: string): Promise<boolean> {
+    return this.delete(["schedules", name]);
+  }
+
+  /**
+   * Creates or replaces a trigger, which starts a task for each matching message of an exchange. All
+   * trigger methods require the admin role.
+   */
+  applyTrigger(name: string, definition: TriggerDefinition): Promise<Schemas["TriggerView"]> {
+    return this.send({ method: "PUT", path: ["triggers", name], body: definition });
+  }
+
+  /** Lists the event triggers. */
+  async triggers(): Promise<Schemas["TriggerView"][]> {
+    return (await this.read<Schemas["TriggerList"]>(["triggers"])).triggers;
+  }
+
+  /** Sends a message to a trigger over HTTP. `id` is the message ID, which deduplicates it. */
+  sendEvent(
+    trigger: string,
+    body: unknown,
+    options: Omit<Schemas["TriggerEvent"], "body"> = {},
+  ): Promise<Schemas["TriggerEventResponse"]> {
+    const event = { ...options, body, id: options.id ?? `ts-${randomUUID()}` };
+    return this.send({ method: "POST", path: ["triggers", trigger, "events"], body: event });
+  }
+
+  /** Deletes a trigger, and returns whether it existed. */
+  deleteTrigger(name: string): Promise<boolean> {
+    return this.delete(["triggers", name]);
+  }
+
   /**
    * Summarizes outcomes, costs and waiting times by task kind. Accepts the filters of `list`,
    * except `waiting`.
@@ -403,8 +506,8 @@ export class Client {
 
   /** Reports invalid arguments through the handle, like all other errors. */
   private starting<T>(submit: () => Promise<Schemas["Submitted"]>): StartingTask<T> {
-    const id = async () => (await submit()).id;
-    return new StartingTask(id(), this, this.results);
+    const started = async () => submit();
+    return new StartingTask(started(), this, this.results);
   }
 
   private async *logPages(task: string, step: string, { attempt }: LogOptions, waitMs: number) {
@@ -443,6 +546,10 @@ export class Client {
 
   private read<T>(path: string[], query?: Filter): Promise<T> {
     return this.send({ method: "GET", path, ...(query && { query }) });
+  }
+
+  private async delete(path: string[]): Promise<boolean> {
+    return (await this.send<Schemas["DeleteResponse"]>({ method: "DELETE", path })).deleted;
   }
 
   private async send<T>(call: Call): Promise<T> {

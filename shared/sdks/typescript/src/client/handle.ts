@@ -7,6 +7,8 @@ import type { Client } from "./client.js";
 import type { Results } from "./results.js";
 import { outputOf, type ResultOptions } from "./waiting.js";
 
+type Started = Pick<Schemas["Submitted"], "id" | "created">;
+
 export interface SignalOptions {
   /** Matches the `key` of the step that waits for the signal. */
   key?: string;
@@ -108,36 +110,56 @@ export class TaskHandle<T = unknown, Id extends string | Promise<string> = strin
   }
 }
 
+/** A task that the server has accepted. */
+export class StartedTask<T = unknown> extends TaskHandle<T> {
+  readonly #created: boolean;
+
+  constructor({ id, created }: Started, client: Client, results: Results) {
+    super(id, client, results);
+    this.#created = created;
+  }
+
+  /** False if a singleton was joined, the key was repeated, or a lost response was retried. */
+  get created(): boolean {
+    return this.#created;
+  }
+}
+
 /**
  * A task that is being submitted. Call its methods directly, or await it to get a `TaskHandle` once
  * the task is stored. As with any promise, a failure that nothing awaits is an unhandled rejection.
  */
 export class StartingTask<T = unknown>
   extends TaskHandle<T, Promise<string>>
-  implements Promise<TaskHandle<T>>
+  implements Promise<StartedTask<T>>
 {
-  readonly #handle: (id: string) => TaskHandle<T>;
+  readonly #handle: () => Promise<StartedTask<T>>;
 
-  constructor(id: Promise<string>, client: Client, results: Results) {
-    super(id, client, results);
-    this.#handle = (id) => new TaskHandle(id, client, results);
+  constructor(started: Promise<Started>, client: Client, results: Results) {
+    super(
+      started.then(({ id }) => id),
+      client,
+      results,
+    );
+    // Waiting on `id` marks its rejection as handled.
+    this.#handle = () => this.id.then(async () => new StartedTask(await started, client, results));
   }
 
   // biome-ignore lint/suspicious/noThenProperty: this class is a promise
-  then<A = TaskHandle<T>, B = never>(
-    onStored?: ((handle: TaskHandle<T>) => A | PromiseLike<A>) | null,
+  then<A = StartedTask<T>, B = never>(
+    onStored?: ((handle: StartedTask<T>) => A | PromiseLike<A>) | null,
     onError?: ((error: unknown) => B | PromiseLike<B>) | null,
   ): Promise<A | B> {
-    return this.id.then(this.#handle).then(onStored, onError);
+    return this.#handle().then(onStored, onError);
   }
 
   catch<B = never>(
     onError?: ((error: unknown) => B | PromiseLike<B>) | null,
-  ): Promise<TaskHandle<T> | B> {
+  ): Promise<StartedTask<T> | B> {
     return this.then(undefined, onError);
   }
 
-  finally(onSettled?: (() => void) | null): Promise<TaskHandle<T>> {
+  finally(onSettled?: (() => void) | null): Promise<StartedTask<T>> {
     return this.then().finally(onSettled);
   }
 

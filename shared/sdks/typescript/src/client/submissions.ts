@@ -92,7 +92,7 @@ export class Submissions {
       submission.resolve(result.submitted);
       return;
     }
-    const error = new ApiError(result.problem.status, result.problem);
+    const error = ApiError.of(result.problem.status, result.problem);
     const delay = backoffMs(submission.retries++, error);
     if (!error.passes || performance.now() + delay > submission.deadline) submission.reject(error);
     else setTimeout(() => this.enqueue(submission), delay);

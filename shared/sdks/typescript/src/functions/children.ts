@@ -1,10 +1,12 @@
 // Calls that start other tasks.
 
 import { ChildFailed, Permanent } from "../errors.js";
+import { ROOT_FLOW } from "../flow.js";
 import { type CallSpec, outputOf } from "./call.js";
 import { requireTask, type TaskScope } from "./context.js";
 import {
   type Cancellable,
+  type ChildOptions,
   type TaskDefinition,
   type TaskOptions,
   taskFields,
@@ -25,7 +27,7 @@ export function callChild(
   { execution, prefix }: TaskScope,
   task: TaskDefinition,
   input: unknown,
-  { signal, ...options }: TaskOptions & Cancellable,
+  { signal, ...options }: ChildOptions & Cancellable,
 ): Promise<unknown> {
   return execution.call(prefix, { ...spec(task, input, options, "all"), signal, read: result });
 }
@@ -46,7 +48,7 @@ export async function startDetached(
  *
  * @example return continueAsNew({ cursor });
  */
-export async function continueAsNew(input?: object, options: TaskOptions = {}): Promise<never> {
+export async function continueAsNew(input?: object, options: ChildOptions = {}): Promise<never> {
   const { execution, prefix } = requireTask("continueAsNew");
   // The server supplies the inherited options when they are omitted.
   const { queue, labels, lease, ...defaults } = execution.definition.options;
@@ -64,6 +66,15 @@ function spec(
 ): CallSpec {
   const args = taskInput(name, input);
   const fields = taskFields({ ...defaults, ...options });
+  for (const option of ROOT_FLOW) {
+    if (fields[option] && option in options) {
+      throw new Permanent(
+        `\`${option}\` does not apply to a task that another task starts; ` +
+          "remove it, or start the task from a step",
+      );
+    }
+    fields[option] = undefined;
+  }
   // An attached child is retained as long as its parent.
   if (join !== "none") fields.retention = undefined;
   const plan = { function: name, wait_for_handlers: true, ...fields };

@@ -3,6 +3,7 @@
 import type { StartingTask } from "../client/handle.js";
 import { type Decoded, Snapshot } from "../codec.js";
 import { EncodingError, Permanent } from "../errors.js";
+import { type RootFlow, type ScheduleOptions, STEP_FLOW, type StepFlow } from "../flow.js";
 import type { HandlerDefinition } from "../handler.js";
 import {
   checkOptions,
@@ -19,12 +20,24 @@ export type TaskOptions = Omit<
   "key" | "effect" | "undo" | "cost" | "waitForHandlers"
 >;
 
+export interface TaskDefinitionOptions extends TaskOptions {
+  /**
+   * A cron expression, or all options of a schedule. Each worker creates or updates a schedule with
+   * the task's name when it starts. Removing this option does not delete the schedule.
+   */
+  cron?: string | ScheduleOptions;
+}
+
+/** The options of a task that another task starts. */
+export type ChildOptions = Omit<TaskOptions, keyof RootFlow>;
+
 /** Each option replaces the one in the task's definition. */
 export type TaskStartOptions = TaskOptions & Pick<StartOptions, "key" | "waitForHandlers">;
 
 /** The options of a step. Without `queue`, it runs in the process of its task when possible. */
 export interface StepOptions<Output = never>
-  extends Pick<StartOptions, "queue" | "retry" | "timeout" | "approval" | "effect" | "cost"> {
+  extends Pick<StartOptions, "queue" | "retry" | "timeout" | "approval" | "effect" | "cost">,
+    StepFlow {
   /** A step that reverses this step's `effect`. It receives `{ result }`. */
   undo?: HandlerDefinition<{ result: Output }> & { readonly options?: StepOptions };
   /** Throws `StepFailed` when retries are exhausted, instead of waiting for an operator. */
@@ -49,6 +62,7 @@ export type TaskBody<Input, Output> = (input: Input, context: TaskContext) => Ou
 export interface TaskDefinition<Input = never, Output = unknown> {
   readonly name: string;
   readonly options: TaskOptions;
+  readonly schedule?: ScheduleOptions | undefined;
   readonly body: TaskBody<Input, Output>;
   /** The steps and tasks of its app, by name. */
   readonly registry: Registry;
@@ -75,15 +89,27 @@ export interface StepFunction<Input, Output> extends HandlerDefinition<Input, Ou
 
 /** A durable function. It is a child task inside a task, and a plain function elsewhere. */
 export interface TaskFunction<Input, Output> extends TaskDefinition<Input, Output> {
-  (...args: Arguments<Input, TaskOptions & Cancellable>): Promise<Result<Output>>;
+  (...args: Arguments<Input, ChildOptions & Cancellable>): Promise<Result<Output>>;
   /** Starts the task. Inside another task the start is recorded, and the new task is detached. */
   start(...args: Arguments<Input, TaskStartOptions>): StartingTask<Result<Output>>;
 }
 
-const COMMON_OPTIONS = ["queue", "retry", "timeout", "approval"];
+const COMMON_OPTIONS = ["queue", "retry", "timeout", "approval", ...STEP_FLOW];
 const TASK_OPTIONS = [...COMMON_OPTIONS, ...PLAN_OPTIONS];
 const STEP_OPTIONS = [...COMMON_OPTIONS, "effect", "cost", "undo", "throwOnFailure"];
-const ANNOUNCED = ["approval", "effect", "undo"];
+const ANNOUNCED = ["approval", "effect", "undo", ...STEP_FLOW];
+const SCHEDULE_OPTIONS = ["cron", "every", "timezone", "overlap", "catch_up", "jitter", "input"];
+
+/** Separates a task's schedule from the options of its runs. */
+export function splitSchedule(
+  all: TaskDefinitionOptions,
+): Pick<TaskDefinition, "options" | "schedule"> {
+  checkOptions(all, [...TASK_OPTIONS, "cron"]);
+  const { cron, ...options } = all;
+  const schedule = typeof cron === "string" ? { cron } : cron;
+  if (schedule !== undefined) checkOptions(schedule, SCHEDULE_OPTIONS);
+  return { options, schedule };
+}
 
 export function taskFields(options: TaskOptions): Record<string, unknown> {
   checkOptions(options, TASK_OPTIONS);
@@ -108,7 +134,10 @@ export function stepFields(options: StepOptions): Record<string, unknown> {
 /** Returns the fields of an `app.step` that the server applies to every use of its handler. */
 export function stepDefaults(step: HandlerDefinition & { [STEP_FIELDS]?: object }): object {
   const fields = Object.entries(step[STEP_FIELDS] ?? {});
-  return Object.fromEntries(fields.filter(([name, value]) => value && ANNOUNCED.includes(name)));
+  const isSet = (value: unknown) => value || value === 0;
+  return Object.fromEntries(
+    fields.filter(([name, value]) => isSet(value) && ANNOUNCED.includes(name)),
+  );
 }
 
 /** Rejects a second input in the place of a call's options. */

@@ -51,7 +51,8 @@ export function call<T = unknown>(
 export function runStep<Output>(
   name: string,
   closure: (attempt: Attempt) => Output,
-  options: Omit<StepOptions<Result<NoInfer<Output>>>, "queue"> & Cancellable = {},
+  options: Omit<StepOptions<Result<NoInfer<Output>>>, "queue" | "concurrency" | "rate"> &
+    Cancellable = {},
 ): Promise<Result<Output>> {
   const body = asStep((_, attempt) => closure(attempt));
   if (!activeTask()) return runPlain(name, body, {});
@@ -59,6 +60,9 @@ export function runStep<Output>(
     const { signal, ...rest } = options;
     if (typeof closure !== "function" || "queue" in rest) {
       throw new Permanent("runStep: expected a name, a closure and options without `queue`");
+    }
+    if ("concurrency" in rest || "rate" in rest) {
+      throw new Permanent("runStep: a closure cannot have `concurrency` or `rate`; use app.step()");
     }
     const uses = /^[A-Za-z0-9][\w.-]{0,63}$/.test(name) && !BUILT_IN.has(name) ? name : "inline";
     const step = { uses, ...stepFields(rest) };

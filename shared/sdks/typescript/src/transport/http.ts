@@ -15,7 +15,7 @@ export const LONG_POLL_MS = 25_000;
 const QUIET_RETRIES = 5;
 
 export interface Call {
-  method: "GET" | "POST" | "PUT";
+  method: "GET" | "POST" | "PUT" | "DELETE";
   /** Unescaped path segments below `/v1`, or a complete path returned by the API. */
   path: string[] | string;
   query?: Record<string, string | number | undefined>;
@@ -113,7 +113,7 @@ export class Http {
     const { status, location } = response;
     const problem = objectOf(response) as Schemas["Problem"] | undefined;
     const isOurs = typeof problem?.type === "string" && /\/[a-z_]+$/.test(problem.type);
-    if (isOurs) return new ApiError(status, problem);
+    if (isOurs) return ApiError.of(status, problem);
     if (status === 413) {
       const detail = `the request is too large for the proxy at ${origin.origin}; raise its limit`;
       return new ApiError(status, { detail });

@@ -9,6 +9,7 @@ import { loadWebSocket } from "../transport/websocket.js";
 import type { Schemas } from "../types.js";
 import { Connection, type ConnectionListener } from "./connection.js";
 import type { Pool } from "./pool.js";
+import { DeclaredSchedules } from "./schedules.js";
 
 /** How long one HTTP claim waits for a step. */
 const CLAIM_MS = 20_000;
@@ -25,6 +26,7 @@ const UNSTABLE_MAX = 3;
 const LEAVE_MS = 2000;
 
 export class Intake {
+  readonly schedules = new DeclaredSchedules();
   private readonly stopping = new AbortController();
   /** Aborted when shutdown no longer waits for an unresponsive API. */
   private readonly abandoning = new AbortController();
@@ -44,6 +46,7 @@ export class Intake {
     try {
       while (!signal.aborted) {
         const announced = await this.retrying(() => this.announce(false, signal));
+        await this.retrying(() => this.schedules.apply(signal));
         if (!announced || signal.aborted) return;
         const startedAt = performance.now();
         const { wasOpen, reason } = await this.connect(announced);

@@ -80,9 +80,15 @@ export class Worker {
     return this;
   }
 
-  /** Registers a durable function without its steps. `App.worker` registers both. */
-  task(definition: TaskDefinition): this {
-    this.pool.functions.definitions.set(definition.name, definition);
+  /**
+   * Registers a durable function without its steps. `App.worker` registers both. `owner` has the
+   * credentials for the function's `cron` schedule; the default is the worker's own.
+   */
+  task(definition: TaskDefinition, owner?: Address): this {
+    const { name, schedule } = definition;
+    this.pool.functions.definitions.set(name, definition);
+    if (schedule)
+      this.intake.schedules.add(name, schedule, owner ? new Http(owner) : this.pool.http);
     return this;
   }
 
