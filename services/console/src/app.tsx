@@ -6,6 +6,7 @@ import { client, entriesOf, onSignedOut, type Schemas, unwrap } from "./lib/api"
 import { useLive } from "./lib/live";
 import { Inbox, InboxContext } from "./pages/inbox";
 import { REPORT, Report } from "./pages/report";
+import { SCHEDULES, Schedules } from "./pages/schedules";
 import { SignIn } from "./pages/sign-in";
 import { Submit } from "./pages/submit";
 import { Task } from "./pages/task";
@@ -49,6 +50,7 @@ function Frame({ onSignOut }: { onSignOut: () => void }) {
         <Router>
           <Route path="/" component={Tasks} />
           <Route path={REPORT} component={Report} />
+          <Route path={SCHEDULES} component={Schedules} />
           <Route path="/tasks/:id" component={Task} />
           <Route path="/inbox" component={Inbox} />
           <Route path="/workers" component={Workers} />
@@ -80,6 +82,7 @@ function Navigation({ onSignOut }: { onSignOut: () => void }) {
       name: waiting > 0 ? `Inbox (${waiting}${inbox.value?.more ? "+" : ""})` : "Inbox",
     },
     { href: "/workers", name: "Queues and workers" },
+    { href: SCHEDULES, name: "Schedules" },
     { href: REPORT, name: "Report" },
     { href: "/submit", name: "Submit" },
   ];

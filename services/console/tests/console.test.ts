@@ -6,6 +6,7 @@ import {
   type Browser,
   type BrowserContext,
   chromium,
+  type Locator,
   type Page,
   type Request,
 } from "playwright-core";
@@ -70,6 +71,11 @@ const asks = (text: string) => ({
 });
 
 const button = (name: string) => page.getByRole("button", { name, exact: true });
+
+async function confirm(within: Locator, name: string): Promise<void> {
+  await within.getByRole("button", { name }).click();
+  await page.getByRole("dialog").getByRole("button", { name }).click();
+}
 
 test("a plan is submitted and followed to its end", async () => {
   await page.goto("/submit");
@@ -517,6 +523,49 @@ test("a queue shows what waits in it, and how its attempts have ended", async ()
   await server.post(`/v1/tasks/${busy}/stop`, {});
 });
 
+test("a limit shows its holder, and a queue can be paused", async () => {
+  const step = {
+    uses: "exec",
+    with: { command: ["sleep", "600"] },
+    concurrency: { key: "db", max: 1 },
+  };
+  const steps = ["one", "two"].map((id) => ({ id, ...step }));
+  const id = await server.submit({ kind: "limited", steps });
+  await server.post("/v1/queues/default", { max_depth: 100_000 });
+  await expect
+    .poll(async () => (await fetch(`${server.url}/v1/limits`)).text(), { timeout: 10_000 })
+    .toContain('"waiting":1');
+  await page.goto("/workers");
+  await page
+    .getByRole("row", { name: /^db concurrency 1 at a time 1 1/ })
+    .getByRole("link", { name: id })
+    .waitFor();
+  const queue = page.locator(".queues li", { has: page.getByRole("heading", { name: "default" }) });
+  await queue.getByText("1 throttled, maximum depth 100000").waitFor();
+  await confirm(queue, "Pause");
+  await queue.locator(".state-paused").waitFor();
+  await confirm(queue, "Resume");
+  await queue.locator(".state-paused").waitFor({ state: "detached" });
+  await server.post(`/v1/tasks/${id}/stop`, {});
+});
+
+test("a schedule is paused, resumed and run", async () => {
+  const plan = { kind: "yearly", steps: [costs({})] };
+  await server.post(
+    "/v1/schedules/new-year",
+    { cron: "0 0 1 1 *", timezone: "Asia/Tokyo", plan },
+    "PUT",
+  );
+  await page.goto("/tasks/schedules");
+  const row = page.getByRole("row", { name: /^new-year/ });
+  await confirm(row, "Pause");
+  await row.locator(".state-paused").waitFor();
+  await confirm(row, "Resume");
+  await row.getByText(/-01-01 00:00:00 \+09:00/).waitFor();
+  await confirm(row, "Run now");
+  await page.locator("header .state", { hasText: "completed" }).waitFor();
+});
+
 test("a Markdown file is shown, and runs nothing", async () => {
   const text = `# Notes\n\n- **one**\n\n[link](javascript:alert(1)) ${MARKUP}`;
   const command = ["sh", "-c", 'printf %s "$0" > notes.md', text];
@@ -532,7 +581,7 @@ test("no page has a serious fault of accessibility", async () => {
   const axe = await readFile(resolve("node_modules/axe-core/axe.min.js"), "utf8");
   for (const colorScheme of ["light", "dark"] as const) {
     await page.emulateMedia({ colorScheme });
-    const others = ["/inbox", "/workers", "/tasks/report", "/submit"];
+    const others = ["/inbox", "/workers", "/tasks/report", "/tasks/schedules", "/submit"];
     for (const path of ["/", `/tasks/${id}?step=publish`, ...others]) {
       await page.goto(path);
       await page.getByRole("heading", { level: 1 }).waitFor();

@@ -71,9 +71,9 @@ export class Server {
     await this.post(`${path}/answers`, { answer, digest });
   }
 
-  async post<T>(path: string, body: object): Promise<T> {
+  async post<T>(path: string, body: object, method: "POST" | "PUT" = "POST"): Promise<T> {
     const headers = { "Content-Type": "application/json" };
-    const request = { method: "POST", headers, body: JSON.stringify(body) };
+    const request = { method, headers, body: JSON.stringify(body) };
     const answer = await fetch(this.url + path, request);
     const given = (await answer.json()) as T & { detail?: string };
     if (!answer.ok) throw new Error(given.detail);

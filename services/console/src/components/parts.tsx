@@ -45,6 +45,31 @@ export function Failure({ error }: { error: Error | undefined }) {
   );
 }
 
+interface TableProps {
+  label: string;
+  columns: string[];
+  children: ComponentChildren;
+}
+
+/** A table that scrolls sideways on a narrow screen. The children are its rows. */
+export function Table({ label, columns, children }: TableProps) {
+  return (
+    // biome-ignore lint/a11y/noNoninteractiveTabindex: a region that scrolls needs the keyboard
+    <section class="scroll" aria-label={label} tabIndex={0}>
+      <table>
+        <thead>
+          <tr>
+            {columns.map((name) => (
+              <th key={name}>{name}</th>
+            ))}
+          </tr>
+        </thead>
+        <tbody>{children}</tbody>
+      </table>
+    </section>
+  );
+}
+
 /** Names the page in the browser's tabs and history. */
 export function useTitle(title: string): void {
   useEffect(() => {

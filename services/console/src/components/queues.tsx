@@ -1,9 +1,10 @@
 // Each queue's backlog, workers and throughput over the last hour.
 
+import { pauseQueue, resumeQueue } from "../lib/actions";
 import { client, type Schemas, unwrap } from "../lib/api";
 import { useLive } from "../lib/live";
 import { plural, span } from "../lib/text";
-import { Failure } from "./parts";
+import { ActionButton, Failure, State } from "./parts";
 
 type Minute = Schemas["QueueMinute"];
 
@@ -11,8 +12,8 @@ const MINUTE_MS = 60_000;
 const MINUTES = 60;
 const HEIGHT = 24;
 
-export function Queues() {
-  const { value, error } = useLive("queues", () => unwrap(client.GET("/v1/queues")), 3000);
+export function Queues({ isAdmin }: { isAdmin: boolean }) {
+  const { value, error, reload } = useLive("queues", () => unwrap(client.GET("/v1/queues")), 3000);
   return (
     <>
       <h2>Queues</h2>
@@ -21,10 +22,21 @@ export function Queues() {
       <ol class="queues">
         {value?.queues.map((queue) => (
           <li key={queue.queue}>
-            <h3>{queue.queue}</h3>
+            <div class="name">
+              <h3>{queue.queue}</h3>
+              {queue.paused && <State name="paused" />}
+              {isAdmin && (
+                <ActionButton
+                  action={(queue.paused ? resumeQueue : pauseQueue)(queue.queue)}
+                  onDone={reload}
+                />
+              )}
+            </div>
             <p>
               {queue.ready} ready
               {queue.oldest_ready_ms != null && `, longest wait ${span(queue.oldest_ready_ms)}`}
+              {queue.throttled ? `, ${queue.throttled} throttled` : ""}
+              {queue.max_depth != null && `, maximum depth ${queue.max_depth}`}
               <br />
               {queue.workers > 0 ? plural(queue.workers, "worker") : "No workers online"}
             </p>

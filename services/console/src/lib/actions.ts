@@ -269,3 +269,62 @@ function entries(text: string): string[] {
 function text(entries: string[] | null | undefined): string {
   return entries?.join(" ") ?? "";
 }
+
+export function pauseQueue(name: string): Action {
+  const says = `Workers take no more steps from ${name}. Running attempts can finish.`;
+  return changeQueue(name, "Pause", says);
+}
+
+export function resumeQueue(name: string): Action {
+  return changeQueue(name, "Resume", `Workers take steps from ${name} again.`);
+}
+
+function changeQueue(name: string, title: "Pause" | "Resume", says: string): Action {
+  const request = { params: { path: { name } }, body: { paused: title === "Pause" } };
+  return {
+    title,
+    says,
+    fields: [],
+    command: () => `standfast queue ${title.toLowerCase()} ${name}`,
+    run: () => unwrap(client.POST("/v1/queues/{name}", request)),
+  };
+}
+
+export function pauseSchedule(name: string): Action {
+  return {
+    title: "Pause",
+    says: `${name} starts no runs until it is resumed. Tasks that it has started continue.`,
+    fields: [],
+    command: () => `standfast schedule pause ${name}`,
+    run: () => unwrap(client.POST("/v1/schedules/{name}/pause", { params: { path: { name } } })),
+  };
+}
+
+export function resumeSchedule(name: string): Action {
+  return {
+    title: "Resume",
+    says: `${name} continues with its next run. Missed runs do not start.`,
+    fields: [],
+    command: () => `standfast schedule resume ${name}`,
+    run: () => unwrap(client.POST("/v1/schedules/{name}/resume", { params: { path: { name } } })),
+  };
+}
+
+export function triggerSchedule(name: string, onStarted: (task: string) => void): Action {
+  return {
+    title: "Run now",
+    says: `Starts a run of ${name} in addition to its scheduled ones. Its overlap policy applies.`,
+    fields: [],
+    command: () => `standfast schedule trigger ${name}`,
+    run: async () => {
+      const request = { params: { path: { name } } };
+      const { outcome, task, error } = await unwrap(
+        client.POST("/v1/schedules/{name}/trigger", request),
+      );
+      if (error) throw new Error(error);
+      if (outcome === "skipped")
+        throw new Error(`Skipped: the previous run, ${task}, is unfinished.`);
+      if (task) onStarted(task);
+    },
+  };
+}
