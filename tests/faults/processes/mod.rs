@@ -2,7 +2,9 @@
 
 mod kill_resume;
 mod leaks;
+mod limits;
 mod orphaned_steps;
 mod random_kills;
+mod schedules;
 mod shutdown;
 mod stalled_workers;
