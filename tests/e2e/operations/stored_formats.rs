@@ -400,3 +400,40 @@ fn tasks_continue_from_a_data_directory_in_format_9() {
 async fn tasks_continue_from_redis_in_format_9() {
     assert_eq!(check_redis("format-9", |run| wake_functions(run)).await, [9, 9]);
 }
+
+/// Checks the stored limits, schedule, trigger and queue settings, and raises the rate for which
+/// two tasks wait. Returns the tasks of that rate.
+fn raise_rate(run: impl Fn(&[&str]) -> String) -> Vec<String> {
+    assert!(run(&["limit", "list"]).contains("2 at a time"));
+    assert!(run(&["schedule", "list"]).contains("0 3 * * * Europe/Berlin"));
+    assert!(run(&["trigger", "list"]).contains("order.*"));
+    assert!(run(&["queues"]).contains("paused"));
+    run(&["trigger", "delete", "orders"]);
+    let page: Value = serde_json::from_str(&run(&["list", "--json"])).unwrap();
+    let mut limited = Vec::new();
+    for task in page["tasks"].as_array().unwrap() {
+        let id = task["id"].as_str().unwrap();
+        assert!(run(&["verify", id]).contains("the hash chain is intact"));
+        match task["kind"].as_str().unwrap() {
+            "limited" => limited.push(id.to_owned()),
+            _ => assert!(run(&["explain", id]).contains("unless a step starts by")),
+        }
+    }
+    assert!(run(&["explain", &limited[0]]).contains("is waiting for rate limit `model`"));
+    run(&["limit", "set", "model", "--limit", "100", "--per", "1s"]);
+    limited
+}
+
+#[test]
+fn tasks_continue_from_a_data_directory_in_format_10() {
+    let run = runner("format-10/embedded");
+    for id in raise_rate(&run) {
+        run(&["run", "--resume", &id]);
+        assert!(run(&["verify", &id]).contains("the hash chain is intact"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tasks_continue_from_redis_in_format_10() {
+    assert_eq!(check_redis("format-10", |run| raise_rate(run)).await.len(), 3);
+}
