@@ -23,6 +23,7 @@ from standfast import Attempt, Worker
 
 # An operation is repeated until it has used this much, since the kernel counts in steps of 10 ms.
 SAMPLE_SECONDS = 0.5
+RATIO_MAX = 15
 
 
 def run_worker(url: str, token: str, finished: Any) -> None:
@@ -126,12 +127,16 @@ def main() -> None:
     parser.add_argument("--binary", type=Path, default=Path("target/release/standfast"))
     parser.add_argument("--steps", type=int, default=10_000, help="size of the larger task")
     options = parser.parse_args()
+    ratios = []
     for shape in ["added", "planned"]:
         sizes = [options.steps // 10, options.steps]
         small, large = (measure(options.binary.resolve(), shape, size) for size in sizes)
         for name, seconds in large.items():
             ratio = seconds / small[name]
             print(f"{shape:8} {name:8} {small[name]:7.3f} s {seconds:7.3f} s {ratio:5.1f}x")
+            ratios.append(ratio)
+    if max(ratios) > RATIO_MAX:
+        raise SystemExit(f"ten times the steps cost more than {RATIO_MAX} times as much")
 
 
 if __name__ == "__main__":
