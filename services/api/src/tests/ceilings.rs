@@ -85,6 +85,24 @@ async fn commands_that_change_what_runs_or_may_be_spent_respect_the_ceiling() {
 }
 
 #[tokio::test]
+async fn an_allowed_step_cannot_be_amended_to_feed_a_forbidden_one() {
+    let fixture = Fixture::start().await;
+    let plan = json!({"kind": "test", "operators": ["user:op"], "wait_for_handlers": true,
+        "steps": [
+        {"id": "first", "uses": "echo"},
+        {"id": "price", "uses": "echo", "needs": ["first"]},
+        {"id": "pay", "uses": "pay", "needs": "price", "with": {"n": "${{ steps.price.output }}"}},
+    ]});
+    let admin = format!("Bearer {}", fixture.world.token(Role::Admin, "user:admin").await);
+    let submit = request("POST", "/v1/tasks", &[JSON, ("authorization", &admin)], plan.to_string());
+    let task = fixture.world.send(submit).await.json()["id"].as_str().unwrap().to_owned();
+    let amend = json!({"inputs": {"price": {"n": 2}}});
+    let rejected = Fixture { task, ..fixture }.command(1, "/amend", amend).await;
+    assert_eq!(rejected.status, 403, "{}", rejected.json());
+    assert!(rejected.json()["detail"].as_str().unwrap().contains("affects step `pay`"));
+}
+
+#[tokio::test]
 async fn a_low_ceiling_still_allows_deciding_and_holding_back() {
     let fixture = Fixture::start().await;
     for (path, body) in [

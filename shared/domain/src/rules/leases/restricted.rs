@@ -45,15 +45,13 @@ pub(crate) fn check(
 /// Returns the steps that a change runs again, or whose input it may alter.
 fn affected_steps(view: &View, change: &Change) -> Result<Vec<StepId>, DecideError> {
     Ok(match change {
-        Change::TaskAmended(amendment) => {
-            amendment.inputs.iter().map(|input| input.step.clone()).collect()
+        // A step's input decides its output, which later steps read.
+        Change::TaskAmended(amendment) if !amendment.inputs.is_empty() => {
+            let amended = amendment.inputs.iter().map(|input| input.step.clone());
+            amended.chain(unsettled_steps(view)?).collect()
         }
-        // The input of a `uses: approval` step is its output, which later steps read.
-        Change::InputModified { step, .. } if view.definition(step)?.plan.approval.is_none() => {
-            unsettled_steps(view)?
-        }
-        Change::InputModified { step, .. }
-        | Change::HoldAnswered {
+        Change::InputModified { step, .. } => [vec![step.clone()], unsettled_steps(view)?].concat(),
+        Change::HoldAnswered {
             step: Some(step),
             answer: Answer::Retry | Answer::SendAlso | Answer::NotHappened | Answer::Grant,
             ..
