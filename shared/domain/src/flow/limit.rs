@@ -210,7 +210,9 @@ impl Limit {
         }
         let mut recent = self.grants.iter().filter(|(_, at)| at.after(GRANT_DELAY_MAX) >= now);
         let id = recent.clone().next().map(|_| grant_id(ticket))?;
-        recent.find(|grant| grant.0 == id).map(|(_, at)| now.max(*at))
+        recent
+            .find(|grant| grant.0 == id)
+            .map(|(_, at)| now.max(*at).min(now.after(GRANT_DELAY_MAX)))
     }
 
     fn grant(&mut self, waiter: &Waiter, now: Time) -> Option<Time> {

@@ -129,6 +129,16 @@ fn acquire_is_idempotent() {
 }
 
 #[test]
+fn a_grant_from_a_clock_that_is_ahead_does_not_stall_a_worker() {
+    let mut gate = Gate::new(rate(1, Span::from_secs(1), 1));
+    for now in [START.after(Span::from_secs(60)), START] {
+        gate.now = now;
+        gate.arrive(1, &Rank::default());
+    }
+    assert!(gate.started[1].1.since(START) < Span::from_secs(1));
+}
+
+#[test]
 fn a_late_release_does_not_free_the_slot_of_the_next_attempt() {
     let mut gate = Gate::new(Terms::Max(1));
     gate.acquire(Ticket { attempt: 2, ..ticket(1) }, (&Rank::default(), 1), false);

@@ -11,10 +11,12 @@ impl Oracle<'_> {
         self.check_start();
     }
 
-    /// Returns the claims of steps that have a field. Undos do not inherit limits.
+    /// Returns the claims of steps that have a field. Undos and chain links have no limits.
     fn claims_with(&self, field: &str) -> Vec<(&Task, &Event)> {
         let has_field = |(task, claim): &(&Task, &Event)| {
-            !role(&claim.step).is_empty() && self.definition(task, &claim.step)[field].is_object()
+            !role(&claim.step).is_empty()
+                && !claim.step.contains("_link")
+                && self.definition(task, &claim.step)[field].is_object()
         };
         self.events("claimed").filter(has_field).collect()
     }

@@ -198,6 +198,8 @@ impl Actor {
                 conflicts.push(round.id);
                 continue;
             }
+            // After the store's clock was set back, this process's time is ahead of it.
+            let now = now.max(round.now);
             let messages = pending.remove(&round.id).unwrap_or_default();
             for (message, start) in messages.into_iter().zip(&round.starts) {
                 let delay = start.map(|at| at.since(now).to_std());

@@ -19,7 +19,7 @@ pub(super) struct Round {
     /// The `due` and `waiting` of the stored record.
     stored: (Option<Time>, u64),
     queued: Vec<Waiter>,
-    now: Time,
+    pub now: Time,
 }
 
 impl Round {
