@@ -20,6 +20,7 @@ from ._machine import AttemptMachine, Settings
 from ._transport.loops import TaskSet
 from ._transport.retries import backoff
 from ._transport.session import RESPONSE_SECONDS, Call, path
+from ._worker.chunks import ChunkWriter
 from ._worker.declared_effect import HANDLER_EFFECT, DeclaredEffect, needs_intent
 from ._worker.effects import LIMITS, EffectExchange
 from ._worker.invocation import Invocation
@@ -28,7 +29,7 @@ from ._worker.logs import LogWriter
 from ._worker.outcomes import completion_of, failed, is_fenced, report_answer
 from ._worker.socket import Reply, now_ms
 from ._worker.state import AttemptState, Perform, Returned
-from .errors import ApiError, AttemptEnded, LimitReached, StandfastError
+from .errors import ApiError, AttemptEnded, LimitReached, Permanent, StandfastError
 from .types import Json
 
 HEARTBEAT_SECONDS = 10.0
@@ -73,6 +74,7 @@ class RunningAttempt(AttemptState):
         self._effects: dict[str, EffectExchange] = {}
         self._declared: DeclaredEffect | None = None
         self._log: LogWriter | None = None
+        self._chunks: ChunkWriter | None = None
         #: Set while the handler runs.
         self._invocation: Invocation | None = None
         self._has_slot = has_slot
@@ -224,13 +226,13 @@ class RunningAttempt(AttemptState):
         return {**body, "cost": cost} if cost else body
 
     def _report(self, kind: str, body: Json) -> None:
-        if self._log:
-            self._tasks.spawn(self._report_after(self._log, kind, body))
+        if self._log or self._chunks:
+            self._tasks.spawn(self._flush_and_report(kind, body))
         else:
             self._request(kind, body, RESPONSE_SECONDS, self._reported)
 
-    async def _report_after(self, writer: LogWriter, kind: str, body: Json) -> None:
-        await writer.flush()
+    async def _flush_and_report(self, kind: str, body: Json) -> None:
+        await asyncio.gather(*(writer.flush() for writer in (self._log, self._chunks) if writer))
         self._request(kind, body, RESPONSE_SECONDS, self._reported)
 
     def _reported(self, response: Json | StandfastError) -> None:
@@ -333,8 +335,27 @@ class RunningAttempt(AttemptState):
         self._progress = text
         self.handle({"type": "progress", "details": True})
 
+    def emit(self, chunk: bytes) -> None:
+        if self._machine.is_over:
+            return
+        if self._chunks is None:
+            url = self._path("chunks")
+            self._chunks = ChunkWriter(self._link.session, url, self._holder, self._tasks)
+        self._chunks.append(chunk)
+
+    async def source(self, name: str, version: str) -> None:
+        try:
+            await self._ask_lease("sources", {"name": name, "version": version})
+        except ApiError as error:
+            if error.status == 422:
+                raise Permanent(f"invalid data source: {error}") from None
+            raise
+
     async def reserve(self, more: dict[str, Fraction]) -> None:
-        call = Call.post(self._path("reserve"), {**self._holder, "cost": self.costs.total(more)})
+        await self._ask_lease("reserve", {"cost": self.costs.total(more)})
+
+    async def _ask_lease(self, route: str, body: Json) -> None:
+        call = Call.post(self._path(route), {**self._holder, **body})
         try:
             response = await self._link.session.send(call)
         except ApiError as error:

@@ -15,12 +15,13 @@ from queue import SimpleQueue
 from typing import Any, TypeVar, cast
 
 from ._client.plans import expand_step, step_target
-from ._codec import clip, decode, encode
+from ._codec import clip, decode, dumps, encode
 from ._handlers import return_type
 from ._transport.loops import settle
+from ._worker.chunks import CHUNK_BYTES_MAX
 from ._worker.costs import Amount, amounts
 from ._worker.state import AttemptState, Returned
-from .errors import AttemptEnded, Permanent, StandfastError
+from .errors import AttemptEnded, Permanent, StandfastError, UsageError
 from .types import Json
 
 ARTIFACT_BYTES_MAX = 64 << 20
@@ -79,6 +80,21 @@ class _BaseAttempt:
         """Reports progress and resets `timeout.heartbeat`. A retry sees it as `last_progress`."""
         self._state.mailbox.post(self._state.progress, clip(str(text), PROGRESS_BYTES_MAX))
 
+    def emit(self, data: Any) -> None:
+        """Appends a chunk to the task's stream, which clients read with `handle.stream()`.
+
+        A chunk is any JSON value of up to 255 KiB. It is sent in the background, and is not part
+        of the task's history.
+        """
+        self._require_step("emit")
+        chunk = dumps(encode(data, "chunk"))
+        if len(chunk) > CHUNK_BYTES_MAX:
+            raise Permanent(
+                f"a chunk can have at most 255 KiB of JSON, not {len(chunk)} bytes; "
+                "split it, or store it as an artifact"
+            )
+        self._state.mailbox.post(self._state.emit, chunk)
+
     def cost(self, *, usd: Amount = 0, usd_micros: int = 0, **usage: Amount) -> None:
         """Records spending: dollars, millionths of a dollar, or other meters such as `tokens`.
 
@@ -107,6 +123,22 @@ class _BaseAttempt:
     def set_result(self, value: Any) -> None:
         """Sets the task's result if this attempt succeeds. A plan's `output` takes precedence."""
         self._state.task_result["result"] = encode(value, "result")
+
+    def _require_step(self, method: str) -> None:
+        if self._state.is_function:
+            raise UsageError(
+                f"`{method}` cannot be used in a task's own code, which is replayed; "
+                "call it in a step"
+            )
+
+    async def _source(self, name: str, version: str) -> None:
+        for field, value in (("name", name), ("version", version)):
+            if not isinstance(value, str) or not value:
+                raise Permanent(
+                    f"a data source's `{field}` must be a non-empty string, not {value!r:.80}"
+                )
+        self._require_step("source")
+        await self._state.source(name, version)
 
     def _submit(self, work: Coroutine[Any, Any, T]) -> concurrent.futures.Future[T]:
         loop = self._state.mailbox.loop
@@ -147,6 +179,14 @@ class Attempt(_BaseAttempt):
         Record the actual amount with `cost` afterwards. For parallel calls, reserve their total.
         """
         self._submit(self._state.reserve(amounts(usd, usd_micros, usage))).result()
+
+    def source(self, name: str, version: str) -> None:
+        """Records that this step reads a version of a data source.
+
+        Raises `LimitReached` if `lease.data` does not allow the source. Once a newer version is
+        announced, the task is blocked before its next side effect.
+        """
+        self._submit(self._source(name, version)).result()
 
     def artifact(self, name: str, data: bytes | str | os.PathLike[str]) -> Json:
         """Stores bytes, a string or the file at a `Path`, replacing any artifact of that name."""
@@ -211,6 +251,10 @@ class AsyncAttempt(_BaseAttempt):
     async def reserve(self, *, usd: Amount = 0, usd_micros: int = 0, **usage: Amount) -> None:
         """Reserves budget before a call. See `Attempt.reserve`."""
         await self._wait(self._state.reserve(amounts(usd, usd_micros, usage)))
+
+    async def source(self, name: str, version: str) -> None:
+        """Records that this step reads a version of a data source. See `Attempt.source`."""
+        await self._wait(self._source(name, version))
 
     async def artifact(self, name: str, data: bytes | str | os.PathLike[str]) -> Json:
         """Stores bytes, a string or the file at a `Path`, replacing any artifact of that name."""

@@ -155,7 +155,7 @@ class Permanent(StandfastError):
 
 
 class LimitReached(StandfastError):
-    """A reservation would exceed the task's budget."""
+    """A reservation would exceed the task's budget, or its lease does not allow a data source."""
 
 
 class RateLimited(StandfastError):

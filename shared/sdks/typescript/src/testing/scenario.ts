@@ -50,6 +50,10 @@ export interface TaskRun<Output> {
   started: { name: string; input: unknown }[];
   checkpoints: string[];
   logs: string[];
+  /** The values passed to `attempt.emit`, including those of failed attempts. */
+  chunks: unknown[];
+  /** The last version passed to `attempt.source`, by name. */
+  sources: Record<string, string>;
   /** The time skipped for sleeps and timeouts. */
   elapsedMs: number;
   /** The journal of the task itself, or of its last continuation. */

@@ -42,6 +42,8 @@ export class World {
     started: [],
     checkpoints: [],
     logs: [],
+    chunks: [],
+    sources: {},
     elapsedMs: 0,
   };
   /** The names of the steps and tasks that were called, by call ID. */
@@ -113,6 +115,8 @@ export class World {
       const run = async () => handler(copy(input, "input"), new Attempt(backend, key));
       const outcome = await run().then(returned, thrown);
       this.record.logs.push(...backend.recorded.logs);
+      for (const chunk of backend.recorded.chunks) this.record.chunks.push(chunk);
+      Object.assign(this.record.sources, backend.recorded.sources);
       this.record.effects.push(...backend.recorded.effects);
       for (const sent of backend.recorded.effects) receipts[sent.name] = sent.receipt;
       const isEffect = effect !== "none" && backend.additions.effectCalls.length === 0;

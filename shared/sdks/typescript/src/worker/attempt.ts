@@ -4,6 +4,7 @@ import { Snapshot } from "../codec.js";
 import { Permanent } from "../errors.js";
 import { expandStep, type Step } from "../plan.js";
 import type { Schemas } from "../types.js";
+import { CHUNK_BYTES_MAX } from "./chunk-writer.js";
 import { type Cost, Costs } from "./costs.js";
 import { diagnostic } from "./diagnostics.js";
 import { EffectCall } from "./effect-call.js";
@@ -51,6 +52,8 @@ export interface AttemptBackend {
   readonly holdsClaim: boolean;
   log(line: string): void;
   progress(details: string): void;
+  emit(chunk: Snapshot): void;
+  source(name: string, version: string): Promise<void>;
   upload(name: string, data: string | Uint8Array): Promise<Schemas["ArtifactView"]>;
   download(artifact: Schemas["InputArtifact"]): Promise<Uint8Array>;
   reserve(cost: Cost): Promise<void>;
@@ -116,6 +119,35 @@ export class Attempt {
   /** Reports progress. It resets `timeout.heartbeat`, and is the next attempt's `lastProgress`. */
   progress(text: string): void {
     this.backend.progress(diagnostic(text, PROGRESS_BYTES_MAX));
+  }
+
+  /**
+   * Appends a chunk to the task's stream, which clients read with `handle.stream()`. A chunk is any
+   * JSON value of up to 255 KiB. It is sent in the background, and is not part of the task's history.
+   */
+  emit(data: unknown): void {
+    const chunk = new Snapshot(data, "chunk");
+    const bytes = Buffer.byteLength(chunk.json);
+    if (bytes > CHUNK_BYTES_MAX) {
+      throw new Permanent(
+        `a chunk can have at most 255 KiB of JSON, not ${bytes} bytes; ` +
+          "split it, or store it as an artifact",
+      );
+    }
+    this.backend.emit(chunk);
+  }
+
+  /**
+   * Records that this step reads a version of a data source. Throws `LimitReached` if `lease.data`
+   * does not allow the source. Once a newer version is announced, the task is blocked before its
+   * next side effect.
+   */
+  async source(name: string, version: string): Promise<void> {
+    for (const [field, value] of Object.entries({ name, version })) {
+      if (typeof value === "string" && value !== "") continue;
+      throw new Permanent(`a data source's \`${field}\` must be a non-empty string`);
+    }
+    await this.backend.source(name, version);
   }
 
   /** Stores a file. Using a name again replaces the file. */

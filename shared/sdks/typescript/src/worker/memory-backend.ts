@@ -2,7 +2,7 @@
 
 import { createHash } from "node:crypto";
 import { isDeepStrictEqual } from "node:util";
-import { copy } from "../codec.js";
+import { copy, type Snapshot } from "../codec.js";
 import { LimitReached, Permanent } from "../errors.js";
 import type { Step } from "../plan.js";
 import type { Schemas } from "../types.js";
@@ -26,6 +26,8 @@ export interface TestOptions {
   requests?: Record<string, unknown>;
   /** The limits beyond which `attempt.reserve` throws `LimitReached`. */
   limits?: Cost;
+  /** The data sources that `attempt.source` allows, as in `lease.data`. The default is all. */
+  data?: string[];
 }
 
 /** Everything that a handler produced. Values are encoded and decoded as by a real worker. */
@@ -35,6 +37,10 @@ export interface TestRun<Output> {
   result: unknown;
   logs: string[];
   progress: string[];
+  /** The values passed to `emit`. */
+  chunks: unknown[];
+  /** The versions passed to `source`, by name. */
+  sources: Record<string, string>;
   artifacts: Record<string, Uint8Array>;
   /** The effects that were sent, in order of completion. */
   effects: { name: string; request: unknown; receipt: unknown }[];
@@ -48,9 +54,14 @@ export class MemoryBackend implements AttemptBackend {
   readonly signal: AbortSignal;
   readonly holdsClaim = true;
   readonly additions = new Additions();
-  readonly recorded: Pick<TestRun<unknown>, "logs" | "progress" | "artifacts" | "effects"> = {
+  readonly recorded: Pick<
+    TestRun<unknown>,
+    "logs" | "progress" | "chunks" | "sources" | "artifacts" | "effects"
+  > = {
     logs: [],
     progress: [],
+    chunks: [],
+    sources: {},
     artifacts: {},
     effects: [],
   };
@@ -83,6 +94,19 @@ export class MemoryBackend implements AttemptBackend {
 
   progress(details: string): void {
     this.recorded.progress.push(details);
+  }
+
+  emit(chunk: Snapshot): void {
+    this.recorded.chunks.push(copy(chunk, "chunk"));
+  }
+
+  async source(name: string, version: string): Promise<void> {
+    const matches = (pattern: string) =>
+      pattern.endsWith("*") ? name.startsWith(pattern.slice(0, -1)) : name === pattern;
+    if (!(this.options.data ?? ["*"]).some(matches)) {
+      throw new LimitReached(`the lease does not allow the data source ${name}`);
+    }
+    this.recorded.sources[name] = version;
   }
 
   async upload(name: string, data: string | Uint8Array): Promise<Schemas["ArtifactView"]> {

@@ -1,6 +1,7 @@
 // Drives one attempt: feeds events to its state machine and performs the resulting actions.
 
 import { setMaxListeners } from "node:events";
+import type { Snapshot } from "../codec.js";
 import { ApiError, AttemptEnded, LimitReached, Permanent } from "../errors.js";
 import type { Completion } from "../functions/protocol.js";
 import type { Handler } from "../handler.js";
@@ -20,6 +21,7 @@ import type { Schemas } from "../types.js";
 import { isFenced, reportAnswer } from "./answers.js";
 import { Additions, Attempt, type AttemptBackend, type Effect } from "./attempt.js";
 import { AttemptLog } from "./attempt-log.js";
+import { ChunkWriter } from "./chunk-writer.js";
 import type { Cost } from "./costs.js";
 import { DeclaredEffect, HANDLER_EFFECT } from "./declared-effect.js";
 import { EffectExchange } from "./effect-exchange.js";
@@ -67,6 +69,7 @@ export class RunningAttempt implements AttemptBackend, CallListener {
   private readonly artifacts = new Set<string>();
   private declared: DeclaredEffect | undefined;
   private attemptLog: AttemptLog | undefined;
+  private chunks: ChunkWriter | undefined;
   private details: string | undefined;
   private outcome: Outcome | undefined;
   /** Why the API rejected the handler's outcome. */
@@ -192,9 +195,34 @@ export class RunningAttempt implements AttemptBackend, CallListener {
     return exchange.result.finally(() => this.effects.delete(name));
   }
 
+  emit(chunk: Snapshot): void {
+    if (this.machine.isOver) return;
+    const call = { method: "POST" as const, path: this.path("chunks") };
+    this.chunks ??= new ChunkWriter(
+      this.label,
+      (batch, signal) =>
+        this.host.http.once({ ...call, body: { ...this.holder, ...batch } }, signal),
+      this.endSignal(),
+    );
+    this.chunks.append(chunk);
+  }
+
+  async source(name: string, version: string): Promise<void> {
+    try {
+      await this.askLease("sources", { name, version });
+    } catch (error) {
+      const isInvalid = error instanceof ApiError && error.status === 422;
+      throw isInvalid ? new Permanent(`invalid data source: ${error.message}`) : error;
+    }
+  }
+
   async reserve(more: Cost): Promise<void> {
-    const body = { ...this.holder, cost: this.additions.costs.total(more) };
-    const call = { method: "POST" as const, path: this.path("reserve"), body };
+    await this.askLease("reserve", { cost: this.additions.costs.total(more) });
+  }
+
+  private async askLease(route: string, fields: object): Promise<void> {
+    const body = { ...this.holder, ...fields };
+    const call = { method: "POST" as const, path: this.path(route), body };
     const signal = AbortSignal.any([this.signal, this.endSignal()]);
     let isCancelled: boolean | undefined;
     try {
@@ -358,7 +386,9 @@ export class RunningAttempt implements AttemptBackend, CallListener {
     body: object,
     isSuccess = false,
   ): Promise<void> {
-    if (this.attemptLog) await this.attemptLog.finish();
+    if (this.attemptLog || this.chunks) {
+      await Promise.all([this.attemptLog?.finish(), this.chunks?.finish()]);
+    }
     let answer: ReportAnswer = "accepted";
     try {
       const request = { type, body, timeoutMs: RESPONSE_MS, release: !this.call.isRunning };

@@ -97,6 +97,7 @@ class TaskHandler(StepHandler):
         state = current.get()
         if not hasattr(state, "sync"):
             raise UsageError(f"{self.name} is a task; test it with `standfast.testing.run_task`")
+        cast(AttemptState, state).is_function = True
         driver = Driver(cast(Host, state), cast(AttemptState, state), self)
         return functools.partial(driver.run, functools.partial(self._main, value))
 

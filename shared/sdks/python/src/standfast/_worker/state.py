@@ -43,6 +43,9 @@ Perform = Callable[[str, str], Awaitable[Returned]]
 class AttemptState(ABC):
     """One attempt. Its methods run on the mailbox's event loop."""
 
+    #: True for the attempt that runs a durable function's own code.
+    is_function = False
+
     def __init__(self, claim: Json, mailbox: Mailbox) -> None:
         self.claim, self.mailbox = claim, mailbox
         self.pid = os.getpid()
@@ -66,6 +69,12 @@ class AttemptState(ABC):
 
     @abstractmethod
     def progress(self, text: str) -> None: ...
+
+    @abstractmethod
+    def emit(self, chunk: bytes) -> None: ...
+
+    @abstractmethod
+    async def source(self, name: str, version: str) -> None: ...
 
     @abstractmethod
     async def reserve(self, more: dict[str, Fraction]) -> None: ...

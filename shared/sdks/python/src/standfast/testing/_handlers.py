@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import Callable, Mapping
+import json
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from fractions import Fraction
 from typing import Any
@@ -39,6 +40,8 @@ class RunOptions(TypedDict, total=False):
     input_artifacts: Mapping[tuple[str, str], bytes]
     #: The budget that `attempt.reserve` checks, such as `{"usd": 1}`.
     limits: Mapping[str, float]
+    #: The data sources that `attempt.source` allows, as in `lease.data`. The default is all.
+    data: Sequence[str]
 
 
 @dataclass
@@ -55,6 +58,10 @@ class HandlerRun:
     checkpoint: str | None = None
     logs: list[str] = field(default_factory=list)
     progress: list[str] = field(default_factory=list)
+    #: The values passed to `emit`.
+    chunks: list[Any] = field(default_factory=list)
+    #: The versions passed to `source`, by name.
+    sources: dict[str, str] = field(default_factory=dict)
     cost: dict[str, float] = field(default_factory=dict)
     artifacts: dict[str, bytes] = field(default_factory=dict)
     #: The requests of the effects that this run sent, by name.
@@ -118,6 +125,7 @@ class LocalAttempt(AttemptState):
     def __init__(self, value: Any, options: RunOptions) -> None:
         self._artifacts = options.get("input_artifacts", {})
         self._limits = options.get("limits", {})
+        self._data = options.get("data", ["*"])
         self._requests: Json = encode(options.get("requests", {}), "requests")
         claim = {
             "task": "test",
@@ -140,6 +148,14 @@ class LocalAttempt(AttemptState):
 
     def progress(self, text: str) -> None:
         self.run.progress.append(text)
+
+    def emit(self, chunk: bytes) -> None:
+        self.run.chunks.append(json.loads(chunk))
+
+    async def source(self, name: str, version: str) -> None:
+        if not any(_matches(pattern, name) for pattern in self._data):
+            raise LimitReached(f"the lease does not allow the data source {name}")
+        self.run.sources[name] = version
 
     async def reserve(self, more: dict[str, Fraction]) -> None:
         if self.cancelled:
@@ -168,6 +184,10 @@ class LocalAttempt(AttemptState):
         if returned.error is None:
             self.run.receipts[name] = encode(returned.value, "receipt")
         return returned
+
+
+def _matches(pattern: str, name: str) -> bool:
+    return name.startswith(pattern[:-1]) if pattern.endswith("*") else name == pattern
 
 
 def _describe(step: str, name: str, content: bytes) -> Json:

@@ -71,6 +71,10 @@ class TaskRun:
     started: list[StepRun] = field(default_factory=list)
     checkpoints: list[str] = field(default_factory=list)
     logs: list[str] = field(default_factory=list)
+    #: The values passed to `attempt.emit`, including those of failed attempts.
+    chunks: list[Any] = field(default_factory=list)
+    #: The last version passed to `attempt.source`, by name.
+    sources: dict[str, str] = field(default_factory=dict)
     cost: dict[str, float] = field(default_factory=dict)
     #: The time that was skipped.
     elapsed: timedelta = timedelta()

@@ -181,5 +181,7 @@ class Simulation(MemoryJournal):
         run.steps.append(step)
         run.effects += [step] if was_sent else map(StepRun._make, state.run.effects.items())
         run.logs += state.run.logs
+        run.chunks += state.run.chunks
+        run.sources |= state.run.sources
         for meter, amount in state.costs.total().items():
             run.cost[meter] = round(run.cost.get(meter, 0) + amount, 6)
