@@ -12,6 +12,7 @@ from .durable import (
     current_attempt,
     now,
     patched,
+    propose,
     random,
     request_input,
     run_step,
@@ -32,6 +33,7 @@ from .errors import (
     ConfigurationError,
     Expired,
     LimitReached,
+    NotAccepted,
     NotSent,
     Permanent,
     QueueFull,
@@ -48,6 +50,7 @@ from .errors import (
     Unreachable,
     UsageError,
 )
+from .feedback import Feedback
 from .handles import AsyncTaskHandle, TaskHandle
 from .worker import Worker
 
@@ -67,7 +70,9 @@ __all__ = [
     "CodecError",
     "ConfigurationError",
     "Expired",
+    "Feedback",
     "LimitReached",
+    "NotAccepted",
     "NotSent",
     "Permanent",
     "QueueFull",
@@ -93,6 +98,7 @@ __all__ = [
     "current_attempt",
     "now",
     "patched",
+    "propose",
     "random",
     "request_input",
     "run_step",

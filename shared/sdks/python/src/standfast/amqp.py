@@ -159,6 +159,11 @@ class AmqpPublisher:
         body = encode({"name": name, "task": task, "key": key, "payload": payload}, "signal")
         return self._send("signal", body, self._properties(id, wait))
 
+    def announce_source(self, name: str, version: str, *, wait: bool = True) -> Json:
+        """Announces the current version of a data source. See `Client.announce_source`."""
+        body = encode({"name": name, "version": version}, "source")
+        return self._send("source.announce", body, self._properties(None, wait))
+
     def _session(self) -> _Session:
         pid = os.getpid()
         return self._sessions.get(pid) or self._sessions.setdefault(

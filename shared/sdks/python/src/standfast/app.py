@@ -10,6 +10,7 @@ from typing import Any, ParamSpec, Protocol, TypeVar, overload
 from typing_extensions import TypedDict, Unpack
 
 from ._client.plans import check_options, function_fields, schedule_fields
+from ._functions.acceptance import Acceptance, AcceptingHandler
 from ._functions.cache import CACHE_BYTES, CACHE_SIZE, Cache
 from ._functions.handlers import StepHandler, TaskHandler
 from ._functions.steps import step_defaults
@@ -17,7 +18,7 @@ from ._worker.costs import NAME
 from ._worker.schedules import DeclaredSchedules
 from .client import Client
 from .definitions import Step, Task
-from .types import Json, ScheduleOptions, StepOptions, TaskOptions
+from .types import AcceptanceOptions, Json, ScheduleOptions, StepOptions, TaskOptions
 from .worker import Worker
 
 P = ParamSpec("P")
@@ -98,11 +99,19 @@ class App:
         *,
         name: str | None = None,
         cron: str | ScheduleOptions | None = None,
+        acceptance: AcceptanceOptions | None = None,
         **options: Unpack[TaskOptions],
     ) -> _TaskDecorator: ...
 
     def task(
-        self, function: Any = None, /, *, name: str | None = None, cron: Any = None, **options: Any
+        self,
+        function: Any = None,
+        /,
+        *,
+        name: str | None = None,
+        cron: Any = None,
+        acceptance: Any = None,
+        **options: Any,
     ) -> Any:
         """Defines a task: a function that survives restarts by replaying its calls' results.
 
@@ -110,11 +119,17 @@ class App:
 
         With `cron`, each worker creates or updates a schedule with the task's name when it starts.
         Removing `cron` does not delete the schedule.
+
+        With `acceptance`, the task completes only with an accepted result. See `propose`.
         """
 
         def define(function: Callable[P, R]) -> Task[P, R]:
             defaults = {"queue": self._queue, **function_fields(options)}
-            handler = TaskHandler(function, name, defaults)
+            handler = (
+                TaskHandler(function, name, defaults)
+                if acceptance is None
+                else AcceptingHandler(function, name, defaults, Acceptance.of(acceptance))
+            )
             task: Task[P, R] = Task(self, handler, defaults)
             schedule = None if cron is None else _schedule(handler, cron)
             self._register(handler, task, defaults["queue"])

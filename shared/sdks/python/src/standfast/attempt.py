@@ -58,6 +58,18 @@ class _BaseAttempt:
         self.idempotency_key = f"{self.task}/{self.step}/{self.round}"
         #: The key of the effect that the step declares, if any. It stays the same across rounds.
         self.effect_key = state.effect_key
+        #: The meters that the task's lease limits, such as `usd`.
+        self.limited: tuple[str, ...] = tuple(claim.get("limited", ()))
+
+    @property
+    def workspace(self) -> Path:
+        """The directory that the task's steps share. Changes are saved if this attempt succeeds."""
+        if self._state.workspace is None:
+            raise UsageError(
+                "there is no workspace here; set `workspace=True` on the step, and run it in a "
+                "task or with `standfast.testing`"
+            )
+        return self._state.workspace
 
     @property
     def cancelled(self) -> bool:

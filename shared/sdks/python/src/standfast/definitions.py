@@ -108,6 +108,15 @@ class Step(_Definition[P, R]):
         fields = {k: v for k, v in self._fields.items() if k != "on_failure"}
         return {"uses": self.name, **queue, **fields}
 
+    def _as_check(self) -> Callable[[Any], Call]:
+        try:
+            self._handler.arguments((None,), {})
+        except TypeError:
+            raise TypeError(
+                f"check step {self.name} must take one argument: the proposed result"
+            ) from None
+        return lambda result: self._call(self._handler.arguments((result,), {}))
+
     def _as_undo(self) -> Json:
         try:
             given = self._handler.arguments(("${{ effect.receipt }}",), {})

@@ -19,6 +19,7 @@ from typing_extensions import TypeVar, Unpack
 from ._client.continuations import CONTINUED_AS
 from ._client.plans import NO_INPUT, duration_field
 from ._codec import decode, encode
+from ._functions.acceptance import proposals
 from ._functions.calls import Call
 from ._functions.context import dispatch, execution_for, make, scopes
 from ._functions.execution import Execution
@@ -28,6 +29,7 @@ from ._functions.steps import child_call, step_fields
 from ._worker.state import AttemptState, Returned, current
 from .attempt import AsyncAttempt, Attempt
 from .errors import UsageError
+from .feedback import Feedback
 from .testing._handlers import LocalAttempt
 from .types import Duration, Json, StepOptions
 
@@ -117,6 +119,18 @@ def request_input(
     fields = {"says": question, **_wait_fields(timeout, by)}
     step = encode({"uses": "input", "with": fields, "args": args}, "request_input")
     return _make(Call("input", "input", question, step, _decoder(result_type)))
+
+
+def propose(result: Any) -> Pending[Feedback | None]:
+    """Submits a result to the task's `acceptance`. Returns feedback, or `None` if it is accepted.
+
+    Raises `NotAccepted` if the last round ends with a rejection.
+    """
+    execution, own = execution_for("propose"), proposals.get()
+    if own is None:
+        raise UsageError('`propose` needs a task with @app.task(acceptance={"check": …})')
+    work = own.propose(encode(result, "result"))
+    return cast(Pending[Feedback | None], dispatch(execution, work))
 
 
 def checkpoint(name: str) -> Pending[None]:

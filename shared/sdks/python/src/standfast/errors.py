@@ -6,6 +6,7 @@ import re
 from datetime import timedelta
 from typing import Any
 
+from .feedback import Feedback
 from .types import TaskResult
 
 
@@ -190,6 +191,18 @@ class UsageError(Permanent):
     """A durable call was made in the wrong place or the wrong way. The message has the fix."""
 
 
+class NotAccepted(Permanent):
+    """A task's result was rejected, and it has no round left or has already returned."""
+
+    def __init__(self, message: str, feedback: Feedback) -> None:
+        super().__init__(message, feedback)
+        #: The last feedback.
+        self.feedback = feedback
+
+    def __str__(self) -> str:
+        return str(self.args[0])
+
+
 class CallError(Permanent):
     """A call in a task did not succeed. If the task does not catch this, it fails permanently."""
 
@@ -203,8 +216,9 @@ class CallError(Permanent):
         #: The class name of the original exception, such as `KeyError`, if there was one.
         self.type: str | None = error.get("type")
         self.traceback: str | None = error.get("stack")
-        detail = f": {self.message}" if self.message != self.status else ""
-        super().__init__(f"step {self.step} {self.status}{detail}")
+        is_repeated = self.message == self.status or self.message.startswith(f"{self.status} by ")
+        text = self.message if is_repeated else f"{self.status}: {self.message}"
+        super().__init__(f"step {self.step} {text}")
         if self.traceback:
             self.__cause__ = RemoteTraceback(f"\n{self.traceback.rstrip()}")
 

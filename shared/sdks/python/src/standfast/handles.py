@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import AsyncGenerator, Iterator, Mapping
 from datetime import timedelta
 from typing import Any, Generic, TypeVar, cast
 
+from ._client.blocking import iterate
 from ._client.continuations import Chain
 from ._client.operations import Operations
 from ._client.plans import task_id
 from ._client.results import output_of, seconds
 from ._transport.loops import block_on
-from .types import Signaled, TaskChange, TaskResult
+from .types import Signaled, StreamEvent, TaskChange, TaskResult
 
 R = TypeVar("R", covariant=True)
 
@@ -49,6 +50,14 @@ class TaskHandle(_Handle, Generic[R]):
         """Returns the task's status, with its output or error if it has one. Does not wait."""
         return block_on(self._chain.status())
 
+    def stream(self, after: int | None = None) -> Iterator[StreamEvent]:
+        """Yields the chunks that the task's steps emit, past and future, and then an `end` event.
+
+        `after` is the `id` of the last event that you have. The stream reconnects automatically,
+        and stays open while the task waits or is blocked.
+        """
+        return iterate(self._chain.stream(after))
+
     def cancel(self, reason: str | None = None, *, mode: str = "halt") -> TaskChange:
         """Cancels the task. `mode` is `halt`, `drain` or `undo`. Idempotent."""
         return block_on(self._chain.send(self._operations.stop, mode=mode, reason=reason))
@@ -81,6 +90,10 @@ class AsyncTaskHandle(_Handle, Generic[R]):
     async def status(self) -> TaskResult:
         """Returns the task's status, with its output or error if it has one. Does not wait."""
         return await self._chain.status()
+
+    def stream(self, after: int | None = None) -> AsyncGenerator[StreamEvent, None]:
+        """Yields the chunks that the task's steps emit. See `TaskHandle.stream`."""
+        return self._chain.stream(after)
 
     async def cancel(self, reason: str | None = None, *, mode: str = "halt") -> TaskChange:
         """Cancels the task. `mode` is `halt`, `drain` or `undo`. Idempotent."""

@@ -26,15 +26,20 @@ def _method(
 def _iterator(
     operation: Callable[Concatenate[Operations, P], AsyncIterator[T]],
 ) -> Callable[Concatenate[BlockingOperations, P], Iterator[T]]:
-    async def advance(items: AsyncIterator[T]) -> T | None:
-        return await anext(items, None)
-
     def method(self: BlockingOperations, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[T]:
-        items = operation(self._operations, *args, **kwargs)
-        while (item := block_on(advance(items))) is not None:
-            yield item
+        yield from iterate(operation(self._operations, *args, **kwargs))
 
     return _document(method, operation)
+
+
+def iterate(items: AsyncIterator[T]) -> Iterator[T]:
+    """Advances an iterator on the background loop, which also finalizes an abandoned one."""
+
+    async def advance() -> T | None:
+        return await anext(items, None)
+
+    while (item := block_on(advance())) is not None:
+        yield item
 
 
 def _document(method: Callable[P, T], operation: Callable[..., Any]) -> Callable[P, T]:
@@ -54,6 +59,7 @@ class BlockingOperations:
     get = _method(Operations.get)
     status = _method(Operations.status)
     events = _iterator(Operations.events)
+    stream = _iterator(Operations.stream)
     wait = _method(Operations.wait)
     explain = _method(Operations.explain)
     step = _method(Operations.step)
@@ -88,6 +94,9 @@ class BlockingOperations:
     lease = _method(Operations.lease)
     change_lease = _method(Operations.change_lease)
     answer = _method(Operations.answer)
+    standing_approvals = _method(Operations.standing_approvals)
+    revoke_standing_approval = _method(Operations.revoke_standing_approval)
+    announce_source = _method(Operations.announce_source)
     signal = _method(Operations.signal)
     stop = _method(Operations.stop)
     pause = _method(Operations.pause)

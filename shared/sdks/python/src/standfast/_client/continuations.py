@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from typing import Any, TypeVar
 
 from ..errors import ApiError, ResultTimeout
-from ..types import TaskResult
+from ..types import StreamEvent, TaskResult
 from .operations import Operations
 from .results import timed_out
 
@@ -26,7 +27,7 @@ class Chain:
     """A task and its successors. A task that has none costs no extra request."""
 
     def __init__(self, operations: Operations, task: str) -> None:
-        self._operations, self._latest = operations, task
+        self._operations, self._first, self._latest = operations, task, task
 
     def _advance(self, result: TaskResult) -> bool:
         if following := successor(result.get("output")):
@@ -46,6 +47,20 @@ class Chain:
         except ResultTimeout:
             raise timed_out(self._latest, timeout) from None
         return result
+
+    async def stream(self, after: int | None) -> AsyncGenerator[StreamEvent, None]:
+        """Joins the tasks' streams. Only the last one's `end` event is passed on."""
+        task: str | None = self._first
+        while current := task:
+            async with contextlib.aclosing(self._operations.stream(current, after)) as events:
+                task = after = None
+                async for event in events:
+                    if event["type"] == "end" and event["state"] == "completed":
+                        task = successor((await self._operations.status(current)).get("output"))
+                    if current != self._first:
+                        event["task"] = current
+                    if not task:
+                        yield event
 
     async def send(self, command: Callable[..., Awaitable[T]], **fields: Any) -> T:
         """Sends a command to the latest task."""

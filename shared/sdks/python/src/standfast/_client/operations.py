@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import builtins
+import contextlib
 import json
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from datetime import datetime
 from typing import Any, TypeVar, cast
 
@@ -26,6 +27,7 @@ from .plans import (
     time_field,
 )
 from .results import WAIT_SECONDS, timed_out
+from .streams import read_stream
 
 T = TypeVar("T")
 
@@ -118,6 +120,18 @@ class Operations:
             if page.get("ended"):
                 return
             after = page["next"]
+
+    async def stream(
+        self, task: str, after: int | None = None
+    ) -> AsyncGenerator[types.StreamEvent, None]:
+        """Yields the chunks that a task's steps emit, past and future, and then an `end` event.
+
+        `after` is the `id` of the last event that you have. Reconnects automatically.
+        """
+        session = (await self._connections.get()).session
+        async with contextlib.aclosing(read_stream(session, task, after)) as events:
+            async for event in events:
+                yield event
 
     async def wait(self, task: str) -> types.Task:
         """Waits until a task ends, and returns it.
@@ -359,11 +373,31 @@ class Operations:
     async def answer(
         self, /, task: str, answer: str, step: str | None = None, **fields: Any
     ) -> types.Answered:
-        """Answers a hold. The fields are `note`, `digest`, `input`, `effect` and `receipt`."""
+        """Answers a hold. The fields are `note`, `digest`, `input`, `effect` and `receipt`.
+
+        With `always=True`, `approve` also covers the task's later calls of the same tool, if
+        `lease.standing` lists it.
+        """
         held = ("tasks", task, "steps", step) if step else ("tasks", task)
         call = _post(*held, "answers", answer=answer, **fields)
         call.idempotent = False
         return await self._send(types.Answered, call)
+
+    async def standing_approvals(self, task: str) -> builtins.list[types.StandingApproval]:
+        """Lists the tools that are approved for the rest of a task."""
+        return [item async for item in self._items("items", "tasks", task, "standing-approvals")]
+
+    async def revoke_standing_approval(self, task: str, tool: str) -> None:
+        """Makes a tool's later calls ask for approval again."""
+        call = Call("DELETE", path("tasks", task, "standing-approvals", tool), raw=True)
+        await self._send(bytes, call)
+
+    async def announce_source(self, name: str, version: str) -> types.Source:
+        """Announces the current version of a data source.
+
+        Tasks that have read another version are blocked before their next side effect.
+        """
+        return await self._send(types.Source, _post("sources", name=name, version=version))
 
     async def signal(self, /, name: str, task: str | None = None, **fields: Any) -> types.Signaled:
         """Sends a signal to one task, or to all tasks that wait for it.

@@ -29,6 +29,7 @@ _STEP_OPTIONS = (
     "effect",
     "undo",
     "cost",
+    "workspace",
     "concurrency",
     "rate",
     "priority",

@@ -8,7 +8,7 @@ import io
 import json
 import os
 import ssl
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 from urllib.parse import quote, urlencode
@@ -118,17 +118,26 @@ class Session:
 
     async def stream(self, call: Call, receive: Callable[[Any], None]) -> None:
         """Sends a call once and passes on each line of the response as it arrives."""
+        async with self._open_lines(call, "application/x-ndjson") as (response, lines):
+            async for line in lines:
+                receive(self._parse(line, response))
+
+    @contextlib.asynccontextmanager
+    async def lines(self, call: Call, media_type: str) -> AsyncIterator[AsyncIterator[bytearray]]:
+        """Sends a call once and provides the response's non-empty lines as they arrive."""
+        async with self._open_lines(call, media_type) as (_, lines):
+            yield lines
+
+    @contextlib.asynccontextmanager
+    async def _open_lines(
+        self, call: Call, media_type: str
+    ) -> AsyncIterator[tuple[aiohttp.ClientResponse, AsyncIterator[bytearray]]]:
         async with self._open(call) as response:
-            if response.content_type != "application/x-ndjson":
+            if response.content_type != media_type:
                 raise self._foreign(response)
             self._confirmed = self._endpoint or self._confirmed
-            buffer = bytearray()
-            async for chunk in response.content.iter_any():
-                buffer += chunk
-                if b"\n" in chunk:
-                    *lines, buffer = buffer.split(b"\n")
-                    for line in filter(None, lines):
-                        receive(self._parse(line, response))
+            async with contextlib.aclosing(_lines(response)) as lines:
+                yield response, lines
 
     async def upgrade(self, path: str) -> aiohttp.ClientWebSocketResponse:
         """Opens a WebSocket."""
@@ -260,6 +269,16 @@ class Session:
                 message += "; start `standfast dev` or set STANDFAST_URL"
         unsent = isinstance(error, (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError))
         return NotConnected(message) if unsent else Unreachable(message)
+
+
+async def _lines(response: aiohttp.ClientResponse) -> AsyncGenerator[bytearray, None]:
+    buffer = bytearray()
+    async for chunk in response.content.iter_any():
+        buffer += chunk
+        if b"\n" in chunk:
+            *lines, buffer = buffer.split(b"\n")
+            for line in filter(None, lines):
+                yield line
 
 
 def _tls_context() -> ssl.SSLContext:

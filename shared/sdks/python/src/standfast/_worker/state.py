@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import ContextVar
 from dataclasses import dataclass
 from fractions import Fraction
+from pathlib import Path
 from typing import Any
 
 from .._transport.loops import Mailbox
@@ -56,6 +57,8 @@ class AttemptState(ABC):
         #: The effects that an `async` handler has to await, with their names.
         self.effect_calls: list[tuple[str, Coroutine[Any, Any, Any]]] = []
         self.costs = Costs()
+        #: The task's directory, if the step has `workspace`.
+        self.workspace: Path | None = None
         #: Fields of a successful outcome: `artifacts`, `checkpoint` and `then`.
         self.on_success: Json = {}
         #: Has the key `result` once the handler sets the task's result.

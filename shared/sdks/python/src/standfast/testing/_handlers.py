@@ -5,9 +5,12 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import json
+import os
+import tempfile
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from fractions import Fraction
+from pathlib import Path
 from typing import Any
 
 from typing_extensions import TypedDict, Unpack
@@ -42,6 +45,8 @@ class RunOptions(TypedDict, total=False):
     limits: Mapping[str, float]
     #: The data sources that `attempt.source` allows, as in `lease.data`. The default is all.
     data: Sequence[str]
+    #: The directory for `attempt.workspace`. The default is a temporary one.
+    workspace: str | os.PathLike[str]
 
 
 @dataclass
@@ -85,7 +90,9 @@ async def run_handler_async(
     """Like `run_handler`, on the current event loop."""
     check_options(options, RunOptions)
     target, state = Handler.of(handler), LocalAttempt(input, options)
-    returned = await invoke(target, state)
+    with tempfile.TemporaryDirectory(prefix="standfast-") as folder:
+        state.workspace = Path(options.get("workspace", folder)).absolute()
+        returned = await invoke(target, state)
     run = state.run
     run.error, run.cost = returned.error, state.costs.total()
     if run.error is None:
@@ -133,6 +140,7 @@ class LocalAttempt(AttemptState):
             "round": 1,
             "attempt": options.get("number", 1),
             "input": encode(value, "input"),
+            "limited": sorted(self._limits),
             "last_details": options.get("last_progress"),
             "inputs": [_describe(*key, content) for key, content in self._artifacts.items()],
         }

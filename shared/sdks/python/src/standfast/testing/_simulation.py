@@ -18,6 +18,7 @@ from ._durations import parse_duration
 from ._handlers import LocalAttempt, invoke
 from ._journal import MemoryJournal
 from ._script import EXPIRE, Modify, Reject, StepRun, TaskStuck
+from ._workspace import LocalWorkspace
 from ._world import World
 
 ATTEMPTS = 3
@@ -36,6 +37,7 @@ class Simulation(MemoryJournal):
         #: The calls that wait, with the time at which each fires or expires.
         self._waits: dict[str, datetime | None] = {}
         self._children: dict[str, Simulation] = {}
+        self._workspace: LocalWorkspace | None = None
 
     async def complete(self) -> Returned:
         try:
@@ -66,6 +68,8 @@ class Simulation(MemoryJournal):
 
     def _discard(self) -> None:
         self.cache.clear()
+        if self._workspace:
+            self._workspace.close()
         for child in self._children.values():
             child._discard()
 
@@ -159,7 +163,7 @@ class Simulation(MemoryJournal):
             state = LocalAttempt(args, {"number": number, "receipts": receipts})
             state.claim["step"] = id
             state.effect_key = None if effect == "none" else f"test/{id}/main/1"
-            returned = await invoke(handler, state)
+            returned = await self._invoke(handler, state, step)
             error, receipts = returned.error, state.run.receipts
             was_sent = effect != "none" and state.was_called and not receipts
             was_sent &= not isinstance(error, (NotSent, RateLimited, LimitReached))
@@ -175,6 +179,15 @@ class Simulation(MemoryJournal):
             if step.get("on_failure") != "continue":
                 raise TaskStuck(f"step {id} exhausted its retries and blocks the task") from error
         self.settle(id, **failure["outcome"], error=failure["error"])
+
+    async def _invoke(self, handler: Handler, state: LocalAttempt, step: Json) -> Returned:
+        if not step.get("workspace"):
+            return await invoke(handler, state)
+        self._workspace = self._workspace or LocalWorkspace()
+        state.workspace = self._workspace.open()
+        returned = await invoke(handler, state)
+        self._workspace.finish(succeeded=returned.error is None)
+        return returned
 
     def _record(self, step: StepRun, state: LocalAttempt, was_sent: bool) -> None:
         run = self._world.run

@@ -1,15 +1,10 @@
-"""Types of options and responses. At run time, all of them are plain dictionaries."""
+"""The API's responses."""
 
-from collections.abc import Callable, Mapping, Sequence
-from datetime import datetime, timedelta, tzinfo
 from typing import Any, Literal
 
 from typing_extensions import NotRequired, TypedDict
 
 Json = dict[str, Any]
-
-Duration = float | str | timedelta
-"""Seconds, a string such as `"1h30m"`, or a `timedelta`."""
 
 TaskState = Literal[
     "queued", "running", "waiting", "blocked", "cancelling", "cancelled", "completed", "failed"
@@ -17,165 +12,6 @@ TaskState = Literal[
 StepState = Literal[
     "pending", "ready", "running", "retrying", "held", "succeeded", "failed", "skipped", "cancelled"
 ]
-
-
-class ConcurrencyLimit(TypedDict):
-    """Limits how many steps with the same key run at once, across all tasks and workers."""
-
-    max: int
-    #: The default is the handler's name. Templates can read `args.NAME` and `input.NAME`.
-    key: NotRequired[str]
-
-
-class RateLimit(TypedDict):
-    """Limits how often steps with the same key start, across all tasks and workers."""
-
-    #: The total weight that may start within any period.
-    limit: int
-    #: A duration, or `second`, `minute`, `hour` or `day`.
-    per: Duration
-    #: The default is the handler's name. Templates can read `args.NAME` and `input.NAME`.
-    key: NotRequired[str]
-    #: The weight that may start at once. The default is `limit`.
-    burst: NotRequired[int]
-    #: The weight of one attempt, or a template for it. The default is 1.
-    weight: NotRequired[int | str]
-
-
-class Singleton(TypedDict, total=False):
-    """Allows one unfinished task per key."""
-
-    #: By default, all tasks of a kind share one key. Templates can read `input.NAME`.
-    key: str
-    #: If another task has the key: raise `AlreadyRunning` (the default), cancel that task, or
-    #: return its handle.
-    mode: Literal["skip", "replace", "join"]
-
-
-class Debounce(TypedDict):
-    """Runs only the last of several submissions in quick succession."""
-
-    #: How long a task waits for a newer one to replace it.
-    period: Duration
-    #: By default, all tasks of a kind share one key. Templates can read `input.NAME`.
-    key: NotRequired[str]
-    #: The longest delay after the first submission of a series.
-    max: NotRequired[Duration]
-
-
-DelayedStart = TypedDict(
-    "DelayedStart", {"in": Duration, "at": datetime | str, "expires": Duration}, total=False
-)
-"""A delay or a time. The task is cancelled if no step has started `expires` after that."""
-
-
-class ScheduleOptions(TypedDict, total=False):
-    """When a schedule runs, and with what input. Set either `cron` or `every`."""
-
-    cron: str
-    every: Duration
-    #: An IANA time zone, by name or as a `ZoneInfo`. The default is UTC.
-    timezone: str | tzinfo
-    #: Applies while the previous run is unfinished. The default is `skip`, or `queue` with `all`.
-    overlap: Literal["skip", "queue", "replace", "allow"]
-    #: Which missed runs to start. The default is `latest`.
-    catch_up: Literal["none", "latest", "all"]
-    #: The maximum delay that is added to each run.
-    jitter: Duration
-    #: The input of each run. Templates can read `schedule.time` and `schedule.name`.
-    input: Mapping[str, Any]
-
-
-class ScheduleDefinition(ScheduleOptions, total=False):
-    """A schedule. Set either `function` or `plan`."""
-
-    function: str
-    plan: Mapping[str, Any]
-
-
-class _StepFlow(TypedDict, total=False):
-    #: A number is the maximum number of running steps of this handler.
-    concurrency: int | ConcurrencyLimit
-    rate: RateLimit
-    #: From 0 (the default) to 9 (most urgent).
-    priority: int
-
-
-class _TaskFlow(_StepFlow, total=False):
-    #: A key such as a tenant's ID, or a template for it. Tasks with different keys take turns.
-    fairness: str
-    #: A string is the mode (`skip`, `replace` or `join`), or else the key.
-    singleton: bool | str | Singleton
-    #: A duration is the period.
-    debounce: Duration | Debounce
-    #: Delays the start by a duration, or until a time. A naive `datetime` is in local time.
-    start: Duration | datetime | DelayedStart
-
-
-class StartOptions(_TaskFlow, total=False):
-    """Options of `start`. A mapping has the same form as the plan field of that name."""
-
-    queue: str
-    #: A number is the maximum number of attempts.
-    retry: int | Mapping[str, Any]
-    #: A duration limits each attempt.
-    timeout: Duration | Mapping[str, Any]
-    approval: bool | Mapping[str, Any]
-    #: A string is the effect's class, such as `irreversible`.
-    effect: str | Mapping[str, Any]
-    undo: Mapping[str, Any]
-    cost: Mapping[str, Any]
-    goal: str
-    labels: Mapping[str, str]
-    lease: Mapping[str, Any]
-    #: With a duration or a time, the task fails when the deadline passes.
-    deadline: Duration | datetime | Mapping[str, Any]
-    retention: Duration
-    approvers: str | Sequence[str]
-    #: Accept the task even if no worker has announced the handler yet.
-    wait_for_handlers: bool
-
-
-class TaskOptions(_TaskFlow, total=False):
-    """Options of a durable function. A mapping has the same form as the plan field of that name."""
-
-    queue: str
-    #: Applies to exceptions in the function's own code. A number is the maximum number of attempts.
-    retry: int | Mapping[str, Any]
-    #: A duration limits how long the function's own code may run between calls.
-    timeout: Duration | Mapping[str, Any]
-    approval: bool | Mapping[str, Any]
-    #: By default, a function that fails blocks its task until an operator decides.
-    on_failure: Literal["fail", "pause"]
-    goal: str
-    labels: Mapping[str, str]
-    lease: Mapping[str, Any]
-    #: With a duration or a time, the task fails when the deadline passes.
-    deadline: Duration | datetime | Mapping[str, Any]
-    retention: Duration
-    approvers: str | Sequence[str]
-    #: Accept handlers that no worker has announced yet. The default for `Task.start` is true.
-    wait_for_handlers: bool
-
-
-class StepOptions(_StepFlow, total=False):
-    """Options of a step. A mapping has the same form as the plan field of that name."""
-
-    #: By default, a step runs in the process of the task that calls it.
-    queue: str
-    #: A number is the maximum number of attempts.
-    retry: int | Mapping[str, Any]
-    #: A duration limits each attempt.
-    timeout: Duration | Mapping[str, Any]
-    approval: bool | Mapping[str, Any]
-    #: A string is the effect's class, such as `irreversible`.
-    effect: str | Mapping[str, Any]
-    #: The most that one attempt costs, such as `{"usd": 0.4}`.
-    cost: Mapping[str, Any]
-    #: A step that reverses the effect. It receives this step's result.
-    undo: Callable[[Any], Any]
-    #: Raise `StepFailed` in the task when no retries are left, instead of blocking the task.
-    raise_on_failure: bool
 
 
 class Journal(TypedDict):
@@ -278,6 +114,24 @@ class Lease(TypedDict):
     ends_at: NotRequired[str]
     tools: NotRequired[list[str]]
     effects: NotRequired[list[str]]
+    data: NotRequired[list[str]]
+    standing: NotRequired[list[str]]
+
+
+class StandingApproval(TypedDict):
+    """A tool that is approved for the rest of a task."""
+
+    tool: str
+    by: str
+    at: str
+
+
+class Source(TypedDict):
+    """The announced version of a data source."""
+
+    name: str
+    version: str
+    announced_at: str
 
 
 class TaskChange(TypedDict):
@@ -376,6 +230,46 @@ class Event(TypedDict):
     step: NotRequired[str]
 
 
+class _StreamEvent(TypedDict):
+    #: Pass it as `after` to resume the stream.
+    id: int
+    #: After `continue_as_new`, the task that `id` and `step` belong to.
+    task: NotRequired[str]
+
+
+class ChunkEvent(_StreamEvent):
+    """A value that a step emitted."""
+
+    type: Literal["chunk"]
+    step: str
+    attempt: int
+    data: Any
+
+
+class RetryEvent(_StreamEvent):
+    """A step runs again. Discard its earlier chunks."""
+
+    type: Literal["retry"]
+    step: str
+    attempt: int
+
+
+class GapEvent(_StreamEvent):
+    """Some chunks were dropped."""
+
+    type: Literal["gap"]
+
+
+class EndEvent(_StreamEvent):
+    """The task has ended."""
+
+    type: Literal["end"]
+    state: TaskState
+
+
+StreamEvent = ChunkEvent | RetryEvent | GapEvent | EndEvent
+
+
 class Explanation(TypedDict):
     """A task's status, blockers and side effects. Each section has readable `text`."""
 
@@ -389,6 +283,29 @@ class Explanation(TypedDict):
     below: NotRequired[dict[str, int]]
 
 
+class Question(TypedDict):
+    """An open request for an approval or input."""
+
+    task: str
+    step: str
+    reason: Literal["approval", "input"]
+    #: The exact operation under review.
+    asked: Json
+    #: Pass it with `approve` or `modify`.
+    digest: str
+    by: list[str]
+    quorum: int
+    owner: bool
+    since: str
+    approved_by: NotRequired[list[str]]
+    #: The keys of the effects that an earlier run has confirmed. An approval does not repeat them.
+    confirmed_effects: NotRequired[list[str]]
+    expires_at: NotRequired[str]
+    on_expiry: NotRequired[str]
+    unattended: NotRequired[bool]
+    undo: NotRequired[str]
+
+
 class InboxItem(TypedDict):
     """A hold that the caller may answer. An approval's digest is in `question`."""
 
@@ -397,7 +314,7 @@ class InboxItem(TypedDict):
     goal: str
     owner: str
     hold: Hold
-    question: NotRequired[Json]
+    question: NotRequired[Question]
 
 
 class Answered(TypedDict):
@@ -540,6 +457,12 @@ class RewindPlan(TypedDict):
     effects: list[Json]
     reopens: bool
     tasks: NotRequired[list[Json]]
+    #: The functions among `steps` that keep their calls, except the withdrawn ones.
+    resumed: NotRequired[list[str]]
+    #: The steps that will wait for a new approval.
+    approvals: NotRequired[list[str]]
+    #: The forks that inherited an effect that is undone.
+    forks: NotRequired[list[str]]
 
 
 class ForkPlan(TypedDict):
@@ -550,6 +473,8 @@ class ForkPlan(TypedDict):
     steps: list[str]
     effects: list[Json]
     continues: NotRequired[bool]
+    #: The steps that will wait for a new approval.
+    approvals: NotRequired[list[str]]
 
 
 class RewindCount(TypedDict):
