@@ -22,7 +22,7 @@ import {
   TIMER_MS_MAX,
   tlsAdvice,
 } from "./transport/retry.js";
-import type { Schemas } from "./types.js";
+import type { Schemas, Source } from "./types.js";
 
 /** How long the broker may take to open a connection. */
 const CONNECT_MS = 10_000;
@@ -51,6 +51,7 @@ export interface Messages {
   submit: Plan | FunctionPlan;
   stop: Schemas["StopRequest"] & { task: string };
   signal: { name: string; key?: string; payload?: unknown; task?: string };
+  "source.announce": { name: string; version: string };
 }
 
 /** A caller that waits for the confirm or the reply of one message. */
@@ -147,6 +148,11 @@ export class AmqpPublisher {
     { id, ...more }: Omit<Messages["signal"], "name"> & { id?: string } = {},
   ): Promise<Schemas["SignalResponse"]> {
     return this.request("signal", { ...more, name }, { id });
+  }
+
+  /** Announces the current version of a data source, like `client.announceSource`. */
+  announceSource(name: string, version: string): Promise<Source> {
+    return this.request("source.announce", { name, version }, { id: undefined });
   }
 
   /** Publishes a message and waits only until the broker has stored it. `id` deduplicates it. */

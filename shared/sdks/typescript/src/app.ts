@@ -3,6 +3,7 @@
 import { randomUUID } from "node:crypto";
 import { Client, type ClientOptions } from "./client/client.js";
 import { copy } from "./codec.js";
+import { withAcceptance } from "./functions/acceptance.js";
 import { callChild, startDetached } from "./functions/children.js";
 import { activeTask, asStep, callingTask } from "./functions/context.js";
 import {
@@ -64,10 +65,15 @@ export class App {
   task<Input extends object | undefined, Output>(
     name: string,
     body: TaskBody<Input, Output>,
-    options: TaskDefinitionOptions = {},
+    options: TaskDefinitionOptions<Result<NoInfer<Output>>> = {},
   ): TaskFunction<Input, Output> {
     this.check("task", name, body);
-    const task: TaskDefinition = { name, ...splitSchedule(options), body, registry: this.registry };
+    const task: TaskDefinition = {
+      name,
+      ...splitSchedule(options),
+      body: options.acceptance === undefined ? body : withAcceptance(body, options.acceptance),
+      registry: this.registry,
+    };
     this.registry.tasks.set(name, task);
     const start = (input: object, overrides: TaskStartOptions = {}) => {
       checkOneInput(`${name}.start`, overrides);

@@ -160,13 +160,38 @@ export class EncodingError extends Permanent {
   }
 }
 
+/** Why a check or a reviewer did not accept a result. */
+export interface Feedback {
+  readonly message: string;
+  /** The ID of the call that rejected the result, such as `runTests-1`. */
+  readonly step: string;
+  /** The number of rejected proposals so far, starting at 1. */
+  readonly round: number;
+  /** The reviewer who rejected it, such as `user:ana`. */
+  readonly by?: string;
+}
+
+/** A task's result was rejected, and it has no round left or has already returned. */
+export class NotAccepted extends Permanent {
+  override name = "NotAccepted";
+
+  constructor(
+    message: string,
+    /** The last feedback. */
+    readonly feedback: Feedback,
+  ) {
+    super(message);
+  }
+}
+
 /** A call inside a task has no result. If uncaught, the task fails without a retry. */
 export class CallError extends Permanent {
   /** The call's step ID, such as `refund-1`. */
   readonly step: string;
 
   constructor({ step, status, message }: JournalEntry) {
-    super(`${step} ${status}${message ? `: ${message}` : ""}`);
+    const hasStatus = message?.startsWith(`${status} by `);
+    super(hasStatus ? `${step} ${message}` : `${step} ${status}${message ? `: ${message}` : ""}`);
     this.step = step;
   }
 }
@@ -235,7 +260,7 @@ export class ChildFailed extends CallError {
   }
 }
 
-/** A reservation would exceed the task's budget. */
+/** A reservation would exceed the task's budget, or its lease does not allow a data source. */
 export class LimitReached extends Error {
   override name = "LimitReached";
 }

@@ -3,6 +3,7 @@
 export { App } from "./app.js";
 export { Client, type ClientOptions, type LogOptions } from "./client/client.js";
 export type { SignalOptions, StartedTask, StartingTask, TaskHandle } from "./client/handle.js";
+export type { StreamEvent, StreamOptions } from "./client/stream.js";
 export type { ResultOptions } from "./client/waiting.js";
 export type { Decoded } from "./codec.js";
 export * from "./errors.js";
@@ -17,10 +18,12 @@ export type {
   SingletonMode,
   TriggerDefinition,
 } from "./flow.js";
+export { propose } from "./functions/acceptance.js";
 export type { CacheLimits } from "./functions/cache.js";
 export { continueAsNew } from "./functions/children.js";
 export { currentAttempt } from "./functions/context.js";
 export type {
+  AcceptanceOptions,
   Cancellable,
   ChildOptions,
   StepFunction,

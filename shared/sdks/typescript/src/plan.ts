@@ -41,6 +41,10 @@ export interface LeaseTerms {
   /** The allowed handlers, and queues as `queue:NAME`. */
   tools?: string[];
   effects?: Schemas["EffectClass"][];
+  /** The data sources that steps may read. A trailing `*` matches any suffix. */
+  data?: string[];
+  /** The tools that an approver may approve for the rest of the task, in the same form. */
+  standing?: string[];
   /** Limits by meter: `usd`, `tokens`, `attempts`, … */
   limits?: Record<
     string,
@@ -70,6 +74,8 @@ export interface StartOptions extends RootFlow, StepFlow {
   effect?: Schemas["EffectClass"] | { class: Schemas["EffectClass"]; [field: string]: unknown };
   undo?: { uses: string; [field: string]: unknown };
   cost?: { estimate: Record<string, number> };
+  /** Gives the handler the task's directory as `attempt.workspace`. */
+  workspace?: boolean;
   goal?: string;
   labels?: Record<string, string>;
   lease?: LeaseTerms;
@@ -95,6 +101,7 @@ const STEP_OPTIONS = [
   "effect",
   "undo",
   "cost",
+  "workspace",
   ...STEP_FLOW,
 ];
 export const PLAN_OPTIONS = [

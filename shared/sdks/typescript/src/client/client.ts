@@ -26,9 +26,10 @@ import type { Address } from "../transport/address.js";
 import { download } from "../transport/artifacts.js";
 import { type Call, Http, LONG_POLL_MS } from "../transport/http.js";
 import { PATIENCE_MS } from "../transport/retry.js";
-import type { Schemas } from "../types.js";
+import type { Schemas, Source, StandingApproval } from "../types.js";
 import { type SignalOptions, StartingTask, TaskHandle } from "./handle.js";
 import { Results } from "./results.js";
+import { readStream, type StreamEvent, type StreamOptions } from "./stream.js";
 import { Submissions } from "./submissions.js";
 
 const TASK_ID = /^[\w-]{1,64}$/;
@@ -168,6 +169,11 @@ export class Client {
       if (page.ended) return;
       cursor = page.next;
     }
+  }
+
+  /** Yields the chunks that a task's steps emit, past and future, and then an `end` event. */
+  stream<T = unknown>(task: string, options: StreamOptions = {}): AsyncGenerator<StreamEvent<T>> {
+    return readStream(this.http, this.patienceMs, task, options);
   }
 
   /** Waits until a task has completed, failed or been cancelled, and returns it. */
@@ -404,10 +410,26 @@ export class Client {
   answer(
     target: { task: string; step?: string },
     answer: string,
-    more: Omit<Schemas["AnswerRequest"], "answer"> = {},
+    more: Omit<Schemas["AnswerRequest"], "answer"> & { always?: boolean } = {},
   ): Promise<Schemas["Answered"]> {
     const path = ["tasks", target.task, ...(target.step ? ["steps", target.step] : []), "answers"];
     return this.send({ method: "POST", path, body: { answer, ...more }, idempotent: false });
+  }
+
+  /** Lists the tools that are approved for the rest of a task, by `approve` with `always`. */
+  async standingApprovals(task: string): Promise<StandingApproval[]> {
+    const path = ["tasks", task, "standing-approvals"];
+    return (await this.read<{ items: StandingApproval[] }>(path)).items;
+  }
+
+  /** Makes a tool's later calls ask for approval again. */
+  async revokeStandingApproval(task: string, tool: string): Promise<void> {
+    await this.send({ method: "DELETE", path: ["tasks", task, "standing-approvals", tool] });
+  }
+
+  /** Announces a version. Tasks that have read another are blocked before their next side effect. */
+  announceSource(name: string, version: string): Promise<Source> {
+    return this.send({ method: "POST", path: ["sources"], body: { name, version } });
   }
 
   /** Sends a signal to one task, or to all tasks that wait for it. */

@@ -5,6 +5,7 @@ import { continuationOf } from "../functions/protocol.js";
 import type { Schemas } from "../types.js";
 import type { Client } from "./client.js";
 import type { Results } from "./results.js";
+import type { StreamEvent, StreamOptions } from "./stream.js";
 import { outputOf, type ResultOptions } from "./waiting.js";
 
 type Started = Pick<Schemas["Submitted"], "id" | "created">;
@@ -48,6 +49,25 @@ export class TaskHandle<T = unknown, Id extends string | Promise<string> = strin
       this.#current = next;
       const timeoutMs = (options.timeoutMs ?? Infinity) - Math.floor(performance.now() - startedAt);
       remaining = { ...options, timeoutMs: Math.max(0, timeoutMs) };
+    }
+  }
+
+  /**
+   * Yields the chunks that the task's steps emit, past and future, and then an `end` event. The
+   * stream reconnects automatically, and stays open while the task waits or is blocked.
+   */
+  async *stream<Chunk = unknown>(options: StreamOptions = {}): AsyncGenerator<StreamEvent<Chunk>> {
+    const first: string = await this.id;
+    for (let task = first, rest = options; ; ) {
+      let next: string | undefined;
+      for await (const event of this.#client.stream<Chunk>(task, rest)) {
+        const isCompleted = event.type === "end" && event.state === "completed";
+        if (isCompleted) next = await this.#continuation(task);
+        if (!next) yield task === first ? event : { ...event, task };
+      }
+      if (!next) return;
+      task = next;
+      rest = { signal: options.signal };
     }
   }
 

@@ -17,10 +17,22 @@ import {
 /** The options of a task. Values are written as in a plan; durations look like `30s`. */
 export type TaskOptions = Omit<
   StartOptions,
-  "key" | "effect" | "undo" | "cost" | "waitForHandlers"
+  "key" | "effect" | "undo" | "cost" | "workspace" | "waitForHandlers"
 >;
 
-export interface TaskDefinitionOptions extends TaskOptions {
+/** The conditions for a task's result. Set `check`, `review` or both. */
+export interface AcceptanceOptions<Output = never> {
+  /** A step that receives `{ result }`. It returns nothing or `true`, or else feedback or `false`. */
+  check?: HandlerDefinition<{ result: Output }> & { readonly options?: StepOptions };
+  /** Asks a reviewer once the check has passed. An object has the form of `approval`. */
+  review?: boolean | Record<string, unknown>;
+  /** The task is blocked after this many rejections. The default is 3. */
+  rounds?: number;
+}
+
+export interface TaskDefinitionOptions<Output = never> extends TaskOptions {
+  /** Lets the task complete only with an accepted result. See `propose`. */
+  acceptance?: AcceptanceOptions<Output>;
   /**
    * A cron expression, or all options of a schedule. Each worker creates or updates a schedule with
    * the task's name when it starts. Removing this option does not delete the schedule.
@@ -36,7 +48,10 @@ export type TaskStartOptions = TaskOptions & Pick<StartOptions, "key" | "waitFor
 
 /** The options of a step. Without `queue`, it runs in the process of its task when possible. */
 export interface StepOptions<Output = never>
-  extends Pick<StartOptions, "queue" | "retry" | "timeout" | "approval" | "effect" | "cost">,
+  extends Pick<
+      StartOptions,
+      "queue" | "retry" | "timeout" | "approval" | "effect" | "cost" | "workspace"
+    >,
     StepFlow {
   /** A step that reverses this step's `effect`. It receives `{ result }`. */
   undo?: HandlerDefinition<{ result: Output }> & { readonly options?: StepOptions };
@@ -96,7 +111,7 @@ export interface TaskFunction<Input, Output> extends TaskDefinition<Input, Outpu
 
 const COMMON_OPTIONS = ["queue", "retry", "timeout", "approval", ...STEP_FLOW];
 const TASK_OPTIONS = [...COMMON_OPTIONS, ...PLAN_OPTIONS];
-const STEP_OPTIONS = [...COMMON_OPTIONS, "effect", "cost", "undo", "throwOnFailure"];
+const STEP_OPTIONS = [...COMMON_OPTIONS, "effect", "cost", "undo", "workspace", "throwOnFailure"];
 const ANNOUNCED = ["approval", "effect", "undo", ...STEP_FLOW];
 const SCHEDULE_OPTIONS = ["cron", "every", "timezone", "overlap", "catch_up", "jitter", "input"];
 
@@ -104,8 +119,8 @@ const SCHEDULE_OPTIONS = ["cron", "every", "timezone", "overlap", "catch_up", "j
 export function splitSchedule(
   all: TaskDefinitionOptions,
 ): Pick<TaskDefinition, "options" | "schedule"> {
-  checkOptions(all, [...TASK_OPTIONS, "cron"]);
-  const { cron, ...options } = all;
+  checkOptions(all, [...TASK_OPTIONS, "cron", "acceptance"]);
+  const { cron, acceptance: _, ...options } = all;
   const schedule = typeof cron === "string" ? { cron } : cron;
   if (schedule !== undefined) checkOptions(schedule, SCHEDULE_OPTIONS);
   return { options, schedule };

@@ -1,9 +1,11 @@
 // Runs a handler in a unit test.
 
+import { resolve } from "node:path";
 import { copy, type Decoded } from "../codec.js";
 import type { Handler, HandlerDefinition } from "../handler.js";
 import { Attempt } from "../worker/attempt.js";
 import { MemoryBackend, type TestOptions, type TestRun } from "../worker/memory-backend.js";
+import { LocalWorkspace } from "./workspace.js";
 
 /** Runs one attempt of a handler. Rejects with the handler's own error, or an `EncodingError`. */
 export async function runHandler<Input, Output>(
@@ -12,8 +14,19 @@ export async function runHandler<Input, Output>(
   options: TestOptions = {},
 ): Promise<TestRun<Decoded<Awaited<Output>>>> {
   const run = handler.run ?? handler;
-  const backend = new MemoryBackend(options);
-  const output = await run(copy(input === undefined ? {} : input, "input"), new Attempt(backend));
+  const temporary = new LocalWorkspace();
+  const backend = new MemoryBackend({
+    ...options,
+    get workspace() {
+      return resolve(options.workspace ?? temporary.path);
+    },
+  });
+  let output: unknown;
+  try {
+    output = await run(copy(input === undefined ? {} : input, "input"), new Attempt(backend));
+  } finally {
+    temporary.close();
+  }
   const { result, steps, checkpoint, costs, effectCalls } = backend.additions;
   // Without a server's latency, an effect can finish in time although nothing awaits it.
   const lost = effectCalls.find((call) => call.isLost || !call.promise.isObserved);

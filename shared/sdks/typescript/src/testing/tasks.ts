@@ -74,7 +74,8 @@ async function run<Output>(
 ): Promise<TaskRun<Result<Output>>> {
   checkOptions(world.scenario, ["fakes", "approvals", "signals", "inputs", "now"]);
   checkApprovals(world.scenario);
-  const record = await runToEnd(definition, given, world).catch((cause) => {
+  const running = runToEnd(definition, given, world).finally(() => world.close());
+  const record = await running.catch((cause) => {
     world.checkNames(definition.registry, { cause });
     throw cause;
   });

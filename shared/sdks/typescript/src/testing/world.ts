@@ -9,6 +9,7 @@ import { MemoryBackend } from "../worker/memory-backend.js";
 import { returned, thrown } from "../worker/outcome.js";
 import { durationMs } from "./duration.js";
 import type { Approval, Scenario, TaskRun } from "./scenario.js";
+import { LocalWorkspace } from "./workspace.js";
 
 /** The server's default for `retry.max_attempts`. */
 const ATTEMPTS = 3;
@@ -31,6 +32,7 @@ export interface TestStep {
   on_failure?: string;
   checkpoint?: string;
   join?: string;
+  workspace?: boolean;
 }
 
 export type Settlement = Omit<JournalEntry, "step" | "fingerprint">;
@@ -52,6 +54,8 @@ export class World {
   boundaries = 0;
   /** The number of items taken from each scripted list. */
   private readonly used = new Map<string, number>();
+  /** By task. */
+  private readonly workspaces = new Map<string, LocalWorkspace>();
 
   constructor(
     readonly scenario: Scenario,
@@ -103,17 +107,31 @@ export class World {
     return Array.isArray(script) ? this.take(`approval:${key}`, script)[0] : script;
   }
 
+  /** Deletes the workspaces. */
+  close(): void {
+    for (const workspace of this.workspaces.values()) workspace.close();
+  }
+
+  private workspaceOf(task: string): LocalWorkspace {
+    const workspace = this.workspaces.get(task) ?? new LocalWorkspace();
+    this.workspaces.set(task, workspace);
+    return workspace;
+  }
+
   /** Runs a step and its retries. Throws where a server would wait for an operator. */
   async runStep(task: string, step: TestStep, handler: Handler): Promise<Settlement> {
     const { id, uses: name, args: input = null } = step;
     const effect = step.effect?.class ?? "none";
     const receipts: Record<string, unknown> = {};
+    const workspace = step.workspace ? this.workspaceOf(task) : undefined;
     for (let attempt = 1; ; attempt++) {
       this.record.calls.push({ step: id, name, input });
-      const backend = new MemoryBackend({ attempt, receipts }, { task, step: id });
+      const options = { attempt, receipts, workspace: workspace?.path };
+      const backend = new MemoryBackend(options, { task, step: id });
       const key = effect === "none" ? undefined : `${task}/${id}/main/1`;
       const run = async () => handler(copy(input, "input"), new Attempt(backend, key));
-      const outcome = await run().then(returned, thrown);
+      const finish = () => run().then(returned, thrown);
+      const outcome = await (workspace ? workspace.run(finish) : finish());
       this.record.logs.push(...backend.recorded.logs);
       for (const chunk of backend.recorded.chunks) this.record.chunks.push(chunk);
       Object.assign(this.record.sources, backend.recorded.sources);

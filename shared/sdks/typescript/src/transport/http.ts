@@ -4,7 +4,7 @@ import { decode, encode } from "../codec.js";
 import { ApiError, ConfigurationError, Unreachable } from "../errors.js";
 import type { Schemas } from "../types.js";
 import { type Address, type Endpoint, Locator } from "./address.js";
-import { exchange, type Request, type Response } from "./request.js";
+import { type EventListener, exchange, type Request, type Response } from "./request.js";
 import { backoffMs, isTransient, pause, tlsAdvice } from "./retry.js";
 
 /** How long a response may take, in addition to a call's `waitMs`. */
@@ -26,6 +26,8 @@ export interface Call {
   returnsBytes?: boolean;
   /** Receives each value of a newline-delimited JSON response. */
   onValue?: (value: unknown) => void;
+  /** Receives a response of server-sent events. */
+  events?: EventListener;
   key?: string | undefined;
   /** How long the API may wait before it responds. */
   waitMs?: number;
@@ -57,7 +59,7 @@ export class Http {
     if (response.status >= 300) throw this.rejection(endpoint, response);
     let value: unknown;
     if (call.returnsBytes) value = new Uint8Array(response.body);
-    else if (response.status !== 204 && !call.onValue) {
+    else if (response.status !== 204 && !call.onValue && !call.events) {
       value = objectOf(response);
       if (!value) throw this.rejection(endpoint, response);
     }
@@ -144,6 +146,7 @@ function requestOf(endpoint: Endpoint, call: Call, signal: AbortSignal | undefin
     timeoutMs: (call.timeoutMs ?? RESPONSE_MS) + waitMs,
     isLong: waitMs > 0,
     signal,
+    events: call.events,
     onLine: onValue && ((line) => onValue(decode(line))),
   };
 }

@@ -30,6 +30,13 @@ export interface Request {
   signal?: AbortSignal | undefined;
   /** Receives the lines of a 200 response as they arrive. */
   onLine?: ((line: string) => void) | undefined;
+  /** Receives a 200 response of server-sent events. */
+  events?: EventListener | undefined;
+}
+
+export interface EventListener {
+  onOpen(): void;
+  onEvent(data: string): void;
 }
 
 export interface Response {
@@ -50,6 +57,7 @@ export function exchange(origin: URL, request: Request): Promise<Response> {
       const status = incoming.statusCode ?? 0;
       const chunks: Buffer[] = [];
       if (onLine && status === 200) readLines(incoming, onLine, fail);
+      else if (request.events && status === 200) readEvents(incoming, request.events, fail);
       else incoming.on("data", (chunk) => chunks.push(chunk));
       incoming.on("error", reject).on("end", () => {
         if (!outgoing.writableFinished) outgoing.destroy(); // rejected before the body was sent
@@ -87,6 +95,26 @@ function sendLarge(outgoing: http.ClientRequest, body: Uint8Array): void {
   outgoing.on("continue", send).on("response", cancel).on("close", cancel);
   outgoing.setHeader("Content-Length", body.length).setHeader("Expect", "100-continue");
   outgoing.flushHeaders();
+}
+
+/** The server writes each event's data, with its ID and type, on one line. */
+function readEvents(
+  incoming: http.IncomingMessage,
+  { onOpen, onEvent }: EventListener,
+  fail: (error: unknown) => void,
+): void {
+  if (!incoming.headers["content-type"]?.startsWith("text/event-stream")) {
+    fail(new Error("the response is not an event stream"));
+    return;
+  }
+  onOpen();
+  let partial = "";
+  // Unlike `readLines`, this drops an unfinished last line, which a reconnection delivers whole.
+  incoming.setEncoding("utf8").on("data", (text: string) => {
+    const lines = (partial + text).split("\n");
+    partial = lines.pop() ?? "";
+    for (const line of lines) if (line.startsWith("data:")) onEvent(line.slice(5));
+  });
 }
 
 function readLines(

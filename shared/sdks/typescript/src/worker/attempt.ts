@@ -46,7 +46,9 @@ export interface AttemptBackend {
   readonly claim: Pick<
     Schemas["Claim"],
     "task" | "step" | "attempt" | "round" | "failure" | "last_details" | "inputs" | "traceparent"
-  >;
+  > & { limited?: string[] };
+  /** The task's directory, if the step has `workspace`. */
+  readonly workspacePath: string | undefined;
   readonly additions: Additions;
   readonly signal: AbortSignal;
   readonly holdsClaim: boolean;
@@ -80,6 +82,8 @@ export class Attempt {
    * key of an `effect` also stays the same across rounds.
    */
   readonly idempotencyKey: string;
+  /** The meters that the task's lease limits, such as `usd`. */
+  readonly limited: readonly string[];
 
   constructor(
     private readonly backend: AttemptBackend,
@@ -96,6 +100,17 @@ export class Attempt {
     this.inputs = claim.inputs ?? [];
     this.traceparent = claim.traceparent ?? undefined;
     this.idempotencyKey = `${this.task}/${this.step}/${this.round}`;
+    this.limited = claim.limited ?? [];
+  }
+
+  /** The directory that the task's steps share. Changes are saved if this attempt succeeds. */
+  get workspace(): string {
+    const path = this.backend.workspacePath;
+    if (path !== undefined) return path;
+    throw new Permanent(
+      "there is no workspace here; set `workspace: true` on the step, and run it in a task or " +
+        "with standfast/testing",
+    );
   }
 
   /** Aborted when the attempt is cancelled or times out. Pass it to `fetch` and similar calls. */

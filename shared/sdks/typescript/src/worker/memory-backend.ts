@@ -28,6 +28,8 @@ export interface TestOptions {
   limits?: Cost;
   /** The data sources that `attempt.source` allows, as in `lease.data`. The default is all. */
   data?: string[];
+  /** The directory for `attempt.workspace`. The default is a temporary one. */
+  workspace?: string | undefined;
 }
 
 /** Everything that a handler produced. Values are encoded and decoded as by a real worker. */
@@ -82,10 +84,15 @@ export class MemoryBackend implements AttemptBackend {
       failure,
       inputs,
       last_details: lastProgress,
+      limited: Object.keys(options.limits ?? {}).sort(),
     };
     this.signal = options.signal ?? new AbortController().signal;
     this.requests = new Map(Object.entries(copy<object>(options.requests ?? {}, "requests")));
     this.receipts = new Map(Object.entries(options.receipts ?? {}));
+  }
+
+  get workspacePath(): string | undefined {
+    return this.options.workspace;
   }
 
   log(line: string): void {

@@ -108,6 +108,10 @@ export class RunningAttempt implements AttemptBackend, CallListener {
     return this.call.signal;
   }
 
+  get workspacePath(): string | undefined {
+    return undefined;
+  }
+
   get holdsClaim(): boolean {
     return this.machine.holdsClaim(performance.now());
   }

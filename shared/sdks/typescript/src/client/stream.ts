@@ -1,0 +1,121 @@
+// Reads a task's stream of server-sent events, and resumes it after an interruption.
+
+import { decode } from "../codec.js";
+import { Unreachable } from "../errors.js";
+import { checkOptions } from "../plan.js";
+import type { Call, Http } from "../transport/http.js";
+import { backoffMs, isTransient, pause } from "../transport/retry.js";
+import type { Schemas } from "../types.js";
+
+/** Added to the response timeout. A connection without a keep-alive comment for longer is dead. */
+const KEEP_ALIVE_MS = 15_000;
+/** A reader that is further behind is disconnected, and reconnects once it has caught up. */
+const BACKLOG_CHARS_MAX = 8 << 20;
+
+export interface StreamOptions {
+  /** The `id` of the last event that you have. */
+  after?: number | undefined;
+  /** Throws the signal's reason when it is aborted. */
+  signal?: AbortSignal | undefined;
+}
+
+/** An event of a task's stream, in which chunks have the type `T`. */
+export type StreamEvent<T = unknown> = {
+  /** Pass it as `after` to resume the stream. */
+  id: number;
+  /** After `continueAsNew`, the task that `id` and `step` belong to. */
+  task?: string;
+} & (
+  | { type: "chunk"; step: string; attempt: number; data: T }
+  /** The step runs again. Discard its earlier chunks. */
+  | { type: "retry"; step: string; attempt: number }
+  /** Some chunks were dropped. */
+  | { type: "gap" }
+  | { type: "end"; state: Schemas["TaskView"]["state"] }
+);
+
+export async function* readStream<T>(
+  http: Http,
+  patienceMs: number,
+  task: string,
+  options: StreamOptions,
+): AsyncGenerator<StreamEvent<T>> {
+  checkOptions(options, ["after", "signal"]);
+  let { after, signal } = options;
+  if (after !== undefined && !(Number.isSafeInteger(after) && after >= 0)) {
+    throw new TypeError("after: expected the integer `id` of an event");
+  }
+  let retries = 0;
+  let deadline: number | undefined;
+  const onOpen = () => {
+    retries = 0;
+    deadline = undefined;
+  };
+  for (;;) {
+    try {
+      const call = { method: "GET" as const, path: ["tasks", task, "stream"], query: { after } };
+      for await (const data of connect(http, call, onOpen, signal)) {
+        const event = decode(data) as StreamEvent<T>;
+        const isLast = event.type === "end";
+        after = event.id;
+        yield event;
+        if (isLast) return;
+      }
+      throw new Unreachable(`the stream of task ${task} was interrupted`);
+    } catch (error) {
+      signal?.throwIfAborted();
+      const delay = backoffMs(retries++, error);
+      deadline ??= performance.now() + patienceMs;
+      if (!isTransient(error) || performance.now() + delay > deadline) throw error;
+      await pause(delay, signal);
+    }
+  }
+}
+
+/** Yields the data of each event that one connection delivers. */
+async function* connect(
+  http: Http,
+  call: Call,
+  onOpen: () => void,
+  signal: AbortSignal | undefined,
+): AsyncGenerator<string> {
+  const closing = new AbortController();
+  let backlog: string[] = [];
+  let chars = 0;
+  let wake = () => {};
+  let isOver = false;
+  const onEvent = (data: string) => {
+    backlog.push(data);
+    chars += data.length;
+    if (chars > BACKLOG_CHARS_MAX) closing.abort(new Unreachable("the reader is too slow"));
+    wake();
+  };
+  const response = http.once(
+    { ...call, waitMs: KEEP_ALIVE_MS, events: { onOpen, onEvent } },
+    signal ? AbortSignal.any([signal, closing.signal]) : closing.signal,
+  );
+  const end = () => {
+    isOver = true;
+    wake();
+  };
+  response.then(end, end);
+  try {
+    while (!isOver || backlog.length > 0) {
+      if (backlog.length === 0) {
+        await new Promise<void>((resolve) => {
+          wake = resolve;
+        });
+      }
+      const received = backlog;
+      backlog = [];
+      chars = 0;
+      for (const data of received) {
+        signal?.throwIfAborted();
+        yield data;
+      }
+    }
+    await response;
+  } finally {
+    closing.abort();
+  }
+}
