@@ -1,5 +1,12 @@
-import { defineConfig } from "vitest/config";
+import { defaultExclude, defineConfig } from "vitest/config";
+
+const long = process.env.STANDFAST_TEST_LONG === "1" ? [] : ["**/*.long.test.ts"];
 
 export default defineConfig({
-  test: { testTimeout: 60_000, hookTimeout: 60_000, silent: "passed-only" },
+  test: {
+    exclude: [...defaultExclude, ...long],
+    testTimeout: 60_000,
+    hookTimeout: 60_000,
+    silent: "passed-only",
+  },
 });

@@ -31,6 +31,11 @@ export interface CallSpec {
   /** Whether only the root function of a task may make this call. */
   needsRoot?: true;
   signal?: AbortSignal | undefined;
+  /**
+   * Decides whether a new call keeps `step.approval`. The call has its ID before that, and replay
+   * skips the check, so the check may do I/O.
+   */
+  needsApproval?: (() => boolean | PromiseLike<boolean>) | undefined;
   /** Converts the entry to the call's result, or throws. */
   read?: (entry: JournalEntry) => unknown;
 }

@@ -20,7 +20,7 @@ export interface TaskScope {
   prefix: string;
 }
 
-const contexts = new AsyncLocalStorage<TaskScope | { attempt: Attempt }>();
+const contexts = new AsyncLocalStorage<TaskScope | { attempt: Attempt } | undefined>();
 
 // Nothing would wake a function that was suspended while one of its branches awaited a timer or
 // I/O. Noticing such work lets all other functions suspend without delay.
@@ -39,6 +39,10 @@ export function runInTask<T>(scope: TaskScope, run: () => T): T {
   return contexts.run(scope, run);
 }
 
+export function runOutsideTask<T>(run: () => T): T {
+  return contexts.run(undefined, run);
+}
+
 /** Wraps the body of a step, so that `currentAttempt` works in it and nested calls are detected. */
 export function asStep<Input, Output>(body: Handler<Input, Output>): Handler<Input, Output> {
   return (input, attempt) => contexts.run({ attempt }, body, input, attempt);
@@ -46,9 +50,15 @@ export function asStep<Input, Output>(body: Handler<Input, Output>): Handler<Inp
 
 /** Returns the attempt of the step that is running. Throws outside a step. */
 export function currentAttempt(): Attempt {
-  const context = contexts.getStore();
-  if (context && "attempt" in context) return context.attempt;
+  const attempt = activeAttempt();
+  if (attempt) return attempt;
   throw new Permanent("currentAttempt() is only available in a step; move this code into one");
+}
+
+/** Returns the attempt of the step that is running, if any. */
+export function activeAttempt(): Attempt | undefined {
+  const context = contexts.getStore();
+  return context && "attempt" in context ? context.attempt : undefined;
 }
 
 /** Returns the scope of the task whose own code is running, if any. */

@@ -256,8 +256,9 @@ export class Driver {
 
   private wait(): Promise<unknown> {
     const { size } = this.running;
-    if (this.execution.pending.size <= size) return this.idle();
-    const busyMs = size > 0 ? Infinity : this.busyMs(0);
+    const { pending, undecided } = this.execution;
+    if (pending.size <= size + undecided.size) return this.idle();
+    const busyMs = size + undecided.size > 0 ? Infinity : this.busyMs(0);
     return busyMs > 0 ? this.poll(busyMs) : this.suspend();
   }
 

@@ -2,7 +2,7 @@
 
 import { runInScope, type Scope } from "../worker/process-guard.js";
 import { type Base, Call, type CallSpec } from "./call.js";
-import { runInTask } from "./context.js";
+import { runInTask, runOutsideTask } from "./context.js";
 import type { TaskDefinition } from "./definitions.js";
 import { CallIds } from "./identity.js";
 import type { JournalEntry } from "./protocol.js";
@@ -19,6 +19,8 @@ export class Execution implements Scope {
   readonly pending = new Map<string, Call>();
   /** The pending calls that this execution has not sent. */
   readonly unsent = new Set<Call>();
+  /** The pending calls that cannot be sent until their `needsApproval` has returned. */
+  readonly undecided = new Set<Call>();
   /** The pending inline calls that it has sent. */
   readonly inline = new Set<Call>();
   /** The pending calls whose cancellation has not been sent. */
@@ -43,6 +45,7 @@ export class Execution implements Scope {
   /** The IDs of the calls whose promises the code has not used. */
   private readonly unawaited = new Set<string>();
   private controller: AbortController | undefined;
+  private amend: ((spec: CallSpec) => CallSpec) | undefined;
   private bases: Base[] = [];
   private delivered = 0;
   private deliveredBytes = 0;
@@ -124,7 +127,17 @@ export class Execution implements Scope {
   }
 
   call(prefix: string, spec: CallSpec): Promise<unknown> {
-    return this.add(this.ids.next(prefix + spec.name), spec);
+    return this.add(this.ids.next(prefix + spec.name), this.amend?.(spec) ?? spec);
+  }
+
+  /** Changes the calls that `make` makes synchronously. */
+  amending<T>(amend: (spec: CallSpec) => CallSpec, make: () => T): T {
+    this.amend = amend;
+    try {
+      return make();
+    } finally {
+      this.amend = undefined;
+    }
   }
 
   /** Records a version marker, unless the history continues without it. */
@@ -167,6 +180,7 @@ export class Execution implements Scope {
 
   settle(call: Call, entry: JournalEntry): void {
     this.pending.delete(call.id);
+    this.undecided.delete(call);
     this.unsent.delete(call);
     this.inline.delete(call);
     this.cancelled.delete(call);
@@ -185,15 +199,31 @@ export class Execution implements Scope {
     this.unsent.add(call);
     if (kept && kept.position < this.delivered) this.settle(call, kept.entry);
     else if (spec.signal?.aborted) this.cancel(call);
+    else if (spec.needsApproval && !isRecorded) void this.decide(call, spec.needsApproval);
     this.notify();
     return call.promise;
+  }
+
+  /** Holds a call back until its check returns. A check that throws fails the function. */
+  private async decide(call: Call, check: () => boolean | PromiseLike<boolean>): Promise<void> {
+    this.unsent.delete(call);
+    this.undecided.add(call);
+    try {
+      if (!(await runOutsideTask(check))) delete call.spec.step.approval;
+    } catch (error) {
+      if (this.undecided.has(call)) this.end({ error });
+    }
+    if (!this.undecided.delete(call) || this.ending) return;
+    this.unsent.add(call);
+    this.notify();
   }
 
   /** Once the server has a call, the journal decides whether its cancellation came in time. */
   private cancel(call: Call): void {
     if (this.state === "discarded") return;
     this.unawaited.delete(call.id);
-    if (call.isRecorded || !this.unsent.has(call)) this.cancelled.add(call);
+    const isSent = !this.unsent.has(call) && !this.undecided.has(call);
+    if (call.isRecorded || isSent) this.cancelled.add(call);
     else this.settle(call, { step: call.id, status: "cancelled" });
     this.notify();
   }
