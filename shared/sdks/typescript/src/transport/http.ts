@@ -4,7 +4,7 @@ import { decode, encode } from "../codec.js";
 import { ApiError, ConfigurationError, Unreachable } from "../errors.js";
 import type { Schemas } from "../types.js";
 import { type Address, type Endpoint, Locator } from "./address.js";
-import { type EventListener, exchange, type Request, type Response } from "./request.js";
+import { type EventListener, exchange, FileError, type Request, type Response } from "./request.js";
 import { backoffMs, isTransient, pause, tlsAdvice } from "./retry.js";
 
 /** How long a response may take, in addition to a call's `waitMs`. */
@@ -22,6 +22,10 @@ export interface Call {
   body?: unknown;
   /** Raw text or bytes to send instead of a JSON body. */
   data?: string | Uint8Array;
+  /** A file to send instead of a JSON body. */
+  upload?: Request["upload"];
+  /** Writes the response to this file instead of returning it. */
+  saveTo?: string;
   /** Returns the response as a `Uint8Array`. */
   returnsBytes?: boolean;
   /** Receives each value of a newline-delimited JSON response. */
@@ -59,7 +63,7 @@ export class Http {
     if (response.status >= 300) throw this.rejection(endpoint, response);
     let value: unknown;
     if (call.returnsBytes) value = new Uint8Array(response.body);
-    else if (response.status !== 204 && !call.onValue && !call.events) {
+    else if (response.status !== 204 && !call.onValue && !call.events && !call.saveTo) {
       value = objectOf(response);
       if (!value) throw this.rejection(endpoint, response);
     }
@@ -101,6 +105,7 @@ export class Http {
       return await exchange(origin, { ...request, path: target.pathname + target.search });
     } catch (error) {
       request.signal?.throwIfAborted();
+      if (error instanceof FileError) throw error;
       this.locator.invalidate();
       const cause = error as NodeJS.ErrnoException;
       const message = `cannot reach ${origin.origin}: ${cause.message.trim() || cause.code}`;
@@ -135,7 +140,7 @@ function requestOf(endpoint: Endpoint, call: Call, signal: AbortSignal | undefin
   const headers = { ...endpoint.headers };
   if (call.key) headers["Idempotency-Key"] = keyHeader(call.key);
   if (typeof data === "string") headers["Content-Type"] = "text/plain; charset=utf-8";
-  else if (data) headers["Content-Type"] = "application/octet-stream";
+  else if (data || call.upload) headers["Content-Type"] = "application/octet-stream";
   else if (call.body !== undefined) headers["Content-Type"] = "application/json";
   const body = data ?? (call.body === undefined ? undefined : encode(call.body, "request"));
   return {
@@ -147,6 +152,8 @@ function requestOf(endpoint: Endpoint, call: Call, signal: AbortSignal | undefin
     isLong: waitMs > 0,
     signal,
     events: call.events,
+    upload: call.upload,
+    saveTo: call.saveTo,
     onLine: onValue && ((line) => onValue(decode(line))),
   };
 }

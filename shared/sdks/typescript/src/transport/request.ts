@@ -1,5 +1,6 @@
 // One HTTP exchange. Uses `node:http`, which needs a fraction of the CPU time of `fetch`.
 
+import { createReadStream, createWriteStream } from "node:fs";
 import * as http from "node:http";
 import * as https from "node:https";
 
@@ -22,6 +23,10 @@ export interface Request {
   path: string;
   headers?: Record<string, string>;
   body?: Uint8Array | undefined;
+  /** A file to send instead of `body`. */
+  upload?: { path: string; size: number } | undefined;
+  /** A file that receives a 200 response. */
+  saveTo?: string | undefined;
   /** The longest time without any traffic. */
   timeoutMs: number;
   /** Omits `Expect: 100-continue`, for a proxy that rejects it. */
@@ -45,6 +50,13 @@ export interface Response {
   body: Buffer;
 }
 
+/** A local file could not be read or written. Unlike a network error, this is not retried. */
+export class FileError extends Error {
+  constructor(cause: Error) {
+    super(cause.message, { cause });
+  }
+}
+
 export function exchange(origin: URL, request: Request): Promise<Response> {
   const { method, path, headers, timeoutMs: timeout, signal, onLine } = request;
   const isTls = origin.protocol === "https:";
@@ -56,6 +68,11 @@ export function exchange(origin: URL, request: Request): Promise<Response> {
     const outgoing = (isTls ? https : http).request(options, (incoming) => {
       const status = incoming.statusCode ?? 0;
       const chunks: Buffer[] = [];
+      if (request.saveTo && status === 200) {
+        const response = { status, location: undefined, body: Buffer.alloc(0) };
+        save(incoming, request.saveTo).then(() => resolve(response), fail);
+        return;
+      }
       if (onLine && status === 200) readLines(incoming, onLine, fail);
       else if (request.events && status === 200) readEvents(incoming, request.events, fail);
       else incoming.on("data", (chunk) => chunks.push(chunk));
@@ -78,23 +95,48 @@ export function exchange(origin: URL, request: Request): Promise<Response> {
       // After an early response, a write can fail while Node.js has no listener on the socket.
       if (!socket.listeners("error").includes(ignore)) socket.on("error", ignore);
     });
-    const { body } = request;
-    if (body && body.length > UNANNOUNCED_BYTES_MAX && !request.skipExpect)
-      sendLarge(outgoing, body);
-    else outgoing.end(body);
+    const { body, upload } = request;
+    const size = upload?.size ?? body?.length ?? 0;
+    const send = () => (upload ? sendFile(outgoing, upload.path, fail) : outgoing.end(body));
+    if (upload) outgoing.setHeader("Content-Length", size);
+    if (size > UNANNOUNCED_BYTES_MAX && !request.skipExpect) sendLarge(outgoing, size, send);
+    else send();
   });
 }
 
 function ignore(): void {}
 
 /** A server that rejects a body during its upload resets the connection, which loses the 413. */
-function sendLarge(outgoing: http.ClientRequest, body: Uint8Array): void {
-  const send = () => outgoing.writableEnded || outgoing.end(body);
+function sendLarge(outgoing: http.ClientRequest, size: number, sendBody: () => void): void {
+  let isSent = false;
+  const send = () => {
+    if (!isSent) sendBody();
+    isSent = true;
+  };
   const timer = setTimeout(send, CONTINUE_MS);
   const cancel = () => clearTimeout(timer);
   outgoing.on("continue", send).on("response", cancel).on("close", cancel);
-  outgoing.setHeader("Content-Length", body.length).setHeader("Expect", "100-continue");
+  outgoing.setHeader("Content-Length", size).setHeader("Expect", "100-continue");
   outgoing.flushHeaders();
+}
+
+function sendFile(outgoing: http.ClientRequest, path: string, fail: (error: Error) => void): void {
+  const file = createReadStream(path).on("error", (error) => fail(new FileError(error)));
+  file.pipe(outgoing).on("close", () => file.destroy());
+}
+
+function save(incoming: http.IncomingMessage, path: string): Promise<void> {
+  return new Promise((resolve, reject) => {
+    if (incoming.headers["content-type"] !== "application/octet-stream") {
+      throw new Error("the response is not a file");
+    }
+    const file = createWriteStream(path).on("error", (error) => reject(new FileError(error)));
+    incoming.on("error", (error) => {
+      reject(error);
+      file.destroy();
+    });
+    incoming.pipe(file).on("close", resolve);
+  });
 }
 
 /** The server writes each event's data, with its ID and type, on one line. */

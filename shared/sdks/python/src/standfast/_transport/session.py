@@ -10,7 +10,8 @@ import os
 import ssl
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
 from dataclasses import dataclass
-from typing import Any
+from pathlib import Path
+from typing import Any, BinaryIO
 from urllib.parse import quote, urlencode
 
 import aiohttp
@@ -63,6 +64,10 @@ class Call:
     idempotent: bool = True
     #: Return the response body as bytes instead of parsing it.
     raw: bool = False
+    #: A file to send instead of `content`.
+    upload: Path | None = None
+    #: Write the response body to this file instead of returning it.
+    save_to: Path | None = None
 
     @classmethod
     def post(cls, path: str, body: Any, **options: Any) -> Call:
@@ -111,6 +116,10 @@ class Session:
     async def request(self, call: Call) -> Any:
         """Sends a call once and returns the response body, or `None` if it is empty."""
         async with self._open(call) as response:
+            if call.save_to:
+                if response.content_type != "application/octet-stream":
+                    raise self._foreign(response)
+                return await _save(response, call.save_to)
             content = await response.read()
             if call.raw:
                 return content
@@ -160,13 +169,17 @@ class Session:
         headers = dict(endpoint.headers)
         if call.key:
             headers["Idempotency-Key"] = call.key
-        data: bytes | io.BytesIO | None = call.content
+        data: bytes | BinaryIO | None = call.content
         total = None
         if call.content is not None:
             headers["Content-Type"] = call.media_type
             if len(call.content) > CHUNK_BYTES:
                 data = io.BytesIO(call.content)
                 total = call.timeout + len(call.content) / UPLOAD_BYTES_PER_SECOND_MIN
+        elif call.upload:
+            headers["Content-Type"] = call.media_type
+            total = call.timeout + call.upload.stat().st_size / UPLOAD_BYTES_PER_SECOND_MIN
+            data = call.upload.open("rb")
         query = f"?{urlencode(call.params, doseq=True)}" if call.params else ""
         try:
             async with self._http.request(
@@ -185,6 +198,9 @@ class Session:
         except NETWORK_ERRORS as error:
             # Not chained: aiohttp's exceptions can contain the token and the proxy's password.
             raise self._unreachable(endpoint, error) from None
+        finally:
+            if isinstance(data, io.BufferedReader):
+                data.close()
 
     async def _locate(self) -> Endpoint:
         async with self._locating:
@@ -279,6 +295,23 @@ async def _lines(response: aiohttp.ClientResponse) -> AsyncGenerator[bytearray, 
             *lines, buffer = buffer.split(b"\n")
             for line in filter(None, lines):
                 yield line
+
+
+async def _save(response: aiohttp.ClientResponse, target: Path) -> None:
+    async def on_disk(operation: Callable[..., Any], *arguments: Any) -> Any:
+        try:
+            return await asyncio.to_thread(operation, *arguments)
+        except OSError as error:  # It would otherwise be retried as a network error.
+            raise StandfastError(f"cannot write {target}: {error.strerror}") from error
+
+    def append(chunk: bytes) -> None:
+        with target.open("r+b") as file:  # Unlike "ab", this does not recreate a deleted file.
+            file.seek(0, os.SEEK_END)
+            file.write(chunk)
+
+    await on_disk(target.write_bytes, b"")
+    async for chunk in response.content.iter_any():
+        await on_disk(append, chunk)
 
 
 def _tls_context() -> ssl.SSLContext:
