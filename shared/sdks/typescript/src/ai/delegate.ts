@@ -13,7 +13,7 @@ const delegates = new WeakMap<object, Delegate>();
 
 /**
  * Returns a tool's `execute` function that runs a task as a child task, or a step with its own
- * options. The tool call is that task or step, and has its name.
+ * options. The call has the name of that task or step.
  *
  * @example tool({ description, inputSchema, execute: delegate(research) })
  */

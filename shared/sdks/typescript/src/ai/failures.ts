@@ -4,7 +4,13 @@ import { AttemptEnded, LimitReached, NotSent, Permanent, RateLimited } from "../
 
 /** The errors of the AI SDK that say that a response was damaged, rather than a request wrong. */
 const DAMAGED = /^AI_(EmptyResponseBody|InvalidResponseData|JSONParse|TypeValidation)Error$/;
-const CONTROL_ERRORS = [Permanent, RateLimited, AttemptEnded, LimitReached, NotSent];
+
+/** A model call failed, and may succeed when its step is retried. */
+class ModelError extends Error {
+  override name = "ModelError";
+}
+
+const CONTROL_ERRORS = [Permanent, RateLimited, AttemptEnded, LimitReached, NotSent, ModelError];
 
 /** The fields that `APICallError` and the gateway's errors share. */
 interface ProviderError {
@@ -23,12 +29,21 @@ export function modelFailure(error: unknown): unknown {
   const message = messageOf(error) + (statusCode ? ` (status ${statusCode})` : "");
   if (isRetryable === undefined) {
     if (name?.startsWith("AI_") && !DAMAGED.test(name)) return permanent(error);
-    return error instanceof Error ? error : new Error(message);
+    return new ModelError(message, { cause: error });
   }
   if (!isRetryable && !wasAnswered(error)) return new Permanent(message, { cause: error });
   const delayMs = retryAfterMs(responseHeaders ?? cause?.responseHeaders);
   if (statusCode === 429 || delayMs !== undefined) return new RateLimited(message, delayMs);
-  return new Error(message, { cause: error });
+  return new ModelError(message, { cause: error });
+}
+
+/**
+ * `RateLimited` and `LimitReached` tell the worker that the step's effect was not sent. A model call
+ * in the middle of that step cannot know this.
+ */
+export function withUncertainEffect(error: unknown): unknown {
+  const impliesNotSent = error instanceof RateLimited || error instanceof LimitReached;
+  return impliesNotSent ? new ModelError(error.message, { cause: error }) : error;
 }
 
 /** Whether the provider accepted the request, and so may bill it although the call failed. */

@@ -10,6 +10,7 @@ import { checkOptions } from "../plan.js";
 import { type Attempt, checkName } from "../worker/attempt.js";
 import { Costs } from "../worker/costs.js";
 import { Budget } from "./budget.js";
+import { withUncertainEffect } from "./failures.js";
 import { endOf, generate, type Reply, type Send, stream } from "./model-call.js";
 import { pack, unpack } from "./packing.js";
 import { type Price, type Pricing, pricingOf } from "./prices.js";
@@ -109,8 +110,9 @@ class ModelSteps {
       signal: request.abortSignal,
     });
     const reply = unpack(output) as Reply;
-    const counted = endOf(reply)?.usage?.inputTokens?.total;
-    if (counted) prompt.count(counts, counted);
+    // The next request can refer to reasoning tokens that its messages do not contain.
+    const { inputTokens: input, outputTokens } = endOf(reply)?.usage ?? {};
+    if (input?.total) prompt.count(counts, input.total + (outputTokens?.total ?? 0));
     return reply;
   }
 
@@ -124,6 +126,8 @@ class ModelSteps {
       for (const { estimate } of calls) total.add(estimate);
       if (attempt.limited.length > 0) await attempt.reserve(total.total());
       return await send(this.model, budget, attempt);
+    } catch (error) {
+      throw attempt.effectKey === undefined ? error : withUncertainEffect(error);
     } finally {
       calls.delete(budget);
     }

@@ -15,7 +15,7 @@ const FILE_TYPES = new Set(["file", "media", "image-data", "image-url", "file-da
 
 type Message = Request["prompt"][number];
 
-/** The input tokens that providers reported, by the `key` of each conversation's last request. */
+/** The tokens that providers reported, by the `key` of each conversation's last request. */
 export type TokenCounts = Map<string, number>;
 
 export class Prompt {
@@ -52,7 +52,7 @@ export class Prompt {
     return total;
   }
 
-  /** Remembers the input tokens that the provider reported for this request. */
+  /** Remembers the tokens that the provider reported for this request. */
   count(counts: TokenCounts, tokens: number): void {
     for (const { key } of this.pieces) counts.delete(key);
     counts.set(this.pieces.at(-1)?.key ?? "", tokens);

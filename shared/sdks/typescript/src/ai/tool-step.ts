@@ -9,6 +9,7 @@ import { activeAttempt, activeTask, asStep, type TaskScope } from "../functions/
 import { type StepOptions, stepFields, taskFields } from "../functions/definitions.js";
 import { runPlain } from "../functions/operations.js";
 import type { JournalEntry } from "../functions/protocol.js";
+import type { Handler } from "../handler.js";
 import { expand } from "../plan.js";
 import type { Attempt } from "../worker/attempt.js";
 import { FREE } from "./budget.js";
@@ -45,10 +46,14 @@ export class ToolStep {
     if (wrappers.has(tool.execute)) throw new TypeError("it is already durable; wrap it only once");
     const target = delegateOf(tool.execute);
     const { needsApproval } = tool;
-    const required = approval ?? (target?.options.approval || Boolean(needsApproval));
-    const isFixed = typeof approval === "boolean" || Boolean(target?.options.approval);
     this.target = target;
-    this.approval = expand("approval", required) || undefined;
+    // A task's own approval is requested in the child task.
+    const defined = target && !isTask(target) ? target.options.approval : undefined;
+    const isFixed = typeof approval === "boolean" || Boolean(defined);
+    this.approval = expand(
+      "approval",
+      approval ?? (defined || Boolean(needsApproval) || undefined),
+    );
     this.predicate = isFixed || typeof needsApproval !== "function" ? undefined : needsApproval;
     if (target && isTask(target)) {
       taskFields(options);
@@ -94,27 +99,38 @@ export class ToolStep {
 
   private async call(task: TaskScope, input: unknown, context: CallContext): Promise<unknown> {
     const { execution, prefix } = task;
-    const { name, target, predicate, options } = this;
-    const amend = (spec: CallSpec): CallSpec => ({
+    const { target, predicate, options, approval } = this;
+    const forModel = (spec: CallSpec): CallSpec => ({
       ...spec,
-      step: { ...spec.step, approval: this.approval },
-      needsApproval: predicate?.bind(this.tool, input, context),
       read: (entry) => readForModel(entry, spec.read ?? outputOf),
       signal: context.abortSignal,
     });
-    if (target) {
-      // A child task is approved before it starts, so that its parent receives a rejection.
-      const own = isTask(target) ? { ...options, approval: false } : options;
-      return execution.amending(amend, () => target(input, own));
+    const guarded = (spec: CallSpec): CallSpec => ({
+      ...forModel(spec),
+      step: { ...spec.step, approval },
+      needsApproval: predicate?.bind(this.tool, input, context),
+    });
+    if (!target) {
+      const spec = this.inline(input, options, (args, attempt) => this.run(args, context, attempt));
+      return execution.call(prefix, guarded(spec));
     }
+    if (!isTask(target)) return execution.amending(guarded, () => target(input, options));
+    // The step that starts a task cannot have an approval, so another step approves its input.
+    const gate = () => this.inline(input, { cost: { estimate: FREE } }, (args) => args);
+    const approved = approval ? await execution.call(prefix, guarded(gate())) : input;
+    return execution.amending(forModel, () => target(approved, options));
+  }
+
+  /** Unlike `runStep`, this stores the arguments, so that approvals and `repeats` can see them. */
+  private inline(input: unknown, options: StepOptions, run: Handler<unknown>): CallSpec {
+    const { name } = this;
     const args = new Snapshot(input, `${name}.input`);
     const body = asStep(async (stored, attempt) => {
       const isModified = !isDeepStrictEqual(stored, decode(args.json));
-      return this.run(isModified ? await this.parse(stored) : input, context, attempt);
+      return run(isModified ? await this.parse(stored) : input, attempt);
     });
     const step = { uses: name, ...stepFields(options), args };
-    const spec: CallSpec = { name, target: `tool:${name}`, kind: "inline", args, step, body };
-    return execution.call(prefix, amend(spec));
+    return { name, target: `tool:${name}`, kind: "inline", args, step, body };
   }
 
   /** As in the AI SDK, an exception goes to the model at once, unless the tool has `retry`. */

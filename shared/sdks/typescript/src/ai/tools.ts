@@ -18,7 +18,7 @@ export interface ToolOptions<Output = never>
 export interface ToolSetOptions<Tools extends ToolSet> {
   /** Options by tool name. */
   tools?: { [Name in keyof Tools]?: ToolOptions<Result<OutputOf<Tools[Name]>>> };
-  /** Options for all tools, except those that `delegate`. A tool's own options replace them. */
+  /** A tool's own options replace these. Tools that `delegate` only take `approval`. */
   toolDefaults?: Omit<ToolOptions, "name" | "undo">;
 }
 
@@ -49,11 +49,10 @@ export function wrapTools<Tools extends ToolSet>(
   const entries = Object.entries(tools).map(([key, given]) => {
     if (!executable.includes(key)) return [key, given];
     const tool = given as ExecutableTool;
-    const target = delegateOf(tool.execute);
+    const { approval } = toolDefaults;
+    const defaults = delegateOf(tool.execute) ? approval && { approval } : toolDefaults;
     try {
-      const own = options.get(key) ?? {};
-      if (target) return [key, new ToolStep(target.name, tool, own).wrapped()];
-      const { name = stepName(key, modelStep), ...rest } = { ...toolDefaults, ...own };
+      const { name = stepName(key, modelStep), ...rest } = { ...defaults, ...options.get(key) };
       checkName("step", name);
       const owner = BUILT_IN.has(name) ? "a built-in step" : owners.get(name);
       if (owner) throw new TypeError(`the step name "${name}" belongs to ${owner}; set \`name\``);
