@@ -23,6 +23,8 @@ test("a run records everything that the handler produced", async () => {
   expect(await runHandler(pay, { cents: 5 }, { inputArtifacts, attempt: 2 })).toEqual({
     output: { id: "new", at: "1970-01-01T00:00:00.000Z" },
     result: null,
+    chunks: [],
+    sources: {},
     logs: ["paid"],
     progress: ["attempt 2"],
     artifacts: { copy: new Uint8Array([65]) },

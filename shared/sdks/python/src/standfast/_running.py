@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import logging
 import random
 from collections.abc import Callable
@@ -29,6 +30,7 @@ from ._worker.logs import LogWriter
 from ._worker.outcomes import completion_of, failed, is_fenced, report_answer
 from ._worker.socket import Reply, now_ms
 from ._worker.state import AttemptState, Perform, Returned
+from ._workspace import Workspace
 from .errors import ApiError, AttemptEnded, LimitReached, Permanent, StandfastError
 from .types import Json
 
@@ -75,7 +77,9 @@ class RunningAttempt(AttemptState):
         self._declared: DeclaredEffect | None = None
         self._log: LogWriter | None = None
         self._chunks: ChunkWriter | None = None
-        #: Set while the handler runs.
+        self._files: Workspace | None = None
+        self._saving: asyncio.Task[None] | None = None
+        #: Set while the handler runs, and until its workspace is saved.
         self._invocation: Invocation | None = None
         self._has_slot = has_slot
         #: The server's response to the completion.
@@ -103,6 +107,23 @@ class RunningAttempt(AttemptState):
                 self._timer.cancel()
             self._timer_at = wake_at
             self._timer = self.mailbox.loop.call_later((wake_at - now) / 1000, self._wake)
+
+    def prepare(self) -> None:
+        """Lets the handler start, after restoring its workspace if it has one."""
+        if self.claim.get("workspace") is None:
+            self.handle({"type": "handler_ready"})
+        else:
+            self._tasks.spawn(self._restore())
+
+    async def _restore(self) -> None:
+        try:
+            self._files = await self._link.workspaces.open(self.claim, self._holder)
+        except Exception as error:
+            log.warning("could not restore the workspace of %s: %s", str(self), error)
+            self._handler_ended(completion_of(error))
+        else:
+            self.workspace = self._files.path
+            self.handle({"type": "handler_ready"})
 
     def _wake(self) -> None:
         self._timer, self._timer_at = None, float("inf")
@@ -163,13 +184,30 @@ class RunningAttempt(AttemptState):
         self.mailbox.post(self._returned, completion, returned.error)
 
     def _returned(self, completion: Json, error: BaseException | None) -> None:
-        if self._declared:
+        is_abandoned = self._machine.is_over or self._completion
+        if self._files and error is None and not is_abandoned:
+            # Saving counts as part of the handler, so a cancellation grants it the same time.
+            self._saving = self._tasks.spawn(self._files.save())
+            self._saving.add_done_callback(functools.partial(self._saved, completion))
+        elif self._declared:
             self._declared.finish(completion, error)
         else:
             self._handler_ended(completion)
 
+    def _saved(self, completion: Json, saving: asyncio.Task[None]) -> None:
+        error = AttemptEnded("the attempt has ended") if saving.cancelled() else saving.exception()
+        if error:
+            log.warning("could not save the workspace of %s: %s", str(self), error)
+        unsaved = completion_of(error) if error else None
+        if self._declared:
+            self._declared.finish(completion, None, unsaved)
+        else:
+            self._handler_ended(unsaved or completion)
+
     def _handler_ended(self, completion: Json) -> None:
         self._invocation = None
+        if self._files:
+            self._files.discard()
         self._completion = self._completion or completion
         if self._machine.is_over:
             self._release_slot()
@@ -181,6 +219,12 @@ class RunningAttempt(AttemptState):
             self._invocation.cancel()
 
     def _abandon(self) -> None:
+        if self._saving and not self._saving.done():
+            self._completion = {
+                "outcome": failed("cancelled", "the workspace was not saved in time")
+            }
+            self._saving.cancel()
+            return
         log.warning(
             "%s is still running after it was cancelled, and keeps its slot until it returns; "
             "long-running handlers should check `attempt.cancelled`",
@@ -203,6 +247,8 @@ class RunningAttempt(AttemptState):
         while self._effects:
             self._effects.popitem()[1].end("cancelled")
         self._tasks.cancel()
+        if self._files and not self._invocation:
+            self._files.discard()
         self._release_slot()
         self._on_end()
 

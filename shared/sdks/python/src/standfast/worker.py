@@ -169,12 +169,13 @@ class Worker:
 
     async def _work(self, mailbox: Mailbox, executor: Executor) -> None:
         session = Session(self._target)
+        # The ID is chosen here, so processes forked from one `Worker` each have their own.
+        link = Link(f"py-{uuid.uuid4().hex}", session, mailbox, executor, self._concurrency)
         try:
-            # The ID is chosen here, so processes forked from one `Worker` each have their own.
-            link = Link(f"py-{uuid.uuid4().hex}", session, mailbox, executor, self._concurrency)
             runner = Runner(link, self._handlers, self._queues, self._cache, self._schedules)
             self._active = mailbox, runner
             if not self._is_stopped:
                 await runner.run(self._grace)
         finally:
             await session.close()
+            await link.workspaces.close()

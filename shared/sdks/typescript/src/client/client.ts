@@ -422,9 +422,10 @@ export class Client {
     return (await this.read<{ items: StandingApproval[] }>(path)).items;
   }
 
-  /** Makes a tool's later calls ask for approval again. */
-  async revokeStandingApproval(task: string, tool: string): Promise<void> {
-    await this.send({ method: "DELETE", path: ["tasks", task, "standing-approvals", tool] });
+  /** Makes a tool's later calls ask again, and returns the remaining approvals. Idempotent. */
+  async revokeStandingApproval(task: string, tool: string): Promise<StandingApproval[]> {
+    const path = ["tasks", task, "standing-approvals", tool];
+    return (await this.send<{ items: StandingApproval[] }>({ method: "DELETE", path })).items;
   }
 
   /** Announces a version. Tasks that have read another are blocked before their next side effect. */

@@ -112,7 +112,7 @@ export interface TaskFunction<Input, Output> extends TaskDefinition<Input, Outpu
 const COMMON_OPTIONS = ["queue", "retry", "timeout", "approval", ...STEP_FLOW];
 const TASK_OPTIONS = [...COMMON_OPTIONS, ...PLAN_OPTIONS];
 const STEP_OPTIONS = [...COMMON_OPTIONS, "effect", "cost", "undo", "workspace", "throwOnFailure"];
-const ANNOUNCED = ["approval", "effect", "undo", ...STEP_FLOW];
+const ANNOUNCED = ["approval", "effect", "undo", "workspace", ...STEP_FLOW];
 const SCHEDULE_OPTIONS = ["cron", "every", "timezone", "overlap", "catch_up", "jitter", "input"];
 
 /** Separates a task's schedule from the options of its runs. */

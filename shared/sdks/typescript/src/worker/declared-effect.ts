@@ -5,7 +5,7 @@ import { NotSent, Permanent } from "../errors.js";
 import type { Schemas } from "../types.js";
 import type { Additions } from "./attempt.js";
 import { EffectExchange } from "./effect-exchange.js";
-import { type Outcome, returned, thrown } from "./outcome.js";
+import { type Failure, failed, type Outcome, returned, thrown } from "./outcome.js";
 import type { RunningAttempt } from "./running-attempt.js";
 
 /** Not `main`, which a handler may record itself, with another request and receipt. */
@@ -52,14 +52,17 @@ export class DeclaredEffect {
     await Promise.allSettled([this.exchange.result]);
   }
 
-  /** Records what the handler's outcome says about the effect. Returns the outcome to report. */
-  async finish(outcome: Outcome, isStray: boolean): Promise<Outcome> {
+  /**
+   * Records what the handler's outcome says about the effect. Returns the outcome to report.
+   * `unsaved` is set if the handler's workspace could not be saved.
+   */
+  async finish(outcome: Outcome, isStray: boolean, unsaved?: Failure): Promise<Outcome> {
     const { sending } = this;
-    if (!sending) return outcome;
+    if (!sending) return unsaved ?? outcome;
     this.sending = undefined;
     if (outcome.status === "succeeded") {
       sending.resolve(receiptOf(outcome.output, this.attempt.additions));
-      return this.exchange.result.then(() => outcome, thrown);
+      return this.exchange.result.then(() => (unsaved ? lostFiles(unsaved) : outcome), thrown);
     }
     // After a stray error the handler is still running, and may yet send.
     const notSent = isStray ? undefined : outcome.notSent;
@@ -76,6 +79,15 @@ export class DeclaredEffect {
       this.attempt.startHandler(key);
     });
   }
+}
+
+/** A retry would use the receipt, so an operator has to accept the loss. */
+function lostFiles({ message }: Failure): Failure {
+  return failed(
+    "permanent",
+    "the step's effect happened, but its workspace was not saved, and a retry continues " +
+      `without these changes: ${message}`,
+  );
 }
 
 function cannotCheck(): never {

@@ -6,6 +6,7 @@ import type { Completion } from "../functions/protocol.js";
 import type { Handler } from "../handler.js";
 import type { Http } from "../transport/http.js";
 import type { Schemas } from "../types.js";
+import { Workspaces } from "../workspace/workspaces.js";
 import type { AttemptId, Connection } from "./connection.js";
 import { Functions } from "./functions.js";
 import { type AttemptHost, type AttemptRequest, RunningAttempt } from "./running-attempt.js";
@@ -16,6 +17,7 @@ export class Pool implements AttemptHost {
   /** The announced options of the steps that have any. */
   readonly stepDefaults = new Map<string, object>();
   readonly functions: Functions;
+  readonly workspaces: Workspaces;
   /** The attempts that are running or not yet reported. */
   readonly attempts = new Set<RunningAttempt>();
   connection: Connection | undefined;
@@ -36,6 +38,7 @@ export class Pool implements AttemptHost {
     cache?: CacheLimits,
   ) {
     this.functions = new Functions(this, cache);
+    this.workspaces = new Workspaces(http);
   }
 
   /** The names of all handlers and functions. */
@@ -76,7 +79,8 @@ export class Pool implements AttemptHost {
     this.attempts.add(attempt);
     if (!this.connection) attempt.pollForCancellation();
     if (this.state === "forced") attempt.handle({ type: "force_shutdown" });
-    else attempt.handle({ type: canRun ? "handler_ready" : "shutdown" });
+    else if (canRun) attempt.prepare();
+    else attempt.handle({ type: "shutdown" });
   }
 
   cancel({ task, step, attempt }: AttemptId): void {

@@ -18,15 +18,17 @@ import { ARTIFACT_MS, download } from "../transport/artifacts.js";
 import { type Http, LONG_POLL_MS, RESPONSE_MS } from "../transport/http.js";
 import { pause, TIMER_MS_MAX } from "../transport/retry.js";
 import type { Schemas } from "../types.js";
+import type { Workspaces } from "../workspace/workspaces.js";
 import { isFenced, reportAnswer } from "./answers.js";
 import { Additions, Attempt, type AttemptBackend, type Effect } from "./attempt.js";
 import { AttemptLog } from "./attempt-log.js";
+import { AttemptWorkspace } from "./attempt-workspace.js";
 import { ChunkWriter } from "./chunk-writer.js";
 import type { Cost } from "./costs.js";
 import { DeclaredEffect, HANDLER_EFFECT } from "./declared-effect.js";
 import { EffectExchange } from "./effect-exchange.js";
 import { type CallListener, HandlerCall } from "./handler-call.js";
-import { failed, type Outcome, thrown } from "./outcome.js";
+import { type Failure, failed, type Outcome, thrown } from "./outcome.js";
 import { runInScope } from "./process-guard.js";
 
 /** The timeout of a heartbeat. The next one is due by then. */
@@ -47,6 +49,7 @@ export interface AttemptRequest {
 export interface AttemptHost {
   readonly http: Http;
   readonly id: string;
+  readonly workspaces: Workspaces;
   /** Whether the server predates error details. */
   readonly isOldServer: boolean;
   /** Sends a request over the socket. Returns `undefined` if HTTP must be used instead. */
@@ -70,6 +73,7 @@ export class RunningAttempt implements AttemptBackend, CallListener {
   private declared: DeclaredEffect | undefined;
   private attemptLog: AttemptLog | undefined;
   private chunks: ChunkWriter | undefined;
+  private workspace: AttemptWorkspace | undefined;
   private details: string | undefined;
   private outcome: Outcome | undefined;
   /** Why the API rejected the handler's outcome. */
@@ -109,7 +113,7 @@ export class RunningAttempt implements AttemptBackend, CallListener {
   }
 
   get workspacePath(): string | undefined {
-    return undefined;
+    return this.workspace?.path;
   }
 
   get holdsClaim(): boolean {
@@ -131,6 +135,23 @@ export class RunningAttempt implements AttemptBackend, CallListener {
     }, delay);
   }
 
+  /** Lets the handler start, after restoring its workspace if it has one. */
+  prepare(): void {
+    const { task, step, workspace } = this.claim as Schemas["Claim"] & {
+      workspace?: { snapshot?: string | null };
+    };
+    if (!workspace) {
+      this.handle({ type: "handler_ready" });
+      return;
+    }
+    this.workspace = new AttemptWorkspace();
+    const source = { task, step, snapshot: workspace.snapshot ?? null, holder: this.holder };
+    void this.workspace.restore(this.host.workspaces, source).then((failure) => {
+      if (failure) this.endHandler(failure, false);
+      else this.handle({ type: "handler_ready" });
+    });
+  }
+
   startHandler(effectKey: string | undefined): void {
     const { handler, claim } = this;
     this.call.start(() => handler?.(claim.input as never, new Attempt(this, effectKey)), this);
@@ -139,8 +160,16 @@ export class RunningAttempt implements AttemptBackend, CallListener {
   onOutcome(outcome: Outcome, isStray: boolean): void {
     const lost = this.additions.effectCalls.find((call) => call.isLost);
     if (lost && outcome.status === "succeeded") this.onOutcome(thrown(lost.notAwaited()), true);
-    else if (!this.declared || !this.needsReport) this.endHandler(outcome, isStray);
-    else void this.declared.finish(outcome, isStray).then((it) => this.endHandler(it, isStray));
+    else if (this.workspace && outcome.status === "succeeded") {
+      // Saving counts as part of the handler, so a cancellation grants it the same time.
+      void this.workspace.save().then((unsaved) => this.record(outcome, isStray, unsaved));
+    } else this.record(outcome, isStray);
+  }
+
+  private record(outcome: Outcome, isStray: boolean, unsaved?: Failure): void {
+    const end = (reported: Outcome) => this.endHandler(reported, isStray);
+    if (!this.declared || !this.needsReport) end(unsaved ?? outcome);
+    else void this.declared.finish(outcome, isStray, unsaved).then(end);
   }
 
   private endHandler(outcome: Outcome, awaitsEffects: boolean): void {
@@ -162,6 +191,7 @@ export class RunningAttempt implements AttemptBackend, CallListener {
   }
 
   onStopped(): void {
+    this.workspace?.discard();
     if (this.machine.isOver) this.host.release(this);
   }
 
@@ -324,6 +354,7 @@ export class RunningAttempt implements AttemptBackend, CallListener {
       case "abandon_handler":
         this.outcome ??= failed("cancelled", "the handler did not stop when it was cancelled");
         this.call.abandon();
+        this.workspace?.abort();
         break;
       case "send_heartbeat":
         void this.heartbeat(action.progress);
@@ -364,7 +395,11 @@ export class RunningAttempt implements AttemptBackend, CallListener {
     clearTimeout(this.pollTimer);
     this.ended?.abort(new AttemptEnded("the attempt has ended"));
     for (const exchange of this.effects.values()) exchange.end("cancelled");
-    if (!this.call.isRunning) this.host.release(this);
+    this.workspace?.abort();
+    if (!this.call.isRunning) {
+      this.workspace?.discard();
+      this.host.release(this);
+    }
     this.host.onEnded(this);
     this.onEnded?.(this.completed);
   }

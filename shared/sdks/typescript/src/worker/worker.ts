@@ -127,6 +127,7 @@ export class Worker {
     } finally {
       if (pool.state === "working" && pool.attempts.size > 0) this.stop();
       await pool.until(() => pool.attempts.size === 0);
+      await pool.workspaces.close();
       unguard?.();
       process.off("SIGTERM", stop).off("SIGINT", stop);
     }

@@ -387,10 +387,12 @@ class Operations:
         """Lists the tools that are approved for the rest of a task."""
         return [item async for item in self._items("items", "tasks", task, "standing-approvals")]
 
-    async def revoke_standing_approval(self, task: str, tool: str) -> None:
-        """Makes a tool's later calls ask for approval again."""
-        call = Call("DELETE", path("tasks", task, "standing-approvals", tool), raw=True)
-        await self._send(bytes, call)
+    async def revoke_standing_approval(
+        self, task: str, tool: str
+    ) -> builtins.list[types.StandingApproval]:
+        """Makes a tool's later calls ask again, and returns the remaining approvals. Idempotent."""
+        call = Call("DELETE", path("tasks", task, "standing-approvals", tool))
+        return list((await self._send(Json, call))["items"])
 
     async def announce_source(self, name: str, version: str) -> types.Source:
         """Announces the current version of a data source.

@@ -31,7 +31,7 @@ def step_fields(options: Mapping[str, Any]) -> Json:
 
 def step_defaults(fields: Json) -> Json:
     """Returns the fields of a step that its worker announces."""
-    names = ("approval", "effect", "undo", "concurrency", "rate", "priority")
+    names = ("approval", "effect", "undo", "concurrency", "rate", "priority", "workspace")
     return {k: v for k, v in fields.items() if k in names and v is not False}
 
 

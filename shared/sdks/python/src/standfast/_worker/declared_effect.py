@@ -10,7 +10,7 @@ from .._transport.loops import settle
 from ..errors import LimitReached, NotSent, Permanent, RateLimited
 from ..types import Json
 from .effects import EffectExchange
-from .outcomes import completion_of
+from .outcomes import completion_of, failed
 from .state import AttemptState, Returned
 
 HANDLER_EFFECT = "main.handler"
@@ -53,10 +53,15 @@ class DeclaredEffect:
         settle(self._sent, Returned(error=NotSent()))
         await asyncio.shield(self.exchange.result)
 
-    def finish(self, completion: Json, error: BaseException | None) -> None:
-        """Records what the handler's outcome says about the effect."""
+    def finish(
+        self, completion: Json, error: BaseException | None, unsaved: Json | None = None
+    ) -> None:
+        """Records what the handler's outcome says about the effect.
+
+        `unsaved` is the failure to report if the handler's workspace could not be saved.
+        """
         if self._sent.done():
-            self._done(completion)
+            self._done(unsaved or completion)
             return
         if error is None:
             settle(self._sent, Returned(_receipt(completion)))
@@ -69,7 +74,10 @@ class DeclaredEffect:
 
         def recorded(result: asyncio.Future[Returned]) -> None:
             failure = result.result().error if error is None else None
-            self._done(completion_of(failure) if failure else completion)
+            if unsaved and not failure:
+                self._done(_lost_files(unsaved))
+            else:
+                self._done(completion_of(failure) if failure else completion)
 
         self.exchange.result.add_done_callback(recorded)
 
@@ -89,6 +97,15 @@ class DeclaredEffect:
         if not self._has_started:
             ended = result.result()
             self._done(completion_of(ended.error) if ended.error else _replay(ended.value))
+
+
+def _lost_files(unsaved: Json) -> Json:
+    """A retry would use the receipt, so an operator has to accept the loss."""
+    message = (
+        "the step's effect happened, but its workspace was not saved, and a retry continues "
+        f"without these changes: {unsaved['outcome']['message']}"
+    )
+    return {**unsaved, "outcome": failed("permanent", message)}
 
 
 def _receipt(completion: Json) -> Any:

@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 from .._transport.loops import Mailbox
 from .._transport.session import Session
+from .._workspace import Workspaces
 from .invocation import Executor
 from .socket import Socket
 
@@ -18,6 +19,7 @@ class Link:
         self, worker: str, session: Session, mailbox: Mailbox, executor: Executor, slots: int
     ) -> None:
         self.worker, self.session, self.mailbox, self.executor = worker, session, mailbox, executor
+        self.workspaces = Workspaces(session)
         #: The open connection. It has been granted one credit for each free slot.
         self.socket: Socket | None = None
         #: True if the server predates worker connections, and rejects the fields added with them.

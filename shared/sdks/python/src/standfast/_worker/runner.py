@@ -317,6 +317,6 @@ class Runner:
         if is_too_late:
             attempt.handle({"type": "force_shutdown" if self._is_forced else "shutdown"})
             return
-        attempt.handle({"type": "handler_ready"})
+        attempt.prepare()
         if self._link.socket is None:
             attempt.listen()
