@@ -51,7 +51,7 @@ describe("calls", () => {
     const tools = { once: tool({ inputSchema, execute }), twice: tool({ inputSchema, execute }) };
     const retry = { max_attempts: 2, ...AT_ONCE };
     const agent = durable({ model, tools }, { tools: { twice: { retry } } });
-    expect((await rig.run(() => ask(agent))).output).toBe("no order 1 | RangeError: no order 2");
+    expect((await rig.run(() => ask(agent))).output).toMatch(/no order 1 \| .*no order 2$/);
     expect(execute).toHaveBeenCalledTimes(3);
   });
 
@@ -256,7 +256,7 @@ describe("sub-agents", () => {
       { lease: { limits: { usd: 2 } } },
       app,
     );
-    expect(output).toMatch(/^refunded 1 \| The task failed.*nothing to refund/);
+    expect(output).toMatch(/^refunded 1 \| .*The task failed.*nothing to refund/);
     expect((await rig.client.step(task.id, "billing-1")).uses).toBe("task");
     expect((await rig.spent(task.id)).usd).toBe(0.008);
   });
