@@ -264,9 +264,18 @@ class AsyncAttempt(_BaseAttempt):
         """Reserves budget before a call. See `Attempt.reserve`."""
         await self._wait(self._state.reserve(amounts(usd, usd_micros, usage)))
 
-    async def source(self, name: str, version: str) -> None:
-        """Records that this step reads a version of a data source. See `Attempt.source`."""
-        await self._wait(self._source(name, version))
+    def source(self, name: str, version: str) -> Coroutine[Any, Any, None]:
+        """Records that this step reads a version of a data source. See `Attempt.source`.
+
+        The step fails permanently if the handler returns without awaiting it.
+        """
+
+        async def source() -> None:
+            await self._wait(self._source(name, version))
+
+        call = source()
+        self._state.must_await.append(("source", name, call))
+        return call
 
     async def artifact(self, name: str, data: bytes | str | os.PathLike[str]) -> Json:
         """Stores bytes, a string or the file at a `Path`, replacing any artifact of that name."""
@@ -305,7 +314,7 @@ class AsyncAttempt(_BaseAttempt):
             return cast(T, _receipt(returned, receipt_type, send))
 
         call = effect()
-        self._state.effect_calls.append((name, call))
+        self._state.must_await.append(("effect", name, call))
         return call
 
     async def _perform(self, name: str, intent: Json, functions: Json) -> Returned:

@@ -137,7 +137,8 @@ export class World {
       Object.assign(this.record.sources, backend.recorded.sources);
       this.record.effects.push(...backend.recorded.effects);
       for (const sent of backend.recorded.effects) receipts[sent.name] = sent.receipt;
-      const isEffect = effect !== "none" && backend.additions.effectCalls.length === 0;
+      const hasOwn = backend.additions.effectCalls.some(({ method }) => method === "effect");
+      const isEffect = effect !== "none" && !hasOwn;
       if (outcome.status === "succeeded") {
         const output = copy(outcome.output, "output");
         if (isEffect) this.record.effects.push({ name, request: input, receipt: output });

@@ -155,14 +155,19 @@ export class Attempt {
   /**
    * Records that this step reads a version of a data source. Throws `LimitReached` if `lease.data`
    * does not allow the source. Once a newer version is announced, the task is blocked before its
-   * next side effect.
+   * next side effect. The step fails permanently if the handler returns without awaiting it.
    */
-  async source(name: string, version: string): Promise<void> {
-    for (const [field, value] of Object.entries({ name, version })) {
-      if (typeof value === "string" && value !== "") continue;
-      throw new Permanent(`a data source's \`${field}\` must be a non-empty string`);
-    }
-    await this.backend.source(name, version);
+  source(name: string, version: string): Promise<void> {
+    const declare = async () => {
+      for (const [field, value] of Object.entries({ name, version })) {
+        if (typeof value === "string" && value !== "") continue;
+        throw new Permanent(`a data source's \`${field}\` must be a non-empty string`);
+      }
+      await this.backend.source(name, version);
+    };
+    const call = new EffectCall(name, declare, "source");
+    this.backend.additions.effectCalls.push(call);
+    return call.promise;
   }
 
   /** Stores a file. Using a name again replaces the file. */

@@ -1,4 +1,4 @@
-// Detects a forgotten `await` on `attempt.effect`.
+// Detects a forgotten `await` on `attempt.effect` or `attempt.source`.
 
 import { Permanent } from "../errors.js";
 
@@ -16,7 +16,7 @@ class ObservedPromise<T> extends Promise<T> {
   }
 }
 
-/** One call of `attempt.effect`. */
+/** One call of `attempt.effect` or `attempt.source`. */
 export class EffectCall<T = unknown> {
   readonly promise: ObservedPromise<T>;
   private state: "pending" | "performed" | "failed" = "pending";
@@ -24,6 +24,7 @@ export class EffectCall<T = unknown> {
   constructor(
     private readonly name: string,
     perform: () => Promise<T>,
+    readonly method: "effect" | "source" = "effect",
   ) {
     this.promise = new ObservedPromise((resolve) => resolve(perform()));
     const settle = (state: typeof this.state) => () => {
@@ -38,6 +39,7 @@ export class EffectCall<T = unknown> {
   }
 
   notAwaited(): Permanent {
-    return new Permanent(`effect ${this.name} was not awaited; write \`await attempt.effect(…)\``);
+    const { method, name } = this;
+    return new Permanent(`${method} ${name} was not awaited; write \`await attempt.${method}(…)\``);
   }
 }

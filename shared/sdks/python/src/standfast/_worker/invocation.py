@@ -112,9 +112,11 @@ class Invocation:
         return call()
 
     def _output(self, value: Any) -> Returned:
-        for name, call in self._state.effect_calls:
+        for method, name, call in self._state.must_await:
             if inspect.getcoroutinestate(call) != inspect.CORO_CLOSED:
-                raise Permanent(f"effect {name} was not awaited; write `await attempt.effect(…)`")
+                raise Permanent(
+                    f"{method} {name} was not awaited; write `await attempt.{method}(…)`"
+                )
         return Returned(encode(value, "output"))
 
     def _schedule(self, call: Callable[[], Any]) -> None:

@@ -54,8 +54,8 @@ class AttemptState(ABC):
         #: False until the input is decoded and the handler's own code runs.
         self.was_called = False
         self.effect_key: str | None = (claim.get("effect") or {}).get("key")
-        #: The effects that an `async` handler has to await, with their names.
-        self.effect_calls: list[tuple[str, Coroutine[Any, Any, Any]]] = []
+        #: The calls that an `async` handler has to await, with their methods and names.
+        self.must_await: list[tuple[str, str, Coroutine[Any, Any, Any]]] = []
         self.costs = Costs()
         #: The task's directory, if the step has `workspace`.
         self.workspace: Path | None = None
