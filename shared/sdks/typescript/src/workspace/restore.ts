@@ -2,7 +2,7 @@
 
 import { type FileHandle, lstat, mkdir, open, rm, symlink } from "node:fs/promises";
 import { isDirectory } from "./scan.js";
-import { COPY_BYTES, VERSION } from "./upload.js";
+import { BATCH_FILES, COPY_BYTES, type Part, SMALL_FILE_BYTES, VERSION } from "./upload.js";
 
 /** Enough for three paths in which every byte is escaped. */
 const RECORD_BYTES_MAX = 32 << 10;
@@ -30,59 +30,100 @@ export async function restore(root: string, file: FileHandle, signal: AbortSigna
   if (start.type !== "start" || start.version !== VERSION) {
     throw malformed(`expected a \`start\` record with version ${VERSION}`);
   }
-  /** The paths that are known to be real directories. */
-  const checked = new Set<string>();
-  for (let record = await stream.record(); record.type !== "end"; record = await stream.record()) {
+  const target = new Target(root);
+  for (let next = await stream.record(); next.type !== "end"; next = await stream.record()) {
     signal.throwIfAborted();
-    if (!("path" in record) || !["file", "link", "directory", "remove"].includes(record.type)) {
-      throw malformed(`unexpected record type ${JSON.stringify(record.type)}`);
+    if (!("path" in next) || !["file", "link", "directory", "remove"].includes(next.type)) {
+      throw malformed(`unexpected record type ${JSON.stringify(next.type)}`);
     }
-    const path = await resolve(root, record.path, checked);
-    const old = await lstat(path).catch(() => undefined);
-    if (old?.isDirectory()) {
-      if (record.type === "directory") continue;
-      checked.clear(); // All of them, since the file system may ignore case.
-    }
-    if (old) await rm(path, { recursive: true });
-    if (record.type === "file") await writeFile(root, path, record, stream);
-    else if (record.type === "link") await symlink(relocate(record.target, record, root), path);
-    else if (record.type === "directory") await mkdir(path);
+    await target.apply(next, stream);
   }
+  await target.flush();
   if (await stream.hasMore()) throw malformed("data follows the `end` record");
 }
 
-/** Returns the absolute form of a path, if it is inside `root`. */
-async function resolve(root: string, path: string, checked: Set<string>): Promise<string> {
-  const names = path.split("/");
-  if (path.includes("\0") || names.some((name) => ["", ".", ".."].includes(name))) {
-    throw malformed(`the path ${JSON.stringify(path)} is not allowed`);
-  }
-  let ancestor = root;
-  for (const name of names.slice(0, -1)) {
-    ancestor += `/${name}`;
-    if (!checked.has(ancestor) && !(await isDirectory(ancestor))) {
-      throw malformed(`the parent of ${JSON.stringify(path)} is not a directory`);
-    }
-    checked.add(ancestor);
-  }
-  return `${root}/${path}`;
-}
+class Target {
+  /** The paths that are known to be real directories. */
+  private readonly checked = new Set<string>();
+  /** Small files that are not written yet, by absolute path. */
+  private readonly batch = new Map<string, { record: FileRecord; content: Buffer[] }>();
 
-async function writeFile(root: string, path: string, record: FileRecord, stream: StreamReader) {
-  const file = await open(path, "wx", record.executable ? 0o777 : 0o666);
-  try {
-    const parts: Buffer[] = [];
-    for await (const part of stream.content(record.size)) {
-      if (record.root) parts.push(part);
-      else await file.appendFile(part);
+  constructor(private readonly root: string) {}
+
+  async apply(record: Extract<StreamRecord, { path: string }>, stream: StreamReader) {
+    const isSmall = record.type === "file" && record.size <= SMALL_FILE_BYTES;
+    if (!isSmall || this.batch.size >= BATCH_FILES) await this.flush();
+    const path = await this.resolve(record.path);
+    if (isSmall) {
+      const content = [];
+      for await (const part of stream.content(record.size)) content.push(part);
+      this.batch.set(path, { record, content });
+      return;
     }
-    // Without the margin, floating-point rounding could result in the previous millisecond.
-    const seconds = (record.mtime_ms + 0.01) / 1000;
-    // A relocated file's new time invalidates bytecode that contains the old location.
-    if (record.root) await file.appendFile(relocate(Buffer.concat(parts).toString(), record, root));
-    else await file.utimes(seconds, seconds);
-  } finally {
-    await file.close();
+    if (record.type === "directory" && (await isDirectory(path))) return;
+    await this.clear(path);
+    if (record.type === "file") await this.write(path, record, stream.content(record.size));
+    else if (record.type === "directory") await mkdir(path);
+    else if (record.type === "link")
+      await symlink(relocate(record.target, record, this.root), path);
+  }
+
+  /** Creates new files in parallel, and then replaces existing ones in order. */
+  async flush(): Promise<void> {
+    const files = [...this.batch];
+    this.batch.clear();
+    const writes = files.map(([path, { record, content }]) => this.write(path, record, content));
+    const results = await Promise.allSettled(writes);
+    for (const [index, [path, { record, content }]] of files.entries()) {
+      if (results[index]?.status === "fulfilled") continue;
+      await this.clear(path);
+      await this.write(path, record, content);
+    }
+  }
+
+  /** Returns the absolute form of a path, if it is inside the directory. */
+  private async resolve(path: string): Promise<string> {
+    const names = path.split("/");
+    if (path.includes("\0") || names.some((name) => ["", ".", ".."].includes(name))) {
+      throw malformed(`the path ${JSON.stringify(path)} is not allowed`);
+    }
+    let ancestor = this.root;
+    for (const name of names.slice(0, -1)) {
+      ancestor += `/${name}`;
+      if (!this.checked.has(ancestor) && !(await isDirectory(ancestor))) {
+        throw malformed(`the parent of ${JSON.stringify(path)} is not a directory`);
+      }
+      this.checked.add(ancestor);
+    }
+    return `${this.root}/${path}`;
+  }
+
+  private async clear(path: string): Promise<void> {
+    const old = await lstat(path).catch(() => undefined);
+    // Forgets all directories, since the file system may ignore case.
+    if (old?.isDirectory()) this.checked.clear();
+    if (old) await rm(path, { recursive: true });
+  }
+
+  private async write(path: string, record: FileRecord, content: Part): Promise<void> {
+    const file = await open(path, "wx", record.executable ? 0o777 : 0o666);
+    try {
+      const parts: Buffer[] = [];
+      for await (const part of content) {
+        if (record.root) parts.push(part);
+        else await file.appendFile(part);
+      }
+      if (record.root) {
+        // The new modification time invalidates bytecode that contains the old location.
+        await file.appendFile(relocate(Buffer.concat(parts).toString(), record, this.root));
+      } else {
+        // Without the margin, floating-point rounding could result in the previous millisecond.
+        const seconds = (record.mtime_ms + 0.01) / 1000;
+        await file.utimes(seconds, seconds);
+      }
+    } finally {
+      await file.close();
+    }
   }
 }
 

@@ -2,11 +2,16 @@
 
 import { type FileHandle, open, writeFile } from "node:fs/promises";
 import { posix } from "node:path";
-import { changedPaths, type FileEntry, type Index } from "./scan.js";
+import { changedPaths, type Entry, type FileEntry, type Index } from "./scan.js";
 
 export const VERSION = 1;
 /** How much of a stream is in memory at a time. */
 export const COPY_BYTES = 1 << 20;
+/** Small files are transferred in parallel, since each call waits for the thread pool. */
+export const SMALL_FILE_BYTES = 128 << 10;
+export const BATCH_FILES = 64;
+
+export type Part = Buffer[] | AsyncIterable<Buffer>;
 
 /** Writes the changes between two scans of `root`. */
 export async function writeChanges(
@@ -25,15 +30,23 @@ async function* changes(root: string, old: Index, current: Index): AsyncGenerato
     const isTopmost = parent === "." || current.get(parent)?.type === "directory";
     if (isTopmost) yield line({ type: "remove", path });
   }
-  for (const path of changedPaths(old, current)) {
-    const entry = current.get(path);
-    if (entry?.type === "file") {
-      const { type, size, executable, mtimeMs } = entry;
-      yield line({ type, path, size, executable, mtime_ms: mtimeMs });
-      yield* content(root, path, entry);
-    } else yield line({ ...entry, path });
+  const changed = changedPaths(old, current);
+  for (let start = 0; start < changed.length; start += BATCH_FILES) {
+    const batch = changed.slice(start, start + BATCH_FILES);
+    const entries = await Promise.all(batch.map((path) => parts(root, path, current.get(path))));
+    for (const entry of entries) for (const part of entry) yield* part;
   }
   yield line({ type: "end" });
+}
+
+/** Returns an entry's record and content. A large file is read later, piece by piece. */
+async function parts(root: string, path: string, entry: Entry | undefined): Promise<Part[]> {
+  if (entry?.type !== "file") return [[line({ ...entry, path })]];
+  const { type, size, executable, mtimeMs } = entry;
+  const head = [line({ type, path, size, executable, mtime_ms: mtimeMs })];
+  if (size > SMALL_FILE_BYTES) return [head, content(root, path, entry)];
+  for await (const piece of content(root, path, entry)) head.push(piece);
+  return [head];
 }
 
 async function* content(root: string, path: string, entry: FileEntry): AsyncGenerator<Buffer> {
@@ -59,10 +72,10 @@ async function* content(root: string, path: string, entry: FileEntry): AsyncGene
 }
 
 /** Joins small parts, since each write is a round trip to the thread pool. */
-async function* batched(parts: AsyncIterable<Buffer>): AsyncGenerator<Buffer> {
+async function* batched(stream: AsyncIterable<Buffer>): AsyncGenerator<Buffer> {
   const batch: Buffer[] = [];
   let bytes = 0;
-  for await (const part of parts) {
+  for await (const part of stream) {
     batch.push(part);
     bytes += part.length;
     if (bytes < COPY_BYTES) continue;
