@@ -3,9 +3,15 @@
 # Sourced by tests/run.
 
 PYTHON_PACKAGES=("pika==1.4.4" "aiohttp==3.14.5" "certifi" "typing-extensions>=4.7" "pydantic>=2" "hatchling>=1.27" "mypy==2.5.0" "ruff==0.17.8")
+# The agent adapters and their tests, which need Python 3.11.
+PYTHON_PACKAGES+=("pydantic-ai-slim[mcp,openai]==2.82.0" "openai-agents==0.28.0" "openai==3.76.1"
+    "genai-prices==0.4.0" "fastmcp-slim[server]==4.2.5" "mcp==2.4.1" "pytest==9.2.0")
 
 has_packages() {
-    "$1" -c 'import aiohttp, certifi, hatchling, mypy, pika, pydantic, ruff, typing_extensions' >/dev/null 2>&1
+    # Importing the frameworks would take seconds.
+    "$1" -c 'import aiohttp, certifi, hatchling, mypy, pika, pydantic, ruff, typing_extensions
+from importlib.util import find_spec
+assert all(map(find_spec, ["agents", "fastmcp", "genai_prices", "pydantic_ai", "pytest"]))' >/dev/null 2>&1
 }
 
 # A launcher around `pip install --target`, for a Python that came without the

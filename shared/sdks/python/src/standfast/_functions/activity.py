@@ -122,7 +122,15 @@ def _patience(task: asyncio.Task[Any]) -> float:
 def _is_branch(future: Any) -> bool:
     """Whether a future stands only for tasks that are inspected themselves."""
     children = getattr(future, "_children", None)  # The arguments of `gather`.
+    children = children or _shielded(future)
     return _are_branches(children) if children else future in _alive
+
+
+def _shielded(future: Any) -> list[Any]:
+    """Returns the argument of `asyncio.shield`, which only a callback of its result refers to."""
+    callbacks = [callback for callback, _ in getattr(future, "_callbacks", None) or ()]
+    own = (c for c in callbacks if getattr(c, "__qualname__", "").startswith("shield."))
+    return [inner for c in own if (inner := inspect.getclosurevars(c).nonlocals.get("inner"))]
 
 
 def _are_branches(futures: Any) -> bool:

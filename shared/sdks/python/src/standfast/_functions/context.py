@@ -36,7 +36,7 @@ def make(call: Call) -> Any:
     """Returns a coroutine to async code, and the result to synchronous code."""
     execution = execution_for(call.name)
     # The ID is taken now because `asyncio.as_completed` starts coroutines in an arbitrary order.
-    call.id = execution.ids.next(*scopes.get(), call.name)
+    call.id = call.id or execution.ids.next(*scopes.get(), call.name)
     work = execution.unawaited[call.id] = execution.perform(call)
     return dispatch(execution, work)
 

@@ -245,7 +245,7 @@ class Driver:
 
     def _startable_inline(self) -> Local:
         ready = (
-            (id, (call.closure, None))
+            (id, (call.closure, call.step.get("args")))
             for id, call in self.code.inline.items()
             if call.closure and id in self.code.open and id not in self._declined
             if id not in self._running

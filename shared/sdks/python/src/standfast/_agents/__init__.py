@@ -1,0 +1,1 @@
+"""Turns the model calls and tool calls of agent frameworks into steps."""

@@ -1,0 +1,227 @@
+"""One run of an agent inside a task: names its calls and makes them as steps."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import weakref
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextvars import ContextVar
+from dataclasses import dataclass
+from typing import Any
+
+from .._codec import clip, encode
+from .._functions.calls import Call
+from .._functions.context import execution_for, make, scopes
+from .._functions.execution import Execution
+from .._functions.handlers import InlineHandler
+from .._functions.identity import canonical, digest, valid_name
+from .._functions.steps import needs_approval, step_fields
+from .._worker.costs import COUNTED
+from ..app import _BUILT_IN
+from ..definitions import Step, Task
+from ..errors import UsageError
+from ..types import Json
+from .metering import has_budget, limited_meters, upper_estimate
+from .prices import ModelName
+from .tokens import Parts, measure, most_tokens
+
+MODEL = "model"
+FRAMEWORK = "agent"
+"""The handler names of model calls, and of other I/O such as listing the tools of a server."""
+
+MODEL_ATTEMPTS = 5
+"""More than a step's default, because these replace the retries of the provider's client."""
+
+PROMPT_BYTES_MAX = 200
+"""How much of the prompt a model call shows as its input."""
+
+Body = Callable[[Any], Awaitable[Any]]
+"""Receives the step's input as stored, and returns its output."""
+
+_active: weakref.WeakKeyDictionary[Execution, set[tuple[str, ...]]] = weakref.WeakKeyDictionary()
+_estimated_tokens: ContextVar[int | None] = ContextVar("standfast.input_tokens", default=None)
+
+
+@dataclass
+class ModelRequest:
+    """The properties of a model call that bound its cost."""
+
+    models: Sequence[ModelName]
+    #: Returns the messages, instructions and tool definitions as JSON values.
+    parts: Callable[[], Iterable[Any]]
+    max_output_tokens: int | None
+
+    def input_tokens(self) -> int:
+        return _estimated_tokens.get() or most_tokens(measure(self.parts()))
+
+
+@dataclass
+class ToolCall:
+    #: The ID of the step.
+    id: str
+    name: str
+    #: The arguments as the model sent them, which are the same in every replay.
+    sent: Json
+    options: Mapping[str, Any]
+    #: Whether the framework asks for an approval.
+    is_flagged: bool = False
+
+    def fields(self, declared: Json | None = None) -> Json:
+        fields = {**(declared or {}), **step_fields(self.options)}
+        if self.is_flagged and not needs_approval(fields):
+            fields |= step_fields({"approval": True})
+        return fields
+
+    @property
+    def has_effect(self) -> bool:
+        return bool(self.fields().get("effect", {}).get("class", "none") != "none")
+
+
+def check_step_options(owner: str, options: Mapping[str, Any]) -> None:
+    if not isinstance(options, Mapping):
+        raise TypeError(f'the options of {owner} must be a mapping such as {{"retry": 5}}')
+    if names := options.keys() & {"queue", "concurrency", "rate"}:
+        raise UsageError(f"{owner} cannot have `{min(names)}`, which needs an @app.step")
+    step_fields(options)
+
+
+class Run:
+    """A run that overlaps another one gets its own scope, so their timing cannot swap results."""
+
+    def __init__(self, agent: str, prompt: Any) -> None:
+        execution = execution_for(agent)
+        self._call_ids = execution.ids
+        prompt = encode(prompt, "prompt", lossy=True)
+        self._prompt = digest(canonical("", prompt))
+        self._shown = {"prompt": clip(prompt, PROMPT_BYTES_MAX)} if isinstance(prompt, str) else {}
+        self._active = _active.setdefault(execution, set())
+        self._outer = self._scope = scopes.get()
+        if self._scope in self._active:
+            self._scope = (self._call_ids.next(*self._scope, agent),)
+        self._active.add(self._scope)
+        self._ids: dict[tuple[str, str], deque[str]] = {}
+        self._counted: dict[Sequence[ModelName], tuple[Parts, int]] = {}
+
+    def end(self) -> None:
+        self._active.discard(self._scope)
+
+    def _next_id(self, name: str) -> str:
+        scope = scopes.get()
+        return self._call_ids.next(*(self._scope if scope == self._outer else scope), name)
+
+    def expect_tools(self, calls: Iterable[tuple[str, str]]) -> None:
+        """Numbers tool calls, given as names and provider IDs, in the order of the response."""
+        for name, provider_id in calls:
+            id = self._next_id(_handler_name(name))
+            self._ids.setdefault((name, provider_id), deque()).append(id)
+
+    def tool_id(self, name: str, provider_id: str) -> str:
+        ids = self._ids.get((name, provider_id))
+        return ids.popleft() if ids else self._next_id(_handler_name(name))
+
+    def is_expected(self, name: str, provider_id: str) -> bool:
+        return bool(self._ids.get((name, provider_id)))
+
+    async def model(
+        self,
+        request: ModelRequest,
+        options: Mapping[str, Any],
+        send: Callable[[], Awaitable[Any]],
+        counted_tokens: Callable[[Any], int],
+    ) -> Any:
+        """Calls the model. `counted_tokens` reads the input tokens from the step's output.
+
+        The request is not stored: it consists of earlier results, and its instructions may change
+        between deployments. The ID makes each fingerprint unique, so `repeats` ignores the call.
+        """
+        id, models = self._next_id(MODEL), tuple(request.models)
+        fields = step_fields({"retry": MODEL_ATTEMPTS, **options})
+        parts = measure(request.parts()) if has_budget() else None
+        tokens = None if parts is None else most_tokens(parts, self._counted.get(models))
+        if tokens and "cost" not in fields:
+            estimate = upper_estimate(models, tokens, request.max_output_tokens)
+            fields["cost"] = {"estimate": {k: float(v) for k, v in estimate.items()}}
+
+        async def body(_: Any) -> Any:
+            _estimated_tokens.set(tokens)
+            return await send()
+
+        shown = {"model": models[0].name, **self._shown}
+        output = await _step(id, MODEL, [id, self._prompt], shown, fields, body)
+        if parts is not None and (counted := counted_tokens(output)):
+            self._counted[models] = parts, counted
+        return output
+
+    async def framework(self, name: str, work: Callable[[], Awaitable[Any]]) -> Any:
+        id = self._next_id(name)
+        return await _step(id, FRAMEWORK, id, None, {}, lambda _: work())
+
+
+async def call_tool(call: ToolCall, args: Json, body: Body) -> Any:
+    """Runs a tool as a step. `body` receives `args`, or the approver's version of them."""
+    check_step_options(f"tool {call.name}", call.options)
+    return await _step(call.id, _handler_name(call.name), call.sent, args, call.fields(), body)
+
+
+async def admit(call: ToolCall, args: Json) -> Json:
+    """Applies the lease and the approval to a tool that is not a step. Returns its arguments."""
+    if names := call.options.keys() - {"approval"}:
+        raise UsageError(f"tool {call.name} does not run as a step, so remove `{min(names)}`")
+
+    async def unchanged(given: Json) -> Json:
+        return given
+
+    approved: Json = await call_tool(call, args, unchanged)
+    return approved
+
+
+async def call_definition(
+    call: ToolCall, definition: Step[..., Any] | Task[..., Any], args: Mapping[str, Any]
+) -> Any:
+    """Runs a tool that is an `@app.step` or an `@app.task`, and returns its result as JSON."""
+    given = definition._handler.arguments((), args)
+    if isinstance(definition, Step):
+        made = definition._call(given)
+        made.id, made.step = call.id, made.step | _estimated(call.fields(definition._fields))
+    elif call.is_flagged or call.options:
+        made = definition._call(await admit(call, given))
+    else:
+        made = definition._call(given)
+        made.id = call.id
+    return encode(await make(made), "result")
+
+
+@contextlib.contextmanager
+def inside(call: ToolCall) -> Iterator[None]:
+    """Names the calls that are made on behalf of a tool call after it."""
+    token = scopes.set((call.id,))
+    try:
+        yield
+    finally:
+        scopes.reset(token)
+
+
+def _handler_name(tool: str) -> str:
+    return valid_name("tool", tool) if tool in (*_BUILT_IN, MODEL, FRAMEWORK) else valid_name(tool)
+
+
+def _estimated(fields: Json) -> Json:
+    """A step without an estimate would reserve the whole budget, and run alone."""
+    free = dict.fromkeys(sorted(limited_meters() - COUNTED), 0)
+    cost = fields.get("cost", {})
+    estimate = free | cost.get("estimate", {})
+    return fields | {"cost": {**cost, "estimate": estimate}} if estimate else fields
+
+
+class _BodyHandler(InlineHandler):
+    def prepare(self, value: Any, attempt: object) -> Callable[[], Any]:
+        return functools.partial(self.function, value)
+
+
+async def _step(id: str, uses: str, identity: Any, args: Any, fields: Json, body: Body) -> Any:
+    step = {"uses": uses, **({} if args is None else {"args": args}), **_estimated(fields)}
+    call = Call(uses, f"inline:{uses}", identity, step, lambda output: output, "inline")
+    call.id, call.closure = id, _BodyHandler(body, uses)
+    return await make(call)
