@@ -24,4 +24,4 @@ pub use self::digest::{Digest, ParseDigestError};
 pub use self::download::write_changes;
 pub use self::error::Error;
 pub use self::local::{Cache, Workspace};
-pub use self::snapshot::{Objects, reachable};
+pub use self::snapshot::Objects;

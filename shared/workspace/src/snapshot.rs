@@ -14,7 +14,6 @@ mod objects;
 mod reader;
 mod writer;
 
-pub use self::compare::reachable;
 pub(crate) use self::compare::{Removals, compare};
 pub(crate) use self::edit::Editor;
 pub(crate) use self::manifest::{Content, Entry, File, Tree};

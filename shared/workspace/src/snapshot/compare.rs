@@ -1,11 +1,9 @@
-//! Walks snapshots, skipping the subtrees that they share.
+//! Compares two snapshots, skipping the subtrees that they share.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use super::manifest::{Content, Entry, Location, Node, Tree};
-use super::objects::Objects;
+use super::manifest::{Entry, Node, Tree};
 use super::reader::Reader;
-use crate::digest::Digest;
 use crate::error::Error;
 use crate::limits::ENTRIES_MAX;
 use crate::paths;
@@ -96,40 +94,4 @@ fn pairs<K: Ord, V>(
         pairs.entry(key).or_insert((None, None)).1 = Some(value);
     }
     pairs
-}
-
-/// Returns all objects that these snapshots need. A fork copies them to its own task.
-pub fn reachable(objects: &dyn Objects, snapshots: &[Digest]) -> Result<BTreeSet<Digest>, Error> {
-    let reader = Reader::new(objects);
-    let mut found = BTreeSet::new();
-    let mut seen = BTreeSet::new();
-    let pack = |Location(pack, ..)| Option::<Digest>::from(pack);
-    for snapshot in snapshots {
-        found.insert(*snapshot);
-        let mut pending = vec![(reader.top(Some(*snapshot))?, 0)];
-        while let Some((tree, level)) = pending.pop() {
-            match tree {
-                Tree::Stored(location, _) if seen.insert(location) => found.extend(pack(location)),
-                _ => continue,
-            }
-            let entries = match reader.node(tree, level)? {
-                Node::Leaf(entries) => entries,
-                Node::Branch(children) => {
-                    pending.extend(children.into_values().map(|child| (child, level + 1)));
-                    continue;
-                }
-            };
-            for entry in entries.into_values() {
-                match entry {
-                    Entry::Directory(directory) => pending.push((directory, 0)),
-                    Entry::File(file) => match file.content {
-                        Content::Packed(_, location) => found.extend(pack(location)),
-                        Content::Chunks(chunks) => found.extend(chunks),
-                    },
-                    Entry::Link { .. } => {}
-                }
-            }
-        }
-    }
-    Ok(found)
 }

@@ -1,6 +1,6 @@
 //! Reads nodes and files from objects.
 //!
-//! A worker can name any of its task's objects as a snapshot, including an artifact that it wrote,
+//! A worker can name any of its task's objects as a snapshot, including a file that it uploaded,
 //! so nothing here assumes that an object is well formed.
 
 use std::cell::RefCell;
