@@ -38,8 +38,8 @@ export function modelFailure(error: unknown): unknown {
 }
 
 /**
- * `RateLimited` and `LimitReached` tell the worker that the step's effect was not sent. A model call
- * in the middle of that step cannot know this.
+ * `RateLimited` and `LimitReached` tell the worker that the step's effect was not sent. A model
+ * call in the middle of that step cannot know this.
  */
 export function withUncertainEffect(error: unknown): unknown {
   const impliesNotSent = error instanceof RateLimited || error instanceof LimitReached;

@@ -19,7 +19,7 @@ type Message = Request["prompt"][number];
 export type TokenCounts = Map<string, number>;
 
 export class Prompt {
-  /** Identifies the conversation on replay. It omits instructions and settings, which may change. */
+  /** Identifies the conversation on replay. Instructions and settings may change freely. */
   readonly identity: string;
   /** The settings, and then each message. `key` digests everything up to that point. */
   private readonly pieces: { key: string; tokens: number }[] = [];

@@ -90,7 +90,7 @@ export class ToolStep {
     if (attempt) {
       throw new Permanent(
         `the tool ${this.name} was called inside step ${attempt.step}, but steps cannot make ` +
-          "durable calls; run its agent in a task, and use `execute: delegate(task)` for a sub-agent",
+          "durable calls; for a sub-agent, define a task and use `execute: delegate(task)`",
       );
     }
     if (activeTask() || !this.approval) return false;
@@ -182,7 +182,7 @@ function readForModel(entry: JournalEntry, read: (entry: JournalEntry) => unknow
 
 function messageForModel(error: CallError, { status, message, note }: JournalEntry): string {
   if (error instanceof Rejected) {
-    return `An approver rejected this call, so it did not run.${note ? ` Their note: ${note}` : ""}`;
+    return `An approver rejected this call, so it did not run.${note ? ` Note: ${note}` : ""}`;
   }
   if (error instanceof Expired) return "This call was not approved in time, so it did not run.";
   if (error instanceof Skipped) return "An operator skipped this call.";
