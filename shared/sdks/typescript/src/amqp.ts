@@ -22,7 +22,7 @@ import {
   TIMER_MS_MAX,
   tlsAdvice,
 } from "./transport/retry.js";
-import type { Schemas, Source } from "./types.js";
+import type { Schemas } from "./types.js";
 
 /** How long the broker may take to open a connection. */
 const CONNECT_MS = 10_000;
@@ -51,7 +51,7 @@ export interface Messages {
   submit: Plan | FunctionPlan;
   stop: Schemas["StopRequest"] & { task: string };
   signal: { name: string; key?: string; payload?: unknown; task?: string };
-  "source.announce": { name: string; version: string };
+  "source.announce": Schemas["SourceVersion"];
 }
 
 /** A caller that waits for the confirm or the reply of one message. */
@@ -151,7 +151,7 @@ export class AmqpPublisher {
   }
 
   /** Announces the current version of a data source, like `client.announceSource`. */
-  announceSource(name: string, version: string): Promise<Source> {
+  announceSource(name: string, version: string): Promise<Schemas["AnnouncedSource"]> {
     return this.request("source.announce", { name, version }, { id: undefined });
   }
 

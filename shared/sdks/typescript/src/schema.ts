@@ -106,6 +106,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/claims/{task}/{step}/chunks": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Appends chunks to the task's stream. The offset makes this idempotent. */
+        post: operations["claims_chunks"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/claims/{task}/{step}/complete": {
         parameters: {
             query?: never;
@@ -262,6 +279,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/claims/{task}/{step}/sources": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Records that the step reads a data source. Returns 409 `limit_reached` if the lease forbids it. */
+        post: operations["claims_source"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/claims/{task}/{step}/sync": {
         parameters: {
             query?: never;
@@ -273,6 +307,24 @@ export interface paths {
         put?: never;
         /** Makes, starts or cancels the calls of a function, or suspends it. Returns new results. */
         post: operations["claims_sync"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/claims/{task}/{step}/workspace": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns the changes that bring a worker's directory to a snapshot. */
+        get: operations["claims_download"];
+        /** Stores an attempt's changes. They become the task's snapshot when the attempt succeeds. */
+        put: operations["claims_upload"];
+        post?: never;
         delete?: never;
         options?: never;
         head?: never;
@@ -607,6 +659,26 @@ export interface paths {
         put?: never;
         /** Sends a signal to all tasks that wait for it and that the caller may see. */
         post: operations["signals_to_all"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/sources": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Announces a source's current version. Idempotent.
+         * @description Tasks that have read another version are blocked before their next side effect.
+         */
+        post: operations["tasks_announce"];
         delete?: never;
         options?: never;
         head?: never;
@@ -1065,6 +1137,43 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/tasks/{id}/standing-approvals": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the tools that approvers have allowed for the rest of a task. */
+        get: operations["answers_list"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/tasks/{id}/standing-approvals/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post?: never;
+        /**
+         * Makes a tool need approval again. Idempotent.
+         * @description Approvers can revoke their own approvals. The owner, operators and admins can revoke all.
+         */
+        delete: operations["answers_revoke"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/tasks/{id}/steps": {
         parameters: {
             query?: never;
@@ -1268,6 +1377,23 @@ export interface paths {
         };
         /** Previews a stop, or a stronger stop while one is in progress. */
         get: operations["tasks_plan"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/tasks/{id}/stream": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Streams the chunks that a task's steps emit. Each event's data is a `StreamEvent`. */
+        get: operations["events_stream"];
         put?: never;
         post?: never;
         delete?: never;
@@ -1542,8 +1668,22 @@ export interface components {
             /** @description The handler name, which steps refer to in `uses`. */
             name: string;
         };
+        /** @description A stored announcement. */
+        AnnouncedSource: {
+            /** @description When that version was announced. */
+            announced_at: string;
+            /** @description The source's name. */
+            name: string;
+            /** @description Its current version. */
+            version: string;
+        };
         /** @description An answer to a hold. Later versions may add optional fields. */
         AnswerRequest: {
+            /**
+             * @description For `approve`: also approves later calls of this tool in the task. The task's
+             *     `lease.standing` must list the tool.
+             */
+            always?: boolean;
             /**
              * @description One of the hold's answers, such as `approve`, `reject`, `retry`, `skip` or `stop`. Any other
              *     value fails with `not_applicable` and a list of the accepted answers.
@@ -1708,8 +1848,8 @@ export interface components {
             /** @description The type of lease change. */
             action: components["schemas"]["LeaseAction"];
             /**
-             * @description The new terms, in the format of a plan's `lease`: `for`, `tools`, `effects` and `limits`.
-             *     Omitted terms are unchanged.
+             * @description The new terms, in the format of a plan's `lease`: `for`, `tools`, `effects`, `limits`,
+             *     `data` and `standing`. Omitted terms are unchanged.
              */
             lease?: {
                 [key: string]: unknown;
@@ -1817,6 +1957,36 @@ export interface components {
             /** @description The task's current state. */
             state: components["schemas"]["TaskState"];
         };
+        /** @description The next chunks of an attempt. */
+        ChunksRequest: {
+            /**
+             * Format: int32
+             * @description The attempt number.
+             */
+            attempt: number;
+            /** @description Up to 1,000 JSON values. */
+            chunks: unknown[];
+            /**
+             * Format: int32
+             * @description The epoch of the claim.
+             */
+            epoch: number;
+            /**
+             * Format: int64
+             * @description The number of chunks that the attempt emitted before these.
+             */
+            offset: number;
+            /** @description The worker's ID. */
+            worker: string;
+        };
+        /** @description The result of appending chunks. */
+        ChunksResponse: {
+            /**
+             * Format: int64
+             * @description The `offset` of the next request.
+             */
+            next_offset: number;
+        };
         /** @description An attempt claimed by a worker. */
         Claim: {
             /** @description The artifact that the attempt must upload in order to succeed. */
@@ -1866,6 +2036,8 @@ export interface components {
             inputs?: components["schemas"]["InputArtifact"][];
             /** @description The last progress reported by the previous attempt in this round, if any. */
             last_details?: string | null;
+            /** @description The meters that the step's leases limit, such as `usd`. */
+            limited?: string[];
             /**
              * Format: int32
              * @description The step's round.
@@ -1877,6 +2049,7 @@ export interface components {
             task: string;
             /** @description W3C trace context to continue. */
             traceparent?: string | null;
+            workspace?: components["schemas"]["ClaimedWorkspace"] | null;
         };
         /** @description Claims an attempt over HTTP. */
         ClaimRequest: {
@@ -1894,6 +2067,11 @@ export interface components {
             wait_ms?: number;
             /** @description The worker's ID. */
             worker: string;
+        };
+        /** @description The workspace that an attempt starts from. */
+        ClaimedWorkspace: {
+            /** @description The snapshot's ID, or null for an empty directory. */
+            snapshot?: string | null;
         };
         /** @description Completes an attempt with its outcome and cost. */
         Complete: {
@@ -2676,6 +2854,8 @@ export interface components {
         LeaseAction: "renew" | "narrow" | "revoke";
         /** @description A task's budget, permissions and spending. */
         LeaseView: {
+            /** @description The allowed data sources. Absent if unrestricted. */
+            data?: string[] | null;
             /** @description The allowed effect classes. Absent if unrestricted. */
             effects?: string[] | null;
             /** @description When the lease expires. */
@@ -2690,6 +2870,8 @@ export interface components {
             spent_micros: {
                 [key: string]: number;
             };
+            /** @description The handlers that may get a standing approval. */
+            standing?: string[];
             /** @description The task's ID. */
             task: string;
             /** @description The allowed handlers, and queues as `queue:NAME`. Absent if unrestricted. */
@@ -2975,6 +3157,8 @@ export interface components {
              *     `effect_changed`.
              */
             confirmed_effects?: string[];
+            /** @description With `evidence: workspace`, the latest changes, oldest first. Omitted in lists. */
+            diffs?: components["schemas"]["WorkspaceDiff"][];
             /** @description The hex SHA-256 digest of `asked` in canonical form (RFC 8785). Required to approve. */
             digest: string;
             /** @description When the request expires. */
@@ -3454,6 +3638,46 @@ export interface components {
             became: string;
             /** @description The task's ID. */
             task: string;
+        };
+        /** @description An attempt's report that it reads a data source. */
+        SourceDeclaration: {
+            /**
+             * Format: int32
+             * @description The attempt number.
+             */
+            attempt: number;
+            /**
+             * Format: int32
+             * @description The epoch of the claim.
+             */
+            epoch: number;
+            /** @description The source's name. At most 512 bytes. */
+            name: string;
+            /** @description The version that is read. At most 512 bytes. */
+            version: string;
+            /** @description The worker's ID. */
+            worker: string;
+        };
+        /** @description The current version of a data source. */
+        SourceVersion: {
+            /** @description The source's name. At most 512 bytes. */
+            name: string;
+            /** @description Any string that changes with the data, such as an ETag. At most 512 bytes. */
+            version: string;
+        };
+        /** @description One approver's standing approval. */
+        StandingApproval: {
+            /** @description When it was granted. */
+            at: string;
+            /** @description The approver. */
+            by: string;
+            /** @description The handler that it allows. */
+            tool: string;
+        };
+        /** @description The standing approvals of a task. */
+        StandingApprovalList: {
+            /** @description The approvals, oldest first. */
+            items: components["schemas"]["StandingApproval"][];
         };
         /** @description The task's status and progress. */
         Stands: {
@@ -3938,6 +4162,58 @@ export interface components {
              */
             stopped: number;
         };
+        /** @description One server-sent event of a task's stream. */
+        StreamEvent: {
+            /**
+             * Format: int32
+             * @description The attempt number.
+             */
+            attempt: number;
+            /** @description The value. */
+            data: unknown;
+            /**
+             * Format: int64
+             * @description The position to resume after. IDs increase, but are not consecutive.
+             */
+            id: number;
+            /** @description The step's ID. */
+            step: string;
+            /** @enum {string} */
+            type: "chunk";
+        } | {
+            /**
+             * Format: int32
+             * @description The new attempt number.
+             */
+            attempt: number;
+            /**
+             * Format: int64
+             * @description The position to resume after.
+             */
+            id: number;
+            /** @description The step's ID. */
+            step: string;
+            /** @enum {string} */
+            type: "retry";
+        } | {
+            /**
+             * Format: int64
+             * @description The position to resume after.
+             */
+            id: number;
+            /** @enum {string} */
+            type: "gap";
+        } | {
+            /**
+             * Format: int64
+             * @description The position to resume after, if the task is rewound.
+             */
+            id: number;
+            /** @description `completed`, `failed` or `cancelled`. */
+            state: string;
+            /** @enum {string} */
+            type: "end";
+        };
         /**
          * @description A task submission, over HTTP or AMQP.
          *
@@ -4306,6 +4582,28 @@ export interface components {
             /** @description The worker's ID. A worker chooses a new one each time its process starts. */
             worker: string;
         };
+        /** @description The changes that one step made to the workspace. */
+        WorkspaceDiff: {
+            /** @description A unified diff of at most 256 KiB. */
+            diff: string;
+            /** @description The step's ID. */
+            step: string;
+        };
+        /** @description A stored snapshot. */
+        WorkspaceSnapshot: {
+            /**
+             * Format: int64
+             * @description Their total size.
+             */
+            bytes: number;
+            /**
+             * Format: int64
+             * @description The number of files.
+             */
+            files: number;
+            /** @description Its ID. */
+            snapshot: string;
+        };
     };
     responses: never;
     parameters: never;
@@ -4508,6 +4806,44 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["ArtifactView"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    claims_chunks: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The task ID */
+                task: string;
+                /** @description The step ID */
+                step: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ChunksRequest"];
+            };
+        };
+        responses: {
+            /** @description The next offset */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ChunksResponse"];
                 };
             };
             /** @description An error */
@@ -4886,6 +5222,44 @@ export interface operations {
             };
         };
     };
+    claims_source: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The task ID */
+                task: string;
+                /** @description The step ID */
+                step: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["SourceDeclaration"];
+            };
+        };
+        responses: {
+            /** @description The source was recorded */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": Record<string, never>;
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     claims_sync: {
         parameters: {
             query?: never;
@@ -4911,6 +5285,98 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["SyncResponse"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    claims_download: {
+        parameters: {
+            query: {
+                /** @description The worker's ID. */
+                worker: string;
+                /** @description The attempt number. */
+                attempt: number;
+                /** @description The epoch of the claim. */
+                epoch: number;
+                /** @description The snapshot to restore. */
+                snapshot: string;
+                /** @description The snapshot that the worker has. Omit it for an empty directory. */
+                from?: string;
+            };
+            header?: never;
+            path: {
+                /** @description The task ID */
+                task: string;
+                /** @description The step ID */
+                step: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The changes */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/octet-stream": string;
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    claims_upload: {
+        parameters: {
+            query: {
+                /** @description The worker's ID. */
+                worker: string;
+                /** @description The attempt number. */
+                attempt: number;
+                /** @description The epoch of the claim. */
+                epoch: number;
+                /** @description The snapshot of the claim. Omit it if that is null. */
+                base?: string;
+            };
+            header?: never;
+            path: {
+                /** @description The task ID */
+                task: string;
+                /** @description The step ID */
+                step: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/octet-stream": string;
+            };
+        };
+        responses: {
+            /** @description The new snapshot */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["WorkspaceSnapshot"];
                 };
             };
             /** @description An error */
@@ -5706,6 +6172,39 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["SignalResponse"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    tasks_announce: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["SourceVersion"];
+            };
+        };
+        responses: {
+            /** @description The stored announcement */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["AnnouncedSource"];
                 };
             };
             /** @description An error */
@@ -6781,6 +7280,72 @@ export interface operations {
             };
         };
     };
+    answers_list: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The task ID */
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The approvals */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["StandingApprovalList"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    answers_revoke: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The task ID */
+                id: string;
+                /** @description The handler's name */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The remaining approvals */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["StandingApprovalList"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     steps_list: {
         parameters: {
             query?: {
@@ -7215,6 +7780,44 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["StopPlan"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    events_stream: {
+        parameters: {
+            query?: {
+                /** @description The ID of the last event that was received. */
+                after?: number;
+            };
+            header?: {
+                /** @description The event ID to resume after */
+                "Last-Event-ID"?: string | null;
+            };
+            path: {
+                /** @description The task ID */
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The events */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "text/event-stream": string;
                 };
             };
             /** @description An error */

@@ -4,6 +4,3 @@ import type { components } from "./schema.js";
 
 /** Request and response types by name, such as `Schemas["TaskView"]`. */
 export type Schemas = components["schemas"];
-
-export type StandingApproval = { tool: string; by: string; at: string };
-export type Source = { name: string; version: string; announced_at: string };

@@ -26,7 +26,7 @@ import type { Address } from "../transport/address.js";
 import { download } from "../transport/artifacts.js";
 import { type Call, Http, LONG_POLL_MS } from "../transport/http.js";
 import { PATIENCE_MS } from "../transport/retry.js";
-import type { Schemas, Source, StandingApproval } from "../types.js";
+import type { Schemas } from "../types.js";
 import { type SignalOptions, StartingTask, TaskHandle } from "./handle.js";
 import { Results } from "./results.js";
 import { readStream, type StreamEvent, type StreamOptions } from "./stream.js";
@@ -47,6 +47,7 @@ export interface LogOptions {
 type FunctionResult<T> = T extends TaskDefinition<never, infer Output> ? Result<Output> : T;
 
 type Filter = Record<string, string | number>;
+type Approvals = Schemas["StandingApprovalList"];
 
 /** Starts, inspects and controls tasks. Connects on first use and does not need to be closed. */
 export class Client {
@@ -271,6 +272,11 @@ export class Client {
     }
   }
 
+  /** Returns a step's open request. Unlike `inbox`, it includes the workspace's `diffs`. */
+  question(task: string, step: string): Promise<Schemas["Question"]> {
+    return this.read(["tasks", task, "steps", step, "question"]);
+  }
+
   /** Lists the queues with their backlog, workers and recent outcomes. */
   async queues(): Promise<Schemas["QueueView"][]> {
     return (await this.read<Schemas["QueueList"]>(["queues"])).queues;
@@ -410,26 +416,25 @@ export class Client {
   answer(
     target: { task: string; step?: string },
     answer: string,
-    more: Omit<Schemas["AnswerRequest"], "answer"> & { always?: boolean } = {},
+    more: Omit<Schemas["AnswerRequest"], "answer"> = {},
   ): Promise<Schemas["Answered"]> {
     const path = ["tasks", target.task, ...(target.step ? ["steps", target.step] : []), "answers"];
     return this.send({ method: "POST", path, body: { answer, ...more }, idempotent: false });
   }
 
   /** Lists the tools that are approved for the rest of a task, by `approve` with `always`. */
-  async standingApprovals(task: string): Promise<StandingApproval[]> {
-    const path = ["tasks", task, "standing-approvals"];
-    return (await this.read<{ items: StandingApproval[] }>(path)).items;
+  async standingApprovals(task: string): Promise<Approvals["items"]> {
+    return (await this.read<Approvals>(["tasks", task, "standing-approvals"])).items;
   }
 
   /** Makes a tool's later calls ask again, and returns the remaining approvals. Idempotent. */
-  async revokeStandingApproval(task: string, tool: string): Promise<StandingApproval[]> {
+  async revokeStandingApproval(task: string, tool: string): Promise<Approvals["items"]> {
     const path = ["tasks", task, "standing-approvals", tool];
-    return (await this.send<{ items: StandingApproval[] }>({ method: "DELETE", path })).items;
+    return (await this.send<Approvals>({ method: "DELETE", path })).items;
   }
 
   /** Announces a version. Tasks that have read another are blocked before their next side effect. */
-  announceSource(name: string, version: string): Promise<Source> {
+  announceSource(name: string, version: string): Promise<Schemas["AnnouncedSource"]> {
     return this.send({ method: "POST", path: ["sources"], body: { name, version } });
   }
 

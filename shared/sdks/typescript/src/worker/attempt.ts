@@ -45,8 +45,16 @@ export class Additions {
 export interface AttemptBackend {
   readonly claim: Pick<
     Schemas["Claim"],
-    "task" | "step" | "attempt" | "round" | "failure" | "last_details" | "inputs" | "traceparent"
-  > & { limited?: string[] };
+    | "task"
+    | "step"
+    | "attempt"
+    | "round"
+    | "failure"
+    | "last_details"
+    | "inputs"
+    | "traceparent"
+    | "limited"
+  >;
   /** The task's directory, if the step has `workspace`. */
   readonly workspacePath: string | undefined;
   readonly additions: Additions;

@@ -137,9 +137,7 @@ export class RunningAttempt implements AttemptBackend, CallListener {
 
   /** Lets the handler start, after restoring its workspace if it has one. */
   prepare(): void {
-    const { task, step, workspace } = this.claim as Schemas["Claim"] & {
-      workspace?: { snapshot?: string | null };
-    };
+    const { task, step, workspace } = this.claim;
     if (!workspace) {
       this.handle({ type: "handler_ready" });
       return;

@@ -72,6 +72,7 @@ class BlockingOperations:
     list = _iterator(Operations.list)
     search = _iterator(Operations.search)
     inbox = _iterator(Operations.inbox)
+    question = _method(Operations.question)
     queues = _method(Operations.queues)
     change_queue = _method(Operations.change_queue)
     limits = _method(Operations.limits)

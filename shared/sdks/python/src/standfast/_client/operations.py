@@ -221,6 +221,10 @@ class Operations:
         """Yields the approvals and other holds that you can answer, oldest first."""
         return self._items("items", "inbox")
 
+    async def question(self, task: str, step: str) -> types.Question:
+        """Returns a step's open request. Unlike `inbox`, it includes the workspace's `diffs`."""
+        return await self._send(types.Question, _get("tasks", task, "steps", step, "question"))
+
     async def queues(self) -> builtins.list[types.Queue]:
         """Lists the queues with their backlog, workers and recent throughput."""
         return [item async for item in self._items("queues", "queues")]

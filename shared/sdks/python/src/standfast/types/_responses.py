@@ -300,6 +300,8 @@ class Question(TypedDict):
     approved_by: NotRequired[list[str]]
     #: The keys of the effects that an earlier run has confirmed. An approval does not repeat them.
     confirmed_effects: NotRequired[list[str]]
+    #: With `evidence: "workspace"`, the latest changes to the files, each as `step` and `diff`.
+    diffs: NotRequired[list[dict[str, str]]]
     expires_at: NotRequired[str]
     on_expiry: NotRequired[str]
     unattended: NotRequired[bool]
