@@ -179,6 +179,10 @@ class Amqp(unittest.TestCase):
         again = self.publisher.submit(waiting("quick"), key=sent["message_id"])
         self.assertEqual((again["id"], again["created"]), (listed["id"], False))
 
+    def test_a_data_source_is_announced(self) -> None:
+        announced = self.publisher.announce_source("prices", "v2")
+        self.assertEqual((announced["name"], announced["version"]), ("prices", "v2"))
+
     def test_threads_share_a_publisher(self) -> None:
         with ThreadPoolExecutor(8) as pool:
             tasks = list(pool.map(self.publisher.submit, [waiting("many")] * 40))

@@ -92,6 +92,11 @@ class Cable {
   }
 }
 
+test("a data source is announced", async () => {
+  const announced = await publisher().announceSource("prices", "v2");
+  expect(announced).toMatchObject({ name: "prices", version: "v2" });
+});
+
 test("a plan, a signal and a stop are answered, and a repeat is the same task", async () => {
   const broker = publisher();
   const task = await broker.submit(waits, "order-1");
