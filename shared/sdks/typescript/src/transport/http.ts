@@ -4,7 +4,7 @@ import { decode, encode } from "../codec.js";
 import { ApiError, ConfigurationError, Unreachable } from "../errors.js";
 import type { Schemas } from "../types.js";
 import { type Address, type Endpoint, Locator } from "./address.js";
-import { type EventListener, exchange, FileError, type Request, type Response } from "./request.js";
+import { exchange, FileError, type Request, type Response } from "./request.js";
 import { backoffMs, isTransient, pause, tlsAdvice } from "./retry.js";
 
 /** How long a response may take, in addition to a call's `waitMs`. */
@@ -31,7 +31,7 @@ export interface Call {
   /** Receives each value of a newline-delimited JSON response. */
   onValue?: (value: unknown) => void;
   /** Receives a response of server-sent events. */
-  events?: EventListener;
+  events?: { onOpen(): void; onEvent(data: string): void };
   key?: string | undefined;
   /** How long the API may wait before it responds. */
   waitMs?: number;

@@ -36,10 +36,10 @@ export interface Request {
   /** Receives the lines of a 200 response as they arrive. */
   onLine?: ((line: string) => void) | undefined;
   /** Receives a 200 response of server-sent events. */
-  events?: EventListener | undefined;
+  events?: EventReader | undefined;
 }
 
-export interface EventListener {
+interface EventReader {
   onOpen(): void;
   onEvent(data: string): void;
 }
@@ -142,7 +142,7 @@ function save(incoming: http.IncomingMessage, path: string): Promise<void> {
 /** The server writes each event's data, with its ID and type, on one line. */
 function readEvents(
   incoming: http.IncomingMessage,
-  { onOpen, onEvent }: EventListener,
+  { onOpen, onEvent }: EventReader,
   fail: (error: unknown) => void,
 ): void {
   if (!incoming.headers["content-type"]?.startsWith("text/event-stream")) {
