@@ -23,7 +23,7 @@ export interface Call {
   /** Raw text or bytes to send instead of a JSON body. */
   data?: string | Uint8Array;
   /** A file to send instead of a JSON body. */
-  upload?: Request["upload"];
+  upload?: { path: string; size: number };
   /** Writes the response to this file instead of returning it. */
   saveTo?: string;
   /** Returns the response as a `Uint8Array`. */
