@@ -98,6 +98,11 @@ class Activity:
         waits = sorted(map(_patience, self._recent()), reverse=True)
         return max(waits[self.blocked_threads :], default=0)
 
+    def has_timer(self) -> bool:
+        """Whether the code has set a timeout, which may end its wait for a lock or an event."""
+        timers = getattr(self.loop, "_scheduled", ())
+        return any(not t.cancelled() and t._context.get(current) is self for t in timers)
+
     def _recent(self) -> list[asyncio.Task[Any]]:
         return list(itertools.islice(reversed(self.active), INSPECTED_TASKS_MAX))
 

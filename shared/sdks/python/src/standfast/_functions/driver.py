@@ -13,6 +13,7 @@ from .._handlers import Handler
 from .._worker.state import AttemptState, Returned
 from ..errors import StandfastError, UsageError
 from ..types import Json
+from .activity import IO_SECONDS
 from .cache import Cache
 from .calls import Call
 from .execution import Execution
@@ -185,7 +186,7 @@ class Driver:
     async def _deliver(self, entry: Json) -> None:
         code = self.code
         call, recorded = code.calls.get(entry["step"]), entry.get("fingerprint")
-        if call is None and self._may_continue():
+        if call is None and (self._may_continue() or self._may_time_out()):
             await self._pause()
         elif not recorded or (call and call.fingerprint == recorded):
             code.deliver()
@@ -289,6 +290,11 @@ class Driver:
         if all(call.entry.done() for call in code.calls.values()):
             return True
         return code.loop.time() - self._progressed_at < code.patience()
+
+    def _may_time_out(self) -> bool:
+        code = self.code
+        is_early = code.loop.time() - self._progressed_at < IO_SECONDS
+        return is_early and not code.returned and code.patience() > 0 and code.has_timer()
 
     def _progressed(self) -> None:
         self._progressed_at, self._interval = self.code.loop.time(), POLL_SECONDS[0]

@@ -1,0 +1,57 @@
+"""The adapters' tests share one Standfast server and one scripted model.
+
+Run them with `python -m pytest tests/agents`. STANDFAST_TEST_LONG=1 adds the slow ones.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator
+from typing import Any
+from unittest import mock
+
+import pytest
+
+from frameworks import FRAMEWORKS, RunAgent, Spec, Tool
+from harness import Server
+from scripted_model import ScriptedModel
+from standfast import Client
+from world import IS_LONG, World
+
+os.environ["OPENAI_AGENTS_DISABLE_TRACING"] = "1"
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    items[:] = [item for item in items if IS_LONG or not item.get_closest_marker("long")]
+
+
+@pytest.fixture(scope="session")
+def services() -> Iterator[tuple[Server, Client, ScriptedModel]]:
+    server, model = Server(), ScriptedModel()
+    with mock.patch.dict(os.environ, STANDFAST_CLAIM_LENGTH="3s"):
+        server.start()
+    client = Client.local(server.state)
+    yield server, client, model
+    client.close()
+    server.close()
+    model.shutdown()
+    model.server_close()
+
+
+@pytest.fixture
+def world(services: tuple[Server, Client, ScriptedModel]) -> Iterator[World]:
+    world = World(*services)
+    yield world
+    world.stop_workers()
+    world.app.client.close()
+
+
+@pytest.fixture(params=FRAMEWORKS)
+def agent(request: pytest.FixtureRequest, world: World) -> Callable[..., RunAgent]:
+    """Builds an agent from tools and the fields of `Spec`, once for each framework."""
+
+    def build(*tools: Any, **fields: Any) -> RunAgent:
+        given = [tool if isinstance(tool, Tool) else Tool(tool) for tool in tools]
+        return FRAMEWORKS[request.param](Spec(**{"url": world.model.url, **fields}, tools=given))
+
+    return build

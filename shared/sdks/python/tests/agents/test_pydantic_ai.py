@@ -1,0 +1,162 @@
+"""The features that only Pydantic AI has."""
+
+import asyncio
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+from fastmcp.client.transports import StdioTransport
+from pydantic import BaseModel
+from pydantic_ai import Agent, ApprovalRequired, FunctionToolset, ModelRetry, RunContext
+from pydantic_ai.capabilities import ModelFallback
+from pydantic_ai.exceptions import ModelHTTPError
+from pydantic_ai.mcp import MCPToolset
+from pydantic_ai.toolsets import DynamicToolset
+
+from frameworks import pydantic_model
+from scripted_model import Failure, results
+from standfast.pydantic_ai import Durability
+from world import World
+
+pytestmark = pytest.mark.long
+
+IRREVERSIBLE = {"standfast": {"effect": "irreversible"}}
+
+
+def build(world: World, **options: Any) -> Agent[None, Any]:
+    options.setdefault("capabilities", [Durability()])
+    return Agent(pydantic_model(world.model.url), **options)
+
+
+def start(world: World, agent: Agent[None, Any], *turns: Any, **options: Any) -> Any:
+    async def run(prompt: str) -> Any:
+        return (await agent.run(prompt)).output
+
+    return world.start(run, world.model.script(*turns), **options)
+
+
+def test_an_mcp_tool_is_a_step_with_an_approval(world: World, tmp_path: Path) -> None:
+    ledger, script = tmp_path / "ledger", Path(__file__).with_name("mcp_server.py")
+    transport = StdioTransport(sys.executable, ["-B", str(script), str(ledger)])
+    shop = MCPToolset(transport, id="shop").approval_required().prefixed("shop")
+    durability: Any = Durability(tool_steps={"shop_order": {"effect": "irreversible"}})
+    agent = build(world, toolsets=[shop], capabilities=[durability])
+    lease = {"tools": ["model", "agent", "shop_order"]}
+    handle = start(world, agent, [("shop_order", {"item": "tea"})], results, lease=lease)
+    world.answer(handle, "approval", "modify", input={"item": "milk"})
+    assert world.finish(handle) == "ordered milk"
+    world.rewind(handle, "model-2")
+    assert (world.finish(handle), ledger.read_text()) == ("ordered milk", "milk\n")
+
+
+def test_an_effect_that_declines_has_no_receipt(world: World) -> None:
+    agent = build(world)
+
+    @agent.tool(metadata=IRREVERSIBLE)
+    async def pay(ctx: RunContext[None], cents: int) -> str:
+        if cents < 0:
+            raise ModelRetry("use a positive amount")
+        if not ctx.tool_call_approved:
+            raise ApprovalRequired
+        return f"paid {cents}"
+
+    handle = start(world, agent, [("pay", {"cents": -1})], [("pay", {"cents": 5})], results)
+    world.answer(handle, "approval", "approve")
+    answer = world.finish(handle)
+    assert "use a positive amount" in answer and answer.endswith("| paid 5")
+    statuses = [status for id, status in world.steps(handle).items() if id.startswith("pay")]
+    assert statuses == ["failed", "failed", "succeeded"]
+
+
+def test_a_timeout_makes_an_effect_uncertain(world: World) -> None:
+    agent = build(world)
+
+    @agent.tool_plain(metadata=IRREVERSIBLE, timeout=0.01)
+    async def pay() -> None:
+        await asyncio.Event().wait()
+
+    world.hold(start(world, agent, [("pay", {})]), "uncertain_effect")
+
+
+def test_an_approver_can_change_a_model_argument(world: World) -> None:
+    class Refund(BaseModel):
+        cents: int
+
+    agent = build(world)
+
+    @agent.tool_plain(requires_approval=True)
+    async def refund(request: Refund) -> Refund:
+        return Refund(cents=request.cents)
+
+    handle = start(world, agent, [("refund", {"cents": 9})], results)
+    shown = world.answer(handle, "approval", "modify", input={"request": {"cents": 5}})
+    assert shown["question"]["asked"]["input"] == {"request": {"cents": 9}}
+    assert world.finish(handle) == '{"cents":5}'
+
+
+def test_a_tool_in_the_task_needs_its_approval_and_runs_a_sub_agent(world: World) -> None:
+    agent, helper = build(world), build(world, name="helper")
+
+    @agent.tool_plain(durable=False, requires_approval=True)
+    async def ask(question: str) -> str:
+        return str((await helper.run(question)).output)
+
+    call = [("ask", {"question": world.model.script("42")})]
+    handle = start(world, agent, call, call, results)
+    world.answer(handle, "approval", "reject")
+    world.answer(handle, "approval", "approve")
+    assert world.finish(handle) == "An approver rejected this call. | 42"
+    assert "ask-2.model-1" in world.steps(handle)
+
+
+def test_a_dynamic_toolset_makes_one_step_for_each_call(world: World) -> None:
+    tools = FunctionToolset[None](id="inner")
+
+    @tools.tool_plain(requires_approval=True, metadata=IRREVERSIBLE)
+    async def pay(cents: int) -> int:
+        return cents
+
+    agent = build(world, toolsets=[DynamicToolset(lambda _: tools, id="outer")])
+    handle = start(world, agent, [("pay", {"cents": 5})], results)
+    world.answer(handle, "approval", "modify", input={"cents": "4"})
+    assert world.finish(handle) == "4"
+    assert [id for id in world.steps(handle) if "pay" in id] == ["pay-1"]
+
+
+def test_model_errors_reach_fallbacks_and_the_code(world: World) -> None:
+    spare = pydantic_model(world.model.url, "spare")
+    durability: Any = Durability(models={"spare": spare})
+    agent = build(world, capabilities=[ModelFallback(spare), durability])
+    handle = start(world, agent, lambda r: "spare" if r["model"] == "spare" else Failure(503))
+    assert world.finish(handle) == "spare"
+
+    async def catching(prompt: str) -> int:
+        try:
+            await build(world).run(prompt)
+        except ModelHTTPError as error:
+            return error.status_code
+        return 200
+
+    assert world.finish(world.start(catching, world.model.script(Failure(404)))) == 404
+
+
+def test_run_stream_and_run_sync(world: World) -> None:
+    agent = build(world)
+
+    @agent.tool_plain
+    def echo(text: str) -> str:
+        return text
+
+    @world.app.task
+    def blocking(prompt: str) -> Any:
+        return agent.run_sync(prompt).output
+
+    async def streaming(prompt: str) -> Any:
+        async with agent.run_stream(prompt) as result:
+            return await result.get_output()
+
+    prompt = world.model.script([("echo", {"text": "hi"})], results)
+    for handle in (world.start(streaming, prompt), blocking.start(prompt)):
+        assert world.finish(handle) == "hi"
+        assert list(world.steps(handle)) == ["model-1", "echo-1", "model-2"]
