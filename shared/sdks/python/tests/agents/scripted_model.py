@@ -100,7 +100,8 @@ class _Handler(BaseHTTPRequestHandler):
 
 
 def _reason(reply: Reply) -> str:
-    return "stop" if isinstance(reply, str) else "tool_calls"
+    """Empty text stands for a model that used up its output limit while it reasoned."""
+    return ("stop" if reply else "length") if isinstance(reply, str) else "tool_calls"
 
 
 def _message(reply: str | Sequence[tuple[str, Any]]) -> Json:

@@ -130,6 +130,19 @@ def test_a_rejected_request_blocks_the_task_until_a_retry(world: World, agent: A
     assert world.finish(handle) == "done"
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("stream", [False, True])
+def test_a_truncated_response_is_charged_and_not_retried(
+    world: World, agent: Any, stream: bool
+) -> None:
+    prompt = world.model.script("")
+    handle = world.start(agent(stream=stream), prompt, lease=BUDGET, retry=1)
+    with pytest.raises(TaskBlocked):
+        handle.result(PATIENCE_SECONDS)
+    assert len(world.model.requests[prompt]) == 1
+    assert world.spent(handle)["usd"] >= 0.02
+
+
 def test_deltas_are_streamed_to_clients(world: World, agent: Any) -> None:
     prompt = world.model.script(ECHO, "It is done.")
     handle = world.start(agent(echo, stream=True), prompt, lease=BUDGET)

@@ -130,7 +130,11 @@ class _Request:
         async with metering(request.models, request.input_tokens, limit) as call:
             settings["max_tokens"] = call.max_output_tokens
             sent = dataclasses.replace(self._given["model_settings"], **settings)
-            yield call, {**self._given, "model_settings": sent}
+            try:
+                yield call, {**self._given, "model_settings": sent}
+            except agents.ModelBehaviorError as error:
+                call._has_output |= _is_truncated(error)
+                raise
 
     async def send(self) -> ModelResponse:
         async with self._metering() as (call, given):
@@ -162,7 +166,7 @@ class _Request:
         except Exception as error:
             advice = self._model.get_retry_advice(ModelRetryAdviceRequest(error, 1, False))
             permanent = is_permanent(getattr(error, "status_code", None))
-            permanent |= isinstance(error, agents.UserError)
+            permanent |= isinstance(error, agents.UserError) or _is_truncated(error)
             permanent |= getattr(error, "code", None) == "insufficient_quota"
             delay = advice.retry_after if advice else None
             name = type(error).__name__
@@ -172,6 +176,12 @@ class _Request:
 def _name(model: Model) -> ModelName:
     name = str(getattr(model, "model", None) or type(model).__name__)
     return ModelName(name, "litellm" if "/" in name else None)
+
+
+def _is_truncated(error: Exception) -> bool:
+    """Whether the model used up its output limit, which the provider charges for."""
+    signs = ("response.incomplete", "finish_reason='length'")
+    return isinstance(error, agents.ModelBehaviorError) and any(s in str(error) for s in signs)
 
 
 def _is_final(event: Any) -> bool:
