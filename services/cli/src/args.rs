@@ -11,7 +11,7 @@ use crate::commands::admin::{
 use crate::commands::automate::{schedule, trigger};
 use crate::commands::control::{
     amend, answer, approve, attempt, correct, escalate, fork, hand_over, lease, pause, retry,
-    rewind, signal, stop, take,
+    rewind, signal, source, standing, stop, take,
 };
 use crate::commands::inspect::{
     artifacts, checkpoints, children, cost, effects, events, explain, inbox, list, logs, queues,
@@ -94,6 +94,10 @@ pub enum CliCommand {
     Fork(fork::ForkArgs),
     /// Send a signal
     Signal(signal::SignalArgs),
+    /// List or revoke a task's standing approvals
+    Standing(standing::StandingArgs),
+    /// Announce a new version of a data source
+    Source(source::SourceArgs),
     /// Show or change a task's budget and permissions
     Lease(lease::LeaseArgs),
     /// Pause a task, letting running steps finish
@@ -185,6 +189,8 @@ const GROUPS: &[(&str, &[&str])] = &[
             "correct",
             "fork",
             "lease",
+            "standing",
+            "source",
             "attempt",
             "hand-over",
         ],

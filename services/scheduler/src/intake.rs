@@ -13,6 +13,7 @@ mod rejection;
 mod reply;
 mod sender;
 mod signal;
+mod source;
 mod stop;
 mod submit;
 mod triggers;
@@ -33,7 +34,9 @@ use standfast_engine::installation::tokens::TokenService;
 use standfast_engine::ports::{BrokerError, BrokerMessage, Delivery, MessageSource};
 use standfast_engine::runtime::labeled_counter::LabeledCounter;
 use standfast_engine::{Engine, EngineError};
-use standfast_protocol::amqp::{SIGNAL, STOP, SUBMIT, SignalReply, SubmitReply, TRIGGER};
+use standfast_protocol::amqp::{
+    SIGNAL, SOURCE, STOP, SUBMIT, SignalReply, SourceReply, SubmitReply, TRIGGER,
+};
 use standfast_protocol::problem::{Problem, ProblemKind};
 use standfast_protocol::signals::SignalResponse;
 use tokio_util::sync::CancellationToken;
@@ -90,6 +93,8 @@ enum IntakeAnswer {
     Direct(Box<SubmitReply>),
     /// This, to a signal that was taken or is kept.
     Signaled(SignalResponse),
+    /// The announcement of a data source was stored.
+    Announced(Box<SourceReply>),
     /// Nothing: a trigger has handled the message, with this outcome.
     Triggered(&'static str),
 }
@@ -101,7 +106,9 @@ impl IntakeAnswer {
                 SubmitReply::Problem(problem) => Some(problem),
                 SubmitReply::Submitted(_) | SubmitReply::Stopped(_) => None,
             },
-            Self::InOutbox { .. } | Self::Signaled(_) | Self::Triggered(_) => None,
+            Self::InOutbox { .. } | Self::Signaled(_) | Self::Announced(_) | Self::Triggered(_) => {
+                None
+            }
         }
     }
 }
@@ -206,10 +213,12 @@ impl Intake {
             SUBMIT => self.submit(delivery).await,
             STOP => self.stop(delivery).await,
             SIGNAL => self.signal(delivery).await,
+            SOURCE => self.announce(delivery).await,
             TRIGGER => self.trigger(delivery).await,
             other => {
                 let detail = format!(
-                    "unknown routing key `{other}`; expected `{SUBMIT}`, `{STOP}` or `{SIGNAL}`"
+                    "unknown routing key `{other}`; expected `{SUBMIT}`, `{STOP}`, `{SIGNAL}` or \
+                     `{SOURCE}`"
                 );
                 Err(refused(ProblemKind::InvalidRequest, detail))
             }
@@ -281,6 +290,7 @@ impl Intake {
         let reply = match answer {
             IntakeAnswer::InOutbox { .. } | IntakeAnswer::Triggered(_) => None,
             IntakeAnswer::Direct(reply) => reply_to(delivery, reply),
+            IntakeAnswer::Announced(reply) => reply_to(delivery, reply),
             IntakeAnswer::Signaled(taken) => {
                 reply_to(delivery, &SignalReply::Signaled(taken.clone()))
             }
@@ -329,6 +339,7 @@ fn outcome(answer: &IntakeAnswer) -> &'static str {
         IntakeAnswer::InOutbox { created: true } => return "created",
         IntakeAnswer::InOutbox { created: false } => return "known",
         IntakeAnswer::Signaled(_) => return "signaled",
+        IntakeAnswer::Announced(_) => return "announced",
         IntakeAnswer::Triggered(outcome) => return outcome,
         IntakeAnswer::Direct(reply) => reply,
     };

@@ -19,6 +19,7 @@ use standfast_domain::state::record::{Header, Key, Record};
 use standfast_domain::time::Span;
 use standfast_engine::EngineError;
 use standfast_engine::blobs::BlobError;
+use standfast_engine::commands::children::is_displaced;
 use standfast_engine::ports::{BATCH_MAX, StoreError};
 
 use crate::context::{PeriodicTask, SchedulerContext};
@@ -87,11 +88,13 @@ async fn remove(
 ) -> Result<(), EngineError> {
     let task = &timer.task;
     // Without a header, an earlier removal was interrupted.
-    let mut may_have_children = true;
+    let (mut may_have_children, mut due) = (true, timer.due);
     if let Some((header, version)) = read_header(shared, task).await? {
-        if header.remove_at != Some(timer.due) {
-            return remove_timer(shared, task, member).await; // rewound, or a new task with this ID
-        }
+        due = match header.remove_at {
+            Some(at) if at == timer.due || is_displaced(&shared.engine, timer).await? => at,
+            // Rewound, or a new task with this ID.
+            _ => return remove_timer(shared, task, member).await,
+        };
         if header.has_stale_entries {
             return Ok(()); // the work sweep clears it first
         }
@@ -102,7 +105,7 @@ async fn remove(
         }
     }
     if may_have_children {
-        children::remove_children(shared, task, timer.due).await?;
+        children::remove_children(shared, task, due).await?;
     }
     erase_remains(shared, task).await?;
     remove_timer(shared, task, member).await?;

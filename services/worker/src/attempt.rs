@@ -7,6 +7,7 @@ mod intents;
 mod outcome;
 mod report;
 mod run;
+mod workspace;
 
 use std::path::{Path, PathBuf};
 use std::pin::pin;
@@ -67,6 +68,7 @@ pub(crate) struct AttemptRunner {
     pub worker: WorkerId,
     pub actor: Principal,
     pub directories: Arc<dyn AttemptDirectories>,
+    pub workspaces: Arc<standfast_workspace::Cache>,
     pub executor: HandlerExecutor,
     pub secrets: Arc<dyn Secrets>,
     /// Runs the checks of effects.
@@ -239,7 +241,14 @@ impl RunningAttempt<'_> {
         }
         let job = self.job(resources).await;
         let effect = job.effect.clone();
-        let report = self.run_or_abandon(job).await;
+        let report = match &self.claimed.workspace {
+            Some(head) if self.handler.uses_workspace() => {
+                let run = |job| self.run_or_abandon(job);
+                Box::pin(workspace::run_in(&self.runner.workspaces, self.claim, head, job, run))
+                    .await
+            }
+            _ => self.run_or_abandon(job).await,
+        };
         self.claim.driver.handle(Input::HandlerEnded { result: outcome::handler_result(&report) });
         let is_sent = effect.is_some_and(|effect| effect.may_have_been_sent());
         let outcome = self.save_result(&resources.directory, report, is_sent).await;
@@ -281,6 +290,7 @@ impl RunningAttempt<'_> {
             input: claimed.with.clone(),
             literal: claimed.literal.clone(),
             directory: resources.directory.clone(),
+            workspace: None,
             artifact: claimed.artifact.clone(),
             deadline: now.map_or(Span::default(), |now| claimed.ends_at.since(now)).to_std(),
             cancel: self.claim.driver.cancellation().clone(),

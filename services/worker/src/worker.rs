@@ -137,6 +137,9 @@ impl WorkerService {
             claims: self.claims.clone(),
             worker: self.settings.worker.clone(),
             actor: self.actor(),
+            workspaces: Arc::new(standfast_workspace::Cache::new(
+                directories.path_of("workspaces"),
+            )),
             directories,
             executor,
             secrets: self.settings.secrets.clone(),

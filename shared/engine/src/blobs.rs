@@ -5,6 +5,7 @@
 
 mod folder;
 mod records;
+mod workspace;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use tokio::io::AsyncReadExt;
 use tokio_util::io::ReaderStream;
 
 pub(crate) use self::records::BlobBackedStore;
+pub use self::workspace::WorkspaceObjects;
 
 /// Bytes that are read and hashed at a time.
 const CHUNK_BYTES: usize = 256 * 1024;

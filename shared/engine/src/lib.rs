@@ -11,6 +11,7 @@ pub mod ports;
 pub mod queries;
 mod request_error;
 pub mod runtime;
+pub mod streams;
 
 use standfast_domain::error::CommandRejection;
 

@@ -55,7 +55,10 @@ impl RequestError {
         let (Self::Invalid(faults) | Self::Plan(PlanRejection { faults, .. })) = self else {
             return self.to_string();
         };
-        let each = faults.iter().map(|fault| format!("{}: {}", fault.pointer, fault.message));
+        let each = faults.iter().map(|Fault { pointer, message }| match pointer.is_empty() {
+            true => message.clone(),
+            false => format!("{pointer}: {message}"),
+        });
         each.collect::<Vec<_>>().join("; ")
     }
 

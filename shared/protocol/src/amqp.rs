@@ -25,6 +25,8 @@ pub const EXCHANGE: &str = "standfast";
 pub const SUBMIT: &str = "submit";
 /// Routing key of a signal.
 pub const SIGNAL: &str = "signal";
+/// Routing key of a [`SourceVersion`](crate::sources::SourceVersion).
+pub const SOURCE: &str = "source.announce";
 /// Routing key of a cancellation request.
 pub const STOP: &str = "stop";
 /// Routing key under which a rejected message of an event trigger is requeued. Not for publishers.
@@ -142,6 +144,17 @@ pub struct SignalMessage {
 pub enum SignalReply {
     /// The signal was delivered, or buffered for the target task.
     Signaled(SignalResponse),
+    /// The request was rejected.
+    Problem(Problem),
+}
+
+/// The reply to the announcement of a data source.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum SourceReply {
+    /// The version was stored.
+    Announced(crate::sources::AnnouncedSource),
     /// The request was rejected.
     Problem(Problem),
 }

@@ -132,6 +132,12 @@ pub struct Claim {
     /// W3C trace context to continue.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traceparent: Option<String>,
+    /// The meters that the step's leases limit, such as `usd`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub limited: Vec<String>,
+    /// Present if the step runs in its task's workspace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workspace: Option<crate::workspaces::ClaimedWorkspace>,
 }
 
 /// An artifact that an attempt may read.

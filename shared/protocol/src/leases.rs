@@ -52,6 +52,12 @@ pub struct LeaseView {
     /// The allowed effect classes. Absent if unrestricted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub effects: Option<Vec<String>>,
+    /// The allowed data sources. Absent if unrestricted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data: Option<Vec<String>>,
+    /// The handlers that may get a standing approval.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub standing: Vec<String>,
     /// The lease's limits and their usage.
     #[serde(default)]
     pub limits: Vec<LimitView>,
@@ -77,8 +83,8 @@ pub enum LeaseAction {
 pub struct ChangeLeaseRequest {
     /// The type of lease change.
     pub action: LeaseAction,
-    /// The new terms, in the format of a plan's `lease`: `for`, `tools`, `effects` and `limits`.
-    /// Omitted terms are unchanged.
+    /// The new terms, in the format of a plan's `lease`: `for`, `tools`, `effects`, `limits`,
+    /// `data` and `standing`. Omitted terms are unchanged.
     #[serde(default, skip_serializing_if = "Value::is_null")]
     #[schema(value_type = BTreeMap<String, Value>)]
     pub lease: Value,

@@ -36,6 +36,20 @@ pub const ARTIFACTS: &str = "/v1/tasks/{id}/artifacts";
 pub const ARTIFACT: &str = "/v1/tasks/{id}/artifacts/{step}/{name}";
 /// The events of one task, as pages or as a stream.
 pub const EVENTS: &str = "/v1/tasks/{id}/events";
+/// The chunks that a task's steps emit, as server-sent events.
+pub const STREAM: &str = "/v1/tasks/{id}/stream";
+/// A task's standing approvals.
+pub const STANDING_APPROVALS: &str = "/v1/tasks/{id}/standing-approvals";
+/// The standing approvals of one tool.
+pub const STANDING_APPROVAL: &str = "/v1/tasks/{id}/standing-approvals/{name}";
+/// Announces the version of a data source.
+pub const SOURCES: &str = "/v1/sources";
+/// The chunks of an attempt.
+pub const CLAIM_CHUNKS: &str = "/v1/claims/{task}/{step}/chunks";
+/// The data sources of an attempt.
+pub const CLAIM_SOURCES: &str = "/v1/claims/{task}/{step}/sources";
+/// The workspace of an attempt.
+pub const CLAIM_WORKSPACE: &str = "/v1/claims/{task}/{step}/workspace";
 /// Answers to a hold of the task itself, or to its only open hold.
 pub const TASK_ANSWERS: &str = "/v1/tasks/{id}/answers";
 /// Answers to a hold of one step.

@@ -36,6 +36,12 @@ pub struct Question {
     /// `effect_changed`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub confirmed_effects: Vec<String>,
+    /// With `evidence: workspace`, the latest changes, oldest first. Omitted in lists.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub diffs: Vec<crate::workspaces::WorkspaceDiff>,
+    /// Whether the workspace has earlier changes that `diffs` omits.
+    #[serde(default, skip_serializing_if = "crate::is_false")]
+    pub has_earlier_changes: bool,
     /// Whether `standfast run --yes` may approve the request automatically.
     #[serde(default, skip_serializing_if = "crate::is_false")]
     pub unattended: bool,
@@ -52,10 +58,14 @@ pub struct Question {
 impl Question {
     /// Tells an approver which side effects of the step have already happened, if any.
     pub fn confirmed_effects_note(&self) -> Option<String> {
+        let files = match self.diffs.is_empty() {
+            true => "",
+            false => ". Changed files alone do not make the request different",
+        };
         (!self.confirmed_effects.is_empty()).then(|| {
             format!(
                 "{}. Approving does not resend it: the same request reuses the receipt, and a \
-                 different one waits for an operator",
+                 different one waits for an operator{files}",
                 self.confirmed_effects.join(", ")
             )
         })
@@ -146,4 +156,8 @@ pub struct AnswerBody {
     /// For `happened`: the response from the external system, which becomes the step's output.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub receipt: Option<Value>,
+    /// For `approve`: also approves later calls of this tool in the task. The task's
+    /// `lease.standing` must list the tool.
+    #[serde(default, skip_serializing_if = "crate::is_false")]
+    pub always: bool,
 }

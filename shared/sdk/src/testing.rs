@@ -119,6 +119,8 @@ impl Default for TestAttempt {
             artifact: None,
             effect: None,
             traceparent: None,
+            limited: Vec::new(),
+            workspace: None,
         };
         Self { claim, api: MockApi::default(), cancelled: false }
     }

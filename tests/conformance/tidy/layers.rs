@@ -9,7 +9,8 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("standfast-domain", &[]),
     ("standfast-expressions", &[]),
     ("standfast-protocol", &[]),
-    ("standfast-engine", &["standfast-domain", "standfast-expressions"]),
+    ("standfast-workspace", &[]),
+    ("standfast-engine", &["standfast-domain", "standfast-expressions", "standfast-workspace"]),
     ("standfast-stores", &["standfast-domain", "standfast-engine"]),
     ("standfast-brokers", &["standfast-domain", "standfast-engine"]),
     ("standfast-http-client", &[]),
@@ -48,6 +49,7 @@ const SCHEDULER: &[&str] = &[
 
 /// The worker also runs attempts and `http` steps.
 const WORKER: &[&str] = &[
+    "standfast-workspace",
     "standfast-attempt",
     "standfast-attempt-driver",
     "standfast-domain",

@@ -11,3 +11,4 @@ mod rewinds;
 pub mod submissions;
 mod triggers;
 mod uncertain_effects;
+mod workspaces;

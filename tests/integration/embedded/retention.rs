@@ -108,6 +108,24 @@ async fn an_interrupted_removal_is_finished_and_its_timer_spares_the_next_task()
     world.shut_down().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reused_key_does_not_adopt_the_detached_child_of_the_deleted_task() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut world = TestInstallation::open(directory.path()).await;
+    world.start_scheduler();
+    let mut detaching = family("1s");
+    detaching["steps"][0]["join"] = json!("none");
+    detaching["steps"][0]["with"]["plan"]["retention"] = json!("1h");
+    let task = world.submit(detaching).await.unwrap();
+    wait::until("the parent to be deleted", async || {
+        world.events(&task).await.is_empty().then_some(())
+    })
+    .await;
+    assert_eq!(world.submit_keyed(family("1h")).await.unwrap(), (task.clone(), true));
+    world.wait_verified(&task, TaskState::Completed).await;
+    world.shut_down().await;
+}
+
 /// Pauses the commit that removes a header.
 #[derive(Default)]
 struct PausedRemoval {

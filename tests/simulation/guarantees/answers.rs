@@ -58,6 +58,9 @@ async fn resolve(client: &Client, task: usize, step: &str, hold: &Value) -> Opti
         "lease" if client.world.chance(500) => return widen_leases(client, task).await,
         "lease" => &["grant", "grant", "grant", "skip"],
         "limit" => &["grant"],
+        "stale_data" => &["keep", "retry", "retry"],
+        "lease_data" if client.world.chance(500) => return widen_leases(client, task).await,
+        "lease_data" => &["grant"],
         "lease_expired" if client.world.chance(500) => &["grant"],
         "lease_expired" => {
             let body = json!({ "action": "renew", "lease": { "for": "600s" } });
@@ -75,7 +78,10 @@ async fn widen_leases(client: &Client, task: usize) -> Option<()> {
     for ancestor in ancestors.into_iter().rev() {
         let effects = ["idempotent", "checkable", "irreversible"];
         let tools = ["work", "pay", "check", "refund", "flow", "inline"];
-        let lease = json!({ "tools": tools, "effects": effects });
+        let mut lease = json!({ "tools": tools, "effects": effects });
+        if client.journal().has_agents {
+            lease["data"] = json!(["*"]);
+        }
         let body = json!({ "action": "renew", "lease": lease });
         client.send(client.begin(ancestor, "lease", body)).await?;
     }
@@ -127,6 +133,10 @@ async fn answer(
             (call.task, call.route) = (client.journal().root(task).index, "answers".to_owned());
         }
         pause(client.world.random_duration(0, 300)).await;
+    }
+    let has_agents = client.journal().has_agents;
+    if has_agents && answer == "approve" && role(step) == "pay" && client.world.chance(700) {
+        call.body["always"] = json!(true);
     }
     if answer == "modify" {
         let mut input = call.shown["asked"]["input"].clone();

@@ -127,9 +127,23 @@ impl Client {
 
     /// Sends a POST, or a GET if `body` is null. Returns the status and the response.
     pub async fn request(&self, user: &str, path: &str, key: &str, body: &Value) -> (u16, Value) {
+        self.request_by(if body.is_null() { "GET" } else { "POST" }, user, (path, key), body).await
+    }
+
+    pub async fn delete(&self, user: &str, path: &str) {
+        self.request_by("DELETE", user, (path, ""), &Value::Null).await;
+    }
+
+    async fn request_by(
+        &self,
+        method: &str,
+        user: &str,
+        (path, key): (&str, &str),
+        body: &Value,
+    ) -> (u16, Value) {
         let json = if body.is_null() { String::new() } else { body.to_string() };
         let mut request = Request::builder()
-            .method(if body.is_null() { "GET" } else { "POST" })
+            .method(method)
             .uri(path)
             .header("host", "localhost")
             .header("content-type", "application/json")

@@ -74,6 +74,8 @@ table! {
     Tree: [] "event tree_changed",
     Function: [] "event function_suspended",
     Flow: [] "event step_throttled",
+    DeclareSource: [] "source read",
+    RevokeStanding: [] "standing revoked",
     Restricted: [] "denied by ceiling",
     IndexEntriesCleared: [] "event entries_cleared",
 }
@@ -116,6 +118,10 @@ const COMBINATIONS: &[&str] = &[
     "event round_opened",
     "event undo_added",
     "event start_reached",
+    "hold stale_data",
+    "hold lease_data",
+    "source accepted",
+    "standing used",
     "shape LongChain",
     "shape LargeData",
 ];
@@ -143,6 +149,8 @@ pub fn count(journal: &Journal, trace: &Trace) {
             "attempt_failed" => ("failure", text(&event.data["class"])),
             "hold_answered" => ("answer", text(&event.data["answer"])),
             "step_held" | "task_held" => ("hold", text(&event.data["hold"]["reason"])),
+            "sources_changed" => ("source", text(&event.data["change"])),
+            "standing_approval" => ("standing", text(&event.data["change"])),
             "step_skipped" => ("skipped", text(&event.data["reason"])),
             "effect_landed" => ("receipt for", text(&event.data["name"])),
             "effect_not_landed" if event.data["how"] != "answered" => ("effect", "retracted"),

@@ -12,6 +12,7 @@ use standfast_worker::handlers::{
     InputFault, SendOutcome,
 };
 
+use super::agents;
 use super::function::Function;
 use super::journal::{Event, Journal, Run, items};
 use super::plans::{ATTEMPT_COST, LARGE_BYTES, ROUND, role, stem};
@@ -68,6 +69,9 @@ impl Handler for RecordingHandler {
         if self.name == "check" {
             return self.find_payment(task, &job);
         }
+        if self.use_agent_features(task, &job).await.is_none() {
+            return failure(HandlerFailureClass::Retryable);
+        }
         // The external system identifies a request by this field.
         job.input["seen"] = job.input["cents"].clone();
         if job.input["links"].as_u64().unwrap_or(0) <= SLOW_LINKS_MAX
@@ -101,6 +105,26 @@ impl RecordingHandler {
             }
             Some(Err(None)) | None => failure(HandlerFailureClass::Cancelled),
         }
+    }
+
+    /// Writes to the step's workspace, and sometimes reads the data source.
+    async fn use_agent_features(&self, task: usize, job: &HandlerJob) -> Option<()> {
+        let (has_workspace, version) = {
+            let journal = self.journal.lock().unwrap();
+            let step = journal.jobs[journal.tasks[task].job].steps.get(stem(&job.step));
+            let is_own = !job.step.contains("_link") && !role(&job.step).is_empty();
+            (is_own && step.is_some_and(|step| step["workspace"] == true), journal.announced.len())
+        };
+        let (process, claims) = (&self.process, &self.claims.get().unwrap().upgrade().unwrap());
+        let attempt =
+            NamedEffect { process, claims, job, name: String::new(), class: EffectClass::None };
+        if has_workspace {
+            agents::write_workspace(&attempt).await?;
+        }
+        if version > 0 && self.name == "work" && process.world.chance(600) {
+            agents::read_source(&attempt, version).await?;
+        }
+        Some(())
     }
 
     /// Records the run and returns its task.

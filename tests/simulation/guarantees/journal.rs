@@ -21,6 +21,10 @@ pub struct Journal {
     pub tasks: Vec<Task>,
     pub calls: Vec<Call>,
     pub runs: Vec<Run>,
+    /// Whether plans use workspaces, data sources and standing approvals.
+    pub has_agents: bool,
+    /// The moment at which each version of the data source had been announced.
+    pub announced: Vec<u64>,
     /// Violations that are apparent from a single observation.
     pub violations: Vec<String>,
 }

@@ -4,6 +4,7 @@
 //! what they, the handlers and the external system observe, and the [`oracle`] checks it.
 
 mod actions;
+mod agents;
 mod answers;
 mod client;
 pub mod coverage;
@@ -72,6 +73,7 @@ pub fn run_seed(seed: u64) -> SimulationResult {
 
 async fn run(seed: u64) -> SimulationResult {
     let installation = Arc::new(Installation::default());
+    installation.journal.lock().unwrap().has_agents = agents::applies_to(seed);
     let world = new_simulation(seed, installation.clone());
     let data = plans::sample_data(seed);
     let client = Client::new(world.clone(), installation.clone(), data.clone()).await;
@@ -80,6 +82,7 @@ async fn run(seed: u64) -> SimulationResult {
         tokio::select! {
             biased;
             () = sessions::run(&client, seed) => {}
+            () = agents::run(&client), if agents::applies_to(seed) => {}
             _ = async { tokio::join!(biased; answers::run(&client), answers::run(&client)) } => {}
         }
     };

@@ -150,15 +150,31 @@ struct Generator {
     asks_about_output: bool,
     /// Whether steps have concurrency limits, rate limits and priorities.
     has_flow_control: bool,
+    /// Whether steps share a workspace, read a data source and may get standing approvals.
+    has_agents: bool,
     job: Job,
 }
 
-pub fn generate(mut random: SimulationRng, number: usize, shape: Shape, input: Value) -> Job {
+pub fn generate(
+    mut random: SimulationRng,
+    number: usize,
+    (shape, has_agents): (Shape, bool),
+    input: Value,
+) -> Job {
+    let has_agents = has_agents && shape == Shape::Mixed;
     let (block, job) = ("b0".to_owned(), Job::default());
     let (has_flow_control, asks_about_output) =
         (shape == Shape::Mixed && random.chance(400), false);
-    let mut generator =
-        Generator { random, number, block, steps: 0, asks_about_output, has_flow_control, job };
+    let mut generator = Generator {
+        random,
+        number,
+        block,
+        steps: 0,
+        asks_about_output,
+        has_flow_control,
+        has_agents,
+        job,
+    };
     let steps = match shape {
         Shape::Mixed => generator.mixed(),
         Shape::Wide => generator.wide(),
@@ -194,6 +210,12 @@ impl Generator {
             4 => plan["lease"] = narrow_lease(&mut self.random),
             5 => plan["lease"] = json!({ "approve": ["irreversible"] }),
             _ => {}
+        }
+        if self.has_agents {
+            plan["lease"]["standing"] = json!(["pay"]);
+            if self.random.chance(200) {
+                plan["lease"]["data"] = json!(["other"]);
+            }
         }
         if self.random.chance(80) {
             let then = self.random.pick(&["pause", "fail", "stop"]);
@@ -303,7 +325,13 @@ impl Generator {
             Block::ApprovalField => {
                 let mut pay = self.payment(at);
                 pay["approval"] = self.approval();
-                vec![pay]
+                if !self.has_agents {
+                    return vec![pay];
+                }
+                // A second round, which a standing approval can cover.
+                let mut review = self.work("review", &at.after(&pay));
+                review["on_failure"] = json!({ "redo": pay["id"], "max": 2 });
+                vec![pay, review]
             }
             Block::Function => {
                 let function = self.function(at);
@@ -410,6 +438,10 @@ impl Generator {
         step["cost"] = json!({ "estimate": { "usd": 1 } });
         if self.has_flow_control && role != "inline" {
             self.add_limits(&mut step);
+        }
+        if self.has_agents && ["work", "add", "review"].contains(&role) {
+            let is_alone = step.get("concurrency").is_none();
+            step["workspace"] = json!(is_alone && self.random.chance(800));
         }
         step
     }

@@ -43,8 +43,8 @@ async fn wait_until(client: &Client, condition: impl Fn(&Journal) -> bool) {
 /// Returns the submitted task once it, its child tasks and its forks have ended.
 async fn run_job(client: &Client, key: &str, shape: Shape, expires_soon: bool) -> Option<usize> {
     let (world, job) = (&client.world, client.journal().jobs.len());
-    let random = world.random.lock().unwrap().fork();
-    let mut generated = plans::generate(random, job, shape, client.new_values());
+    let (random, has_agents) = (world.random.lock().unwrap().fork(), client.journal().has_agents);
+    let mut generated = plans::generate(random, job, (shape, has_agents), client.new_values());
     if expires_soon {
         generated.plan["retention"] = json!("3s");
     }

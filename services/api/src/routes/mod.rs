@@ -15,6 +15,7 @@ use standfast_domain::plan::schema::plan_schema;
 use standfast_protocol::paths;
 use standfast_protocol::problem::{Problem, ProblemKind};
 use standfast_protocol::results::ResultLine;
+use standfast_protocol::streams::StreamEvent;
 use utoipa::OpenApi;
 
 use crate::Api;
@@ -22,17 +23,18 @@ use crate::middleware::auth::{Authorized, required};
 use crate::middleware::guard::guard;
 use crate::middleware::problems::ApiError;
 use crate::routes::admin::{console, health, limits, queues, repairs, reports, session, webhooks};
-use crate::routes::automation::{schedules, triggers};
+use crate::routes::automation::{schedules, sources, triggers};
 use crate::routes::tasks::commands::{
     amend, answers, assignment, attempts, batches, bulk_rewinds, bulk_stops, forks, hand_over,
-    leases, rewind, signals, stops,
+    leases, rewind, signals, standing, stops,
 };
 use crate::routes::tasks::queries::{
     artifacts, checkpoints, children, events, explain, journal, list, logs, questions, results,
-    steps, task_effects,
+    steps, stream, task_effects,
 };
 use crate::routes::workers::{
-    claims, connection, control, effects, functions, polls, registration, uploads,
+    claims, connection, control, effects, functions, polls, progress, registration, uploads,
+    workspaces,
 };
 
 /// Derives the router and the OpenAPI description from one list. Each handler declares its request
@@ -47,7 +49,7 @@ macro_rules! routes {
         #[openapi(
             info(title = "Standfast", license(name = "MIT OR Apache-2.0")),
             paths($($($handler)::+),*),
-            components(schemas(Problem, ResultLine)),
+            components(schemas(Problem, ResultLine, StreamEvent)),
         )]
         struct ApiDescription;
     };
@@ -72,12 +74,15 @@ routes! {
     paths::ARTIFACTS => get artifacts::list,
     paths::ARTIFACT => get artifacts::download,
     paths::EVENTS => get events::events,
+    paths::STREAM => get stream::stream,
     paths::TASK_ANSWERS => post answers::to_task,
     paths::STEP_ANSWERS => post answers::to_step,
     paths::QUESTION => get questions::question_of_step,
     paths::TAKE => post assignment::take,
     paths::ESCALATE => post assignment::escalate,
     paths::INBOX => get questions::inbox,
+    paths::STANDING_APPROVALS => get standing::list,
+    paths::STANDING_APPROVAL => delete standing::revoke,
     paths::TASK_SIGNALS => post signals::to_task,
     paths::SIGNALS => post signals::to_all,
     paths::STOP => post stops::stop,
@@ -129,6 +134,7 @@ routes! {
     paths::TRIGGER => put triggers::apply,
     paths::TRIGGER => delete triggers::remove,
     paths::TRIGGER_EVENTS => post triggers::send,
+    paths::SOURCES => post sources::announce,
     paths::REPORT => get reports::report,
     paths::REPORT_TOTALS => get reports::report_totals,
     paths::CLAIMS => post polls::claim,
@@ -143,6 +149,10 @@ routes! {
     paths::EFFECT_NOT_APPLIED => post effects::not_landed,
     paths::CLAIM_LOG => post uploads::log,
     paths::CLAIM_ARTIFACT => put uploads::artifact,
+    paths::CLAIM_CHUNKS => post progress::chunks,
+    paths::CLAIM_SOURCES => post progress::source,
+    paths::CLAIM_WORKSPACE => get workspaces::download,
+    paths::CLAIM_WORKSPACE => put workspaces::upload,
     paths::PLAN_SCHEMA => get schema,
     paths::OPENAPI => get openapi,
     paths::HEALTH => get health::health,

@@ -246,6 +246,8 @@ async fn no_reading_changes_anything() {
         let path = path.replace("{step}", "b").replace("{name}", "x");
         let query = match path.contains("/control") {
             true => "?worker=w&attempt=1&epoch=1",
+            // The stream of an open task never ends, unless its cursor is invalid.
+            false if path.ends_with("/stream") => "?after=x",
             false => "",
         };
         for method in ["GET", "HEAD"] {

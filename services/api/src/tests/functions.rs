@@ -12,7 +12,7 @@ async fn start() -> (Scenario, Value) {
     (task, main)
 }
 
-fn call(id: &str, seen: usize, args: Value) -> Value {
+pub(super) fn call(id: &str, seen: usize, args: Value) -> Value {
     let fingerprint = args.to_string();
     json!({ "step": { "id": id, "uses": "echo", "args": args }, "seen": seen, "fingerprint": fingerprint })
 }
@@ -26,7 +26,7 @@ impl Scenario {
         self.report(main, "sync", request).await
     }
 
-    async fn make(&self, main: &Value, call: Value) -> Value {
+    pub(super) async fn make(&self, main: &Value, call: Value) -> Value {
         self.sync(main, json!({ "from": call["seen"], "calls": [call] })).await
     }
 

@@ -33,9 +33,13 @@ mod rewinds;
 mod rights;
 mod scenario;
 mod signals;
+mod sources;
+mod standing;
+mod steered;
 mod steering;
 mod stops;
 mod strange;
+mod streams;
 mod submission;
 mod superseded;
 mod taking;
@@ -45,6 +49,7 @@ mod trees;
 mod undone_effects;
 mod waits;
 mod work;
+mod workspaces;
 
 use std::sync::Arc;
 

@@ -173,6 +173,8 @@ impl RightsFixture {
             true => format!("{path}?worker=w&attempt=1&epoch=1&offset=0"),
             false => path,
         };
+        // A stream never ends, unless its cursor is invalid.
+        let path = path.replace("/stream", "/stream?after=x");
         let body = match row.path.rsplit('/').next() {
             // To who owns it already, so that no line changes what the next one finds.
             Some("hand-over") => json!({"to": task.map_or("user:owner", |at| self.owners[at])}),

@@ -31,6 +31,11 @@ pub(super) fn step(id: &str, needs: &[&str]) -> Value {
 impl Scenario {
     /// Submits steps as `user:own`, with the input `usd: 10`.
     pub async fn start(steps: Value) -> Self {
+        Self::start_with(steps, json!({})).await
+    }
+
+    /// Like [`Self::start`], with more fields of the plan.
+    pub async fn start_with(steps: Value, more: Value) -> Self {
         let world = Arc::new(TestApi::open().await);
         let mut tokens = BTreeMap::new();
         for name in ["own", "ana", "ben", "worker"] {
@@ -40,7 +45,7 @@ impl Scenario {
         let scenario = Self { world, task: String::new(), tokens };
         let plan = json!({ "kind": "test", "input": { "usd": 10 }, "viewers": ["user:ana"],
             "wait_for_handlers": true, "steps": steps });
-        scenario.of(&scenario.ok("own", "/v1/tasks", plan).await["id"])
+        scenario.of(&scenario.ok("own", "/v1/tasks", with(plan, more)).await["id"])
     }
 
     /// Returns a scenario for another task of the same installation.
@@ -84,6 +89,14 @@ impl Scenario {
         let claim = self.ok("worker", "/v1/claims", body).await;
         assert_eq!(claim["step"], step, "{claim}");
         claim
+    }
+
+    /// Polls for work, and returns true if there is none that may start.
+    pub async fn claims_nothing(&self) -> bool {
+        self.idle().await;
+        let body = json!({ "worker": "w", "queue": "default", "handlers": ["echo", "other"],
+            "wait_ms": 0 });
+        self.send("worker", "POST", "/v1/claims", body).await.status == 204
     }
 
     pub async fn report(&self, claim: &Value, path: &str, fields: Value) -> Value {

@@ -53,7 +53,8 @@ async fn no_get_changes_anything() {
         assert_eq!(world.get(&format!("/v1/tasks/{task}/{path}")).await.status, 405);
     }
     for (path, item) in crate::document()["paths"].as_object().unwrap() {
-        if item.get("get").is_some() {
+        // The stream of an open task never ends.
+        if item.get("get").is_some() && !path.ends_with("/stream") {
             let path = path.replace("{id}", &task).replace("{step}", "a").replace("{name}", "x");
             world.get(&path).await;
         }

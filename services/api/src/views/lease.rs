@@ -28,6 +28,12 @@ pub(crate) fn view(task: &TaskId, header: &Header, lease: Option<&LeaseState>) -
         effects: terms
             .and_then(|terms| terms.effects.as_ref())
             .map(|effects| effects.iter().map(ToString::to_string).collect()),
+        data: terms.and_then(|it| it.data.clone()).map(|it| it.0.into_iter().collect()),
+        standing: terms
+            .and_then(|it| it.standing.clone())
+            .into_iter()
+            .flat_map(|it| it.0)
+            .collect(),
         limits: lease.map(limits).unwrap_or_default(),
         spent_micros: spent.iter().map(|(meter, amount)| (meter.to_owned(), amount)).collect(),
     }

@@ -23,6 +23,8 @@ pub(crate) fn view(now: Time, question: PendingQuestion) -> serde_json::Result<Q
         owner: !ask.without_owner,
         undo: plan.undo.as_ref().map(|undo| undo.uses.to_string()),
         confirmed_effects,
+        diffs: Vec::new(),
+        has_earlier_changes: false,
         unattended: ask.renewal.is_none() && plan.ask().is_some_and(|ask| ask.unattended),
         since: hold.since.rfc3339(),
         expires_at: expires_at.map(Time::rfc3339),

@@ -235,6 +235,7 @@ pub(crate) mod tests {
             is_over_limit: false,
             reserved_above: Default::default(),
             permit: None,
+            limited: Vec::new(),
         }
     }
 

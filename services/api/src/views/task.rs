@@ -251,6 +251,7 @@ pub(crate) mod tests {
             finally: vec![StepId::new("tidy").unwrap()],
             traceparent: None,
             forked_from: None,
+            workspace: None,
         };
         let header = Header::new(Time(0), 3, 1, None);
         TaskRecords { task: TaskId::random([1; 16]), header, gate: Gate::default(), meta }

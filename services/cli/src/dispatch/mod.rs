@@ -9,7 +9,7 @@ use crate::commands::admin::{
 use crate::commands::automate::{schedule, trigger};
 use crate::commands::control::{
     amend, answer, approve, attempt, correct, escalate, fork, hand_over, lease, pause, retry,
-    rewind, signal, stop, take,
+    rewind, signal, source, standing, stop, take,
 };
 use crate::commands::inspect::{
     artifacts, checkpoints, children, cost, effects, events, explain, inbox, list, logs, queues,
@@ -83,6 +83,8 @@ async fn dispatch(command: CliCommand) -> Result<Exit, CliError> {
         CliCommand::Amend(args) => interruptible(amend::execute(args)).await,
         CliCommand::Lease(args) => interruptible(lease::execute(args)).await,
         CliCommand::Signal(args) => interruptible(signal::execute(args)).await,
+        CliCommand::Standing(args) => interruptible(standing::execute(args)).await,
+        CliCommand::Source(args) => interruptible(source::execute(args)).await,
         CliCommand::Attempt(args) => interruptible(attempt::execute(args)).await,
         CliCommand::Pause(args) => interruptible(pause::pause(args)).await,
         CliCommand::Resume(args) => interruptible(pause::resume(args)).await,

@@ -26,6 +26,10 @@ pub fn lines(lease: &LeaseView, look: &OutputStyle) -> Vec<String> {
         format!("tools    {}", list(&lease.tools)),
         format!("effects  {}", list(&lease.effects)),
     ];
+    lines.extend(lease.data.as_ref().map(|all| format!("data     {}", all.join(", "))));
+    if !lease.standing.is_empty() {
+        lines.push(format!("standing {}", lease.standing.join(", ")));
+    }
     match lease.limits.is_empty() {
         true => lines.extend(spent(lease)),
         false => lines.extend(limits(&lease.limits).lines(look)),
@@ -101,6 +105,8 @@ mod tests {
             ends_at: Some("2026-11-30T14:14:11.000Z".to_owned()),
             tools: Some(vec!["exec".to_owned(), "search.*".to_owned()]),
             effects: None,
+            data: None,
+            standing: Vec::new(),
             limits: vec![limit],
             spent_micros: Default::default(),
         };

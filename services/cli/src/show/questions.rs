@@ -2,11 +2,14 @@
 
 use serde_json::Value;
 use standfast_protocol::questions::Question;
+use standfast_protocol::workspaces::WorkspaceDiff;
 
 use super::quantities::when;
 use crate::output::{OutputStyle, Tone};
 use crate::text;
 
+/// The lines of one diff that an approval request shows.
+const DIFF_LINES_MAX: usize = 200;
 /// Width of a row's label.
 const NAME_WIDTH: usize = 14;
 /// Hex digits of a digest to show; enough for `--digest`.
@@ -82,6 +85,24 @@ pub fn lines_with_input(
             _ => format!("│{}", part.strip_prefix(' ').unwrap_or(&part)),
         }));
     }
+    if question.has_earlier_changes {
+        let task = &question.task;
+        lines.push(format!("├ Earlier changes are not shown; see `standfast artifacts {task}`"));
+    }
+    lines.extend(question.diffs.iter().flat_map(|diff| diff_lines(&question.task, diff)));
+    lines
+}
+
+/// Formats the beginning of a step's diff.
+fn diff_lines(task: &str, WorkspaceDiff { step, diff, .. }: &WorkspaceDiff) -> Vec<String> {
+    let mut lines = vec![format!("├ Changes by {}", text::plain(step))];
+    let shown = diff.lines().take(DIFF_LINES_MAX).map(|line| line.replace('\t', "    "));
+    lines.extend(shown.map(|line| format!("│ {}", text::plain(&line))));
+    if let omitted @ 1.. = diff.lines().count().saturating_sub(DIFF_LINES_MAX) {
+        lines.push(format!(
+            "│ … {omitted} more lines; download them with `standfast artifacts {task}`"
+        ));
+    }
     lines
 }
 
@@ -130,6 +151,8 @@ mod tests {
             owner: true,
             undo: Some("exec".to_owned()),
             confirmed_effects: Vec::new(),
+            diffs: Vec::new(),
+            has_earlier_changes: false,
             unattended: false,
             since: "2026-11-29T14:14:00.000Z".to_owned(),
             expires_at: Some("2026-11-30T14:14:00.000Z".to_owned()),

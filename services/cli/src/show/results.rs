@@ -13,6 +13,9 @@ pub fn line(result: &TaskResult) -> String {
     text::plain(&format!("{}  {}  {detail}", result.task, status(result.status)))
 }
 
+/// The lines that a summary shows from each end of a stack trace.
+const TRACE_END_LINES: usize = 12;
+
 /// Returns the name of a status.
 pub fn status(status: ResultStatus) -> &'static str {
     match status {
@@ -27,7 +30,7 @@ pub fn status(status: ResultStatus) -> &'static str {
 /// Shows the result or stack trace below a summary. `server` is appended to suggested commands.
 pub fn lines(result: &TaskResult, server: &str) -> Vec<String> {
     if result.output.is_null() {
-        return trace(result).iter().map(|line| format!("  {line}")).collect();
+        return short_trace(result).iter().map(|line| format!("  {line}")).collect();
     }
     let output = text::json(&result.output);
     let mut lines = vec![format!("  result    {}", text::fit(&output, OUTPUT_WIDTH_MAX))];
@@ -44,6 +47,16 @@ pub fn trace(result: &TaskResult) -> Vec<String> {
     if let (Some(step), false) = (&error.step, lines.is_empty()) {
         let task = error.task.as_ref().unwrap_or(&result.task);
         lines.insert(0, text::plain(&format!("stack trace of {task}/{step}:")));
+    }
+    lines
+}
+
+/// Shows both ends of a stack trace. Python puts the error last, and JavaScript first.
+pub fn short_trace(result: &TaskResult) -> Vec<String> {
+    let mut lines = trace(result);
+    if let omitted @ 2.. = lines.len().saturating_sub(2 * TRACE_END_LINES) {
+        let note = format!("  … {omitted} more lines: standfast steps {} --stack", result.task);
+        lines.splice(TRACE_END_LINES..TRACE_END_LINES + omitted, [note]);
     }
     lines
 }
@@ -85,5 +98,14 @@ mod tests {
         result["output"] = "x".repeat(5_000).into();
         let lines = lines(&from_value(result).unwrap(), " --data d");
         assert!(lines[0].ends_with("x…") && lines[1].ends_with("standfast result t --data d"));
+    }
+
+    #[test]
+    fn a_summary_shows_both_ends_of_a_long_stack_trace() {
+        let stack: Vec<String> = (1..=100).map(|line| line.to_string()).collect();
+        let error = json!({ "message": "m", "stack": stack.join("\n") });
+        let result = json!({ "task": "t", "state": "failed", "status": "failed", "error": error });
+        let lines = short_trace(&from_value(result).unwrap());
+        assert_eq!(lines[11..14], ["  12", "  … 76 more lines: standfast steps t --stack", "  89"]);
     }
 }

@@ -4,6 +4,7 @@ mod envelopes;
 mod rejections;
 mod results;
 mod signals;
+mod sources;
 mod stops;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

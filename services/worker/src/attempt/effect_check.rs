@@ -66,6 +66,7 @@ impl EffectChecker {
             input: self.check.with.clone(),
             literal: LiteralInput::None,
             directory,
+            workspace: None,
             artifact: None,
             deadline: time,
             cancel: cancel.clone(),

@@ -52,6 +52,8 @@ pub struct HandlerJob {
     pub literal: LiteralInput,
     /// A fresh directory of this attempt that exists; holds `inputs/STEP/NAME` already.
     pub directory: PathBuf,
+    /// The task's workspace, if the step has one. Commands then run there.
+    pub workspace: Option<PathBuf>,
     /// A relative path that must exist after success; the worker loop checks it.
     pub artifact: Option<String>,
     /// What is left of the attempt's time.
@@ -91,6 +93,11 @@ pub trait Handler: Send + Sync {
     /// one. Says what was expected.
     fn check_receipt(&self, _receipt: &Value) -> Result<(), String> {
         Ok(())
+    }
+
+    /// Returns true if it needs [`HandlerJob::workspace`] in steps that have one.
+    fn uses_workspace(&self) -> bool {
+        false
     }
 
     /// Says whether attempts use their directory besides a step's artifact and inputs. Where it

@@ -43,6 +43,7 @@ pub(crate) fn job(directory: &Path, input: Value) -> HandlerJob {
         input,
         literal: LiteralInput::None,
         directory: directory.to_owned(),
+        workspace: None,
         artifact: None,
         deadline: Duration::from_secs(60),
         cancel: CancellationToken::new(),

@@ -48,7 +48,8 @@ pub const DELIVERY_LIMIT: i32 = 20;
 const DELIVERY_LIMIT_KEPT: i32 = 1_000_000_000;
 
 /// The routing keys that other services send with.
-pub(crate) const INTAKE_KEYS: [&str; 4] = ["submit", "signal", "stop", "trigger"];
+pub(crate) const INTAKE_KEYS: [&str; 5] =
+    ["submit", "signal", "stop", "trigger", "source.announce"];
 
 /// Routing keys of the dead-letter exchange.
 const DEAD_STEPS_KEY: &str = "steps";

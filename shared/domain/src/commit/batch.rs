@@ -325,6 +325,11 @@ fn with_limits(
 ) -> Result<DecideError, DecideError> {
     if let DecideError::Rejected(CommandRejection::PermitRequired(request)) = &mut error {
         request.limits = evaluator.limits(view, &request.ticket.step)?;
+        if view.definition(&request.ticket.step)?.plan.workspace
+            && let Ok([limit, ..]) = request.limits.as_deref_mut()
+        {
+            limit.id.key = format!("{}/{}", limit.id.key, view.task());
+        }
     }
     Ok(error)
 }

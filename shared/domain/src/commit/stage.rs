@@ -209,6 +209,9 @@ fn add_guarded_keys(view: &View, change: &Change, keys: &mut Vec<Key>) {
         | Change::Detached { .. }
         | effect_outcome!()
         | Change::StartReached
+        | Change::WorkspaceSaved(_)
+        | Change::SourcesChanged(_)
+        | Change::StandingApproval(_)
         | Change::RetryScheduled { .. }
         | Change::DependentsNotified { .. }
         | Change::TaskHeld { .. }

@@ -14,7 +14,7 @@ pub(super) struct ObjectFields<'a> {
 }
 
 impl<'a> ObjectFields<'a> {
-    /// Opens an object and notes what is missing, what is unknown, and what comes later.
+    /// Opens an object and notes missing and unknown fields.
     pub(super) fn open(
         value: &'a Value,
         at: String,
@@ -136,9 +136,6 @@ fn unknown_field(name: &str, shape: &ObjectSpec, faults: &mut FaultCollector) ->
     let known = || shape.fields.iter().map(|field| field.name);
     if name.starts_with(EXTENSION_PREFIX) || known().any(|field| field == name) {
         return None;
-    }
-    if shape.later.contains(&name) {
-        return Some(format!("`{name}` is not available in this version"));
     }
     let list: Vec<String> =
         known().filter(|field| *field != "$schema").map(|field| format!("`{field}`")).collect();

@@ -114,8 +114,9 @@ impl TaskFlow {
         else {
             return;
         };
-        let at = now.after(period);
-        self.start = Some(TimeSpec::At(max.map_or(at, |max| at.min(since.after(max)))));
+        // A delay, because the task may be created at a later time than `now`.
+        let left = max.map(|max| since.after(max).since(now));
+        self.start = Some(TimeSpec::In(left.map_or(period, |left| left.min(period))));
     }
 
     /// Returns the keys that may contain templates, with their JSON Pointers.

@@ -16,7 +16,8 @@ pub const TASK_INPUT: &str = "${{ input }}";
 const STEP_OPTIONS: [&str; 7] =
     ["queue", "retry", "timeout", "approval", "on_failure", "concurrency", "rate"];
 /// The options that a worker may announce for a handler that is not a function.
-const GUARDS: [&str; 6] = ["approval", "effect", "undo", "concurrency", "rate", "priority"];
+const GUARDS: [&str; 7] =
+    ["approval", "effect", "undo", "concurrency", "rate", "priority", "workspace"];
 /// The options that only a task without a parent can have.
 const ROOT_OPTIONS: [&str; 4] = ["fairness", "start", "singleton", "debounce"];
 /// The plan fields for which a worker may announce defaults.
@@ -131,8 +132,12 @@ pub fn expand_steps<'s>(steps: &'s Value, functions: &Functions) -> Cow<'s, Valu
                 }
             }
             Some(name) if functions.contains_key(name) => {
-                if is_function(&functions[name]) && step.get("function").is_none() {
-                    expanded.to_mut()[index]["function"] = true.into();
+                match step.get("function").filter(|_| is_function(&functions[name])) {
+                    Some(Value::Bool(false)) => continue,
+                    None if is_function(&functions[name]) => {
+                        expanded.to_mut()[index]["function"] = true.into();
+                    }
+                    Some(_) | None => {}
                 }
                 for (option, value) in &functions[name] {
                     if is_step_field(option) && step.get(option).is_none() {

@@ -29,8 +29,6 @@ pub(super) struct ObjectSpec {
     pub(super) fields: &'static [FieldSpec],
     /// Those that it must have.
     pub(super) required: &'static [&'static str],
-    /// Those that a later version brings: refused by name rather than as unknown.
-    pub(super) later: &'static [&'static str],
 }
 
 const fn field(name: &'static str, says: &'static str, form: fn() -> Value) -> FieldSpec {
@@ -53,6 +51,7 @@ pub(super) const NOT_OF_WAITS: &[&str] = &[
     "concurrency",
     "rate",
     "priority",
+    "workspace",
 ];
 /// What only a step has that runs tasks.
 pub(super) const OF_TASKS: &[&str] = &["join", "on_child_failure", "on_stop"];
@@ -150,7 +149,6 @@ pub(super) const PLAN: ObjectSpec = ObjectSpec {
         ),
     ],
     required: &["kind", "steps"],
-    later: &[],
 };
 
 /// A plan's `lease`: what the task may do.
@@ -172,9 +170,19 @@ pub(super) const LEASE: ObjectSpec = ObjectSpec {
              built-in meters are `seconds`, `attempts`, `failures`, `repeats` and `idle_steps`.",
             form::limits,
         ),
+        field(
+            "data",
+            "The data sources that steps may declare. A trailing `*` matches any suffix.",
+            form::sources,
+        ),
+        field(
+            "standing",
+            "The handlers that an approver may allow for the rest of the task. A trailing `*` \
+             matches any suffix.",
+            form::standing,
+        ),
     ],
     required: &[],
-    later: &[],
 };
 
 /// One of the limits of a lease, as an object.
@@ -190,7 +198,6 @@ pub(super) const LIMIT: ObjectSpec = ObjectSpec {
         ),
     ],
     required: &[],
-    later: &[],
 };
 
 /// A step's `cost`.
@@ -202,7 +209,6 @@ pub(super) const COST: ObjectSpec = ObjectSpec {
         form::estimate,
     )],
     required: &["estimate"],
-    later: &[],
 };
 
 /// One step.
@@ -294,9 +300,13 @@ pub(super) const STEP: ObjectSpec = ObjectSpec {
         ),
         field("rate", "Limits how often steps with the same key start.", form::rate),
         field("priority", "Overrides the task's priority for this step.", form::priority),
+        field(
+            "workspace",
+            "Runs the step in the task's shared directory, which is saved when the step succeeds.",
+            form::boolean,
+        ),
     ],
     required: &["id", "uses"],
-    later: &["reads", "workspace"],
 };
 
 /// A step's `timeout`.
@@ -322,16 +332,11 @@ pub(super) const TIMEOUT: ObjectSpec = ObjectSpec {
         ),
     ],
     required: &[],
-    later: &[],
 };
 
 /// A step's `retry`.
-pub(super) const RETRY: ObjectSpec = ObjectSpec {
-    what: "a retry policy",
-    fields: &retry(form::attempts),
-    required: &[],
-    later: &[],
-};
+pub(super) const RETRY: ObjectSpec =
+    ObjectSpec { what: "a retry policy", fields: &retry(form::attempts), required: &[] };
 
 /// The fields of `retry`; how many attempts there may be depends on whose it is.
 const fn retry(attempts: fn() -> Value) -> [FieldSpec; 5] {
@@ -373,7 +378,6 @@ pub(super) const DEADLINE: ObjectSpec = ObjectSpec {
         ),
     ],
     required: &[],
-    later: &[],
 };
 
 /// A step's `on_failure` as an object.
@@ -384,7 +388,6 @@ pub(super) const REDO: ObjectSpec = ObjectSpec {
         field("max", "The maximum number of reruns.", form::attempts),
     ],
     required: &["redo", "max"],
-    later: &[],
 };
 
 /// The `with` of a timer.
@@ -399,7 +402,6 @@ pub(super) const TIMER: ObjectSpec = ObjectSpec {
         ),
     ],
     required: &[],
-    later: &[],
 };
 
 /// The `with` of a step that runs tasks.
@@ -420,7 +422,6 @@ pub(super) const TASK: ObjectSpec = ObjectSpec {
         ),
     ],
     required: &["plan"],
-    later: &[],
 };
 
 /// A step's `join` as an object.
@@ -428,7 +429,6 @@ pub(super) const QUORUM: ObjectSpec = ObjectSpec {
     what: "a join",
     fields: &[field("quorum", "The number of child tasks that must complete.", form::children)],
     required: &["quorum"],
-    later: &[],
 };
 
 /// A step's `effect`.
@@ -451,7 +451,6 @@ pub(super) const EFFECT: ObjectSpec = ObjectSpec {
         field("check", "Determines whether the side effect happened.", form::check),
     ],
     required: &["class"],
-    later: &[],
 };
 
 /// The `check` of a checkable effect.
@@ -466,7 +465,6 @@ pub(super) const CHECK: ObjectSpec = ObjectSpec {
         ),
     ],
     required: &["uses", "with"],
-    later: &[],
 };
 
 /// A step's `undo`.
@@ -494,9 +492,8 @@ pub(super) const UNDO: ObjectSpec = ObjectSpec {
         field("effect", "The undo's own side effect.", form::effect),
     ],
     required: &["uses", "with"],
-    later: &[],
 };
 
 /// An undo's `retry`.
 pub(super) const RETRY_UNDO: ObjectSpec =
-    ObjectSpec { what: RETRY.what, fields: &retry(form::attempts_undo), required: &[], later: &[] };
+    ObjectSpec { what: RETRY.what, fields: &retry(form::attempts_undo), required: &[] };

@@ -12,12 +12,14 @@ use super::values;
 use crate::amounts::{ATTEMPTS, FAILURES, is_counted, misspelled_meter, parse_amount};
 use crate::ids::Meter;
 use crate::plan::{ChildrenPlan, Fault, Join, OnStop, Plan, StepPlan, Uses};
-use crate::state::lease::{Lease, Limit, LimitAction, ToolPattern, estimate_advice};
+use crate::state::lease::{Lease, Limit, LimitAction, Patterns, ToolPattern, estimate_advice};
 
 /// Meters of a lease or an estimate: each is looked at for each attempt.
 pub const METERS_MAX: usize = 16;
 /// Patterns of tools of a lease.
 pub const TOOLS_MAX: usize = 100;
+/// The maximum size of a data source's name or version: room for a URL or a digest.
+pub const SOURCE_BYTES_MAX: usize = 512;
 
 /// Reads the lease of a plan; and apart from it the classes of effects that somebody must approve.
 pub(super) fn read(
@@ -54,8 +56,45 @@ pub(super) fn read_terms(
         tools: fields.has("tools").then_some(tools),
         effects: fields.has("effects").then(|| classes(&fields, "effects", faults)),
         limits: limits(&fields, faults),
+        data: patterns(&fields, "data", faults, |text| check_source("name", text).is_ok()),
+        standing: patterns(&fields, "standing", faults, |text| {
+            !text.starts_with("queue:") && ToolPattern::parse(text).is_some()
+        }),
     };
     (lease, classes(&fields, "approve", faults))
+}
+
+fn patterns(
+    fields: &ObjectFields<'_>,
+    name: &str,
+    faults: &mut FaultCollector,
+    is_valid: impl Fn(&str) -> bool,
+) -> Option<Patterns> {
+    let patterns = fields.list(name, "names", faults, |value| {
+        let pattern =
+            value.as_str().filter(|it| is_valid(it) && !it.trim_end_matches('*').contains('*'));
+        let expected = "a name, or a prefix followed by `*`";
+        pattern
+            .map(str::to_owned)
+            .ok_or_else(|| format!("expected {expected}, found {}", found(value)))
+    });
+    if patterns.len() > TOOLS_MAX {
+        let message = format!("expected at most {TOOLS_MAX}, found {}", patterns.len());
+        faults.push(fields.field_pointer(name), message);
+    }
+    fields.has(name).then(|| Patterns(patterns.into_iter().map(|(_, it)| it).collect()))
+}
+
+/// Validates the `name` or `version` of a data source.
+pub fn check_source(field: &str, text: &str) -> Result<(), String> {
+    if text.is_empty() || text.len() > SOURCE_BYTES_MAX || text.chars().any(char::is_control) {
+        return Err(format!(
+            "expected a source {field} of 1 to {SOURCE_BYTES_MAX} bytes without control \
+             characters, found `{}`",
+            crate::text::excerpt(text)
+        ));
+    }
+    Ok(())
 }
 
 fn classes(
@@ -184,6 +223,11 @@ impl Lease {
             }
         }
         self.effect_violation(step.effect_class())
+    }
+
+    /// Returns true if a step may declare a data source.
+    pub fn allows_source(&self, name: &str) -> bool {
+        self.data.as_ref().is_none_or(|data| data.covers(name))
     }
 
     /// Adds just what a step needs.

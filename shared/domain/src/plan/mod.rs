@@ -21,6 +21,7 @@ mod steps;
 mod timer;
 mod values;
 mod warnings;
+mod workspace;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -232,6 +233,9 @@ pub struct StepPlan {
     /// Its priority; `None`: that of its task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority: Option<u8>,
+    /// Whether it runs in the task's workspace.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub workspace: bool,
 }
 
 impl StepPlan {

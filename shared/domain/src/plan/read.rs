@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-pub use super::lease::{METERS_MAX, TOOLS_MAX};
+pub use super::lease::{METERS_MAX, SOURCE_BYTES_MAX, TOOLS_MAX, check_source};
 pub use super::rules::REDO_STEPS_MAX;
 pub use super::steps::{ATTEMPTS_MAX, QUEUE_DEFAULT};
 pub use super::timer::{timer_due, timer_faults};

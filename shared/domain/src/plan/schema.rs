@@ -20,8 +20,8 @@ use super::grammar::{
 };
 use super::read::{
     ARTIFACT_BYTES_MAX, ATTEMPTS_MAX, EXPRESSION_BYTES_MAX, GOAL_BYTES_MAX,
-    IDEMPOTENCY_KEY_BYTES_MAX, LABEL_BYTES_MAX, LABELS_MAX, METERS_MAX, PEOPLE_MAX, STEPS_MAX,
-    TOOLS_MAX, WORDS_BYTES_MAX,
+    IDEMPOTENCY_KEY_BYTES_MAX, LABEL_BYTES_MAX, LABELS_MAX, METERS_MAX, PEOPLE_MAX,
+    SOURCE_BYTES_MAX, STEPS_MAX, TOOLS_MAX, WORDS_BYTES_MAX,
 };
 use super::{CHILDREN_MAX, EffectClass};
 use crate::amounts::{AMOUNT_MAX, ONE};
@@ -313,6 +313,26 @@ pub(super) fn tools() -> Value {
         "maxItems": TOOLS_MAX,
         "items": { "type": "string", "pattern": pattern },
         "examples": [["exec", "search.*", "queue:gpu"]]
+    }))
+}
+
+pub(super) fn sources() -> Value {
+    let item = json!({ "type": "string", "minLength": 1, "maxLength": SOURCE_BYTES_MAX });
+    one_or_many(json!({
+        "type": "array",
+        "maxItems": TOOLS_MAX,
+        "items": item,
+        "examples": [["prices", "crm/customers/*"]]
+    }))
+}
+
+pub(super) fn standing() -> Value {
+    let pattern = "^([A-Za-z0-9][A-Za-z0-9._-]{0,63}\\*?|\\*)$";
+    one_or_many(json!({
+        "type": "array",
+        "maxItems": TOOLS_MAX,
+        "items": { "type": "string", "pattern": pattern },
+        "examples": [["refund", "shell.*"]]
     }))
 }
 

@@ -61,7 +61,7 @@ fn read(value: &Value, at: String, number: usize, faults: &mut FaultCollector) -
     let literal = args::read(&fields, &mut with, faults);
     let function = super::function::read(&fields, &uses, &mut with, faults);
     let named = id.is_some();
-    let step = StepPlan {
+    let mut step = StepPlan {
         id: id.unwrap_or_else(|| unreadable_id(number)),
         uses,
         queue: queue.unwrap_or_else(default_queue),
@@ -83,7 +83,9 @@ fn read(value: &Value, at: String, number: usize, faults: &mut FaultCollector) -
         function,
         limits: super::flow::limits(&fields, faults),
         priority: super::flow::priority(&fields, faults),
+        workspace: false,
     };
+    super::workspace::read(&fields, &mut step, faults);
     let need_places = needs.into_iter().map(|(place, _)| place).collect();
     let has_artifact = fields.has("artifact");
     ParsedStep {

@@ -94,6 +94,8 @@ fn is_failure(hold: &Hold) -> bool {
         | HoldReason::ReplayMismatch
         | HoldReason::UndoFailed => true,
         HoldReason::Timer
+        | HoldReason::LeaseData
+        | HoldReason::StaleData
         | HoldReason::Task
         | HoldReason::Approval
         | HoldReason::Input

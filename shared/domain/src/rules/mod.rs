@@ -12,14 +12,18 @@ pub mod functions;
 pub mod leases;
 pub mod permissions;
 mod rewind;
+pub mod sources;
 pub(crate) mod steps;
 mod stop;
 pub(crate) mod tasks;
+mod workspace;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use self::attempts::claim::ClaimParams;
+use self::attempts::take;
+use self::tasks::verify;
 use crate::amounts::Amounts;
 use crate::error::DecideError;
 use crate::ids::{HandlerName, Principal, StepId, TaskId, WorkerId};
@@ -40,7 +44,7 @@ pub use approvals::ask::Verdict;
 pub use approvals::ask::question;
 pub use approvals::escalate::Escalation;
 pub use approvals::forecast::steps_to_approve;
-pub use approvals::{StepReads, child_guards};
+pub use approvals::{StepReads, child_guards, has_replaced_approved_output, is_guard};
 pub use children::ChildrenCommand;
 pub use children::EndedChild;
 pub use children::join_output;
@@ -292,6 +296,15 @@ pub enum Command {
     Function(Box<functions::FunctionRequest>),
     /// Throttle or wake a step, or start a delayed task.
     Flow(Box<flow::FlowCommand>),
+    /// Record that a step reads a data source.
+    DeclareSource(Box<sources::Declaration>),
+    /// Make a tool need approval again.
+    RevokeStanding {
+        /// The handler.
+        tool: HandlerName,
+        /// Whether the actor may revoke the approvals of others.
+        may_revoke_all: bool,
+    },
     /// Execute a command on behalf of a caller whose token has a ceiling.
     Restricted {
         /// The ceiling.
@@ -385,12 +398,11 @@ pub fn prefetch_keys(command: &Command) -> Vec<Key> {
         | Command::ChangeLease(_)
         | Command::Tree(_)
         | Command::Flow(_)
+        | Command::RevokeStanding { .. }
         | Command::IndexEntriesCleared
         | Command::GoOnRewinding
         | Command::Rewind(_) => {}
-        Command::StopAsPlanned { basis, .. } => {
-            keys.extend(basis.claims.iter().map(|(step, _)| Key::Claim(step.clone())));
-        }
+        Command::StopAsPlanned { .. } => keys.extend(guarded_keys(command)),
         Command::VerifyCompletion { .. } | Command::AdvanceEnding { .. } => keys.push(Key::Meta),
         Command::HandOver { .. } => keys = vec![Key::Header, Key::Owner],
         Command::Amend(_) => keys = vec![Key::Header, Key::Owner, Key::Meta],
@@ -426,6 +438,7 @@ pub fn prefetch_keys(command: &Command) -> Vec<Key> {
             keys.push(Key::Effects(by.step.clone()));
         }
         Command::Function(it) => keys.extend(step_keys(&it.at.step).into_iter().chain([Key::Meta])),
+        Command::DeclareSource(it) => keys.extend(step_keys(&it.at.step)),
         Command::Signal(_) => keys.extend([Key::Signals, Key::Meta]),
         Command::AnswerAsk(said) => {
             keys.extend([Key::Definition(said.step.clone()), Key::Step(said.step.clone())]);
@@ -472,9 +485,7 @@ fn decide_command(
             steps::release::release(view, step, (resolution, reads), given)
         }
         Command::NotifyDependents { step } => steps::release::notify_dependents(view, step),
-        Command::VerifyCompletion { fault, output } => {
-            tasks::verify::decide(view, fault, output, given)
-        }
+        Command::VerifyCompletion { fault, output } => verify::decide(view, fault, output, given),
         Command::AdvanceEnding { claimed } => stop::advance::decide(view, claimed, given),
         Command::Children { step, command } => children::decide(view, step, command, given),
         Command::ClaimStep { step, attempt, worker, length, handlers, request, permit } => {
@@ -517,9 +528,7 @@ fn decide_command(
         Command::StopAttempt { step, attempt, reason } => {
             attempts::stop_attempt::decide(view, step, *attempt, reason.as_deref(), given)
         }
-        Command::TakeStep { step, reason } => {
-            attempts::take::decide(view, step, reason.as_deref(), given)
-        }
+        Command::TakeStep { step, reason } => take::decide(view, step, reason.as_deref(), given),
         Command::Escalate(wanted) => approvals::escalate::decide(view, wanted, given),
         Command::Pause { reason } => stop::pause::pause(view, reason.as_deref(), given),
         Command::Resume { reason } => stop::pause::resume(view, reason.as_deref()),
@@ -528,6 +537,10 @@ fn decide_command(
         Command::ChangeLease(wanted) => leases::change(view, wanted, given),
         Command::NoteFork { task, checkpoint } => fork::inherit::note_fork(view, task, *checkpoint),
         Command::RequestResult(queue) => tasks::results::request(view, queue),
+        Command::DeclareSource(declared) => sources::declare(view, declared, given),
+        Command::RevokeStanding { tool, may_revoke_all } => {
+            approvals::standing::revoke(view, tool, *may_revoke_all, given)
+        }
         Command::Detach => children::detach::decide(view),
         Command::Function(request) => functions::decide(view, request, given),
         Command::Tree(command) => children::tree::decide(view, command, given),

@@ -1,5 +1,6 @@
 //! The events in a task's log, and the three changes that are not logged.
 
+mod agent;
 mod change;
 mod codec;
 mod flow;
@@ -12,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::Principal;
 use crate::time::Time;
 
+pub use agent::{SourceChange, StandingChange, WorkspaceSaved};
 pub use change::Change;
 pub use flow::Throttling;
 pub use function::{JournalChange, Suspension};
@@ -33,7 +35,9 @@ pub use parts::Rewinding;
 pub use parts::SetResult;
 pub use parts::SettledState;
 pub use parts::StepsRewound;
-pub use parts::{EffectsSuperseded, RepeatDecided, StepsRevised, TakenSignal};
+pub use parts::{
+    EffectsSuperseded, InputChange, Remainder, RepeatDecided, StepsRevised, TakenSignal,
+};
 pub use tree::TreeChange;
 
 pub use crate::state::outcome::ArtifactSummary;

@@ -19,9 +19,11 @@ mod results;
 mod rewind;
 mod roots;
 mod signal;
+mod sources;
 mod superseded;
 mod timers;
 mod tree;
+mod workspace;
 
 pub(crate) use self::effects::intended as intended_effect;
 use crate::error::DecideError;
@@ -109,7 +111,10 @@ fn apply_change(view: &mut View, event: &Event, at: Time) -> Result<(), DecideEr
         Change::EffectIntended { .. } => effects::effect_intended(view, event),
         Change::Detached { .. } => lifecycle::detached(view),
         Change::PeopleAsked { .. } => ask::people_asked(view, event),
-        Change::InputModified { .. } => ask::input_modified(view, event),
+        Change::InputModified(_) => ask::input_modified(view, event),
+        Change::StandingApproval(change) => ask::standing(view, event, change),
+        Change::SourcesChanged(change) => sources::changed(view, change),
+        Change::WorkspaceSaved(saved) => workspace::saved(view, saved),
         Change::Escalated { .. } => ask::escalated(view, event),
         Change::StepAnswered { .. } => ask::step_answered(view, event),
         Change::SignalReceived(_) | Change::SignalTaken { .. } => signal::changed(view, event),
@@ -174,7 +179,8 @@ fn task_submitted(view: &mut View, at: Time, steps: u32) -> Result<(), DecideErr
     let (rank, start_at) = (meta.flow.rank(), meta.flow.start_at(at));
     let start_by = meta.flow.expires.map(|expires| start_at.unwrap_or(at).after(expires));
     let new = Header::new(at, steps, finally_open, deadline_at);
-    let header = Header { is_child, results, rank, start_at, start_by, ..new };
+    let workspace = meta.workspace.clone();
+    let header = Header { is_child, results, rank, start_at, start_by, workspace, ..new };
     view.put(Key::Header, Some(Record::Header(header)))?;
     owner::set_first_owner(view)?;
     lease::begin(view, at)?;
@@ -449,6 +455,7 @@ fn reopen(view: &mut View, step: &StepId, round: u32, remaining: u32) -> Result<
     let before = view.step(step)?.into_owned();
     let settled = before.is_settled();
     results::withdraw(view, step)?;
+    sources::withdraw(view, step)?;
     let after_stop = settled && view.gate()?.stop.is_some();
     leave_status(view, step, view.header()?.changed_at)?;
     enter_status(view, step, StepStatus::Pending)?;
@@ -483,7 +490,7 @@ fn reopen(view: &mut View, step: &StepId, round: u32, remaining: u32) -> Result<
         }
         if let Some(ask) = &mut state.ask {
             ask.votes.clear(); // what the new round would run is another question
-            ask.modified_by = None;
+            (ask.modified_by, ask.is_standing) = (None, false);
         }
     })?;
     if settled {

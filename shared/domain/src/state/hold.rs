@@ -9,6 +9,20 @@ use crate::plan::OnExpiry;
 use crate::state::superseded::SupersededEffect;
 use crate::time::Time;
 
+/// A source of which a task has used an outdated version.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StaleSource {
+    /// The source.
+    pub name: String,
+    /// The version that was read.
+    pub used: String,
+    /// The announced version.
+    pub current: String,
+    /// The ancestor that read it; `None` for the task itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub task: Option<TaskId>,
+}
+
 /// What a signal is matched by.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SignalName {
@@ -236,6 +250,29 @@ hold_reasons! {
         ],
         ..BLOCKED_STEP
     },
+    /// A step declared a data source that its lease does not allow.
+    LeaseData => HoldFacts {
+        word: "lease_data",
+        answers: &[Answer::Grant, Answer::Stop],
+        suggests_first: false,
+        effects: &[(Answer::Grant, "allows this data source and continues")],
+        ..BLOCKED_STEP
+    },
+    /// A data source has changed since a step read it.
+    StaleData => HoldFacts {
+        word: "stale_data",
+        answers: &[Answer::Retry, Answer::Keep, Answer::Stop],
+        suggests_first: false,
+        effects: &[
+            (
+                Answer::Retry,
+                "reruns the task from the steps that read the old version; if a side effect was \
+                 sent since, use `standfast rewind` instead",
+            ),
+            (Answer::Keep, "accepts the old data and continues"),
+        ],
+        ..BLOCKED_STEP
+    },
     /// A stop could not undo a confirmed effect.
     UndoFailed => HoldFacts {
         word: "undo_failed",
@@ -267,6 +304,11 @@ impl HoldReason {
     /// Says whether it waits for a person, be it one who was asked or one who must see to it.
     pub fn needs_person(self) -> bool {
         self.class() == HoldClass::Blocked || matches!(self, Self::Approval | Self::Input)
+    }
+
+    /// Returns true for the holds about data sources.
+    pub(crate) fn is_about_data(self) -> bool {
+        matches!(self, Self::LeaseData | Self::StaleData)
     }
 
     /// Gives the answers that end it.
@@ -417,6 +459,12 @@ pub struct Hold {
     /// Whether the step is an approval that was not granted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unapproved: bool,
+    /// The data source that the lease does not allow.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<String>,
+    /// The data sources that have changed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stale: Vec<StaleSource>,
 }
 
 /// The limit of a lease that a hold is about.
@@ -470,6 +518,8 @@ impl Hold {
             limit: None,
             repeats: None,
             unapproved: false,
+            source: None,
+            stale: Vec::new(),
         }
     }
 

@@ -10,6 +10,7 @@
 //!                          └── end: what was spent moves left, the rest is free again
 //! ```
 
+mod patterns;
 mod shared;
 mod tools;
 
@@ -26,6 +27,7 @@ use crate::effect_class::EffectClass;
 use crate::ids::{Meter, Queue, StepId, TaskId};
 use crate::time::{Span, Time};
 
+pub use patterns::Patterns;
 pub use shared::{DeferredStart, DescendantUsage, Shortfall, estimate_advice, is_shared};
 pub use tools::{ToolPattern, ToolSet};
 
@@ -61,6 +63,12 @@ pub struct Lease {
     /// How much of what it may spend.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub limits: BTreeMap<Meter, Limit>,
+    /// The data sources that its steps may declare.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data: Option<Patterns>,
+    /// The handlers that may get a standing approval. Unlike other terms, absent means none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standing: Option<Patterns>,
 }
 
 /// How much a task may spend of one thing, in millionths.
@@ -245,6 +253,15 @@ impl Lease {
             && self.effects.as_ref().is_none_or(|own| !own.is_subset(most))
         {
             return Some("effects".to_owned());
+        }
+        if let Some(most) = &other.data
+            && self.data.as_ref().is_none_or(|own| own.is_wider_than(most))
+        {
+            return Some("data".to_owned());
+        }
+        let most = other.standing.clone().unwrap_or_default();
+        if self.standing.as_ref().is_some_and(|own| own.is_wider_than(&most)) {
+            return Some("standing".to_owned());
         }
         let looser = |(meter, most): (&Meter, &Limit)| {
             let own = self.limits.get(meter).copied().unwrap_or_default();

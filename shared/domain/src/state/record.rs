@@ -3,6 +3,7 @@
 //! Immutable records (meta, definitions, needs, dependents, resolutions, outputs) are written
 //! once. The header, the gate and the step states change; a claim changes without the header.
 
+mod agent_format;
 mod ask;
 mod attempt;
 mod children;
@@ -11,17 +12,20 @@ mod definition;
 mod effect;
 mod flow;
 mod function;
+mod gate;
 mod header;
 mod inherited;
 mod key;
 mod outgoing;
 mod revision;
 mod signal;
+mod source;
 mod step;
 mod tree;
+mod workspace;
 
 pub use ask::AskState;
-pub use ask::{ApprovalGuard, AskedAt, Renewal, Vote};
+pub use ask::{ApprovalGuard, AskedAt, Renewal, StandingApproval, Vote};
 pub use attempt::AttemptLog;
 pub use attempt::Claim;
 pub use attempt::ClaimRequestId;
@@ -56,12 +60,10 @@ pub use effect::MAIN_EFFECT;
 pub use effect::effect_key;
 pub use flow::StepFlow;
 pub use function::{Call, CallKind, Delta, FunctionState, JOURNAL_CHUNK, Rejection};
+pub use gate::{Gate, Stop, StopMode};
 pub use header::FIRST_HASH;
-pub use header::Gate;
 pub use header::Header;
 pub use header::Phase;
-pub use header::Stop;
-pub use header::StopMode;
 pub use header::TaskOutcome;
 pub use header::TaskState;
 pub use inherited::FORKS_KEPT_MAX;
@@ -82,6 +84,7 @@ pub use signal::KeptSignal;
 pub use signal::SIGNAL_IDS_MAX;
 pub use signal::SIGNALS_KEPT_MAX;
 pub use signal::Signals;
+pub use source::{Announcement, SourceUse, Sources};
 pub use step::GivenInput;
 pub use step::LastAttempt;
 pub use step::LastFailure;
@@ -90,13 +93,14 @@ pub use step::SkipReason;
 pub use step::StepState;
 pub use step::StepStatus;
 pub use tree::Cascade;
+pub use workspace::{StepWorkspace, WORKSPACE_DIFF, WorkspaceHead, WorkspaceUpload};
 
 pub use crate::plan::EffectClass;
 pub use crate::state::outcome::NotAppliedReason;
 pub use crate::state::outcome::Payload;
 
 /// The highest format this program reads; it refuses a higher one by name.
-pub const FORMAT: u32 = 10;
+pub const FORMAT: u32 = 11;
 /// The format of all that the first release can read and write back without losing anything.
 pub const FIRST_FORMAT: u32 = 1;
 /// The format of timers that a pause has suspended: an older program would never resume them.
@@ -123,6 +127,9 @@ pub const GUARDS_FORMAT: u32 = 8;
 pub const FUNCTIONS_FORMAT: u32 = 9;
 /// The format of flow control. An older program would ignore limits and start times.
 pub const FLOW_FORMAT: u32 = 10;
+/// The format of workspaces, data sources and standing approvals. An older program would run steps
+/// without their files, and send effects that rely on outdated data.
+pub const AGENTS_FORMAT: u32 = 11;
 /// The maximum number of guards that a step stores. The nearest ones are kept.
 pub const GUARDS_MAX: usize = 16;
 /// Dependents kept within a step's definition; more stand in chunks of this size, so that no

@@ -2,11 +2,13 @@
 //! entry is not loaded; `None` means that the record does not exist.
 
 mod ancestors;
+mod attempt;
 mod effect_labels;
 mod follow_up;
 mod functions;
 mod inherited;
 mod slots;
+mod sources;
 mod steps;
 mod superseded;
 
@@ -25,6 +27,7 @@ use crate::state::record::{
 };
 use crate::time::Time;
 
+pub use self::attempt::Attempt;
 pub use self::follow_up::FollowUp;
 use self::slots::{Slot, Slots, StepRecordKind};
 pub(crate) use self::superseded::{call_digest, receipt_key};
@@ -57,6 +60,8 @@ pub struct View {
     /// The creation time and revision of the task to which the retained immutable records belong.
     /// A task ID is reused when its idempotency key is submitted again after retention.
     retained_from: Option<(Time, u32)>,
+    /// Whether [`Self::forget_announcements`] has anything to forget.
+    has_announcements: bool,
     /// What evolving has made necessary, in order.
     pub follow_ups: VecDeque<FollowUp>,
 }
@@ -74,6 +79,7 @@ impl View {
             task_missing: false,
             complete: false,
             retained_from: None,
+            has_announcements: false,
             follow_ups: VecDeque::new(),
         }
     }
@@ -99,6 +105,7 @@ impl View {
                 self.slots = Slots::default();
             }
         }
+        self.has_announcements |= sources::is_announcement(&key);
         let record = record.map(Arc::new);
         self.slots.insert(key, Slot { record, version, ..Slot::default() });
     }
@@ -166,6 +173,7 @@ impl View {
     /// True if a record that stands in no slot is known to be absent.
     fn is_known_absent(&self, key: &Key) -> bool {
         key.other_task().is_none()
+            && !matches!(key, Key::Announcement(_))
             && (self.task_missing || (self.complete && !key.is_self_guarded()))
     }
 
@@ -366,23 +374,6 @@ impl View {
         }
     }
 
-    /// The one fence test: gives header and step if `attempt` of `step` in `epoch` is still
-    /// the one that `worker` may end.
-    pub fn attempt(&self, at: &Attempt) -> Result<(&Header, Cow<'_, StepState>), DecideError> {
-        let claim_key = Key::Claim(at.step.clone());
-        self.require([Key::Header, Key::Gate, Key::Step(at.step.clone()), claim_key])?;
-        self.require([Key::Definition(at.step.clone())])?;
-        let header = self.header()?;
-        let state = self.step(&at.step)?;
-        let held = self.claim(&at.step)?.is_some_and(|claim| {
-            claim.attempt == at.attempt && claim.worker == at.worker && claim.epoch == at.epoch
-        });
-        if held && state.attempt == at.attempt && self.gate()?.epoch == at.epoch {
-            return Ok((header, state));
-        }
-        Err(CommandRejection::Fenced { step: at.step.clone(), attempt: at.attempt }.into())
-    }
-
     /// Marks a point to go back to if a command fails half-way.
     pub fn savepoint(&mut self) -> Savepoint {
         self.savepoints += 1;
@@ -579,19 +570,6 @@ impl View {
 fn identity(header: Option<&Record>) -> Option<(Time, u32)> {
     let Some(Record::Header(header)) = header else { return None };
     Some((header.created_at, header.revised))
-}
-
-/// Names an attempt and who claims to hold it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Attempt {
-    /// The step.
-    pub step: StepId,
-    /// The attempt's number.
-    pub attempt: u32,
-    /// The epoch it started in.
-    pub epoch: u32,
-    /// The worker.
-    pub worker: crate::ids::WorkerId,
 }
 
 #[cfg(test)]

@@ -219,6 +219,7 @@ fn grandchild_with(link: impl FnOnce(&mut ParentLink)) -> (TaskId, DomainHarness
         detached: false,
         guards: Vec::new(),
         former_owners: Vec::new(),
+        parent_created_at: None,
     };
     link(&mut above);
     let (when, then) = (TimeSpec::In(Span::from_secs(3_600)), DeadlineAction::Fail);

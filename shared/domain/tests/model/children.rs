@@ -84,6 +84,7 @@ impl ModelScenario {
             (false, TaskOutcome::Completed | TaskOutcome::Cancelled) => {}
         }
         let ended = vec![EndedChild {
+            is_steered: false,
             position: ChildPosition { step: end.step.clone(), index: end.index, start: end.start },
             outcome: end.outcome,
             message: None,

@@ -1,19 +1,22 @@
 //! Finds the hold that an answer refers to, validates the answer and applies it.
 
 use serde_json::Value;
-use standfast_domain::ids::{StepId, TaskId};
+use standfast_domain::ids::{HandlerName, StepId, TaskId};
 use standfast_domain::json::{DEPTH_MAX, check_value};
 use standfast_domain::plan::Uses;
 use standfast_domain::rules::permissions::{Identity, Permission, TaskPrincipals};
 use standfast_domain::rules::{AskAnswer, Command, Verdict};
 use standfast_domain::state::hold::{Answer, Hold};
-use standfast_domain::state::record::{Definition, Key, Payload, Record, StepStatus, TaskState};
+use standfast_domain::state::record::{
+    Definition, Key, Payload, Record, StandingApproval, StepStatus, TaskState,
+};
 
 use crate::commands::answer_schema::answer_faults;
 use crate::commands::overrides::{modification_faults, output_size_fault, reject_faults};
 use crate::commands::step_control::change_step;
 use crate::commands::submission::HandlerCatalog;
 use crate::commands::task_control::change_task;
+use crate::dispatch::claims::view_error;
 use crate::queries::access::may_see;
 use crate::queries::children::find_blocked_children;
 use crate::queries::records::{TaskRecords, read_definition, read_task_records};
@@ -38,6 +41,8 @@ pub struct HoldAnswer {
     pub input: Option<Value>,
     /// The digest of the request that the approver saw, or a prefix of it.
     pub digest: Option<String>,
+    /// For `approve`: also approves later calls of the step's tool.
+    pub always: bool,
 }
 
 /// The result of an answer.
@@ -98,10 +103,30 @@ pub async fn answer_hold(
     })
 }
 
+/// Revokes the standing approvals of a tool, and returns the task's remaining ones.
+pub async fn revoke_standing(
+    engine: &Engine,
+    caller: &Identity,
+    base: &TaskRecords,
+    tool: &str,
+) -> Result<Vec<StandingApproval>, RequestError> {
+    let tool =
+        HandlerName::new(tool).map_err(|it| RequestError::invalid("tool", it.to_string()))?;
+    let people = TaskPrincipals::of(&base.meta.owner, &base.meta);
+    let may_revoke_all = caller.has_task_permission(Permission::Answer, &people);
+    let (command, by) =
+        (Command::RevokeStanding { tool, may_revoke_all }, caller.principal.clone());
+    let done = engine.execute(&base.task, command, by, vec![Key::Gate]).await?;
+    Ok(done.records.gate().map_err(view_error)?.standing)
+}
+
 fn check_fields(request: &HoldAnswer) -> Result<(), RequestError> {
     let answer = request.answer;
     if request.receipt.is_some() && answer != Answer::Happened {
         return Err(RequestError::invalid("/receipt", "only valid with the answer `happened`"));
+    }
+    if request.always && answer != Answer::Approve {
+        return Err(RequestError::invalid("/always", "only valid with the answer `approve`"));
     }
     if request.effect.is_some() && !matches!(answer, Answer::Happened | Answer::NotHappened) {
         let message = "only valid with the answers `happened` and `not_happened`";
@@ -232,6 +257,7 @@ async fn answer_to_question(
             Answer::Modify => Verdict::Modify(input),
             Answer::Reject => Verdict::Reject,
             Answer::Respond => Verdict::Respond(input),
+            _ if request.always => Verdict::ApproveAlways,
             _ => Verdict::Approve,
         },
         digest: request.digest,

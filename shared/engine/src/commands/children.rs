@@ -8,6 +8,7 @@ mod budget;
 mod cascade;
 mod creation;
 mod drivers;
+mod leftovers;
 mod notices;
 mod parting;
 mod predecessors;
@@ -24,6 +25,7 @@ use standfast_domain::state::record::{
 
 pub use self::below::TasksBelow;
 pub(crate) use self::drivers::ActiveDrivers;
+pub use self::leftovers::is_displaced;
 pub use self::results::ChildResult;
 use crate::commands::children::creation::start_children;
 use crate::commands::children::parting::part_with_children;

@@ -204,6 +204,7 @@ impl Repair<'_> {
             is_over_limit: false,
             reserved_above: Default::default(),
             permit: None,
+            limited: Vec::new(),
         })
     }
 

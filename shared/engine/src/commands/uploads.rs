@@ -165,26 +165,29 @@ struct AttemptUploads {
     version: Option<CommitId>,
 }
 
+/// Returns the version of a stored claim, to guard a write with. Fails unless `at` holds it.
+pub(crate) fn claim_version(
+    at: &Attempt,
+    stored: Option<StoredRecord>,
+) -> Result<CommitId, RequestError> {
+    let is_held = |stored: &StoredRecord| {
+        matches!(Record::decode(&Key::Claim(at.step.clone()), &stored.bytes), Ok(Record::Claim(it))
+            if (it.attempt, it.epoch, &it.worker) == (at.attempt, at.epoch, &at.worker))
+    };
+    let fenced = CommandRejection::Fenced { step: at.step.clone(), attempt: at.attempt };
+    Ok(stored.filter(is_held).ok_or(fenced)?.version)
+}
+
 /// Reads an attempt's uploads. Fails if it has lost its claim.
 async fn read_uploads(
     engine: &Engine,
     task: &TaskId,
     at: &Attempt,
 ) -> Result<AttemptUploads, RequestError> {
-    let claim_key = Key::Claim(at.step.clone());
     let totals_key = Key::UploadTotals(at.step.clone(), at.attempt);
-    let (scope, fields) = (Scope::Task(task.clone()), [claim_key.field(), totals_key.field()]);
-    let [claim, totals] = engine.load_stored(scope, fields).await?;
-    let fenced = || CommandRejection::Fenced { step: at.step.clone(), attempt: at.attempt };
-    let stored = claim.ok_or_else(fenced)?;
-    match Record::decode(&claim_key, &stored.bytes) {
-        Ok(Record::Claim(claim))
-            if claim.attempt == at.attempt
-                && claim.worker == at.worker
-                && claim.epoch == at.epoch => {}
-        _ => return Err(fenced().into()),
-    }
-    let (claim, version) = (stored.version, totals.as_ref().map(|totals| totals.version));
+    let fields = [Key::Claim(at.step.clone()).field(), totals_key.field()];
+    let [claim, totals] = engine.load_stored(Scope::Task(task.clone()), fields).await?;
+    let (claim, version) = (claim_version(at, claim)?, totals.as_ref().map(|it| it.version));
     let decode = |totals: StoredRecord| Record::decode(&totals_key, &totals.bytes);
     let totals = match totals.map(decode).transpose() {
         Ok(Some(Record::UploadTotals(totals))) => totals,

@@ -15,7 +15,7 @@ use standfast_domain::commit::IndexScope;
 use standfast_domain::commit::batch::claim_keys;
 use standfast_domain::error::{CommandRejection, DecideError};
 use standfast_domain::flow::{LimitKind, Permit, PermitRequest};
-use standfast_domain::ids::{HandlerName, Partition, Principal, StepId, TaskId, WorkerId};
+use standfast_domain::ids::{HandlerName, Meter, Partition, Principal, StepId, TaskId, WorkerId};
 use standfast_domain::plan::LiteralInput;
 use standfast_domain::rules::Command;
 use standfast_domain::state::hold::HoldReason;
@@ -23,7 +23,7 @@ use standfast_domain::state::index::{
     CLAIM_REQUESTS, claim_request_range, parse_claim_request_member,
 };
 use standfast_domain::state::outcome::Artifact;
-use standfast_domain::state::record::{ClaimRequestId, Key, Record};
+use standfast_domain::state::record::{ClaimRequestId, Key, Record, WorkspaceHead};
 use standfast_domain::state::view::{Attempt, View};
 use standfast_domain::time::{Span, Time};
 
@@ -109,6 +109,10 @@ pub struct ClaimedAttempt {
     pub effect: Option<ClaimedEffect>,
     /// W3C trace context of the submission.
     pub traceparent: Option<String>,
+    /// The meters that its leases limit.
+    pub limited: Vec<Meter>,
+    /// The workspace to start from, if the step has one.
+    pub workspace: Option<Box<WorkspaceHead>>,
 }
 
 impl ClaimedAttempt {

@@ -5,8 +5,11 @@ use standfast_domain::ids::StepId;
 use standfast_domain::rules::permissions::Identity;
 use standfast_domain::rules::question;
 use standfast_domain::state::hold::{Hold, HoldReason};
-use standfast_domain::state::record::{AskState, Definition, Key, Record, StepState, StepStatus};
+use standfast_domain::state::record::{
+    AskState, Definition, Key, Record, StepState, StepStatus, WORKSPACE_DIFF,
+};
 
+use crate::blobs::BlobStore;
 use crate::queries::access::may_see;
 use crate::queries::children::blocked_descendants;
 use crate::queries::listing::filter::{HoldFilter, TaskFilter};
@@ -64,6 +67,39 @@ pub async fn step_question(
     found.ok_or_else(|| {
         RequestError::NotApplicable(format!("step `{step}` is not waiting for approval or input"))
     })
+}
+
+/// The workspace changes that are evidence for a request.
+#[derive(Default)]
+pub struct EvidenceDiffs {
+    /// The diffs by step, oldest first.
+    pub diffs: Vec<(StepId, String)>,
+    /// Whether there are earlier changes that they omit.
+    pub has_earlier_changes: bool,
+}
+
+/// Reads the workspace diffs that are evidence for a request.
+pub async fn evidence_diffs(
+    (engine, blobs): (&Engine, &BlobStore),
+    question: &PendingQuestion,
+) -> Result<EvidenceDiffs, RequestError> {
+    let (task, mut evidence) = (&question.records.task, EvidenceDiffs::default());
+    if question.ask.artifacts.is_empty() {
+        return Ok(evidence);
+    }
+    // The question's header was read before its step, and may lack the last change.
+    let Some(Record::Header(header)) = read_record(engine, task, Key::Header).await? else {
+        return Ok(evidence);
+    };
+    let head = header.workspace.unwrap_or_default();
+    for step in head.changed_by {
+        if let Some(sha256) = question.ask.artifacts.get(&format!("{step}/{WORKSPACE_DIFF}")) {
+            let diff = blobs.get(&format!("{task}/{sha256}")).await?;
+            evidence.diffs.push((step, String::from_utf8_lossy(&diff).into_owned()));
+            evidence.has_earlier_changes = head.has_earlier_changes;
+        }
+    }
+    Ok(evidence)
 }
 
 /// Returns a page of tasks with the holds that the caller can answer, and the next position.

@@ -321,7 +321,7 @@ impl Lane {
         let (mut batches, mut wanted) = (Vec::with_capacity(missing.len()), Vec::new());
         for (batch, keys) in missing {
             let (others, own): (Vec<Key>, Vec<Key>) =
-                keys.into_iter().partition(|key| key.other_task().is_some());
+                keys.into_iter().partition(|key| key.foreign_scope().is_some());
             wanted.extend(others.into_iter().map(|key| (batches.len(), vec![key])));
             for keys in own.chunks(BATCH_MAX - 1) {
                 // The header comes first in every load, to tell whether it has changed since.
@@ -337,8 +337,8 @@ impl Lane {
         let loads: Vec<LoadRequest> = wanted
             .iter()
             .map(|(place, keys)| {
-                let other = keys.first().and_then(Key::other_task);
-                let scope = Scope::Task(other.unwrap_or(&batches[*place].task).clone());
+                let own = || Scope::Task(batches[*place].task.clone());
+                let scope = keys.first().and_then(Key::foreign_scope).unwrap_or_else(own);
                 LoadRequest { scope, fields: keys.iter().map(Key::field).collect() }
             })
             .collect();
@@ -516,6 +516,7 @@ impl Lane {
         let ended = batch.view.header().is_ok_and(|header| header.state.is_final());
         if !ended {
             shared_leases::forget(&mut batch.view);
+            batch.view.forget_announcements();
             let none = Box::new(View::new(batch.task.clone()));
             let view = std::mem::replace(&mut batch.view, none);
             self.views.insert(view, batch.contention, batch.large_bytes);

@@ -122,7 +122,7 @@ impl Client {
         self.delete_named(paths::TRIGGER, name).await
     }
 
-    async fn send_idempotent<T: DeserializeOwned>(
+    pub(super) async fn send_idempotent<T: DeserializeOwned>(
         &self,
         method: Method,
         path: &str,

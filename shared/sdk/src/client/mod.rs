@@ -1,5 +1,6 @@
 //! The HTTP client, with one method per route.
 
+mod agents;
 mod background;
 mod batches;
 mod flow;

@@ -3163,6 +3163,8 @@ export interface components {
             digest: string;
             /** @description When the request expires. */
             expires_at?: string | null;
+            /** @description Whether the workspace has earlier changes that `diffs` omits. */
+            has_earlier_changes?: boolean;
             /** @description The action taken on expiry: `fail`, `skip` or `escalate`. */
             on_expiry?: string | null;
             /** @description Whether the task's owner may answer. */
@@ -7326,7 +7328,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description The remaining approvals */
+            /** @description The remaining ones */
             200: {
                 headers: {
                     [name: string]: unknown;

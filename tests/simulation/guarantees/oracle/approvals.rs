@@ -12,7 +12,7 @@ impl Oracle<'_> {
     pub(super) fn check_approvals(&self) {
         for run in self.main_runs() {
             let task = self.task(run);
-            if let Some(terms) = self.terms(run) {
+            if let Some(terms) = self.terms(run).filter(|_| !self.is_checked_at_intent(run)) {
                 self.require_of_run(Check::PaymentIsApproved, self.is_approved(run, terms), run);
             }
             let definition = self.definition(task, &run.step);
@@ -28,6 +28,17 @@ impl Oracle<'_> {
         self.check_child_approvals();
     }
 
+    /// Returns true for a call that declares no effect and has sent none. If its function was
+    /// steered, it is held when it records an intent.
+    fn is_checked_at_intent(&self, run: &Run) -> bool {
+        let (task, mut sent) = (self.task(run), self.requests("pay"));
+        let definition = self.definition(task, &run.step);
+        task.caller(&run.step).is_some()
+            && definition["effect"].is_null()
+            && definition["approval"].is_null()
+            && !sent.any(|(_, sender)| sender.moment == run.moment)
+    }
+
     /// Returns the terms of the approval that the plan requires for a run.
     fn terms(&self, run: &Run) -> Option<&Value> {
         let terms = self.journal.jobs[self.task(run).job].approvals.get(block(&run.step));
@@ -35,16 +46,17 @@ impl Oracle<'_> {
     }
 
     pub(super) fn is_approved(&self, run: &Run, terms: &Value) -> bool {
-        self.decisions(run, terms).into_iter().any(|(task, question)| {
-            let mut later = task.between(question.moment, run.claimed);
-            let is_asked_again = later.any(|event| {
-                event.kind == "people_asked"
-                    && event.step == question.step
-                    && event.data["round"] != question.data["round"]
-            });
-            // A child task may outlive the round of its parent that started it.
-            task.index != run.task || !is_asked_again
-        })
+        self.has_standing_approval(run, terms)
+            || self.decisions(run, terms).into_iter().any(|(task, question)| {
+                let mut later = task.between(question.moment, run.claimed);
+                let is_asked_again = later.any(|event| {
+                    event.kind == "people_asked"
+                        && event.step == question.step
+                        && event.data["round"] != question.data["round"]
+                });
+                // A child task may outlive the round of its parent that started it.
+                task.index != run.task || !is_asked_again
+            })
     }
 
     /// Returns the questions in the run's task tree that approved its amount before it was claimed.
@@ -116,7 +128,8 @@ impl Oracle<'_> {
 
     fn check_single_use(&self) {
         for (payment, run) in self.requests("pay").filter(|(sent, _)| sent.acted.is_some()) {
-            let Some(terms) = self.terms(run) else { continue };
+            let terms = self.terms(run).filter(|terms| !self.has_standing_approval(run, terms));
+            let Some(terms) = terms else { continue };
             // Each earlier payment of this order has used up one of the decisions that it had.
             let mut unused = self.decisions(run, terms);
             let mut keys = BTreeSet::from([&payment.request.key]);
@@ -176,7 +189,7 @@ impl Oracle<'_> {
     }
 }
 
-fn has_owned(task: &Task, user: &str, moment: u64) -> bool {
+pub(super) fn has_owned(task: &Task, user: &str, moment: u64) -> bool {
     task.events[0].data["owner"] == user
         || task.all("handed_over").any(|event| event.moment < moment && event.data["to"] == user)
 }

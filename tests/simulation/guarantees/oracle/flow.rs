@@ -36,7 +36,15 @@ impl Oracle<'_> {
 
     /// A start is granted after its step becomes ready and before its claim is stored.
     fn check_rate(&self) {
-        let claims = self.claims_with("rate");
+        let mut claims = self.claims_with("rate");
+        // After the store's clock goes back, the times of a task's events stand still.
+        claims.retain(|(task, claim)| {
+            let at = started_at(claim);
+            let mut ends = task.between(claim.moment, u64::MAX).filter(|it| it.step == claim.step);
+            !ends.any(|end| {
+                end.kind != "claimed" && end.data["started_at"] == at && end.time() == at
+            })
+        });
         let interval = |(task, claim): &(&Task, &Event)| {
             let ready = task.between(0, claim.moment).rfind(|event| {
                 event.step == claim.step
@@ -56,7 +64,11 @@ impl Oracle<'_> {
         for (task, claim) in self.events("claimed") {
             let plan = &self.journal.jobs[task.job].plan;
             let is_submitted = task.parent.is_none() && task.fork_call.is_none();
-            if is_submitted && (plan["start"].is_string() || plan["debounce"].is_string()) {
+            // Cancelling a task before its start runs its `finally` steps.
+            if is_submitted
+                && role(&claim.step) != "finally"
+                && (plan["start"].is_string() || plan["debounce"].is_string())
+            {
                 let holds = started_at(claim) >= task.events[0].time() + START_DELAY;
                 self.require(Check::StartIsDelayed, holds, task, claim.moment, &claim.step);
             }

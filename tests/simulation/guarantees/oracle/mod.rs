@@ -4,6 +4,7 @@
 //! are read as plain JSON, for the order in which calls, claims and outcomes took effect.
 
 mod added_steps;
+mod agents;
 mod approvals;
 mod data;
 mod effects;
@@ -74,6 +75,8 @@ checks! {
     ConcurrencyIsKept,
     RateIsKept,
     StartIsDelayed,
+    WorkspaceHasKeptSteps,
+    StaleDataBlocksEffects,
 }
 
 struct Oracle<'a> {
@@ -96,6 +99,7 @@ pub fn check(journal: &Journal, world: &Simulation, data: &Value) -> Vec<String>
     oracle.check_guards();
     oracle.check_functions();
     oracle.check_flow();
+    oracle.check_agents();
     oracle.violations.into_inner()
 }
 

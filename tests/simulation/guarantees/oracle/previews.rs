@@ -46,9 +46,11 @@ impl Oracle<'_> {
             }
         }
         for step in settled_steps(task, rewind.moment) {
-            // What a listed step adds after the preview is withdrawn too.
+            // What a listed step adds or cancels after the preview is withdrawn too.
+            let mut since = task.between(call.began, rewind.moment);
+            let is_cancelled = since.any(|it| it.step == step && it.data["reason"] == "cancelled");
             let is_withdrawn = withdrawn.contains(step)
-                || (was_added(task, step, call.began, rewind.moment)
+                || ((is_cancelled || was_added(task, step, call.began, rewind.moment))
                     && with_adders(task, step)
                         .chain(task.caller(step))
                         .any(|adder| listed.contains(adder)));

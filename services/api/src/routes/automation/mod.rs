@@ -1,4 +1,5 @@
 //! Routes for schedules and event triggers.
 
 pub(crate) mod schedules;
+pub(crate) mod sources;
 pub(crate) mod triggers;

@@ -21,6 +21,7 @@ use standfast_protocol::completions::Completion;
 use standfast_protocol::limits::{COMPLETE_BYTES_MAX, REQUEST_BYTES_MAX};
 use standfast_protocol::paths::{self, fill};
 use standfast_protocol::problem::ProblemKind;
+use standfast_protocol::workspaces::ClaimedWorkspace;
 
 use crate::Api;
 use crate::middleware::auth::{Authorized, Caller, required};
@@ -65,6 +66,12 @@ pub(crate) fn claim_view(claimed: ClaimedAttempt, now: Time) -> Claim {
         artifact: claimed.artifact,
         effect: claimed.effect.and_then(effects::declared_effect_view),
         traceparent: claimed.traceparent,
+        limited: claimed.limited.iter().map(ToString::to_string).collect(),
+        workspace: claimed.workspace.map(|head| {
+            let mut workspace = ClaimedWorkspace::default();
+            workspace.snapshot = head.snapshot;
+            workspace
+        }),
     }
 }
 

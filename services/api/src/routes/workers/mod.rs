@@ -8,5 +8,7 @@ pub(crate) mod fence;
 pub(crate) mod functions;
 pub(crate) mod outcomes;
 pub(crate) mod polls;
+pub(crate) mod progress;
 pub(crate) mod registration;
 pub(crate) mod uploads;
+pub(crate) mod workspaces;

@@ -46,6 +46,8 @@ pub(super) fn next(facts: &ExplainContext<'_>, view: &TaskView) -> UpcomingSteps
         text.clear();
     } else if facts.summary.records.header.rewinding > 0 {
         text.insert(0, "the rewound steps run again".to_owned());
+    } else if !facts.summary.records.gate.holds.is_empty() {
+        text.insert(0, "the task continues once its hold is resolved".to_owned());
     } else if text.is_empty() {
         text.push("the task finishes once its completion checks pass".to_owned());
     }

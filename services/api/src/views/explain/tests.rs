@@ -29,6 +29,7 @@ fn definition(name: &str, dependents: &[&str]) -> (StepId, Definition) {
         function: false,
         limits: Vec::new(),
         priority: None,
+        workspace: false,
         literal: Default::default(),
         id: id(name),
         uses: Uses::Handler(HandlerName::new("exec").unwrap()),

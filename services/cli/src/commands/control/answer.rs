@@ -35,7 +35,8 @@ pub struct AnswerArgs {
     /// One of retry, skip, stop (cancel the task), approve, modify (approve with new input),
     /// reject, respond (provide the output) or grant (raise a limit). If the outcome of a side
     /// effect is unknown: happened or not_happened. If a rerun step would send a different request:
-    /// keep (reuse the earlier result) or send_also (send the new request too)
+    /// keep (reuse the earlier result) or send_also (send the new request too). If a data source
+    /// has changed: retry (read it again) or keep (accept the old data)
     answer: String,
     /// Reason to record in the task's history
     #[arg(long)]
@@ -68,6 +69,7 @@ pub async fn execute(args: AnswerArgs) -> Result<Exit, CliError> {
     let (task, step) = split(&args.held);
     let connection = connect(&args.server, IfMissing::Refuse).await?;
     let mut request = AnswerBody {
+        always: false,
         receipt: args.receipt.as_deref().map(|text| json("receipt", text)).transpose()?,
         input: args.input.as_deref().map(|text| json("input", text)).transpose()?,
         answer: args.answer,

@@ -42,6 +42,9 @@ pub struct ApproveArgs {
     /// Approve the current request without confirmation
     #[arg(long, short)]
     yes: bool,
+    /// Also approve all later calls of this tool in the task. Requires `lease.standing`
+    #[arg(long)]
+    always: bool,
     #[command(flatten)]
     decision: DecisionArgs,
 }
@@ -79,25 +82,26 @@ struct DecisionArgs {
 
 /// Shows a request and approves it under its digest.
 pub async fn approve(args: ApproveArgs) -> Result<Exit, CliError> {
+    let prompt = if args.always { "└ approve this and all later calls?" } else { "└ approve?" };
     let confirmed_digest = |question: &Question| {
         let short = questions::short_digest(question);
         let instead = format!("to approve this request, add --digest {short} or --yes");
-        if args.digest.is_none() && !args.yes && !confirm::ask("└ approve?", instead)? {
+        if args.digest.is_none() && !args.yes && !confirm::ask(prompt, instead)? {
             return Err(CliError::new("not approved; the request is still pending"));
         }
         Ok(Some(args.digest.unwrap_or_else(|| question.digest.clone())))
     };
-    decide(args.decision, "approve", confirmed_digest).await
+    decide(args.decision, ("approve", args.always), confirmed_digest).await
 }
 
 /// Shows a request and rejects it.
 pub async fn reject(args: RejectArgs) -> Result<Exit, CliError> {
-    decide(args.decision, "reject", |_| Ok(None)).await
+    decide(args.decision, ("reject", false), |_| Ok(None)).await
 }
 
 async fn decide(
     args: DecisionArgs,
-    answer: &str,
+    (answer, always): (&str, bool),
     digest: impl FnOnce(&Question) -> Result<Option<String>, CliError>,
 ) -> Result<Exit, CliError> {
     let connection = connect(&args.server, IfMissing::Refuse).await?;
@@ -109,7 +113,7 @@ async fn decide(
     let card = questions::lines(&question, &OutputStyle::for_stdout());
     card.iter().for_each(|line| output::note(line));
     let (answer, digest) = (answer.to_owned(), digest(&question)?);
-    let body = AnswerBody { answer, digest, note: args.note, ..AnswerBody::default() };
+    let body = AnswerBody { answer, digest, always, note: args.note, ..AnswerBody::default() };
     let answered = client.respond(&question.task, Some(&question.step), &body).await?;
     let has_workers = connection.embedded.is_none();
     connection.close().await;

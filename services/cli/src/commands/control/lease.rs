@@ -61,6 +61,12 @@ struct TermsArgs {
     /// Allowed side effect class; may be repeated. Replaces the current list
     #[arg(long = "effect", value_name = "CLASS")]
     effects: Vec<String>,
+    /// Allowed data source; may be repeated. Replaces the current list
+    #[arg(long = "source", value_name = "NAME")]
+    sources: Vec<String>,
+    /// Handler that may get a standing approval; may be repeated. Replaces the current list
+    #[arg(long, value_name = "NAME")]
+    standing: Vec<String>,
     /// A resource and its limit, such as usd=5 or attempts=30; may be repeated
     #[arg(long = "limit", value_name = "NAME=AMOUNT", value_parser = limit)]
     limits: Vec<(String, String)>,
@@ -115,21 +121,19 @@ fn changed(
     action: LeaseAction,
     terms: TermsArgs,
 ) -> Result<(ShowArgs, Option<ChangeLeaseRequest>), CliError> {
-    let TermsArgs { span, tools, effects, limits, reason, of } = terms;
+    let TermsArgs { span, tools, effects, sources, standing, limits, reason, of } = terms;
     let mut lease = Map::new();
     lease.extend(span.map(|span| ("for".to_owned(), json!(span))));
-    if !tools.is_empty() {
-        lease.insert("tools".to_owned(), json!(tools));
-    }
-    if !effects.is_empty() {
-        lease.insert("effects".to_owned(), json!(effects));
+    let lists = [("tools", tools), ("effects", effects), ("data", sources), ("standing", standing)];
+    for (term, names) in lists.into_iter().filter(|(_, names)| !names.is_empty()) {
+        lease.insert(term.to_owned(), json!(names));
     }
     if !limits.is_empty() {
         let limits: BTreeMap<String, String> = limits.into_iter().collect();
         lease.insert("limits".to_owned(), json!(limits));
     }
     if lease.is_empty() {
-        let message = "specify --for, --tool, --effect or --limit";
+        let message = "specify --for, --tool, --effect, --source, --standing or --limit";
         return Err(CliError::usage(message));
     }
     Ok((of, Some(ChangeLeaseRequest { action, lease: Value::Object(lease), reason })))

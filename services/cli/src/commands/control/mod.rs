@@ -17,6 +17,8 @@ pub mod rewind;
 pub mod rewind_many;
 pub(crate) mod rewind_plan;
 pub mod signal;
+pub mod source;
+pub mod standing;
 pub mod stop;
 pub mod stop_many;
 pub mod take;

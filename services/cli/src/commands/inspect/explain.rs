@@ -37,6 +37,6 @@ pub async fn execute(args: ExplainArgs) -> Result<Exit, CliError> {
         true => output::json(&answers)?,
         false => output::lines(explain::lines(&answers, &OutputStyle::for_stdout()))?,
     }
-    output::lines(result.iter().flat_map(results::trace))?;
+    output::lines(result.iter().flat_map(results::short_trace))?;
     Ok(Exit::Completed)
 }

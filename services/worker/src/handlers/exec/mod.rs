@@ -143,6 +143,10 @@ impl Handler for ExecHandler {
         "exec"
     }
 
+    fn uses_workspace(&self) -> bool {
+        true
+    }
+
     fn check(&self, input: &Value) -> Vec<InputFault> {
         read_input(input).1
     }

@@ -130,11 +130,12 @@ fn start(
     std::fs::create_dir_all(&temporary).map_err(|error| {
         fail(HandlerFailureClass::Retryable, format!("exec: the attempt's directory: {error}"))
     })?;
-    let program = resolve_program(program, &job.directory);
+    let directory = job.workspace.as_ref().unwrap_or(&job.directory);
+    let program = resolve_program(program, directory);
     let mut command = Command::new(&program);
     command
         .args(arguments)
-        .current_dir(&job.directory)
+        .current_dir(directory)
         .env_clear()
         .envs(environment(settings, job, progress, temporary))
         .envs(input.env.iter().map(|(name, value)| (name, value)))
@@ -143,7 +144,7 @@ fn start(
         .stderr(Stdio::piped());
     let mark = uuid::Uuid::now_v7().to_string();
     ProcessTree::start(&mut command, &mark).map_err(|error| {
-        let (class, why) = start_fault(&error, &program, &job.directory);
+        let (class, why) = start_fault(&error, &program, directory);
         let program = &input.command[0];
         let text = format!("exec: `{program}` could not be started: {why}");
         fail(class, progress.masker.text(&text))

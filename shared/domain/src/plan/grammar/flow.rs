@@ -18,7 +18,6 @@ pub(in crate::plan) const CONCURRENCY: ObjectSpec = ObjectSpec {
         ),
     ],
     required: &["max"],
-    later: &[],
 };
 
 pub(in crate::plan) const RATE: ObjectSpec = ObjectSpec {
@@ -31,7 +30,6 @@ pub(in crate::plan) const RATE: ObjectSpec = ObjectSpec {
         field("weight", "The weight of one attempt, or a template. Defaults to 1.", form::weight),
     ],
     required: &["limit", "per"],
-    later: &[],
 };
 
 pub(in crate::plan) const START: ObjectSpec = ObjectSpec {
@@ -46,7 +44,6 @@ pub(in crate::plan) const START: ObjectSpec = ObjectSpec {
         ),
     ],
     required: &[],
-    later: &[],
 };
 
 pub(in crate::plan) const SINGLETON: ObjectSpec = ObjectSpec {
@@ -61,7 +58,6 @@ pub(in crate::plan) const SINGLETON: ObjectSpec = ObjectSpec {
         ),
     ],
     required: &[],
-    later: &[],
 };
 
 pub(in crate::plan) const DEBOUNCE: ObjectSpec = ObjectSpec {
@@ -72,7 +68,6 @@ pub(in crate::plan) const DEBOUNCE: ObjectSpec = ObjectSpec {
         field("max", "The longest delay after the first submission of a series.", form::span),
     ],
     required: &["period"],
-    later: &[],
 };
 
 pub(in crate::plan) const SCHEDULE: ObjectSpec = ObjectSpec {
@@ -89,7 +84,6 @@ pub(in crate::plan) const SCHEDULE: ObjectSpec = ObjectSpec {
         field("input", "The input of each run. May contain templates.", form::any_object),
     ],
     required: &[],
-    later: &[],
 };
 
 pub(in crate::plan) const TRIGGER: ObjectSpec = ObjectSpec {
@@ -104,5 +98,4 @@ pub(in crate::plan) const TRIGGER: ObjectSpec = ObjectSpec {
         field("input", "The task's input. Defaults to the message body.", form::any_object),
     ],
     required: &["exchange", "routing_key"],
-    later: &[],
 };

@@ -47,7 +47,6 @@ pub(in crate::plan) const APPROVAL: ObjectSpec = ObjectSpec {
         CONSEQUENCE,
     ],
     required: &[],
-    later: &[],
 };
 
 /// The `with` of a step that is an approval.
@@ -74,7 +73,6 @@ pub(in crate::plan) const APPROVAL_STEP: ObjectSpec = ObjectSpec {
         ),
     ],
     required: &["says"],
-    later: &[],
 };
 
 /// The `with` of a step that asks for input.
@@ -99,7 +97,6 @@ pub(in crate::plan) const INPUT_STEP: ObjectSpec = ObjectSpec {
         field("suggested", "A suggested answer.", form::anything),
     ],
     required: &["says"],
-    later: &[],
 };
 
 /// The `with` of a step that waits for a signal.
@@ -123,7 +120,6 @@ pub(in crate::plan) const SIGNAL_STEP: ObjectSpec = ObjectSpec {
         SAYS,
     ],
     required: &["name"],
-    later: &[],
 };
 
 /// What an approval may lead to.
@@ -135,7 +131,6 @@ pub(in crate::plan) const CONSEQUENCES: ObjectSpec = ObjectSpec {
         field("reputation", "The impact on reputation.", form::card_text),
     ],
     required: &[],
-    later: &[],
 };
 
 /// An `on_expiry` as an object.
@@ -147,5 +142,4 @@ pub(in crate::plan) const ESCALATION: ObjectSpec = ObjectSpec {
         form::principal,
     )],
     required: &["escalate"],
-    later: &[],
 };

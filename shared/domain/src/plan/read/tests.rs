@@ -174,12 +174,12 @@ fn the_people_of_a_task_are_principals_and_few() {
 }
 
 #[test]
-fn grammar_of_later_versions_is_refused_by_name() {
-    let of_steps = ["reads", "workspace"];
-    for name in of_steps {
-        let right = format!("/steps/1/{name}: `{name}` is not available in this version");
-        refused(with_step(json!({name: null})), &right);
-    }
+fn a_workspace_step_cannot_have_its_own_concurrency_limit() {
+    refused(
+        with_step(json!({"workspace": true, "concurrency": 2})),
+        "/steps/1/workspace: a workspace step cannot have `concurrency`; use `rate`, or limit its \
+         queue's workers",
+    );
 }
 
 #[test]

@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 pub use self::request::question;
 pub(crate) use self::request::{ResolvedAsk, check_at_claim, renew, request};
 use self::request::{address, asked, with_all_guards};
+use super::standing;
 use crate::canonical::approval_digest;
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::{Principal, StepId};
@@ -25,7 +26,7 @@ use crate::rules::permissions::Groups;
 use crate::rules::steps::release;
 use crate::rules::steps::release::ReadyReason;
 use crate::rules::{Decision, DecisionContext, digest, effects, stop};
-use crate::state::event::{AddedApprover, Change};
+use crate::state::event::{AddedApprover, Change, InputChange};
 use crate::state::hold::{Answer, Hold, HoldReason};
 use crate::state::outcome::{FailureClass, Payload, truncate};
 use crate::state::record::{
@@ -58,6 +59,8 @@ pub struct AskAnswer {
 pub enum Verdict {
     /// Run it as shown.
     Approve,
+    /// Run it, and all later calls of its tool in the task.
+    ApproveAlways,
     /// Run it with this input.
     Modify(Value),
     /// Do not run it.
@@ -70,7 +73,7 @@ impl Verdict {
     /// Gives the word for it.
     pub fn answer(&self) -> Answer {
         match self {
-            Self::Approve => Answer::Approve,
+            Self::Approve | Self::ApproveAlways => Answer::Approve,
             Self::Modify(_) => Answer::Modify,
             Self::Reject => Answer::Reject,
             Self::Respond(_) => Answer::Respond,
@@ -152,30 +155,51 @@ pub(crate) fn answer(
     if let Some(due) = view.gate()?.hold_ends_at(hold, given.now).filter(|due| *due <= given.now) {
         return refuse(format!("the request expired at {}", due.rfc3339()));
     }
-    if matches!(said.verdict, Verdict::Approve | Verdict::Modify(_)) {
+    if matches!(answer, Answer::Approve | Answer::Modify) {
         require_digest(ask, said, answer)?;
     }
-    if said.verdict == Verdict::Approve && ask.has_vote_of(&given.actor) {
-        return Ok(Decision::unchanged());
+    vote(view, (definition, &state), (ask, hold.reason), said, given)
+}
+
+/// Applies a valid answer to a request.
+fn vote(
+    view: &View,
+    (definition, state): (&Definition, &StepState),
+    (ask, reason): (&AskState, HoldReason),
+    said: &AskAnswer,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let (mut decision, answer) = (Decision::default(), said.verdict.answer());
+    if said.verdict == Verdict::ApproveAlways {
+        decision.changes.extend(standing::grant(
+            view,
+            (definition, state),
+            (ask, &said.groups),
+            given,
+        )?);
+    }
+    if answer == Answer::Approve && ask.has_vote_of(&given.actor) {
+        return Ok(decision);
     }
     let note = said.note.as_deref().map(|note| truncate(note, stop::NOTE_BYTES_MAX));
-    let reason = hold.reason;
-    let answered = Change::HoldAnswered { step: Some(step.clone()), reason, answer, note };
-    let mut decision = Decision::from(answered);
+    let step = Some(said.step.clone());
+    decision.changes.insert(0, Change::HoldAnswered { step, reason, answer, note });
     let then = match &said.verdict {
-        Verdict::Approve if ask.votes.len() + 1 < ask.quorum as usize => return Ok(decision),
-        Verdict::Approve => {
-            let input = current_input(view, definition, &state)?;
-            approved(view, (definition, &state), ask, &input, given)?
+        Verdict::Approve | Verdict::ApproveAlways => {
+            if ask.votes.len() + 1 < ask.quorum as usize {
+                return Ok(decision);
+            }
+            let input = current_input(view, definition, state)?;
+            approved(view, (definition, state), ask, &input, given)?
         }
-        Verdict::Modify(input) => modify(view, (definition, &state), ask, input, given)?,
+        Verdict::Modify(input) => modify(view, (definition, state), ask, input, given)?,
         Verdict::Reject => {
             let why = said.note.as_ref().map_or_else(String::new, |note| format!(": {note}"));
             let message = format!("rejected by {}{why}", given.actor);
             let class = FailureClass::Rejected;
-            end_attempt::fail_for_good(view, definition, &state, class, &message, given)?
+            end_attempt::fail_for_good(view, definition, state, class, &message, given)?
         }
-        Verdict::Respond(output) => succeeded(definition, &state, Payload::Inline(output.clone())),
+        Verdict::Respond(output) => succeeded(definition, state, Payload::Inline(output.clone())),
     };
     decision.changes.extend(then.changes);
     decision.payloads.extend(then.payloads);
@@ -218,7 +242,9 @@ fn modify(
         .payloads
         .push((Key::ModifiedInput(step.clone(), number), Record::Value(input.clone())));
     let (input_sha256, digest) = (digest(input), ask.digest);
-    decision.changes.insert(0, Change::InputModified { step, number, input_sha256, digest });
+    decision
+        .changes
+        .insert(0, Change::InputModified(InputChange { step, number, input_sha256, digest }));
     Ok(decision)
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::guards::{distinct, imposed_by};
+use super::guards::{distinct, imposed_by, is_guard};
 use super::{StepReads, with_added_guards};
 use crate::error::DecideError;
 use crate::ids::StepId;
@@ -10,8 +10,8 @@ use crate::plan::{EffectClass, Uses};
 use crate::queries::rewind_plan::TasksChoice;
 use crate::rules::effects::undo;
 use crate::state::record::{
-    ApprovalGuard, AskedAt, Definition, Key, Record, Renewal, RoundFailure, SkipReason, StepGroup,
-    StepState, StepStatus,
+    ApprovalGuard, AskedAt, CallKind, Definition, Key, Record, Renewal, RoundFailure, SkipReason,
+    StepGroup, StepState, StepStatus,
 };
 use crate::state::view::View;
 use crate::time::Time;
@@ -68,9 +68,58 @@ pub(crate) fn renewal_to_resend(
     Ok((!guards.is_empty()).then_some(Renewal { reason, guards, current: 0 }))
 }
 
+/// Returns the approval that a running step must request before it sends an effect. A call that
+/// declares none was released without one, although an operator may have steered its function.
+pub(crate) fn renewal_at_intent(
+    view: &View,
+    (definition, state): (&Definition, &StepState),
+) -> Result<Option<Renewal>, DecideError> {
+    if let (Some(function), None) = (definition.called_by(), &state.ask) {
+        let mut guards = Vec::new();
+        for guard in all_guards(view, definition, state)? {
+            if let Some((since, _)) = decision(view, &guard)?
+                && is_steered(view, function, since)?
+            {
+                guards.push(guard);
+            }
+        }
+        if !guards.is_empty() {
+            let reason = "its function was rewound or changed after the approval".to_owned();
+            return Ok(Some(Renewal { reason, guards, current: 0 }));
+        }
+    }
+    renewal_after_undo(view, (definition, state))
+}
+
+/// Returns true if a function was rewound since an approval, or has received a manual output.
+fn is_steered(view: &View, function: &StepId, since: AskedAt) -> Result<bool, DecideError> {
+    Ok(view.step(function)?.round > since.round || view.function(function)?.has_manual_output)
+}
+
+/// Returns true if an operator supplied the output of an approval step, or of a step after one.
+/// The approvals of such a child task do not cover the later steps of its parent.
+pub fn has_replaced_approved_output(view: &View) -> Result<bool, DecideError> {
+    for definition in view.definitions()? {
+        let (step, state) = (&definition.plan.id, view.step(&definition.plan.id)?);
+        let is_approved = is_guard(&definition.plan)
+            || definition.guards.iter().any(|guard| guard.step.is_some())
+            || !state.upstream_guards.is_empty();
+        if !is_approved || !matches!(state.status, StepStatus::Succeeded { .. }) {
+            continue;
+        }
+        if cause(view, state.round)?.is_some_and(|it| it.corrects_output && it.step == *step)
+            || (was_settled_by_hand(definition, &state) && !definition.is_call(CallKind::Value))
+            || state.children.as_ref().is_some_and(|children| children.is_steered)
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Returns the approval that an added step must request before its first effect, if a rewind has
 /// undone an effect that used the approval. The step may replace that effect under a new ID.
-pub(crate) fn renewal_after_undo(
+fn renewal_after_undo(
     view: &View,
     (definition, state): (&Definition, &StepState),
 ) -> Result<Option<Renewal>, DecideError> {
@@ -128,7 +177,8 @@ fn decision(view: &View, guard: &ApprovalGuard) -> Result<Option<(AskedAt, bool)
         },
         (StepStatus::Succeeded { .. }, Some(plan)) => {
             let children = state.children.as_ref();
-            let joined = children.is_some_and(|it| it.completed >= plan.join.needed(it.total));
+            let joined = children
+                .is_some_and(|it| it.completed >= plan.join.needed(it.total) && !it.is_steered);
             // Adopted child tasks were approved for an earlier round.
             let choice = cause(view, state.round)?.and_then(|cause| cause.tasks.get(step));
             Some((settled, joined && choice != Some(&TasksChoice::Adopt)))
@@ -180,9 +230,7 @@ impl GuardedStep<'_> {
             return Ok(self.state.function.is_some() && self.state.round > self.since.round);
         }
         let Some(function) = self.definition.called_by() else { return Ok(false) };
-        let is_steered = self.view.step(function)?.round > self.since.round
-            || self.view.function(function)?.has_manual_output;
-        Ok(is_steered && self.consumes_approval())
+        Ok(is_steered(self.view, function, self.since)? && self.consumes_approval())
     }
 
     fn reads_corrected_input(&self) -> Result<bool, DecideError> {

@@ -30,7 +30,7 @@ pub(super) fn imposed_by(step: &StepPlan) -> Vec<ApprovalGuard> {
 }
 
 /// Returns true if a step guards the steps after it.
-fn is_guard(step: &StepPlan) -> bool {
+pub fn is_guard(step: &StepPlan) -> bool {
     !imposed_by(step).is_empty()
 }
 

@@ -8,12 +8,14 @@ mod coverage;
 pub(crate) mod escalate;
 pub(crate) mod forecast;
 mod guards;
+pub(crate) mod standing;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(super) use self::coverage::{renewal, renewal_after_undo, renewal_to_resend};
-pub use self::guards::child_guards;
+pub use self::coverage::has_replaced_approved_output;
+pub(super) use self::coverage::{renewal, renewal_at_intent, renewal_to_resend};
 pub(super) use self::guards::{approvers, guards_of};
+pub use self::guards::{child_guards, is_guard};
 use super::digest;
 use crate::error::DecideError;
 use crate::ids::StepId;
@@ -112,7 +114,8 @@ fn with_added_guards<'v>(
     Ok(needs)
 }
 
-/// Returns the digests of the artifacts that a step receives from its needs.
+/// Returns the digests of the artifacts that a step receives from its needs, and of its
+/// workspace evidence.
 pub(super) fn artifacts(
     view: &View,
     definition: &Definition,
@@ -127,5 +130,6 @@ pub(super) fn artifacts(
     if digests.len() > ARTIFACTS_LISTED_MAX {
         digests = BTreeMap::from([(format!("{} artifacts", digests.len()), digest(&digests))]);
     }
+    digests.extend(super::workspace::evidence(view, definition)?);
     Ok(digests)
 }

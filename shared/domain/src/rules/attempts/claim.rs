@@ -6,9 +6,10 @@ use std::collections::BTreeSet;
 use crate::amounts::Amounts;
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::{HandlerName, StepId, WorkerId};
-use crate::plan::Uses;
+use crate::plan::{EffectClass, Uses};
+use crate::rules::approvals::ask;
 use crate::rules::steps::release;
-use crate::rules::{Decision, DecisionContext, flow, functions, leases, step_keys};
+use crate::rules::{Decision, DecisionContext, flow, functions, leases, sources, step_keys};
 use crate::state::event::{Change, ClaimRenewal};
 use crate::state::record::{
     CallKind, Claim, ClaimRequestId, Definition, Gate, Key, OVERRUN, Phase, StepGroup, StepState,
@@ -75,10 +76,8 @@ pub(crate) fn claim(
     if flow::is_expired(view, given)? {
         return refuse("belongs to a task that has expired");
     }
-    if let Some(request) =
-        crate::rules::approvals::ask::check_at_claim(view, (definition, &state), given)?
-    {
-        return Ok(request);
+    if let Some(instead) = ask_first(view, (definition, &state), given)? {
+        return Ok(instead);
     }
     let permit = match leases::permit_start(view, definition, &state, given)? {
         Ok(permit) => permit,
@@ -106,6 +105,7 @@ pub(crate) fn claim(
         is_over_limit: false,
         reserved_above: permit.reserved_above,
         permit: ask.permit.cloned().map(Box::new),
+        limited: permit.limited,
     };
     let claimed = Change::StepClaimed { step: step.clone(), claim };
     if header.started {
@@ -113,6 +113,20 @@ pub(crate) fn claim(
     }
     let started = Change::TaskStarted { step: step.clone(), worker: ask.worker.clone() };
     Ok(vec![started, claimed].into())
+}
+
+/// Returns the hold that replaces a start whose approval or data is no longer valid.
+fn ask_first(
+    view: &View,
+    (definition, state): (&Definition, &StepState),
+    given: &DecisionContext,
+) -> Result<Option<Decision>, DecideError> {
+    let request = ask::check_at_claim(view, (definition, state), given)?;
+    if request.is_some() || definition.plan.effect_class() == EffectClass::None {
+        return Ok(request);
+    }
+    let hold = sources::hold_if_stale(view, definition, given.now)?;
+    Ok(hold.map(|hold| Change::TaskHeld { hold }.into()))
 }
 
 /// Returns the longest duration of an attempt, and of its silence. A function's timeout counts from

@@ -6,7 +6,7 @@ use crate::error::{CommandRejection, DecideError};
 use crate::plan::faults::added_steps_message;
 use crate::rules::steps::added_steps::{AddedStepInfo, add_steps};
 use crate::rules::tasks::results;
-use crate::rules::{Decision, DecisionContext, digest, effects, leases};
+use crate::rules::{Decision, DecisionContext, digest, effects, leases, sources, workspace};
 use crate::state::event::{ArtifactSummary, Change, LateResult};
 use crate::state::outcome::{
     EffectResult, Failure, FailureClass, MESSAGE_BYTES_MAX, Outcome, Success, truncate,
@@ -53,6 +53,12 @@ pub(crate) fn decide(
     if end_attempt::are_attempts_cancelled(view, &at.step)? {
         let effect = EffectResult::Confirmed(success.output.clone());
         let failure = Failure { effect, ..Failure::new(FailureClass::Cancelled, LATE) };
+        return end_attempt::after_failure(view, &at.step, claim, &failure, cost, given);
+    }
+    if workspace::is_outdated(view, at)? {
+        let effect = EffectResult::Confirmed(success.output.clone());
+        let message = "the workspace changed while the step was running";
+        let failure = Failure { effect, ..Failure::new(FailureClass::Retryable, message) };
         return end_attempt::after_failure(view, &at.step, claim, &failure, cost, given);
     }
     match succeed(view, at, success, added, cost)? {
@@ -155,6 +161,12 @@ fn succeed(
     if let (Some(result), StepGroup::Main) = (&success.result, definition.step_group()) {
         results::set(view, Some(&at.step), result, &mut decision)?;
     }
+    let mut artifacts = success.artifacts.clone();
+    if let Some((saved, diff)) = workspace::save(view, at)? {
+        decision.changes.push(saved);
+        artifacts.retain(|own| diff.as_ref().is_none_or(|diff| diff.name != own.name));
+        artifacts.extend(diff);
+    }
     let (cost_usd_micros, meters) = cost.split_usd();
     decision.changes.push(Change::StepSucceeded {
         step: at.step.clone(),
@@ -163,17 +175,17 @@ fn succeed(
         worker: claim.worker.clone(),
         started_at: claim.started_at,
         output_sha256,
-        artifacts: success.artifacts.iter().map(ArtifactSummary::from).collect(),
+        artifacts: artifacts.iter().map(ArtifactSummary::from).collect(),
         cost_usd_micros,
         meters,
         checkpoint: success.checkpoint.clone().or_else(|| definition.plan.checkpoint.clone()),
     });
     decision.changes.extend(leases::withdraw_question(view, &at.step)?);
+    decision.changes.extend(sources::refusal(view, &at.step)?);
     let output = Record::Payload(success.output.clone());
     decision.payloads.push((Key::Output(at.step.clone(), round), output));
-    if !success.artifacts.is_empty() {
-        let artifacts = Record::Artifacts(success.artifacts.clone());
-        decision.payloads.push((Key::Artifacts(at.step.clone()), artifacts));
+    if !artifacts.is_empty() {
+        decision.payloads.push((Key::Artifacts(at.step.clone()), Record::Artifacts(artifacts)));
     }
     Ok(Ok(decision))
 }

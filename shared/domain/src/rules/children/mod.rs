@@ -47,6 +47,8 @@ pub struct EndedChild {
     pub cost_usd_micros: u64,
     /// What it has spent besides money.
     pub meters: Amounts,
+    /// Whether an operator replaced an approved output in it.
+    pub is_steered: bool,
 }
 
 /// What happens to the tasks that a step runs.
@@ -146,7 +148,7 @@ pub(super) fn release(
         Ok(share) => share,
         Err(instead) => return Ok(instead),
     };
-    let mut decision = Decision::default();
+    let mut decision = Decision::from(Vec::from_iter(leave_replaced(view, definition)?));
     let is_retried = before.is_some() && rewound.is_none();
     decision.changes.push(match is_retried {
         true => Change::ChildrenRestarted { step: step.clone(), count, share },
@@ -415,8 +417,14 @@ fn runs(news: &BTreeMap<u32, &EndedChild>) -> Vec<EndedChildren> {
         match runs.last_mut() {
             Some(run) if run.from + run.count == from && run.outcome == child.outcome => {
                 run.count += 1;
+                run.is_steered |= child.is_steered;
             }
-            _ => runs.push(EndedChildren { from, count: 1, outcome: child.outcome }),
+            _ => runs.push(EndedChildren {
+                from,
+                count: 1,
+                outcome: child.outcome,
+                is_steered: child.is_steered,
+            }),
         }
     }
     runs
@@ -485,6 +493,17 @@ pub fn join_output(children: &ChildrenState, results: Option<Vec<Value>>) -> Val
         output["results"] = Value::Array(results);
     }
     output
+}
+
+/// Cancels the child tasks that a rewind kept for a withdrawn step, once another step replaces it.
+/// Both would otherwise send the same effects.
+fn leave_replaced(view: &View, definition: &Definition) -> Result<Option<Change>, DecideError> {
+    match definition.replaces.as_ref().filter(|it| it.task == *view.task()) {
+        Some(it) if it.step != definition.plan.id && view.step(&it.step)?.is_withdrawn() => {
+            leave(view, &it.step, LeaveReason::Skipped)
+        }
+        _ => Ok(None),
+    }
 }
 
 /// Why a step does without its tasks.

@@ -23,7 +23,7 @@ use super::approvals::ask;
 use super::attempts::end_attempt;
 use super::steps::release;
 use super::steps::release::ReadyReason;
-use super::{Decision, DecisionContext, approvals, digest, leases};
+use super::{Decision, DecisionContext, approvals, digest, leases, sources};
 use crate::amounts::Amounts;
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::{StepId, WorkerId, check_name};
@@ -120,11 +120,37 @@ pub(super) fn intend(
         let held = Change::StepHeld { step: at.step.clone(), hold };
         return end_uncharged(view, at, "its effect may repeat an earlier one", vec![held]);
     }
-    if let Some(renewal) = approvals::renewal_after_undo(view, (definition, &state))? {
+    if let Some(renewal) = approvals::renewal_at_intent(view, (definition, &state))? {
         let request = ask::renew(view, (definition, &state), renewal, given)?;
         return end_uncharged(view, at, "its effect needs a new approval", request);
     }
-    record_intent(view, at, intent, sha256, given)
+    let decision = record_intent(view, at, intent, sha256, given)?;
+    match decision.changes.first() {
+        Some(Change::EffectIntended { .. }) => {
+            Ok(end_if_stale(view, at, given)?.unwrap_or(decision))
+        }
+        _ => Ok(decision),
+    }
+}
+
+/// Ends an attempt and holds its task, if that has used outdated data.
+fn end_if_stale(
+    view: &View,
+    at: &Attempt,
+    given: &DecisionContext,
+) -> Result<Option<Decision>, DecideError> {
+    let Some(hold) = sources::hold_if_stale(view, view.definition(&at.step)?, given.now)? else {
+        return Ok(None);
+    };
+    let claim = view.claim(&at.step)?.ok_or_else(|| end_attempt::fenced(at))?;
+    let failure = Failure::new(FailureClass::Cancelled, "the task has used outdated data");
+    let ended = (&failure, &Amounts::default());
+    let mut decision = end_attempt::end_without_charge(view, &at.step, claim, ended, given)?;
+    let is_held = view.gate()?.holds.iter().any(|other| other.reason == hold.reason);
+    if view.header()?.phase == Phase::Main && !is_held {
+        decision.changes.push(Change::TaskHeld { hold });
+    }
+    Ok(Some(decision))
 }
 
 /// Decides a permitted intent by the step's effect ledger.

@@ -8,7 +8,7 @@ use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::rules::steps::added_steps::AddedStep;
 use crate::rules::{Decision, digest};
-use crate::state::event::{Change, EffectsSuperseded, RepeatDecided};
+use crate::state::event::{Change, EffectsSuperseded, Remainder, RepeatDecided};
 use crate::state::hold::{Answer, HeldEffect, Hold, HoldReason};
 use crate::state::record::{Definition, Key, MAIN_EFFECT, Payload, Record, StepGroup, StepState};
 use crate::state::superseded::{SupersededEffect, shard_of};
@@ -132,6 +132,13 @@ pub(crate) fn decide(
         Some(Record::Payload(receipt)) => Some(receipt.clone()),
         _ => Some(Payload::Inline(Value::Null)),
     };
+    // A step that already existed beside the earlier one may not be its replacement.
+    let remains = match held.request_sha256.as_ref() == Some(&earlier.request_sha256) {
+        false if earlier.step == *step => None,
+        false if view.step(step)?.round > 1 => Some(Remainder::Similar),
+        false if receipt.is_some() => Some(Remainder::Identical),
+        true | false => None,
+    };
     let mut decision = Decision::from(Change::RepeatDecided(RepeatDecided {
         step: step.clone(),
         name: held.name.clone(),
@@ -139,6 +146,7 @@ pub(crate) fn decide(
         request_sha256: held.request_sha256.clone().unwrap_or_default(),
         earlier: Box::new(earlier.clone()),
         receipt_sha256: receipt.as_ref().map(digest),
+        remains,
     }));
     let key = Key::Receipt(step.clone(), held.name.clone(), generation);
     decision.payloads.extend(receipt.map(|receipt| (key, Record::Payload(receipt))));
@@ -163,6 +171,14 @@ pub(crate) fn link_predecessors(view: &View, steps: &mut [AddedStep]) -> Result<
             parents.push(definition);
         }
     }
+    link_children(view, parents)
+}
+
+/// Links steps that start child tasks to the superseded steps that they replace.
+pub(crate) fn link_children(
+    view: &View,
+    mut parents: Vec<&mut Definition>,
+) -> Result<(), DecideError> {
     if parents.is_empty() {
         return Ok(());
     }

@@ -333,6 +333,7 @@ fn undo_step(
         function: false,
         limits: Vec::new(),
         priority: None,
+        workspace: false,
     };
     // It needs no approval: requesting the undo is the decision.
     Definition {

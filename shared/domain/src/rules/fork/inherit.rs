@@ -6,11 +6,13 @@
 use crate::digest::RecordsDigest;
 use crate::error::DecideError;
 use crate::ids::{StepId, TaskId};
+use crate::rules::effects::superseded;
 use crate::rules::tasks::submit::definition_records;
 use crate::rules::{Decision, digest};
 use crate::state::event::{Change, Forking, Inheriting, SettledState};
 use crate::state::record::{
-    Definition, InheritedJournal, InheritedResult, InheritedStep, Key, Record, StepState,
+    Definition, InheritedDefinition, InheritedJournal, InheritedResult, InheritedStep, Key, Record,
+    StepState,
 };
 use crate::state::view::View;
 
@@ -60,10 +62,9 @@ pub(crate) fn take_over(
     let result = result_to_take(view, definition, state)?;
     let mut decision = Decision::default();
     if let Some(result) = result.filter(|result| !result.added.is_empty()) {
-        let records = result.added.iter().flat_map(|added| {
-            let dependents = added.dependents.clone();
-            definition_records(added.definition.clone(), &added.needs, dependents)
-        });
+        let added = with_predecessors(view, &result.added)?.into_iter();
+        let records =
+            added.flat_map(|it| definition_records(it.definition, &it.needs, it.dependents));
         decision.payloads = records.collect();
         let definitions_sha256 = RecordsDigest::of(&decision.payloads);
         let steps: Vec<(StepId, u32)> =
@@ -81,6 +82,24 @@ pub(crate) fn take_over(
         inherited_sha256: digest(inherited),
     }));
     Ok(Some(decision))
+}
+
+/// Links restored steps to those that replaced them in the source after the checkpoint.
+fn with_predecessors(
+    view: &View,
+    added: &[InheritedDefinition],
+) -> Result<Vec<InheritedDefinition>, DecideError> {
+    let (mut added, mut parents) = (added.to_vec(), Vec::new());
+    for InheritedDefinition { definition, .. } in &mut added {
+        let step = &definition.plan.id;
+        if definition.plan.uses.children().is_some()
+            && view.inherited(step)?.is_none_or(|it| it.result.is_none())
+        {
+            parents.push(definition);
+        }
+    }
+    superseded::link_children(view, parents)?;
+    Ok(added)
 }
 
 /// Notes that another task is forked from this one. Twice is once.

@@ -20,7 +20,7 @@ use crate::plan::{EffectClass, OnFailure, Plan, StepPlan};
 use crate::state::outcome::{Artifact, ArtifactSummary, Payload};
 use crate::state::record::{
     Definition, Dependent, Effects, ForkOrigin, GivenInput, InheritedDefinition, InheritedResult,
-    InheritedStep, Key, Record, SkipReason, StepState, StepStatus,
+    InheritedStep, Key, Record, SkipReason, StepState, StepStatus, WorkspaceHead,
 };
 use crate::state::superseded::Superseded;
 use crate::state::view::View;
@@ -33,6 +33,8 @@ const ADDED_INHERITED_MAX: usize = 150;
 pub struct Inheritance {
     /// Where it was forked; none: it takes the place of another task.
     pub forked_from: Option<ForkOrigin>,
+    /// The workspace at the checkpoint.
+    pub workspace: Option<Box<WorkspaceHead>>,
     steps: BTreeMap<StepId, InheritedStep>,
     /// Work that the new task must not repeat under other step IDs.
     superseded: Superseded,
@@ -237,6 +239,7 @@ impl Inheritance {
             let why = "a rewind is in progress; try again soon".to_owned();
             return Err(CommandRejection::ForkRefused(why).into());
         }
+        self.workspace.clone_from(&task.header()?.workspace);
         let planned: BTreeSet<&StepId> = plan.steps.iter().map(|step| &step.id).collect();
         let definitions = definitions(task)?;
         task.require(definitions.iter().map(|it| Key::Step(it.plan.id.clone())))?;
@@ -316,6 +319,8 @@ impl Inheritance {
             artifacts: Vec::new(),
             checkpoint: definition.plan.checkpoint.clone(),
             added: Vec::new(),
+            workspace: state.workspace.clone(),
+            sources: task.sources_read_by(state)?,
         };
         self.step(step, task.task()).result = Some(Box::new(result));
         Ok(())

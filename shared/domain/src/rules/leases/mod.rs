@@ -4,14 +4,14 @@
 
 pub(crate) mod restricted;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::attempts::claim;
 use super::stop::pause;
 use super::{Decision, DecisionContext, stop};
 use crate::amounts::{ATTEMPTS, Amounts, ONE, SECONDS};
 use crate::error::{CommandRejection, DecideError};
-use crate::ids::{StepId, TaskId};
+use crate::ids::{Meter, StepId, TaskId};
 use crate::plan::{ChildrenPlan, Join};
 use crate::state::ceiling::Ceiling;
 use crate::state::event::{Change, LeaseChange};
@@ -58,6 +58,8 @@ pub(super) struct StartPermit {
     pub reserved_above: BTreeMap<TaskId, Amounts>,
     /// When it must have ended.
     pub ends_at: Option<Time>,
+    /// The meters that are limited.
+    pub limited: Vec<Meter>,
 }
 
 /// Gives what an attempt may start with, or what happens instead.
@@ -80,6 +82,9 @@ pub(super) fn permit_start(
     if let Some(held) = forbidden(view, definition, given)? {
         return Ok(Err(held.into()));
     }
+    let limits = leases.iter().flat_map(|(_, lease)| &lease.terms.limits);
+    let limits = limits.filter(|(_, limit)| limit.limit.or(limit.ask).is_some());
+    let limited = Vec::from_iter(BTreeSet::from_iter(limits.map(|(meter, _)| meter.clone())));
     let mut granted = Vec::new();
     for (budget, lease) in leases {
         let (budget, task, step) = (budget.clone(), view.task().clone(), step.clone());
@@ -103,7 +108,7 @@ pub(super) fn permit_start(
             }
         }
     }
-    Ok(Ok(permit(view.task(), &granted, given.now)))
+    Ok(Ok(StartPermit { limited, ..permit(view.task(), &granted, given.now) }))
 }
 
 /// Combines the amounts that several leases grant. An attempt without an estimate cannot spend more
@@ -347,6 +352,15 @@ pub(super) fn grant(
             }
             terms.allow(plan);
         }
+        (None, None) if let Some(name) = &hold.source => {
+            if let Some((task, _)) = above.iter().find(|it| !it.1.terms.allows_source(name)) {
+                return refuse(&format!(
+                    "the lease of parent task {task} does not allow this source; widen it first \
+                     with `standfast lease renew {task}`"
+                ));
+            }
+            terms.data.iter_mut().for_each(|data| data.0.extend([name.clone()]));
+        }
         (None, None) => terms.ends_at = terms.span.map(|span| given.now.after(span)),
     }
     // The leases above were checked against the ceiling, and still bound this one.
@@ -404,6 +418,7 @@ pub(super) fn change(
     }
     let holds = view.gate()?.holds.into_iter().filter(|hold| match hold.reason {
         HoldReason::LeaseExpired => wanted.action == LeaseAction::Renew,
+        HoldReason::LeaseData => hold.source.as_ref().is_some_and(|it| terms.allows_source(it)),
         HoldReason::Limit => hold
             .limit
             .as_ref()
@@ -432,6 +447,8 @@ fn merged(current: &Lease, wanted: &Lease, now: Time) -> Lease {
         tools: wanted.tools.clone().or_else(|| current.tools.clone()),
         effects: wanted.effects.clone().or_else(|| current.effects.clone()),
         limits,
+        data: wanted.data.clone().or_else(|| current.data.clone()),
+        standing: wanted.standing.clone().or_else(|| current.standing.clone()),
     }
 }
 

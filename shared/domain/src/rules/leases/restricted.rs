@@ -50,7 +50,7 @@ fn affected_steps(view: &View, change: &Change) -> Result<Vec<StepId>, DecideErr
             let amended = amendment.inputs.iter().map(|input| input.step.clone());
             amended.chain(unsettled_steps(view)?).collect()
         }
-        Change::InputModified { step, .. } => [vec![step.clone()], unsettled_steps(view)?].concat(),
+        Change::InputModified(it) => [vec![it.step.clone()], unsettled_steps(view)?].concat(),
         Change::HoldAnswered {
             step: Some(step),
             answer: Answer::Retry | Answer::SendAlso | Answer::NotHappened | Answer::Grant,

@@ -44,6 +44,7 @@ fn meta() -> Meta {
         finally: Vec::new(),
         traceparent: None,
         forked_from: None,
+        workspace: None,
     }
 }
 

@@ -11,7 +11,7 @@ use crate::ids::StepId;
 use crate::plan::OnFailure;
 use crate::rules::steps::step_tree::StepTree;
 use crate::state::event::JournalChange;
-use crate::state::outcome::FailureClass;
+use crate::state::outcome::{ErrorDetails, FailureClass};
 use crate::state::record::{Definition, SkipReason, StepStatus};
 use crate::state::view::View;
 
@@ -95,6 +95,9 @@ pub(super) fn causes(view: &View, function: &StepId) -> Result<BTreeSet<StepId>,
     let state = view.step(function)?;
     let is_uncaught =
         match state.failure.as_ref().filter(|_| state.function.is_some() && has_failed(&state)) {
+            Some(failure) if failure.error.as_deref().is_some_and(is_not_accepted) => {
+                return Ok(BTreeSet::new());
+            }
             Some(failure) if failure.class == FailureClass::Permanent => true,
             Some(failure) if failure.class == FailureClass::Retryable => false,
             _ => return Ok(BTreeSet::new()),
@@ -116,4 +119,10 @@ pub(super) fn causes(view: &View, function: &StepId) -> Result<BTreeSet<StepId>,
     let last = failed.keys().next_back().filter(|_| is_uncaught);
     let first = last.map_or(seen, |last| seen.min(*last));
     Ok(failed.split_off(&first).into_values().collect())
+}
+
+/// Returns true for the error of a function that has used up its acceptance rounds. The rejected
+/// reviews did not cause it, and stay in force.
+fn is_not_accepted(error: &ErrorDetails) -> bool {
+    error.type_name.as_deref() == Some("NotAccepted")
 }

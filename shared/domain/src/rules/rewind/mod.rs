@@ -153,20 +153,35 @@ pub(super) fn retry_calls(
     if causes.is_empty() {
         return Ok(None);
     }
+    without_preview(view, causes, reason, given).map(Some)
+}
+
+/// Rewinds steps for the answer `retry`, unless that affects confirmed effects.
+pub(super) fn without_preview(
+    view: &View,
+    steps: BTreeSet<StepId>,
+    reason: Option<&str>,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let first = view.step_ids()?.into_iter().find(|step| steps.contains(*step));
+    let target = first.map_or_else(String::new, |step| format!("/{step}"));
     let reason = reason.map(str::to_owned);
-    let request = RewindRequest { to: RewindTarget::Steps(causes), reason, ..Default::default() };
+    let request = RewindRequest { to: RewindTarget::Steps(steps), reason, ..Default::default() };
     match decide(view, &request, given) {
-        // Confirmed effects need a preview.
         Err(DecideError::Rejected(CommandRejection::RewindNotConfirmed(plan)))
             if plan.effects.is_empty() =>
         {
-            decide(view, &RewindRequest { digest: Some(plan.digest), ..request }, given).map(Some)
+            decide(view, &RewindRequest { digest: Some(plan.digest), ..request }, given)
         }
         Err(DecideError::Rejected(CommandRejection::RewindNotConfirmed(_))) => {
-            let why = "calls with confirmed effects would rerun; rewind the task instead".into();
+            let why = format!(
+                "steps with confirmed effects would rerun; review them with `standfast rewind \
+                 {}{target}`",
+                view.task()
+            );
             Err(CommandRejection::AnswerNotApplicable { answer: Answer::Retry, why }.into())
         }
-        other => other.map(Some),
+        other => other,
     }
 }
 
@@ -369,7 +384,7 @@ fn open_round(
     payloads.extend(corrected_records(view, &wanted.to, round)?);
     let mut changes = part.interrupted;
     let ends = |hold: &Hold| {
-        hold.reason == HoldReason::Verification
+        matches!(hold.reason, HoldReason::Verification | HoldReason::StaleData)
             || scope.affected().any(|step| hold.by.as_ref() == Some(step))
     };
     let holds = view.gate()?.holds.into_iter().filter(ends);

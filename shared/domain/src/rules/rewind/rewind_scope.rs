@@ -2,6 +2,7 @@
 //!
 //! - Steps that need an affected step run again.
 //! - Steps that an affected step added are withdrawn.
+//! - Steps that used the workspace after an affected step run again.
 //! - An unaffected step that waits for an affected added step keeps its result, but its dependents
 //!   run again after that step.
 
@@ -14,6 +15,7 @@ use crate::error::{CommandRejection, DecideError};
 use crate::ids::StepId;
 use crate::rules::effects::undo;
 use crate::rules::steps::step_tree::StepTree;
+use crate::rules::workspace;
 use crate::state::record::AddedStepsReset;
 use crate::state::view::View;
 
@@ -117,6 +119,10 @@ pub(crate) fn compute(
         let journals = journals::cut((view, tree), (&reached.affected, corrected), restarts)?;
         if !journals.affected.is_subset(&reached.affected) {
             first = journals.affected;
+            continue;
+        }
+        first = workspace::later_users(view, &reached.affected)?;
+        if !first.is_empty() {
             continue;
         }
         let withdrawn = reached.withdrawn(view, tree);

@@ -8,7 +8,7 @@ use crate::rules::approvals::ask;
 use crate::rules::effects::{superseded, undo};
 use crate::rules::tasks::verify;
 use crate::rules::{
-    Decision, DecisionContext, approvals, children, digest, effects, leases, rewind, stop,
+    Decision, DecisionContext, approvals, children, digest, effects, leases, rewind, sources, stop,
 };
 use crate::state::event::{Change, EffectsSuperseded, JournalChange};
 use crate::state::hold::{Answer, Hold, HoldReason};
@@ -56,8 +56,22 @@ pub(crate) fn decide(
         let why = "this undo is already part of a cancellation".to_owned();
         return Err(CommandRejection::AnswerNotApplicable { answer, why }.into());
     }
-    let mut changes =
-        vec![Change::HoldAnswered { step: step.cloned(), reason: hold.reason, answer, note }];
+    let answered = Change::HoldAnswered { step: step.cloned(), reason: hold.reason, answer, note };
+    if hold.reason == HoldReason::StaleData && answer != Answer::Stop {
+        return sources::answer(view, (&hold, answer), answered, given);
+    }
+    apply(view, (step, hold), said, answered, given)
+}
+
+/// Carries out a valid answer to a hold.
+fn apply(
+    view: &View,
+    (step, hold): (Option<&StepId>, Hold),
+    said: &HoldAnswer<'_>,
+    answered: Change,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
+    let (header, answer, mut changes) = (view.header()?, said.answer, vec![answered]);
     changes.extend(restart_undo_allowance(view, given)?);
     match (step, answer) {
         (_, Answer::Stop) => {

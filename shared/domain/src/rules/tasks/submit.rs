@@ -190,6 +190,7 @@ fn meta(submission: &Submission, given: &DecisionContext) -> Meta {
         finally: plan.finally.iter().map(|step| step.id.clone()).collect(),
         traceparent: submission.traceparent.clone(),
         forked_from: submission.inherited.as_ref().and_then(|it| it.forked_from.clone()),
+        workspace: submission.inherited.as_ref().and_then(|it| it.workspace.clone()),
     }
 }
 

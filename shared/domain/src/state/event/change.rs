@@ -4,9 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     AddedApprover, Amendment, ArtifactSummary, ClaimRenewal, EffectsSuperseded, EndedChildren,
-    Forking, HandOver, Inheriting, IntentRecord, JournalChange, LateResult, LeaseChange,
-    ReceivedSignal, RepeatDecided, Rewinding, SetResult, StepsRevised, StepsRewound, Suspension,
-    TakenSignal, Throttling, TreeChange,
+    Forking, HandOver, Inheriting, InputChange, IntentRecord, JournalChange, LateResult,
+    LeaseChange, ReceivedSignal, RepeatDecided, Rewinding, SetResult, SourceChange, StandingChange,
+    StepsRevised, StepsRewound, Suspension, TakenSignal, Throttling, TreeChange, WorkspaceSaved,
 };
 use crate::amounts::Amounts;
 use crate::ids::{Principal, Queue, StepId, TaskId, TaskKind, WorkerId};
@@ -235,6 +235,12 @@ pub enum Change {
     StepUnthrottled(Throttling),
     /// A delayed or singleton task releases its first steps.
     StartReached,
+    /// A step that shares the workspace has succeeded.
+    WorkspaceSaved(WorkspaceSaved),
+    /// A step read a data source, or an operator accepted outdated data.
+    SourcesChanged(SourceChange),
+    /// A standing approval was granted, used or revoked.
+    StandingApproval(StandingChange),
     /// An attempt is about to change something outside.
     EffectIntended {
         /// The step.
@@ -405,16 +411,7 @@ pub enum Change {
         ask: Box<AskState>,
     },
     /// A person has put another input in place of the one that would run.
-    InputModified {
-        /// The step.
-        step: StepId,
-        /// The number of the new input.
-        number: u32,
-        /// Its digest.
-        input_sha256: String,
-        /// Digest of all that is asked now.
-        digest: String,
-    },
+    InputModified(InputChange),
     /// Another approver was added, by an approver or because the request expired.
     Escalated(AddedApprover),
     /// A person has changed what is still to come.

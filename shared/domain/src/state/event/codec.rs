@@ -11,15 +11,26 @@ use crate::plan::OnStop;
 use crate::state::hold::{Answer, Hold, HoldReason};
 use crate::state::outcome::FailureClass;
 use crate::state::record::{
-    CHILDREN_FORMAT, DecodeError, FIRST_FORMAT, FIRST_HASH, FLOW_FORMAT, FORK_FORMAT, FORMAT,
-    FUNCTIONS_FORMAT, GUARDS_FORMAT, LEASE_FORMAT, PEOPLE_FORMAT, RESULTS_FORMAT,
-    SUSPENDED_TIMERS_FORMAT, SkipReason,
+    AGENTS_FORMAT, CHILDREN_FORMAT, DecodeError, FIRST_FORMAT, FIRST_HASH, FLOW_FORMAT,
+    FORK_FORMAT, FORMAT, FUNCTIONS_FORMAT, GUARDS_FORMAT, LEASE_FORMAT, PEOPLE_FORMAT,
+    RESULTS_FORMAT, SUSPENDED_TIMERS_FORMAT, SkipReason,
 };
 
 impl Change {
+    fn needs_agents_format(&self) -> bool {
+        match self {
+            Self::WorkspaceSaved(_) | Self::SourcesChanged(_) | Self::StandingApproval(_) => true,
+            Self::LeaseChanged(change) => change.terms.needs_agents_format(),
+            Self::RepeatDecided(decided) => decided.remains.is_some(),
+            Self::ChildrenEnded { ended, .. } => ended.iter().any(|run| run.is_steered),
+            _ => false,
+        }
+    }
+
     /// The lowest format that knows it.
     fn format(&self) -> u32 {
         match self {
+            _ if self.needs_agents_format() => AGENTS_FORMAT,
             Self::StepThrottled(_) | Self::StepUnthrottled(_) | Self::StartReached => FLOW_FORMAT,
             Self::FunctionSuspended(_)
             | Self::JournalChanged(_)
@@ -79,6 +90,7 @@ impl Change {
                 | HoldReason::Signal
                 | HoldReason::Taken => PEOPLE_FORMAT,
                 HoldReason::ReplayMismatch => FUNCTIONS_FORMAT,
+                HoldReason::LeaseData | HoldReason::StaleData => AGENTS_FORMAT,
                 HoldReason::Task => CHILDREN_FORMAT,
                 _ => FIRST_FORMAT,
             },

@@ -46,6 +46,9 @@ pub struct EndedChildren {
     pub count: u32,
     /// How they ended.
     pub outcome: TaskOutcome,
+    /// Whether an operator replaced an approved output in one of them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_steered: bool,
 }
 
 /// What a person has changed of a running task.
@@ -330,6 +333,19 @@ pub struct RepeatDecided {
     /// The digest of the receipt that the step reuses; `None` if it sends the effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub receipt_sha256: Option<String>,
+    /// Set if the decision does not rule out that another step repeats the superseded effect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remains: Option<Remainder>,
+}
+
+/// The requests that still count as repeats of a superseded effect after a decision about it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Remainder {
+    /// The same as before.
+    Similar,
+    /// Only the identical one.
+    Identical,
 }
 
 /// A stored signal that a step has consumed.
@@ -362,4 +378,17 @@ pub struct AddedApprover {
     /// The reason that the person gave.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+}
+
+/// An approver's replacement of a step's input.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InputChange {
+    /// The step.
+    pub step: StepId,
+    /// The number of the new input.
+    pub number: u32,
+    /// Its digest.
+    pub input_sha256: String,
+    /// Digest of all that is asked now.
+    pub digest: String,
 }

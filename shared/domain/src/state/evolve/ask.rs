@@ -2,10 +2,10 @@
 
 use super::{functions, lease, owner, settle};
 use crate::error::DecideError;
-use crate::state::event::{Change, Event};
+use crate::state::event::{Change, Event, InputChange, StandingChange};
 use crate::state::hold::{Answer, HoldReason};
 use crate::state::outcome::FailureClass;
-use crate::state::record::{CallKind, LastFailure, Rejection, StepStatus, Vote};
+use crate::state::record::{CallKind, LastFailure, Rejection, StandingApproval, StepStatus, Vote};
 use crate::state::view::View;
 
 pub(super) fn people_asked(view: &mut View, event: &Event) -> Result<(), DecideError> {
@@ -51,7 +51,9 @@ pub(super) fn hold_answered(view: &mut View, event: &Event) -> Result<(), Decide
 
 /// Puts another input in place. Who does so approves it; approvals of the former one are void.
 pub(super) fn input_modified(view: &mut View, event: &Event) -> Result<(), DecideError> {
-    let Change::InputModified { step, number, digest, .. } = &event.change else { return Ok(()) };
+    let Change::InputModified(InputChange { step, number, digest, .. }) = &event.change else {
+        return Ok(());
+    };
     let vote = Vote { by: event.actor.clone(), at: event.at };
     view.edit_step(step, |state| {
         if let Some(ask) = &mut state.ask {
@@ -86,4 +88,22 @@ pub(super) fn step_answered(view: &mut View, event: &Event) -> Result<(), Decide
     }
     functions::call_answered(view, step)?;
     settle(view, step, StepStatus::Succeeded { at: event.at })
+}
+
+pub(super) fn standing(
+    view: &mut View,
+    event: &Event,
+    change: &StandingChange,
+) -> Result<(), DecideError> {
+    match change.clone() {
+        StandingChange::Granted { tool, approvers } => {
+            let vote = Vote { by: event.actor.clone(), at: event.at };
+            view.edit_gate(|gate| gate.standing.push(StandingApproval { tool, vote, approvers }))
+        }
+        StandingChange::Used { step, ask } => view.edit_step(&step, |state| state.ask = Some(ask)),
+        StandingChange::Revoked { tool, of } => view.edit_gate(|gate| {
+            let is_of = |vote: &Vote| of.as_ref().is_none_or(|of| *of == vote.by);
+            gate.standing.retain(|it| it.tool != tool || !is_of(&it.vote));
+        }),
+    }
 }

@@ -41,7 +41,8 @@ pub(super) fn planned(view: &mut View, event: &Event) -> Result<(), DecideError>
         }
         Some(RewoundChildren::Adopted) => {
             start_again(view, step, &before, has_not_completed)?;
-            ChildrenState { completed: before.completed, ..ChildrenState::new(*count) }
+            let (completed, is_steered) = (before.completed, before.is_steered);
+            ChildrenState { completed, is_steered, ..ChildrenState::new(*count) }
         }
         Some(RewoundChildren::Again) => {
             start_again(view, step, &before, |_| true)?; // also where one goes on alone
@@ -71,6 +72,7 @@ pub(super) fn restarted(view: &mut View, event: &Event) -> Result<(), DecideErro
     start_again(view, step, &before, has_not_completed)?;
     let mut after = ChildrenState {
         completed: before.completed,
+        is_steered: before.is_steered,
         share: share.clone(),
         round_before: before.round_before,
         ..ChildrenState::new(*count)
@@ -220,6 +222,7 @@ pub(super) fn ended(view: &mut View, event: &Event) -> Result<(), DecideError> {
         let Some(children) = &mut state.children else { return };
         for run in ended {
             *children.count_mut(run.outcome) += run.count;
+            children.is_steered |= run.is_steered;
         }
         if *reached {
             children.join = JoinStatus::Reached;

@@ -1,6 +1,6 @@
 //! Applies inherited state and records a task's forks.
 
-use super::{effects, settle};
+use super::{effects, settle, sources};
 use crate::error::DecideError;
 use crate::state::event::{Forking, Inheriting};
 use crate::state::record::{FORKS_KEPT_MAX, Fork, Key, Record, StepStatus};
@@ -32,7 +32,11 @@ pub(super) fn step_inherited(
     if let Some(name) = &inheriting.checkpoint {
         view.edit_header(|header| header.checkpoint = Some(name.clone()))?;
     }
+    for (name, (version, since)) in &result.sources {
+        sources::read(view, step, name, version, *since)?;
+    }
     view.edit_step(step, |state| {
+        state.workspace = result.workspace;
         state.resolved = result.with_sha256.is_some();
         state.result = result.task_result.map_or(0, |(number, _)| number);
         state.failure = result.failure.map(Box::new);

@@ -1,6 +1,6 @@
 //! Applies a rewind, reopening the task if it had ended.
 
-use super::{added, children, lease, reopen};
+use super::{added, children, lease, reopen, workspace};
 use crate::error::DecideError;
 use crate::ids::StepId;
 use crate::state::event::{CorrectedValue, Rewinding, StepsRewound};
@@ -66,6 +66,7 @@ fn run_steps_again(
     view.require(steps.iter().map(|(step, _)| Key::Step(step.clone())))?;
     for (step, remaining) in steps {
         children::rewound(view, step, adopted.contains(step))?;
+        workspace::rewound(view, step)?;
         run_again(view, step, round, *remaining)?;
         view.edit_step(step, |state| {
             state.need_skipped = skipped.contains(step);

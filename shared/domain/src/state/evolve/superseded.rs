@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::effects;
 use crate::error::DecideError;
 use crate::ids::StepId;
-use crate::state::event::{EffectsSuperseded, RepeatDecided};
+use crate::state::event::{EffectsSuperseded, Remainder, RepeatDecided};
 use crate::state::record::{Key, Record};
 use crate::state::superseded::{Superseded, shard_of};
 use crate::state::view::View;
@@ -89,16 +89,24 @@ pub(super) fn sent_also(
 
 pub(super) fn decided(view: &mut View, at: Time, event: &RepeatDecided) -> Result<(), DecideError> {
     let RepeatDecided { step, name, earlier, .. } = event;
-    match &event.receipt_sha256 {
-        Some(receipt_sha256) => effects::adopt(view, at, event, receipt_sha256)?,
-        None => sent_also(view, (step, name), (&earlier.step, &earlier.name, earlier.generation))?,
+    match (&event.receipt_sha256, event.remains) {
+        (Some(receipt_sha256), _) => effects::adopt(view, at, event, receipt_sha256)?,
+        (None, Some(Remainder::Similar)) => {
+            view.edit_step(step, |state| state.allowed_repeats.push(name.clone()))?;
+        }
+        (None, _) => {
+            sent_also(view, (step, name), (&earlier.step, &earlier.name, earlier.generation))?;
+        }
     }
-    if event.receipt_sha256.is_some() || event.request_sha256 == earlier.request_sha256 {
-        edit(view, shard_of(&earlier.step), |list| {
-            list.effects.retain(|it| it.key != earlier.key)
-        })?;
-    }
-    Ok(())
+    let is_replaced =
+        event.receipt_sha256.is_some() || event.request_sha256 == earlier.request_sha256;
+    edit(view, shard_of(&earlier.step), |list| match event.remains {
+        Some(Remainder::Identical) => {
+            list.effects.iter_mut().for_each(|it| it.exact_only |= it.key == earlier.key);
+        }
+        None if is_replaced => list.effects.retain(|it| it.key != earlier.key),
+        Some(Remainder::Similar) | None => {}
+    })
 }
 
 /// Removes the child tasks from which those of a newly added step inherit.

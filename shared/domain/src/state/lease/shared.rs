@@ -118,6 +118,14 @@ impl Lease {
             (Some(own), Some(above)) => Some(own.intersection(above).copied().collect()),
             (own, above) => own.or_else(|| above.clone()),
         };
+        self.data = match (self.data, &above.data) {
+            (Some(own), Some(above)) => Some(own.within(above)),
+            (own, above) => own.or_else(|| above.clone()),
+        };
+        self.standing = match (self.standing, &above.standing) {
+            (Some(own), Some(above)) => Some(own.within(above)),
+            (_, above) => above.clone(),
+        };
         self.ends_at = self.ends_at.into_iter().chain(share.and(above.ends_at)).min();
         self
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::is_zero;
-use crate::ids::{Principal, StepId};
+use crate::ids::{HandlerName, Principal, StepId};
 use crate::time::Time;
 
 /// A question to people, as it stands; whom it is put to stands in the hold. It stays with the step
@@ -37,6 +37,9 @@ pub struct AskState {
     /// Set if an approval upstream no longer covers the step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub renewal: Option<Renewal>,
+    /// Whether the votes come from standing approvals.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_standing: bool,
 }
 
 /// The point in a task's history at which approval was requested. Later changes are not approved.
@@ -93,6 +96,18 @@ pub struct Vote {
     pub by: Principal,
     /// When.
     pub at: Time,
+}
+
+/// One approver's vote for all later calls of a tool in a task.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StandingApproval {
+    /// The handler.
+    pub tool: HandlerName,
+    /// The approver, and the time of the decision.
+    #[serde(flatten)]
+    pub vote: Vote,
+    /// The approvers of the answered request. It counts only for requests to the same ones.
+    pub approvers: ApprovalGuard,
 }
 
 impl AskState {

@@ -65,6 +65,9 @@ pub struct Claim {
     /// The limits that it has passed. Its concurrency slot is freed when the claim ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub permit: Option<Box<crate::flow::Permit>>,
+    /// The meters that its leases limit, which the worker needs to know before a paid call.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub limited: Vec<crate::ids::Meter>,
 }
 
 /// Names a request for a claim: each try of it gets the same claim, however often its answer is

@@ -68,12 +68,20 @@ pub struct ParentLink {
     /// Former owners of its ancestors, whom `owner: false` also excludes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former_owners: Vec<crate::ids::Principal>,
+    /// When its parent was created. A reused idempotency key gives a later task the same ID.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent_created_at: Option<crate::time::Time>,
 }
 
 impl ParentLink {
     /// Gives the task that has started it.
     pub fn parent(&self) -> &TaskId {
         self.ancestors.last().expect("a child has a parent")
+    }
+
+    /// Returns true if the parent was deleted, and the task created at `other` now has its ID.
+    pub fn has_other_parent_than(&self, other: crate::time::Time) -> bool {
+        self.parent_created_at.is_some_and(|own| own != other)
     }
 
     /// Says whether a stop of one of `ancestors` reaches it.
@@ -126,6 +134,9 @@ pub struct ChildrenState {
     /// How many places an earlier round had, if those were more.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub places_before: u32,
+    /// Whether an operator replaced an approved output in one of them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_steered: bool,
 }
 
 /// What becomes of the tasks of a step that runs again.
@@ -172,6 +183,7 @@ impl ChildrenState {
             rewound: None,
             round_before: 0,
             places_before: 0,
+            is_steered: false,
         }
     }
 

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use super::{
-    AttemptLog, CHILDREN_FORMAT, ChildNotice, ChildOutcomes, ChildrenState, Claim, Confirmation,
-    Definition, Dependent, Effect, Effects, FIRST_FORMAT, FORK_FORMAT, FORMAT, Fork, GUARDS_FORMAT,
-    Gate, Header, InheritedStep, Key, LEASE_FORMAT, Meta, Outgoing, Ownership, PEOPLE_FORMAT,
-    Payload, Phase, RESULTS_FORMAT, ResultQueue, Revision, RoundFailure, SUSPENDED_TIMERS_FORMAT,
-    Signals, StepState, StepStatus, UploadTotals,
+    Announcement, AttemptLog, CHILDREN_FORMAT, ChildNotice, ChildOutcomes, ChildrenState, Claim,
+    Confirmation, Definition, Dependent, Effect, Effects, FIRST_FORMAT, FORK_FORMAT, FORMAT, Fork,
+    GUARDS_FORMAT, Gate, Header, InheritedStep, Key, LEASE_FORMAT, Meta, Outgoing, Ownership,
+    PEOPLE_FORMAT, Payload, Phase, RESULTS_FORMAT, ResultQueue, Revision, RoundFailure,
+    SUSPENDED_TIMERS_FORMAT, Signals, Sources, StepState, StepStatus, UploadTotals,
+    WorkspaceUpload,
 };
 use crate::ids::StepId;
 use crate::plan::{Join, OnStop, StepPlan, Uses};
@@ -83,6 +84,12 @@ pub enum Record {
     Forks(Vec<Fork>),
     /// See [`ResultQueue`].
     ResultQueues(Vec<ResultQueue>),
+    /// See [`Sources`].
+    Sources(Sources),
+    /// See [`Announcement`].
+    Announcement(Announcement),
+    /// See [`WorkspaceUpload`].
+    WorkspaceUpload(Box<WorkspaceUpload>),
 }
 
 /// Says why stored bytes could not be read.
@@ -111,6 +118,9 @@ pub enum DecodeError {
 impl Record {
     /// The lowest format that knows all it holds, so that older programs read what they can.
     fn format(&self) -> u32 {
+        if self.needs_agents_format() {
+            return super::AGENTS_FORMAT;
+        }
         if self.needs_flow_format() {
             return super::FLOW_FORMAT;
         }
@@ -324,6 +334,9 @@ impl Record {
             Self::Superseded(record) => serde_json::to_writer(out, record),
             Self::Revision(record) => serde_json::to_writer(out, record),
             Self::Forks(record) => serde_json::to_writer(out, record),
+            Self::Sources(record) => serde_json::to_writer(out, record),
+            Self::Announcement(record) => serde_json::to_writer(out, record),
+            Self::WorkspaceUpload(record) => serde_json::to_writer(out, record),
         };
         done.expect("records hold only what JSON can carry");
         bytes
@@ -344,7 +357,11 @@ impl Record {
         if found > FORMAT {
             return Err(DecodeError::Newer { field: key.field(), found });
         }
-        let decoded = match key {
+        Self::from_json(key, json).map_err(|error| malformed(error.to_string()))
+    }
+
+    fn from_json(key: &Key, json: &[u8]) -> serde_json::Result<Self> {
+        match key {
             Key::Header => serde_json::from_slice(json).map(Self::Header),
             Key::Gate | Key::AncestorGate(_) => serde_json::from_slice(json).map(Self::Gate),
             Key::Meta | Key::Listing => serde_json::from_slice(json).map(Self::Meta),
@@ -389,8 +406,12 @@ impl Record {
             }
             Key::Revision(_) => serde_json::from_slice(json).map(Self::Revision),
             Key::Forks => serde_json::from_slice(json).map(Self::Forks),
-        };
-        decoded.map_err(|error| malformed(error.to_string()))
+            Key::Sources | Key::AncestorSources(_) => {
+                serde_json::from_slice(json).map(Self::Sources)
+            }
+            Key::Announcement(_) => serde_json::from_slice(json).map(Self::Announcement),
+            Key::WorkspaceUpload(..) => serde_json::from_slice(json).map(Self::WorkspaceUpload),
+        }
     }
 }
 

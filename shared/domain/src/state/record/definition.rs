@@ -102,6 +102,9 @@ pub struct Meta {
     /// The task that it was forked from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub forked_from: Option<ForkOrigin>,
+    /// In a fork: the workspace at the checkpoint.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workspace: Option<Box<super::WorkspaceHead>>,
 }
 
 /// Who owns a task now, and what else of its submission people have changed since. What lists are
@@ -321,6 +324,7 @@ impl Meta {
             artifacts: Vec::new(),
             finally: Vec::new(),
             forked_from: None,
+            workspace: None,
             ..self.clone()
         }
     }

@@ -1,5 +1,7 @@
 //! State inherited from the source of a fork or from a replaced child task.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::{Definition, Dependent, Effect, Effects, GivenInput, LastFailure, StepStatus, is_zero};
@@ -99,6 +101,12 @@ pub struct InheritedResult {
     /// The steps that its outcomes had added.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub added: Vec<InheritedDefinition>,
+    /// Its place in the history of the workspace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workspace: Option<Box<super::StepWorkspace>>,
+    /// By name, the version of each data source that it had read, and since when.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub sources: BTreeMap<String, (String, Time)>,
 }
 
 /// A step that another one had added in another task.

@@ -1,5 +1,6 @@
 //! Record keys.
 
+use crate::commit::Scope;
 use crate::ids::{StepId, TaskId};
 
 /// Names a record within its task.
@@ -98,6 +99,14 @@ pub enum Key {
     ArtifactUpload(StepId, u32, String),
     /// What one attempt has uploaded in all.
     UploadTotals(StepId, u32),
+    /// The snapshot that an attempt has uploaded.
+    WorkspaceUpload(StepId, u32),
+    /// The data sources that the task has read.
+    Sources,
+    /// The data sources of a task above this one, which this one only reads.
+    AncestorSources(TaskId),
+    /// The current version of a data source: a record of the installation, which tasks only read.
+    Announcement(String),
     /// What the task may do now, and what it has spent of that. It stands behind the claims, so
     /// that the first record of a commit that claims is the claim.
     Lease,
@@ -163,6 +172,10 @@ impl Key {
             | Self::Delivery(_)
             | Self::ArtifactUpload(..)
             | Self::UploadTotals(..)
+            | Self::WorkspaceUpload(..)
+            | Self::Sources
+            | Self::AncestorSources(_)
+            | Self::Announcement(_)
             | Self::Lease => false,
         }
     }
@@ -170,10 +183,19 @@ impl Key {
     /// Returns the task of a record that this task's header says nothing about.
     pub fn other_task(&self) -> Option<&TaskId> {
         match self {
-            Self::AncestorGate(task) | Self::AncestorLease(task) | Self::Blob(task, _) => {
-                Some(task)
-            }
+            Self::AncestorGate(task)
+            | Self::AncestorLease(task)
+            | Self::AncestorSources(task)
+            | Self::Blob(task, _) => Some(task),
             _ => None,
+        }
+    }
+
+    /// Returns the scope of a record that does not belong to the task.
+    pub fn foreign_scope(&self) -> Option<Scope> {
+        match self {
+            Self::Announcement(_) => Some(Scope::Installation),
+            _ => self.other_task().cloned().map(Scope::Task),
         }
     }
 
@@ -189,6 +211,9 @@ impl Key {
                 | Self::Delivery(_)
                 | Self::ArtifactUpload(..)
                 | Self::UploadTotals(..)
+                | Self::WorkspaceUpload(..)
+                | Self::AncestorSources(_)
+                | Self::Announcement(_)
                 | Self::Lease
         )
     }
@@ -242,6 +267,9 @@ impl Key {
             Self::Delivery(id) => format!("delivery/{id}"),
             Self::ArtifactUpload(step, attempt, name) => format!("put/{step}/{attempt}/{name}"),
             Self::UploadTotals(step, attempt) => numbered("puts/", step, *attempt),
+            Self::WorkspaceUpload(step, attempt) => numbered("snapshot/", step, *attempt),
+            Self::Sources | Self::AncestorSources(_) => "sources".to_owned(),
+            Self::Announcement(name) => format!("source/{name}"),
             Self::Lease | Self::AncestorLease(_) => "lease".to_owned(),
         }
     }

@@ -1,5 +1,7 @@
 //! The state of a step.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -316,6 +318,12 @@ pub struct StepState {
     /// Its priority, and its progress past its limits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub flow: Option<Box<super::StepFlow>>,
+    /// Its place in the history of the workspace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workspace: Option<Box<super::StepWorkspace>>,
+    /// The versions of the data sources that it has read in this round, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub sources: BTreeMap<String, String>,
 }
 
 impl StepState {
@@ -365,6 +373,8 @@ impl StepState {
             position: None,
             is_kept: false,
             flow: None,
+            workspace: None,
+            sources: BTreeMap::new(),
         }
     }
 

@@ -106,6 +106,10 @@ fn slot_position(key: &Key) -> SlotPosition<'_> {
         | Key::Superseded(_)
         | Key::Revision(_)
         | Key::Forks
+        | Key::Sources
+        | Key::AncestorSources(_)
+        | Key::Announcement(_)
+        | Key::WorkspaceUpload(..)
         | Key::Notice
         | Key::AncestorGate(_)
         | Key::AncestorLease(_)

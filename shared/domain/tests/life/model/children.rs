@@ -15,6 +15,7 @@ use super::harness::{CommandResult, DomainHarness};
 /// Makes word of a task that has ended.
 pub fn ended(step: &StepId, index: u32, start: u32, outcome: TaskOutcome) -> EndedChild {
     EndedChild {
+        is_steered: false,
         position: ChildPosition { step: step.clone(), index, start },
         outcome,
         message: None,

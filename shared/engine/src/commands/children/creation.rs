@@ -19,6 +19,7 @@ use standfast_domain::state::record::{
 use standfast_domain::state::view::View;
 use standfast_expressions::json_bytes;
 
+use super::leftovers::claim_id;
 use super::predecessors::EarlierTasks;
 use super::{ChildrenStep, buffered};
 use crate::commands::children::predecessors::{earlier_tasks, inherited_by};
@@ -49,7 +50,7 @@ pub(super) struct Family {
 }
 
 /// Creates the next children of a step and notes that they exist. False if there is nothing to
-/// go on with: another process is ahead, or a task above forbids it.
+/// go on with: another process is ahead, a task above forbids it, or an ID is not free yet.
 pub(super) async fn start_children(
     engine: &Engine,
     task: &TaskId,
@@ -78,14 +79,16 @@ pub(super) async fn start_children(
             let earlier = family.earlier.as_ref();
             let inherited = inherited_by(engine, task, &position, item, earlier).await?;
             let submission = Submission { inherited, ..submission };
-            engine.create(&child, submission, Principal::system(), Vec::new()).await
+            let created = engine.create(&child, submission, Principal::system(), Vec::new());
+            Ok(created.await?.changed || claim_id(engine, &child, family.meta.created_at).await?)
         }
     });
     let input_bytes: usize = family.input.input.values().map(json_bytes).sum();
     let at_once = COPIED_INPUT_BYTES_MAX.div_ceil(input_bytes.max(1));
     for created in buffered(births, at_once).await {
         match created {
-            Ok(_) => {}
+            Ok(true) => {}
+            Ok(false) => return Ok(false),
             Err(EngineError::Refused(CommandRejection::ParentNotOpen(..))) => return Ok(false),
             Err(error) => return Err(error),
         }
@@ -178,6 +181,7 @@ impl Family {
             detached: self.plan.join == Join::None,
             guards: self.guards.clone(),
             former_owners: self.former_owners.clone(),
+            parent_created_at: Some(self.meta.created_at),
             position,
         }
     }

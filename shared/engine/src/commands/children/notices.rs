@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use standfast_domain::commit::{IndexChange, IndexScope, Scope};
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{StepId, TaskId};
-use standfast_domain::rules::{ChildrenCommand, EndedChild};
+use standfast_domain::rules::{
+    ChildrenCommand, EndedChild, has_replaced_approved_output, is_guard,
+};
 use standfast_domain::state::index::{INBOX, notice_member, parse_notice_member, task_range};
 use standfast_domain::state::record::{Key, Record};
 
@@ -46,6 +48,30 @@ impl Engine {
         Ok(())
     }
 
+    /// Marks the child tasks whose approvals no longer vouch for their output.
+    async fn mark_steered(
+        &self,
+        parent: &TaskId,
+        step: &StepId,
+        ended: &mut [EndedChild],
+    ) -> Result<(), EngineError> {
+        if !self.query(parent, |view| Ok(is_guard(&view.definition(step)?.plan))).await? {
+            return Ok(());
+        }
+        let tasks = Vec::from_iter(ended.iter().map(|child| child.position.task(parent)));
+        let checks = tasks
+            .into_iter()
+            .map(|task| async move { self.query(&task, has_replaced_approved_output).await });
+        let results = buffered(checks, BATCH_MAX).await;
+        for (child, result) in ended.iter_mut().zip(results) {
+            child.is_steered = match result {
+                Err(EngineError::Refused(_)) => true, // its records are gone
+                result => result?,
+            };
+        }
+        Ok(())
+    }
+
     /// Takes in one page of notices; true if there may be more.
     async fn take_some_notices(&self, parent: &TaskId) -> Result<bool, EngineError> {
         let (after, before) = task_range(parent);
@@ -72,9 +98,11 @@ impl Engine {
                 message: notice.message,
                 cost_usd_micros: notice.cost_usd_micros,
                 meters: notice.meters,
+                is_steered: false,
             });
         }
-        let steps = ended.into_iter().map(|(step, ended)| async move {
+        let steps = ended.into_iter().map(|(step, mut ended)| async move {
+            self.mark_steered(parent, &step, &mut ended).await?;
             self.command_children(parent, &step, ChildrenCommand::End(ended)).await
         });
         for taken in buffered(steps, BATCH_MAX).await {

@@ -125,5 +125,5 @@ fn stop(task: &TaskId, own: &ChildrenStep) -> Command {
 
 fn never_created(position: ChildPosition) -> EndedChild {
     let (outcome, meters) = (TaskOutcome::Cancelled, Amounts::default());
-    EndedChild { position, outcome, message: None, cost_usd_micros: 0, meters }
+    EndedChild { position, outcome, message: None, cost_usd_micros: 0, meters, is_steered: false }
 }

@@ -56,6 +56,9 @@ pub async fn fork_task(
     for (to, from) in submission.inherited.iter().flat_map(|inherited| inherited.blobs()) {
         blobs.link(from, to).await?;
     }
+    if submission.inherited.as_ref().is_some_and(|inherited| inherited.workspace.is_some()) {
+        blobs.link_workspace(&of.task, new).await?;
+    }
     let submission = Submission { prewritten: true, ..submission };
     let command = Command::Submit(Box::new(submission));
     Ok(engine.execute(new, command, by, vec![Key::Header]).await?.into())

@@ -44,6 +44,11 @@ impl ClaimService {
         let inputs = self.read_input_artifacts(&mut view, &ask.step, needs_count).await?;
         let mut claimed = build_claimed_attempt(&view, ask, inputs).map_err(view_error)?;
         let definition = view.definition(&ask.step).map_err(view_error)?;
+        if definition.plan.workspace {
+            // A claim does not guard the header, so the view's may predate the last snapshot.
+            let head = |view: &View| Ok(view.header()?.workspace.clone().unwrap_or_default());
+            claimed.workspace = Some(Box::pin(self.engine.query(&ask.task, head)).await?);
+        }
         if definition.plan.effect.is_some() {
             let declared = self.declared_effect(&ask.task, definition, round);
             claimed.effect = Box::pin(declared).await?;
@@ -145,5 +150,7 @@ fn build_claimed_attempt(
         inputs,
         effect: None,
         traceparent: view.meta()?.traceparent.clone(),
+        limited: claim.limited,
+        workspace: None,
     })
 }

@@ -4,7 +4,8 @@ use standfast_domain::canonical::{digest_hex, digest_of};
 use standfast_domain::digest::RecordsDigest;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::state::event::{
-    Amendment, Change, CorrectedValue, EffectsSuperseded, Inheriting, RepeatDecided, Rewinding,
+    Amendment, Change, CorrectedValue, EffectsSuperseded, Inheriting, InputChange, RepeatDecided,
+    Rewinding,
 };
 use standfast_domain::state::record::{
     Definition, EffectStatus, Key, LIST_CHUNK, Record, StepVersion,
@@ -66,7 +67,7 @@ pub(super) async fn mismatches(
             let what = format!("the resolved input of step `{step}`");
             payload(engine, task, Key::Resolution(step.clone(), *round), &what, said).await
         }
-        Change::InputModified { step, number, input_sha256: said, .. } => {
+        Change::InputModified(InputChange { step, number, input_sha256: said, .. }) => {
             let what = format!("the modified input of step `{step}`");
             payload(engine, task, Key::ModifiedInput(step.clone(), *number), &what, said).await
         }

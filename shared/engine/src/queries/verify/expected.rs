@@ -25,6 +25,7 @@ pub(super) fn is_folded(key: &Key) -> bool {
             | Key::Journal(..)
             | Key::Notice
             | Key::ResultQueues
+            | Key::Sources
             | Key::Lease
     )
 }

@@ -73,13 +73,13 @@ async fn answer(
     step: Option<StepId>,
     request: AnswerBody,
 ) -> Result<Json<AnswerResponse>, ApiError> {
-    let AnswerBody { answer, note, effect, receipt, input, digest, .. } = request;
+    let AnswerBody { answer, note, effect, receipt, input, digest, always } = request;
     check_note(note.as_deref(), "/note")?;
     let Some(answer) = Answer::parse(&answer) else {
         let known: Vec<&str> = Answer::ALL.iter().map(|answer| answer.as_str()).collect();
         return Err(bad_parameter("/answer", format!("expected one of {}", known.join(", "))));
     };
-    let request = HoldAnswer { answer, note, effect, receipt, input, digest };
+    let request = HoldAnswer { answer, note, effect, receipt, input, digest, always };
     let done =
         answer_hold(api.engine(), api.handlers(), &caller.identity, base, step, request).await?;
     let (step, snapshot) = done.step.unzip();

@@ -14,4 +14,5 @@ pub(crate) mod leases;
 pub(crate) mod rewind;
 pub(crate) mod rewind_request;
 pub(crate) mod signals;
+pub(crate) mod standing;
 pub(crate) mod stops;

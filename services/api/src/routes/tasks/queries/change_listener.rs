@@ -40,6 +40,11 @@ impl ChangeListener {
         })
     }
 
+    /// Restarts the polling backoff at a shorter interval.
+    pub fn poll_every(&mut self, interval: Duration) {
+        self.poll_interval = interval;
+    }
+
     /// Waits until it is worth looking again; false once the time is over or the process ends.
     pub async fn next_change(&mut self, api: &Api, task: &TaskId) -> bool {
         let now = Instant::now();
@@ -52,7 +57,7 @@ impl ChangeListener {
         tokio::select! {
             () = api.shutdown.cancelled() => false,
             () = wait_for_event(changed, task) => {
-                *look = POLL_INTERVAL_MIN;
+                *look = POLL_INTERVAL_MIN.min(*look);
                 true
             }
             () = sleep_until(next) => {

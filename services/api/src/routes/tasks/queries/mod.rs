@@ -12,5 +12,6 @@ pub(crate) mod logs;
 pub(crate) mod questions;
 pub(crate) mod results;
 pub(crate) mod steps;
+pub(crate) mod stream;
 pub(crate) mod task_effects;
 pub(crate) mod task_filter;

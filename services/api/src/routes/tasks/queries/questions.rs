@@ -4,9 +4,12 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::Uri;
 use serde_json::json;
-use standfast_engine::queries::questions::{read_inbox, step_question};
+use standfast_engine::queries::questions::{
+    EvidenceDiffs, evidence_diffs, read_inbox, step_question,
+};
 use standfast_protocol::paths;
 use standfast_protocol::questions::{InboxItem, InboxPage, InboxQuery, Question};
+use standfast_protocol::workspaces::WorkspaceDiff;
 
 use crate::middleware::auth::{Authorized, AuthorizedTask, required};
 use crate::middleware::cursor::CursorScope;
@@ -30,7 +33,15 @@ pub(crate) async fn question_of_step(
     let step = path.step()?;
     let now = api.engine().now().await?;
     let pending = step_question(api.engine(), &caller.identity, &records, &step).await?;
-    views::question::view(now, pending).map(Json).map_err(|error| ApiError::internal(&error))
+    let EvidenceDiffs { diffs, has_earlier_changes } =
+        evidence_diffs((api.engine(), api.blobs()), &pending).await?;
+    let diffs = Vec::from_iter(diffs.into_iter().map(|(step, diff)| {
+        let mut view = WorkspaceDiff::default();
+        (view.step, view.diff) = (step.to_string(), diff);
+        view
+    }));
+    let question = views::question::view(now, pending).map_err(|it| ApiError::internal(&it))?;
+    Ok(Json(Question { diffs, has_earlier_changes, ..question }))
 }
 
 /// Lists the holds that the caller can answer, oldest first.

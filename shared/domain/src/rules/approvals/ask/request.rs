@@ -7,9 +7,11 @@ use crate::canonical::approval_digest;
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::Principal;
 use crate::plan::{AskPlan, CARD_EFFECT, EffectClass, Uses};
+use crate::rules::approvals::standing;
+use crate::rules::steps::release::{self, ReadyReason};
 use crate::rules::steps::signal;
-use crate::rules::{Decision, DecisionContext, approvals, digest};
-use crate::state::event::Change;
+use crate::rules::{Decision, DecisionContext, approvals, digest, effects, workspace};
+use crate::state::event::{Change, StandingChange};
 use crate::state::hold::{Hold, HoldReason};
 use crate::state::record::{
     ApprovalGuard, AskState, AskedAt, Definition, Key, Record, Renewal, StepState,
@@ -107,6 +109,15 @@ pub(crate) fn request(
     let given_by = state.amended.as_ref().map(|given| &given.by);
     ask.digest =
         approval_digest(&question((definition, &ask), input, &card.unwrap_or_default(), given_by));
+    if let Some(approved) = standing::approve(view, (definition, state), &ask)? {
+        let used = StandingChange::Used { step: step.clone(), ask: Box::new(approved) };
+        let reason = ReadyReason::Resolved(with.as_ref().map(digest));
+        let ready = release::ready(view, definition, state, given.now, reason)?;
+        let hold = effects::changed_at_release(view, definition, state, input, given.now)?;
+        let mut changes = vec![Change::StandingApproval(used), ready];
+        changes.extend(hold.map(|hold| Change::StepHeld { step: step.clone(), hold }));
+        return Ok(Decision { changes, payloads });
+    }
     let (ask, mut hold) = address(view, definition, ask, 0, given)?;
     if hold.reason == HoldReason::Signal {
         let awaited = signal::awaited(input);
@@ -193,7 +204,7 @@ pub(super) fn address(
         hold.message = format!("{}: {}", hold.message, renewal.reason);
     }
     let AskPlan { quorum, without_owner, .. } = plan;
-    Ok((AskState { quorum, without_owner, votes: Vec::new(), ..ask }, hold))
+    Ok((AskState { quorum, without_owner, votes: Vec::new(), is_standing: false, ..ask }, hold))
 }
 
 pub(super) fn asked(
@@ -206,7 +217,8 @@ pub(super) fn asked(
     vec![asked, Change::StepHeld { step, hold }]
 }
 
-/// Requests approval again instead of starting an attempt, if the step's artifacts were replaced.
+/// Requests approval again instead of starting an attempt, if the step's artifacts were replaced or
+/// its standing approval was revoked.
 pub(crate) fn check_at_claim(
     view: &View,
     step: (&Definition, &StepState),
@@ -217,12 +229,16 @@ pub(crate) fn check_at_claim(
         let step = definition.plan.id.clone();
         return Err(CommandRejection::NotClaimable { step, why: "is not approved" }.into());
     }
-    let (Some(ask), 2..) = (state.ask.as_deref(), view.header()?.round) else { return Ok(None) };
-    let artifacts = approvals::artifacts(view, definition)?;
-    if artifacts == ask.artifacts {
+    let Some(ask) = state.ask.as_deref() else { return Ok(None) };
+    let is_valid = match ask.is_standing {
+        true => standing::approve(view, step, ask)?.is_some(),
+        false if view.header()?.round == 1 && !workspace::is_evidence(definition) => true,
+        false => approvals::artifacts(view, definition)? == ask.artifacts,
+    };
+    if is_valid {
         return Ok(None);
     }
-    let mut ask = AskState { artifacts, ..ask.clone() };
+    let mut ask = AskState { artifacts: approvals::artifacts(view, definition)?, ..ask.clone() };
     let (input, card) = (current_input(view, definition, state)?, card(view, definition, state)?);
     ask.digest =
         approval_digest(&question((definition, &ask), &input, &card, state.input_modified_by()));

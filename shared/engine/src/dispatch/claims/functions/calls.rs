@@ -110,6 +110,7 @@ impl ClaimService {
             if ["concurrency", "rate"].iter().any(|name| step.get(name).is_some()) {
                 return Err(invalid(&id, "an inline step cannot have limits; use a named step"));
             }
+            step["function"] = false.into(); // a function may have the same name
             steps.to_mut().wait_for_handlers = true;
         }
         if !is_built_in && step.get("queue").is_none() {
@@ -129,7 +130,9 @@ impl ClaimService {
         let prepared = self.prepare_steps(&Value::Array(vec![step]), &steps).await?;
         let (mut plans, info) = prepared.map_err(|errors| invalid_step(&id, &errors))?;
         if call.kind == CallKind::Inline {
-            plans[0].limits.clear(); // those of an announced step with the same name
+            // Only the workspace's limit applies, not those of a step with the same name.
+            let kept = usize::from(plans[0].workspace);
+            plans[0].limits.truncate(kept);
         }
         Ok(NewCall { plan: plans.remove(0), templated: info[0].templated, call, delta })
     }

@@ -1,0 +1,35 @@
+//! The `workspace` field of a step.
+
+use serde_json::Value;
+
+use super::faults::FaultCollector;
+use super::fields::ObjectFields;
+use super::flow::LimitPlan;
+use super::{StepPlan, values};
+use crate::flow::Terms;
+
+/// Reads the field. Workspace steps run one at a time, under a concurrency limit of their task.
+pub(super) fn read(fields: &ObjectFields<'_>, step: &mut StepPlan, errors: &mut FaultCollector) {
+    step.workspace = fields.read("workspace", errors, values::boolean) == Some(true);
+    if !step.workspace {
+        return;
+    }
+    let error = match step.uses.as_str() {
+        _ if step.function => {
+            "a function cannot have a workspace; set it on the steps that it calls"
+        }
+        _ if fields.has("concurrency") => {
+            "a workspace step cannot have `concurrency`; use `rate`, or limit its queue's workers"
+        }
+        "exec" if fields.has("artifact") => {
+            "an `exec` step cannot have both `workspace` and `artifact`; later workspace steps \
+             see its files"
+        }
+        "http" => "an `http` step has no files",
+        _ => {
+            let (key, terms) = ("workspace".to_owned(), Terms::Max(1));
+            return step.limits.insert(0, LimitPlan { key, terms, weight: Value::Null });
+        }
+    };
+    errors.push(fields.field_pointer("workspace"), error);
+}
