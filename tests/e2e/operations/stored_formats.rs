@@ -437,3 +437,31 @@ fn tasks_continue_from_a_data_directory_in_format_10() {
 async fn tasks_continue_from_redis_in_format_10() {
     assert_eq!(check_redis("format-10", |run| raise_rate(run)).await.len(), 3);
 }
+
+/// Checks the stored standing approval and workspace diff of a task whose data is outdated, and
+/// accepts that data. Its last step then reads the stored files.
+fn accept_stale_data(run: impl Fn(&[&str]) -> String) -> String {
+    let page: Value = serde_json::from_str(&run(&["list", "--json"])).unwrap();
+    let id = page["tasks"][0]["id"].as_str().unwrap().to_owned();
+    assert!(run(&["verify", &id]).contains("the hash chain is intact"));
+    assert!(run(&["standing", "list", &id]).contains("exec"));
+    assert!(run(&["artifacts", &id, "write/workspace.diff"]).contains("+1999"));
+    assert!(run(&["explain", &id]).contains("`prices`"));
+    run(&["answer", &id, "keep"]);
+    id
+}
+
+#[test]
+fn tasks_continue_from_a_data_directory_in_format_11() {
+    let run = runner("format-11/embedded");
+    let id = accept_stale_data(&run);
+    run(&["run", "--resume", &id]);
+    assert!(run(&["result", &id]).contains("1999"));
+    assert!(run(&["verify", &id]).contains("the hash chain is intact"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tasks_continue_from_redis_in_format_11() {
+    let results = check_redis("format-11", |run| vec![accept_stale_data(run)]).await;
+    assert_eq!(results[0]["stdout"], "1999");
+}
