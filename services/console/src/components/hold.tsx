@@ -4,6 +4,7 @@ import { useState } from "preact/hooks";
 import { escalate, renew } from "../lib/actions";
 import { client, type Schemas, unwrap } from "../lib/api";
 import { json, option, parseJson, sentence, words } from "../lib/text";
+import { Diffs, StandingOption, standingCommand } from "./approval";
 import { fieldsOf, SchemaForm } from "./form";
 import { LeaseButton } from "./lease";
 import { ActionButton, Ago, Command, Failure, useChange } from "./parts";
@@ -38,6 +39,7 @@ export function Hold({ task, hold, question, onAnswered }: HoldProps) {
         </small>
       </h3>
       {question ? <Card question={question} /> : <p class="text">{hold.message}</p>}
+      {question && <Diffs question={question} />}
       <p class="quiet">
         {hold.ends_by.length > 0 && `Can be resolved by ${hold.ends_by.join(", ")}. `}
         {hold.deadline && `Expires at ${hold.deadline}${hold.then ? ` (${hold.then})` : ""}.`}
@@ -146,12 +148,14 @@ function Answer({ task, hold, question, answer, onAnswered, onCancel }: AnswerPr
   const initial = answer.answer === "modify" ? asked : suggested;
   const [text, setText] = useState(initial === undefined ? "" : json(initial));
   const [note, setNote] = useState("");
+  const [always, setAlways] = useState(false);
   const { busy, error, run } = useChange();
   const submit = (event: Event) => {
     event.preventDefault();
     void run(async () => {
       const body: Schemas["AnswerRequest"] = { answer: answer.answer };
       if (note !== "") body.note = note;
+      if (always) body.always = true;
       if (question) body.digest = question.digest;
       if (hold.effect) body.effect = hold.effect.name;
       if (data && text.trim() !== "") body[data.name] = parseJson(text);
@@ -180,11 +184,14 @@ function Answer({ task, hold, question, answer, onAnswered, onCancel }: AnswerPr
           </label>
         )
       )}
+      {question && answer.answer === "approve" && (
+        <StandingOption question={question} checked={always} onChange={setAlways} />
+      )}
       <label>
         Note
         <input value={note} onInput={(event) => setNote(event.currentTarget.value)} />
       </label>
-      <Command text={commandOf(answer, text, data?.name)} />
+      <Command text={always ? standingCommand(question) : commandOf(answer, text, data?.name)} />
       <Failure error={error} />
       <div class="buttons">
         <button type="submit" class="primary" disabled={busy}>

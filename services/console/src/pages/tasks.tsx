@@ -39,6 +39,8 @@ const REASONS = [
   "lease",
   "limit",
   "lease_expired",
+  "lease_data",
+  "stale_data",
   "verification",
   "taken",
   "paused",

@@ -1,0 +1,70 @@
+// The parts of an approval request that need their own API call.
+
+import { client, type Schemas, unwrap } from "../lib/api";
+import { useLive } from "../lib/live";
+import { Failure } from "./parts";
+
+type Question = Schemas["Question"];
+
+/** The pause before a failed read is repeated. */
+const RETRY_MS = 3000;
+
+function useOnce<T>(key: string, read: () => Promise<T>) {
+  return useLive(key, read, RETRY_MS, () => undefined);
+}
+
+/** The workspace changes that a request has as evidence. Lists of requests omit them. */
+export function Diffs({ question }: { question: Question }) {
+  const { artifacts } = (question.asked.card ?? {}) as { artifacts?: Record<string, string> };
+  return artifacts?.workspace ? <LoadedDiffs question={question} /> : null;
+}
+
+function LoadedDiffs({ question: { task, step, digest } }: { question: Question }) {
+  const params = { path: { id: task, step } };
+  const { value, error } = useOnce(digest, () =>
+    unwrap(client.GET("/v1/tasks/{id}/steps/{step}/question", { params })),
+  );
+  return (
+    <>
+      <Failure error={error} />
+      {value?.has_earlier_changes && (
+        <p>Earlier changes are not shown. They are among the task's artifacts.</p>
+      )}
+      {value?.diffs?.map((one) => (
+        <details key={one.step} open>
+          <summary>Changes by {one.step}</summary>
+          <pre>{one.diff}</pre>
+        </details>
+      ))}
+    </>
+  );
+}
+
+interface StandingProps {
+  question: Question;
+  checked: boolean;
+  onChange: (checked: boolean) => void;
+}
+
+/** Offers a standing approval if the task permits any. The server checks the tool. */
+export function StandingOption({ question, checked, onChange }: StandingProps) {
+  const params = { path: { id: question.task } };
+  const { value } = useOnce(question.task, () =>
+    unwrap(client.GET("/v1/tasks/{id}/lease", { params })),
+  );
+  if (!value?.standing?.length) return null;
+  return (
+    <label>
+      <input
+        type="checkbox"
+        checked={checked}
+        onChange={(event) => onChange(event.currentTarget.checked)}
+      />{" "}
+      Also approve later calls of {question.asked.handler} in this task
+    </label>
+  );
+}
+
+export function standingCommand(question: Question | null | undefined): string {
+  return `standfast approve ${question?.task}/${question?.step} --always`;
+}
