@@ -47,6 +47,7 @@ class Spec:
     instructions: str | None = "Be brief."
     settings: Any = field(default_factory=lambda: {"max_tokens": 20})
     model_step: Any = field(default_factory=lambda: {"retry": {"backoff": "1ms"}})
+    tool_steps: Any = None
     stream: bool = False
     responses_api: bool = False
 
@@ -77,7 +78,9 @@ def with_pydantic_ai(spec: Spec) -> RunAgent:
             )
             for tool in spec.tools
         ],
-        capabilities=[Durability(model_step=spec.model_step, stream=spec.stream)],
+        capabilities=[
+            Durability(model_step=spec.model_step, tool_steps=spec.tool_steps, stream=spec.stream)
+        ],
     )
 
     async def run(prompt: str) -> str:
@@ -103,6 +106,7 @@ def with_openai_agents(spec: Spec) -> RunAgent:
 
     async def run(prompt: str) -> str:
         options = {"max_turns": TURNS_MAX, "model_step": spec.model_step}
+        options["tool_steps"] = spec.tool_steps
         if not spec.stream:
             return str((await Runner.run(agent, prompt, **options)).final_output)
         result = Runner.run_streamed(agent, prompt, **options)

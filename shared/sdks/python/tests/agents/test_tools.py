@@ -45,6 +45,16 @@ def test_calls_are_named_steps_with_their_arguments_and_results(world: World, ag
     assert (step["input"], step["output"]) == ({"text": "a"}, "A")
 
 
+def test_a_tool_does_not_run_if_its_options_have_a_misspelled_name(
+    world: World, agent: Any
+) -> None:
+    prompt = world.model.script([("lookup", {"order": "17"})], results)
+    handle = world.start(agent(lookup, tool_steps={"lookupp": {"approval": True}}), prompt)
+    with pytest.raises(TaskBlocked, match="has `lookupp` but not `lookup`"):
+        world.finish(handle)
+    assert list(world.steps(handle)) == ["model-1"]
+
+
 def test_an_approval_needs_no_worker_and_survives_changed_instructions(
     world: World, agent: Any
 ) -> None:

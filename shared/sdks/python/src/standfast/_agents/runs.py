@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import difflib
 import functools
 import weakref
 from collections import deque
@@ -85,6 +86,19 @@ def check_step_options(owner: str, options: Mapping[str, Any]) -> None:
     if names := options.keys() & {"queue", "concurrency", "rate"}:
         raise UsageError(f"{owner} cannot have `{min(names)}`, which needs an @app.step")
     step_fields(options)
+
+
+def options_by_name(tool_steps: Mapping[str, Mapping[str, Any]], name: str) -> Mapping[str, Any]:
+    """Rejects a likely typo, which would run the tool without its approval or effect.
+
+    Other unknown names are allowed, because tools can appear during a run.
+    """
+    if name not in tool_steps and (near := difflib.get_close_matches(name, tool_steps, 1, 0.85)):
+        raise UsageError(
+            f"`tool_steps` has `{near[0]}` but not `{name}`; correct the name, or add "
+            f'`"{name}": {{}}` if they are different tools'
+        )
+    return tool_steps.get(name, {})
 
 
 class Run:

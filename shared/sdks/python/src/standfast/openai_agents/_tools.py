@@ -22,7 +22,15 @@ from agents.tool_context import ToolContext
 from typing_extensions import Unpack
 
 from .._agents.failures import REFUSALS, Declined, refusal, renamed
-from .._agents.runs import ToolCall, admit, call_definition, call_tool, check_step_options, inside
+from .._agents.runs import (
+    ToolCall,
+    admit,
+    call_definition,
+    call_tool,
+    check_step_options,
+    inside,
+    options_by_name,
+)
 from .._codec import encode
 from ..definitions import Step, Task
 from ..errors import CodecError, Permanent, StandfastError, StepFailed, UsageError
@@ -109,7 +117,8 @@ class _Invocation:
         self, run: AgentRun, tool: FunctionTool, context: ToolContext[Any], arguments: str
     ) -> None:
         self._run, self._tool, self._context, self._arguments = run, tool, context, arguments
-        options = {**vars(tool).get(_OPTIONS, {}), **run.tool_steps.get(tool.qualified_name, {})}
+        named = options_by_name(run.tool_steps, tool.qualified_name)
+        options = {**vars(tool).get(_OPTIONS, {}), **named}
         id = run.tool_id(tool.name, context.tool_call_id)
         self._call = ToolCall(id, tool.qualified_name, {}, options)
 

@@ -26,7 +26,7 @@ from pydantic_ai.models import Model, ModelRequestContext
 from pydantic_ai.tools import AgentDepsT
 
 from .._agents.failures import REFUSALS, refusal
-from .._agents.runs import ToolCall, admit, check_step_options, inside
+from .._agents.runs import ToolCall, admit, check_step_options, inside, options_by_name
 from .._functions.execution import Execution
 from .._worker.state import current
 from ..durable import sleep
@@ -183,7 +183,7 @@ class Durability(BaseDurabilityCapability[AgentDepsT]):
         name, key = call.tool_name, (call.tool_name, call.tool_call_id)
         declared = (tool_def.metadata or {}).get(METADATA_KEY) or {}
         check_step_options(f"tool {name}", declared)
-        options = {**declared, **self._tool_steps.get(name, {})}
+        options = {**declared, **options_by_name(self._tool_steps, name)}
         return ToolCall(run.tool_id(*key), name, call.args_as_dict(), options, key in run.flagged)
 
     def _is_step(self, tool_def: ToolDefinition) -> bool:
