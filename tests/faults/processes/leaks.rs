@@ -102,12 +102,14 @@ async fn memory_does_not_grow_with_the_tasks_that_went_through() {
     for done in (BATCH..=tasks).step_by(BATCH) {
         join_all((0..BATCH).map(|_| async { client.submit(plan.clone()).await.unwrap() })).await;
         let started = r#"standfast_worker_attempts_started_total{queue="default"}"#;
-        let least = done.saturating_sub(BEHIND_MAX) as f64;
+        // A sample of a worker that has not run these tasks yet would miss its warm-up.
+        let is_sampled = done % (tasks / 6).next_multiple_of(BATCH) == 0;
+        let least = done.saturating_sub(if is_sampled { 0 } else { BEHIND_MAX }) as f64;
         wait::until(&format!("the worker to keep up with {done} tasks"), async || {
             (processes[2].metric(started).await >= least).then_some(())
         })
         .await;
-        if done % (tasks / 6).next_multiple_of(BATCH) == 0 {
+        if is_sampled {
             looks.push([0, 1, 2].map(|n| processes[n].resident_bytes()));
             let megabytes = looks[looks.len() - 1].map(|bytes| bytes / (1024 * 1024));
             let keys = own.redis.command(&["DBSIZE"]).await;
