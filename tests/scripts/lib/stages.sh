@@ -75,7 +75,8 @@ stage_tests() {
         # Many tests mostly wait for other processes, so run more tests than there are cores.
         local threads=$(($(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN) + 3))
         cargo nextest run --workspace --locked --profile "$NEXTEST_PROFILE" \
-            --test-threads "$threads" ${FILTERS[@]+"${FILTERS[@]}"} 2>&1 | tee "$log"
+            --test-threads "$threads" \
+            ${FILTERS[@]+--ignore-default-filter "${FILTERS[@]}"} 2>&1 | tee "$log"
     else
         echo "cargo-nextest is not installed; using cargo test"
         cargo test --workspace --lib --bins --tests --examples --locked --no-fail-fast \
