@@ -18,6 +18,7 @@ npx() {
 prepare_directory() {
     mkdir node_modules
     ln -s "$DOCS_ROOT/shared/sdks/typescript" node_modules/standfast
+    ln -s standfast/node_modules/{ai,zod,@ai-sdk} node_modules/
     cp -R "$DOCS_ROOT/examples" .
     git init --quiet
     git -c user.name=test -c user.email=test@example.com -c commit.gpgsign=false \
