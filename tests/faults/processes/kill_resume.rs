@@ -77,7 +77,7 @@ fn no_settled_step_starts_again_however_often_the_run_is_killed() {
             let moment = Duration::from_millis(draw.below(1_500));
             let ended = wait_or(&mut run, moment);
             run.kill();
-            let known = match directory.join(".standfast").exists() {
+            let known = match directory.join(".standfast/standfast.redb").exists() {
                 true => tasks(directory),
                 false => vec![],
             };
