@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use standfast_domain::commit::{Commit, CommitResult, IndexScope, Scope, StoredRecord};
+use standfast_domain::commit::{Commit, CommitResult, Guard, IndexScope, Scope, StoredRecord};
 use standfast_domain::ids::TaskId;
 use standfast_domain::time::Time;
-use standfast_engine::ports::{IndexRange, LoadRequest, Store, StoreError, StoreHealth};
+use standfast_engine::ports::{
+    IndexRange, LoadRequest, ScopeContents, Store, StoreError, StoreHealth,
+};
 use standfast_tests::memory_store::MemoryStore;
 
 use crate::faults::InjectedFault;
@@ -209,6 +211,24 @@ impl Store for SimulatedStore {
             }
         };
         self.call(StoreCallKind::Write, work).await.map(drop)
+    }
+
+    async fn read_records(&self, scope: &Scope) -> Result<Vec<(String, StoredRecord)>, StoreError> {
+        let scope = scope.clone();
+        Ok(self.call(StoreCallKind::Read, move |_, store, _| store.records_now(&scope)).await?.1)
+    }
+
+    async fn replace(
+        &self,
+        scope: &Scope,
+        guard: &Guard,
+        contents: &ScopeContents,
+    ) -> Result<bool, StoreError> {
+        let (scope, guard, contents) = (scope.clone(), guard.clone(), contents.clone());
+        let work = move |_: &SimulatedProcess, store: &MemoryStore, _| {
+            store.replace_now(&scope, &guard, &contents)
+        };
+        Ok(self.call(StoreCallKind::Write, work).await?.1)
     }
 
     async fn now(&self) -> Result<Time, StoreError> {

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use standfast_domain::commit::{Commit, CommitResult, IndexScope, Scope, StoredRecord};
+use standfast_domain::commit::{Commit, CommitResult, Guard, IndexScope, Scope, StoredRecord};
 use standfast_domain::ids::TaskId;
 use standfast_domain::time::Time;
-use standfast_engine::ports::{IndexRange, LoadRequest, Store, StoreError, StoreHealth};
+use standfast_engine::ports::{
+    HistoryMark, IndexRange, LoadRequest, ScopeContents, Store, StoreError, StoreHealth,
+};
 
 /// What happens around calls; nothing does unless a test says so.
 #[async_trait]
@@ -21,6 +23,11 @@ pub trait StoreHook: Send + Sync + 'static {
 
     /// Comes after commits were written; its error is answered although they stand.
     async fn after_commit(&self, _: &[Commit]) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    /// Runs before replication is confirmed. Its error is returned instead.
+    fn before_confirm(&self) -> Result<(), StoreError> {
         Ok(())
     }
 
@@ -81,6 +88,32 @@ impl<H: StoreHook> Store for HookedStore<H> {
 
     async fn erase(&self, task: &TaskId, limit: usize) -> Result<bool, StoreError> {
         self.store.erase(task, limit).await
+    }
+
+    async fn read_records(&self, scope: &Scope) -> Result<Vec<(String, StoredRecord)>, StoreError> {
+        self.store.read_records(scope).await
+    }
+
+    async fn replace(
+        &self,
+        scope: &Scope,
+        guard: &Guard,
+        contents: &ScopeContents,
+    ) -> Result<bool, StoreError> {
+        self.store.replace(scope, guard, contents).await
+    }
+
+    async fn confirm(
+        &self,
+        home: IndexScope,
+        mark: Option<&HistoryMark>,
+    ) -> Result<(), StoreError> {
+        self.hook.before_confirm()?;
+        self.store.confirm(home, mark).await
+    }
+
+    async fn memory_used_percent(&self) -> Option<u8> {
+        self.store.memory_used_percent().await
     }
 
     async fn now(&self) -> Result<Time, StoreError> {

@@ -5,10 +5,14 @@ use std::ops::Bound;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use async_trait::async_trait;
-use standfast_domain::commit::{Commit, CommitId, CommitResult, IndexScope, Scope, StoredRecord};
+use standfast_domain::commit::{
+    Commit, CommitId, CommitResult, Guard, IndexScope, Scope, StoredRecord,
+};
 use standfast_domain::ids::TaskId;
 use standfast_domain::time::Time;
-use standfast_engine::ports::{BATCH_MAX, IndexRange, LoadRequest, Store, StoreError, StoreHealth};
+use standfast_engine::ports::{
+    BATCH_MAX, IndexRange, LoadRequest, ScopeContents, Store, StoreError, StoreHealth,
+};
 
 /// The record that makes a task exist for its claims; it is removed first.
 const HEADER: &str = "header";
@@ -89,6 +93,26 @@ impl MemoryStore {
             members.map_or(0, |members| members.len() as u64)
         };
         indexes.iter().map(count).collect()
+    }
+
+    pub fn records_now(&self, scope: &Scope) -> Vec<(String, StoredRecord)> {
+        self.contents().records.get(scope).cloned().into_iter().flatten().collect()
+    }
+
+    pub fn replace_now(&self, scope: &Scope, guard: &Guard, new: &ScopeContents) -> bool {
+        let mut contents = self.contents();
+        if contents.record(scope, &guard.field).map(|found| found.version) != guard.version {
+            return false;
+        }
+        contents.records.remove(scope);
+        contents.events.remove(scope);
+        if !new.records.is_empty() {
+            contents.records.insert(scope.clone(), new.records.iter().cloned().collect());
+        }
+        if !new.events.is_empty() {
+            contents.events.insert(scope.clone(), (0..).zip(new.events.iter().cloned()).collect());
+        }
+        true
     }
 
     pub fn erase_now(&self, task: &TaskId, limit: usize) -> bool {
@@ -264,6 +288,19 @@ impl Store for MemoryStore {
 
     async fn erase(&self, task: &TaskId, limit: usize) -> Result<bool, StoreError> {
         Ok(self.erase_now(task, limit))
+    }
+
+    async fn read_records(&self, scope: &Scope) -> Result<Vec<(String, StoredRecord)>, StoreError> {
+        Ok(self.records_now(scope))
+    }
+
+    async fn replace(
+        &self,
+        scope: &Scope,
+        guard: &Guard,
+        contents: &ScopeContents,
+    ) -> Result<bool, StoreError> {
+        Ok(self.replace_now(scope, guard, contents))
     }
 
     async fn now(&self) -> Result<Time, StoreError> {

@@ -50,6 +50,12 @@ pub enum CommandRejection {
     /// A queue of the plan has reached its maximum depth.
     #[error("accept the task: queue `{0}` has reached its maximum depth of {1} steps")]
     QueueFull(crate::ids::Queue, u64),
+    /// The store's remaining memory is reserved for existing tasks. Holds the percentage in use.
+    #[error(
+        "accept the task: the store's memory is {0}% full, and the rest is reserved for existing \
+         tasks; run `standfast purge` or raise the limit"
+    )]
+    StoreFull(u8),
     /// The attempt cannot be stopped by itself.
     #[error("stop attempt {attempt} of step `{step}`: {why}")]
     NotStoppable {

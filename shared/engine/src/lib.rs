@@ -48,6 +48,11 @@ impl EngineError {
 
     /// Returns whether the store is unavailable or read-only. The engine logs that once per outage.
     pub fn is_outage(&self) -> bool {
-        matches!(self, Self::Store(StoreError::Unavailable(_) | StoreError::ReadOnly(_)))
+        matches!(
+            self,
+            Self::Store(
+                StoreError::Unavailable(_) | StoreError::ReadOnly(_) | StoreError::Unreplicated(_)
+            )
+        )
     }
 }

@@ -2,11 +2,14 @@
 //!
 //! Stores move bytes and compare versions, and brokers move messages. Neither contains rules.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use standfast_domain::commit::{Commit, CommitResult, IndexScope, Scope, StoredRecord};
+use standfast_domain::commit::{
+    Commit, CommitId, CommitResult, Guard, IndexScope, Scope, StoredRecord,
+};
 use standfast_domain::ids::{Partition, Queue, TaskId};
 use standfast_domain::state::record::Key;
 use standfast_domain::time::Time;
@@ -14,6 +17,9 @@ use standfast_domain::time::Time;
 /// The most records, index entries or events that one call may name: a longer script
 /// would keep every other client of the store waiting.
 pub const BATCH_MAX: usize = 500;
+/// The percentage of the store's memory limit at which new tasks are rejected. The rest lets
+/// existing tasks finish.
+pub const MEMORY_PERCENT_MAX: u8 = 85;
 /// How long a read is retried while the store is unavailable.
 pub(crate) const READ_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -26,6 +32,9 @@ pub enum StoreError {
     /// The store refuses writes for want of room or by its role; reads may work.
     #[error("write to the store: {0}")]
     ReadOnly(String),
+    /// The primary may have applied a change, but a failover could lose it. Repeat the request.
+    #[error("replicate the change: {0}")]
+    Unreplicated(String),
     /// What is stored cannot be read; a person must look.
     #[error("read stored data: {0}")]
     Corrupt(String),
@@ -75,6 +84,42 @@ impl IndexRange {
     }
 }
 
+/// All records and events of one scope.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ScopeContents {
+    /// The records by field name, with their versions.
+    pub records: Vec<(String, StoredRecord)>,
+    /// The events, from number 0.
+    pub events: Vec<Vec<u8>>,
+}
+
+/// A point in a task's history that a caller has read or written.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HistoryMark {
+    /// The task.
+    pub task: TaskId,
+    /// The version of its header at that point.
+    pub version: CommitId,
+    /// The number of its events at that point.
+    pub events: u64,
+}
+
+/// The scopes and indexes of a store that are not empty.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Inventory {
+    /// The scopes with records or events.
+    pub scopes: BTreeSet<Scope>,
+    /// The indexes with entries.
+    pub indexes: BTreeSet<(IndexScope, String)>,
+}
+
+/// A store that can be copied, because it can list its contents.
+#[async_trait]
+pub trait ListableStore: Store {
+    /// Scans the whole store. The result is exact only if nothing writes meanwhile.
+    async fn inventory(&self) -> Result<Inventory, StoreError>;
+}
+
 /// What the store's operator should know; read by health and `doctor`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoreHealth {
@@ -87,6 +132,10 @@ pub struct StoreHealth {
     pub faults: Vec<String>,
     /// What is allowed but weaker than it could be, each a sentence.
     pub warnings: Vec<String>,
+    /// How many declared replicas are not connected.
+    pub replicas_missing: u32,
+    /// The percentage of the memory limit that is in use, if there is a limit.
+    pub memory_used_percent: Option<u8>,
 }
 
 /// Keeps records, events and indexes. Two adapters: Redis, and one file.
@@ -99,10 +148,9 @@ pub trait Store: Send + Sync {
         loads: &[LoadRequest],
     ) -> Result<(Time, Vec<Vec<Option<StoredRecord>>>), StoreError>;
 
-    /// Writes each commit wholly or not at all, in order, and gives the store's time. A commit
-    /// whose id already stands at its first event (or, without events, on its first written
-    /// record) was applied earlier and is answered as applied; so a call whose answer was lost
-    /// is simply made again.
+    /// Applies each commit atomically, those of one partition in order, and returns the store's
+    /// time. Idempotent: a commit whose ID is already on its first event (or, without events, on
+    /// its first written record) is reported as applied, possibly without returned records.
     async fn commit(&self, commits: &[Commit]) -> Result<(Time, Vec<CommitResult>), StoreError>;
 
     /// Reads up to `limit` events of a scope from number `from` on. A crash changes nothing.
@@ -134,6 +182,35 @@ pub trait Store: Send + Sync {
             && self.erase(task, BATCH_MAX).await?
         {}
         Ok(())
+    }
+
+    /// Reads all records of a scope in field order. This is not a snapshot.
+    async fn read_records(&self, scope: &Scope) -> Result<Vec<(String, StoredRecord)>, StoreError>;
+
+    /// Atomically replaces all records and events of a scope, keeping the given versions. Returns
+    /// false if the guard, on one of the scope's own records, does not hold. Indexes are unchanged.
+    /// Contents without events are accepted at the memory limit, because they free memory.
+    async fn replace(
+        &self,
+        scope: &Scope,
+        guard: &Guard,
+        contents: &ScopeContents,
+    ) -> Result<bool, StoreError>;
+
+    /// Waits until a failover can no longer lose what `home` holds now. Returns `Unreplicated` if
+    /// the replicas do not confirm, or if a failover has already lost `mark`. A task without events
+    /// counts as containing any mark. A store without declared replicas returns immediately.
+    async fn confirm(
+        &self,
+        _home: IndexScope,
+        _mark: Option<&HistoryMark>,
+    ) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    /// Returns the percentage of the memory limit that was recently in use, if there is a limit.
+    async fn memory_used_percent(&self) -> Option<u8> {
+        None
     }
 
     /// Reads the store's time with a round trip that also proves that it answers.

@@ -162,6 +162,10 @@ pub struct TaskBlockers {
     /// A process that the task needs but that is not running.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unattended: Option<MissingProcess>,
+    /// Why the store's replicas have not confirmed a side effect's intent. It is not sent until
+    /// they do.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unreplicated: Option<String>,
     /// This section as lines of text.
     pub text: Vec<String>,
 }

@@ -179,7 +179,8 @@ kinds! {
     BadHost, BAD_HOST, "bad_host", 421, "host not allowed";
     /// 429: a server limit was reached. See `retry_after_ms`.
     TooMany, TOO_MANY, "too_many", 429, "too many requests";
-    /// 429: a queue of the plan has reached its maximum depth. See `retry_after_ms`.
+    /// 429: a queue of the plan has reached its maximum depth, or the store is nearly full. See
+    /// `retry_after_ms`.
     QueueFull, QUEUE_FULL, "queue_full", 429, "queue full";
     /// 500: an internal error. `detail` contains an ID to search for in the server logs.
     Internal, INTERNAL, "internal", 500, "internal error";

@@ -60,7 +60,7 @@ async fn a_redis_configuration_error_fails_startup_without_retries() {
         (at("", &locked, ""), "requires a password"),
         (at(":wrong@", &locked, ""), "rejected the user or password"),
         (at("", &own.redis, "/99"), "database number in the URL does not exist"),
-        (at("", &cluster, ""), "it runs in cluster mode"),
+        (at("", &cluster, ""), "runs in cluster mode; use redis+cluster:"),
     ] {
         let mut process =
             ManagedProcess::start(&own, "refused", &["scheduler"], &[("STANDFAST_REDIS", &url)]);

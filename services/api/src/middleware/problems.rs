@@ -176,6 +176,10 @@ impl From<StoreError> for ApiError {
                     unavailable"); // the engine warns once
                 Self::unavailable(format!("failed to {}", plain(&error.to_string())))
             }
+            StoreError::Unreplicated(_) => Self::unavailable(format!(
+                "failed to {error}; it may have taken effect, so repeat the request until it \
+                 succeeds"
+            )),
             StoreError::Corrupt(_) | StoreError::Unversioned(_) => Self::internal(&error),
         }
     }
@@ -210,7 +214,7 @@ impl From<CommandRejection> for ApiError {
                 let problem = Problem::new(ProblemKind::AlreadyRunning, detail);
                 return Self::of(Problem { task: Some(task.to_string()), ..problem });
             }
-            CommandRejection::QueueFull(..) => {
+            CommandRejection::QueueFull(..) | CommandRejection::StoreFull(_) => {
                 let problem = Problem::new(ProblemKind::QueueFull, detail);
                 return Self::of(problem.with_retry_after_ms(RETRY_AFTER_MS));
             }

@@ -4,10 +4,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use async_trait::async_trait;
-use standfast_domain::commit::{Commit, CommitResult, IndexScope, Scope, StoredRecord};
+use standfast_domain::commit::{Commit, CommitResult, Guard, IndexScope, Scope, StoredRecord};
 use standfast_domain::ids::TaskId;
 use standfast_domain::time::Time;
-use standfast_engine::ports::{IndexRange, LoadRequest, Store, StoreError, StoreHealth};
+use standfast_engine::ports::{
+    IndexRange, LoadRequest, ScopeContents, Store, StoreError, StoreHealth,
+};
 
 /// Counts the calls to another store and keeps what was written.
 pub(crate) struct CountingStore<S> {
@@ -108,6 +110,19 @@ impl<S: Store> Store for CountingStore<S> {
     async fn erase(&self, task: &TaskId, limit: usize) -> Result<bool, StoreError> {
         self.note(format!("{task}: erased"));
         self.store.erase(task, limit).await
+    }
+
+    async fn read_records(&self, scope: &Scope) -> Result<Vec<(String, StoredRecord)>, StoreError> {
+        self.store.read_records(scope).await
+    }
+
+    async fn replace(
+        &self,
+        scope: &Scope,
+        guard: &Guard,
+        contents: &ScopeContents,
+    ) -> Result<bool, StoreError> {
+        self.store.replace(scope, guard, contents).await
     }
 
     async fn now(&self) -> Result<Time, StoreError> {

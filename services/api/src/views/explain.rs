@@ -107,6 +107,12 @@ pub(crate) fn view(
         stop: &facts.stop,
         flow: &facts.flow,
     });
+    if let Some(reason) = facts.unreplicated {
+        let line =
+            format!("side effects are not sent until the store's replicas confirm them: {reason}");
+        explanation.why.text.insert(0, line);
+        explanation.why.unreplicated = Some(reason);
+    }
     if let Some(descendants) = facts.descendants {
         add_tasks_below(&mut explanation, descendants);
     }

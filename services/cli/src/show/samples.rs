@@ -218,6 +218,7 @@ pub fn explain() -> TaskExplanation {
             ]),
         },
         why: TaskBlockers {
+            unreplicated: None,
             unattended: None,
             holds: vec![hold("pay", "failures")],
             waiting: Vec::new(),

@@ -12,7 +12,7 @@ use standfast_engine::dispatch::registry::{WorkerInfo, WorkerRegistry};
 use standfast_engine::installation::Installation;
 use standfast_engine::installation::schedulers;
 use standfast_engine::installation::webhooks::Webhook;
-use standfast_engine::ports::{Broker, MessageSource, QueueDepth, StoreHealth};
+use standfast_engine::ports::{Broker, MEMORY_PERCENT_MAX, MessageSource, QueueDepth, StoreHealth};
 use standfast_engine::{Engine, EngineError};
 use standfast_protocol::health::{DoctorCheck, Severity};
 
@@ -47,6 +47,9 @@ pub async fn store(args: &StoreArgs, blobs: Option<&str>, counts: bool) -> Vec<D
         let advice = "run a plan first, or pass --data or --redis";
         return vec![problem("store", Severity::Error, found, advice)];
     }
+    if let Err(failure) = stores::check_configuration(args).await {
+        return vec![fault("store", failure)];
+    }
     let engine = match stores::engine(args).await {
         Ok(engine) => engine,
         Err(failure) => return vec![fault("store", failure)],
@@ -54,6 +57,9 @@ pub async fn store(args: &StoreArgs, blobs: Option<&str>, counts: bool) -> Vec<D
     let mut checks = store_health(&engine).await;
     if checks.iter().any(|check| !check.ok && check.severity == Severity::Error) {
         return checks;
+    }
+    if args.redis.is_some() {
+        checks.push(writes(&engine, args.replicas.redis_replicas).await);
     }
     checks.push(clock(&engine).await);
     if args.redis.is_some() {
@@ -107,7 +113,29 @@ fn health_checks(health: StoreHealth) -> Vec<DoctorCheck> {
     checks.extend(health.durability_risks.into_iter().map(risk));
     checks.extend(health.faults.into_iter().map(fault));
     checks.extend(health.warnings.into_iter().map(warning));
+    checks.extend(health.memory_used_percent.map(memory));
     checks
+}
+
+fn memory(percent: u8) -> DoctorCheck {
+    let effect = match percent {
+        ..MEMORY_PERCENT_MAX => return passed_check("memory", format!("{percent}% of the limit")),
+        MEMORY_PERCENT_MAX..100 => "new tasks are rejected",
+        100.. => "tasks can only be cancelled or purged",
+    };
+    let advice = "raise maxmemory, or delete finished tasks with `standfast purge`";
+    problem("memory", Severity::Error, format!("{percent}% of the limit: {effect}"), advice)
+}
+
+/// Checks that every partition accepts a write, and that the declared replicas confirm it.
+async fn writes(engine: &Engine, replicas: Option<u32>) -> DoctorCheck {
+    match (engine.probe_writes().await, replicas) {
+        (Err(error), _) => problem("writes", Severity::Error, format!("failed to {error}"), ""),
+        (Ok(()), Some(replicas @ 1..)) => {
+            passed_check("writes", format!("confirmed by {}", count(replicas.into(), "replica")))
+        }
+        (Ok(()), _) => passed_check("writes", "accepted".to_owned()),
+    }
 }
 
 /// Reports whether acknowledged writes are durable.
@@ -115,7 +143,7 @@ fn durability(risks: &[String]) -> DoctorCheck {
     if risks.is_empty() {
         return passed_check(
             "durability",
-            "full: writes reach disk before they are acknowledged".to_owned(),
+            "full: the record of a side effect is safe before it is sent".to_owned(),
         );
     }
     let found = "relaxed: the store may lose acknowledged writes, so steps with checkable or \
@@ -351,6 +379,7 @@ mod tests {
             durability_risks: vec!["set appendfsync always".into()],
             faults: vec!["set maxmemory-policy noeviction".into()],
             warnings: vec!["raise maxmemory".into()],
+            ..StoreHealth::default()
         };
         let checks = health_checks(health);
         let severities: Vec<_> = checks.iter().map(|check| (check.ok, check.severity)).collect();
@@ -413,6 +442,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let args = StoreArgs {
             redis: None,
+            replicas: stores::ReplicaArgs::default(),
             redis_prefix: stores::PREFIX.to_owned(),
             data: dir.path().join("state"),
         };

@@ -53,9 +53,11 @@ pub fn admin_addr(text: &str) -> Result<SocketAddr, String> {
 /// Options shared by `api`, `scheduler` and `worker`.
 #[derive(Args, Clone, Debug)]
 pub struct InstallationArgs {
-    /// Redis URL, such as redis://user:password@host:6379/0. Use rediss:// for TLS
     #[arg(long, env = "STANDFAST_REDIS", value_name = "URL", hide_env_values = true)]
+    #[arg(help = stores::REDIS_HELP)]
     redis: String,
+    #[command(flatten)]
+    replicas: stores::ReplicaArgs,
     /// Prefix for Redis keys
     #[arg(long, env = "STANDFAST_REDIS_PREFIX", value_name = "NAME", hide_env_values = true)]
     #[arg(default_value = stores::PREFIX)]
@@ -152,7 +154,16 @@ async fn connect(
     wait: Option<Duration>,
     allow_private_addresses: bool,
 ) -> Result<(ServiceDependencies, Arc<RabbitBroker>), CliError> {
-    let store = Arc::new(stores::redis(&args.redis, &args.redis_prefix)?);
+    let store = Arc::new(stores::redis(&args.redis, &args.redis_prefix, args.replicas)?);
+    if store.can_fail_over()
+        && args.replicas.redis_replicas.is_none()
+        && !args.accept_relaxed_durability
+    {
+        let missing = "--redis-replicas is required with Sentinel and Redis Cluster";
+        return Err(
+            CliError::usage(missing).and("set it to the number of replicas of each primary")
+        );
+    }
     wait_for_redis(&store, START_WAIT).await?;
     let settings = brokers::settings(&args.broker)
         .map_err(|fault| CliError::usage(format!("failed to {fault}")))?;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use clap::Args;
 use standfast_brokers::in_process::InProcessBroker;
-use standfast_engine::ports::Store;
+use standfast_engine::ports::{ListableStore, Store};
 use standfast_engine::runtime::time::{SystemClock, SystemRandom};
 use standfast_engine::{Engine, EngineError};
 use standfast_stores::redb::{RedbOpenError, RedbStore};
-use standfast_stores::redis::{RedisOptions, RedisStore};
+use standfast_stores::redis::{RedisOptions, RedisStartupError, RedisStore};
 
 use crate::failure::CliError;
 
@@ -18,12 +18,27 @@ pub const DATA_DEFAULT: &str = "./.standfast";
 /// The default prefix of keys and queue names.
 pub const PREFIX: &str = "standfast";
 
+/// The help of `--redis`.
+pub const REDIS_HELP: &str = "Redis URL: redis://user:password@host:6379/0, \
+    redis+sentinel://host,host/NAME or redis+cluster://host,host. Use rediss for TLS";
+
+/// The declared replicas.
+#[derive(Args, Clone, Copy, Debug, Default)]
+pub struct ReplicaArgs {
+    /// How many replicas each Redis primary has. Side effects, cancellations and approvals then
+    /// wait until all of them have the change
+    #[arg(long, env = "STANDFAST_REDIS_REPLICAS", value_name = "COUNT", hide_env_values = true)]
+    pub redis_replicas: Option<u32>,
+}
+
 /// Store connection options.
 #[derive(Args, Clone, Debug)]
 pub struct StoreArgs {
-    /// Redis URL, such as redis://user:password@host:6379/0. Use rediss:// for TLS
     #[arg(long, env = "STANDFAST_REDIS", value_name = "URL", hide_env_values = true)]
+    #[arg(help = REDIS_HELP)]
     pub redis: Option<String>,
+    #[command(flatten)]
+    pub replicas: ReplicaArgs,
     /// Prefix for Redis keys
     #[arg(long, env = "STANDFAST_REDIS_PREFIX", hide_env_values = true, value_name = "NAME")]
     #[arg(default_value = PREFIX)]
@@ -35,16 +50,29 @@ pub struct StoreArgs {
 }
 
 /// Opens the store.
-pub async fn open(args: &StoreArgs) -> Result<Arc<dyn Store>, CliError> {
+pub async fn open(args: &StoreArgs) -> Result<Arc<dyn ListableStore>, CliError> {
     match &args.redis {
-        Some(url) => Ok(Arc::new(redis(url, &args.redis_prefix)?)),
+        Some(url) => Ok(Arc::new(redis(url, &args.redis_prefix, args.replicas)?)),
         None => Ok(Arc::new(folder(args.data.clone()).await?)),
     }
 }
 
+/// Fails if Redis rejects the credentials or does not match its URL. An outage is not reported.
+pub async fn check_configuration(args: &StoreArgs) -> Result<(), CliError> {
+    let Some(url) = &args.redis else { return Ok(()) };
+    match redis(url, &args.redis_prefix, args.replicas)?.check_startup().await {
+        Ok(()) | Err(RedisStartupError::Store(_)) => Ok(()),
+        Err(error) => Err(CliError::new(format!("failed to {error}"))),
+    }
+}
+
 /// Creates a Redis store without connecting.
-pub fn redis(url: &str, prefix: &str) -> Result<RedisStore, CliError> {
-    let options = RedisOptions { prefix: prefix.to_owned(), ..RedisOptions::new(url) };
+pub fn redis(url: &str, prefix: &str, replicas: ReplicaArgs) -> Result<RedisStore, CliError> {
+    let options = RedisOptions {
+        prefix: prefix.to_owned(),
+        replicas: replicas.redis_replicas,
+        ..RedisOptions::new(url)
+    };
     RedisStore::open(&options).map_err(|error| CliError::new(format!("failed to {error}")))
 }
 

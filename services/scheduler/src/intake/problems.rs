@@ -48,7 +48,7 @@ pub(super) fn refusal_problem(refusal: &CommandRejection) -> IntakeError {
                 ..problem
             }));
         }
-        CommandRejection::QueueFull(..) => ProblemKind::QueueFull,
+        CommandRejection::QueueFull(..) | CommandRejection::StoreFull(_) => ProblemKind::QueueFull,
         CommandRejection::NotClaimable { .. }
         | CommandRejection::PermitRequired(_)
         | CommandRejection::Throttled(_)

@@ -143,6 +143,9 @@ pub struct Commit {
     pub indexes: Vec<IndexChange>,
     /// Fields whose records come back with the answer, whether applied or refused.
     pub returns: Vec<String>,
+    /// True if a store that has reached its memory limit should still accept it, because it helps
+    /// to end or delete a task.
+    pub may_exceed_limit: bool,
 }
 
 impl Commit {
@@ -157,6 +160,7 @@ impl Commit {
             events: Vec::new(),
             indexes: Vec::new(),
             returns: Vec::new(),
+            may_exceed_limit: false,
         }
     }
 

@@ -104,6 +104,7 @@ pub fn stage(
         events: encoded,
         indexes: index_changes(view, &changes),
         returns: returns.iter().map(Key::field).collect(),
+        may_exceed_limit: view.header().is_ok_and(|header| header.phase != Phase::Main),
     };
     let (wakes, recalls) = (wakes(view, &changes)?, cancel_notices(view, &changes, events)?);
     let (outgoing, freed_slots) = (outgoing(&changes), freed_slots(view.task(), &changes));

@@ -11,6 +11,7 @@ pub mod fork;
 pub mod functions;
 pub mod leases;
 pub mod permissions;
+mod replication;
 mod rewind;
 pub mod sources;
 pub(crate) mod steps;

@@ -9,14 +9,18 @@ use std::sync::{Arc, OnceLock};
 use async_trait::async_trait;
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
-use standfast_domain::commit::{Commit, CommitId, CommitResult, IndexScope, Scope, StoredRecord};
+use standfast_domain::commit::{
+    Commit, CommitId, CommitResult, Guard, IndexScope, Scope, StoredRecord,
+};
 use standfast_domain::ids::TaskId;
 use standfast_domain::json::{OUTPUT_INLINE_BYTES_MAX, PLAN_BYTES_MAX};
 use standfast_domain::state::record::{FIRST_FORMAT, Key, Record};
 use standfast_domain::time::Time;
 
 use super::{BlobError, BlobStore};
-use crate::ports::{IndexRange, LoadRequest, Store, StoreError, StoreHealth};
+use crate::ports::{
+    HistoryMark, IndexRange, LoadRequest, ScopeContents, Store, StoreError, StoreHealth,
+};
 
 /// Bytes of an input or result that stays in the store: an inline output and its envelope.
 const VALUE_BYTES_MAX: usize = OUTPUT_INLINE_BYTES_MAX + 64;
@@ -158,6 +162,31 @@ impl Store for BlobBackedStore {
 
     async fn erase_remains(&self, task: &TaskId) -> Result<(), StoreError> {
         self.store.erase_remains(task).await
+    }
+
+    async fn read_records(&self, scope: &Scope) -> Result<Vec<(String, StoredRecord)>, StoreError> {
+        self.store.read_records(scope).await
+    }
+
+    async fn replace(
+        &self,
+        scope: &Scope,
+        guard: &Guard,
+        contents: &ScopeContents,
+    ) -> Result<bool, StoreError> {
+        self.store.replace(scope, guard, contents).await
+    }
+
+    async fn confirm(
+        &self,
+        home: IndexScope,
+        mark: Option<&HistoryMark>,
+    ) -> Result<(), StoreError> {
+        self.store.confirm(home, mark).await
+    }
+
+    async fn memory_used_percent(&self) -> Option<u8> {
+        self.store.memory_used_percent().await
     }
 
     async fn now(&self) -> Result<Time, StoreError> {

@@ -39,6 +39,10 @@ impl<W: Worker> Feed<W> {
         acker: Option<Box<dyn Acker>>,
         slot: OwnedSemaphorePermit,
     ) {
+        // A failover may have lost the claim of an attempt that is still running here.
+        if acker.is_none() && lock(&self.running).contains(&message) {
+            return;
+        }
         // Listen first: a cancellation can arrive before the claim's response.
         let notices = &self.dispatcher.cancel_notices;
         let listener = notices.listen(&message.task, &message.step, message.attempt);

@@ -10,12 +10,13 @@ use standfast_domain::queries::stop_plan::Settlement;
 use standfast_domain::rules::permissions::Identity;
 use standfast_domain::state::outcome::Artifact;
 use standfast_domain::state::record::{
-    Definition, EffectClass, Fork, Key, LIST_CHUNK, Record, StopMode,
+    Definition, EffectClass, EffectStatus, Fork, Key, LIST_CHUNK, Record, StopMode,
 };
 
 use crate::commands::children::TasksBelow;
 use crate::commands::stopping::StopPlanSnapshot;
 use crate::dispatch::registry::{WorkerInfo, WorkerRegistry};
+use crate::ports::StoreError;
 use crate::queries::approvals::{Reapprovals, reapprovals};
 use crate::queries::artifacts::list_artifacts;
 use crate::queries::children::{descendant_totals, find_blocked_children};
@@ -72,6 +73,8 @@ pub struct Explanation {
     pub flow: FlowStatus,
     /// The result or error of a finished task, unless its records are damaged.
     pub result: Option<ResultStatus>,
+    /// Why the intents of its in-flight side effects are not replicated, if they are not.
+    pub unreplicated: Option<String>,
 }
 
 /// The limits and queue settings that delay a task's steps.
@@ -134,12 +137,31 @@ pub async fn explain_task(
         stop: stop_status(engine, &summary).await?,
         descendants: descendant_totals(engine, base).await?,
         result: final_result(engine, base).await?,
+        unreplicated: unreplicated(engine, base, &pending_effects).await?,
         definitions,
         pending_effects,
         confirmed_effects,
         questions,
         summary,
     })
+}
+
+/// Runs the check that a worker's side effect waits for.
+async fn unreplicated(
+    engine: &Engine,
+    base: &TaskRecords,
+    pending: &[RecordedEffect],
+) -> Result<Option<String>, EngineError> {
+    let waits = |it: &RecordedEffect| {
+        it.effect.status == EffectStatus::InFlight && it.effect.class.needs_durable_store()
+    };
+    if !pending.iter().any(waits) {
+        return Ok(None);
+    }
+    match engine.confirm_task(&base.task).await {
+        Err(EngineError::Store(StoreError::Unreplicated(reason))) => Ok(Some(reason)),
+        other => other.map(|()| None),
+    }
 }
 
 async fn final_result(

@@ -7,6 +7,7 @@ mod limits;
 mod queue_settings;
 mod queues;
 mod records;
+mod replication;
 mod singletons;
 mod statistics;
 mod webhooks;
@@ -96,9 +97,17 @@ impl Engine {
         task: &TaskId,
         command: Command,
         actor: Principal,
-        wants: Vec<Key>,
+        mut wants: Vec<Key>,
     ) -> Result<ExecutionResult, EngineError> {
-        match self.execute_with_chained_claim(task, command, actor, wants, None).await {
+        let needs_replication = command.needs_replication(&actor);
+        if needs_replication && !wants.contains(&Key::Header) {
+            wants.push(Key::Header);
+        }
+        let result = self.execute_with_chained_claim(task, command, actor, wants, None).await;
+        if needs_replication {
+            Box::pin(self.confirm_result(task, &result)).await?;
+        }
+        match result {
             Err(EngineError::Refused(CommandRejection::BudgetExhausted(shortfall))) => {
                 Err(Box::pin(self.report_shortfall(shortfall)).await)
             }

@@ -386,13 +386,18 @@ impl Lane {
     async fn commit_all(&mut self, ready: Vec<(TaskBatch, Box<DecidedBatch>)>) -> Vec<TaskBatch> {
         let mut more = Vec::new();
         let mut rest = ready.into_iter().peekable();
-        while rest.peek().is_some() {
-            let mut part = Vec::with_capacity(rest.len());
+        // A full store accepts the commits of ending tasks, but only in a call of their own.
+        let is_healthy = self.core.store_monitor.is_healthy();
+        let is_apart = |decided: &DecidedBatch| {
+            !is_healthy && decided.staged.as_ref().is_some_and(|it| it.commit.may_exceed_limit)
+        };
+        while let Some((_, first)) = rest.peek() {
+            let (apart, mut part) = (is_apart(first), Vec::with_capacity(rest.len()));
             let mut weight = 0;
             while let Some((_, decided)) = rest.peek() {
                 let next =
                     decided.staged.as_ref().map_or(0, |staged| outbox::weight(&staged.commit));
-                if !part.is_empty() && weight + next > BATCH_MAX {
+                if !part.is_empty() && (weight + next > BATCH_MAX || is_apart(decided) != apart) {
                     break;
                 }
                 weight += next;

@@ -8,11 +8,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use standfast_domain::commit::{Commit, CommitResult, IndexScope, Scope, StoredRecord};
+use standfast_domain::commit::{Commit, CommitResult, Guard, IndexScope, Scope, StoredRecord};
 use standfast_domain::ids::TaskId;
 use standfast_domain::time::Time;
 
-use crate::ports::{Clock, IndexRange, LoadRequest, Store, StoreError, StoreHealth};
+use crate::ports::{
+    Clock, HistoryMark, IndexRange, LoadRequest, ScopeContents, Store, StoreError, StoreHealth,
+};
 
 /// A read that failed within this span did not wait for an answer.
 const FAST_FAILURE_MAX: Duration = Duration::from_secs(1);
@@ -76,8 +78,10 @@ impl StoreMonitor {
         let trouble = match error {
             StoreError::Unavailable(_) => StoreOutage::Unavailable,
             StoreError::ReadOnly(_) => StoreOutage::ReadOnly,
-            // one record's trouble, told where it is read
-            StoreError::Corrupt(_) | StoreError::Unversioned(_) => return,
+            // These concern one request, whose caller reports them.
+            StoreError::Corrupt(_) | StoreError::Unversioned(_) | StoreError::Unreplicated(_) => {
+                return;
+            }
         };
         self.failures.fetch_add(1, Ordering::Relaxed);
         let mut state = self.lock();
@@ -182,7 +186,9 @@ impl Store for MonitoredStore {
     async fn commit(&self, commits: &[Commit]) -> Result<(Time, Vec<CommitResult>), StoreError> {
         let proof = |(_, given): &(Time, Vec<CommitResult>)| {
             let mut pairs = commits.iter().zip(given);
-            match pairs.any(|(commit, answer)| answer.applied && proves_write(commit)) {
+            match pairs.any(|(commit, answer)| {
+                answer.applied && !commit.may_exceed_limit && proves_write(commit)
+            }) {
                 true => StoreAccess::Write,
                 false => StoreAccess::Read,
             }
@@ -216,6 +222,32 @@ impl Store for MonitoredStore {
 
     async fn erase_remains(&self, task: &TaskId) -> Result<(), StoreError> {
         self.observe(self.store.erase_remains(task), proves_read).await
+    }
+
+    async fn read_records(&self, scope: &Scope) -> Result<Vec<(String, StoredRecord)>, StoreError> {
+        self.read(|| self.store.read_records(scope)).await
+    }
+
+    async fn replace(
+        &self,
+        scope: &Scope,
+        guard: &Guard,
+        contents: &ScopeContents,
+    ) -> Result<bool, StoreError> {
+        self.observe(self.store.replace(scope, guard, contents), proves_read).await
+    }
+
+    /// A missing replica is not an outage of the store, so failures are not recorded.
+    async fn confirm(
+        &self,
+        home: IndexScope,
+        mark: Option<&HistoryMark>,
+    ) -> Result<(), StoreError> {
+        self.store.confirm(home, mark).await
+    }
+
+    async fn memory_used_percent(&self) -> Option<u8> {
+        self.store.memory_used_percent().await
     }
 
     async fn now(&self) -> Result<Time, StoreError> {

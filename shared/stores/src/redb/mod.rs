@@ -24,10 +24,13 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use async_trait::async_trait;
-use standfast_domain::commit::{Commit, CommitResult, IndexScope, Scope, StoredRecord};
+use standfast_domain::commit::{Commit, CommitResult, Guard, IndexScope, Scope, StoredRecord};
 use standfast_domain::ids::TaskId;
 use standfast_domain::time::{Span, Time};
-use standfast_engine::ports::{IndexRange, LoadRequest, Store, StoreError, StoreHealth};
+use standfast_engine::ports::{
+    IndexRange, Inventory, ListableStore, LoadRequest, ScopeContents, Store, StoreError,
+    StoreHealth,
+};
 
 use self::file::DatabaseFile;
 use self::writer::{WriteJob, WriterThread};
@@ -187,6 +190,22 @@ impl Store for RedbStore {
         self.writer.run_job(|reply| WriteJob::Erase { task, limit, reply }).await
     }
 
+    async fn read_records(&self, scope: &Scope) -> Result<Vec<(String, StoredRecord)>, StoreError> {
+        let scope = scope.clone();
+        let stored = self.read(move |database| read::all_records(database, &scope)).await?;
+        stored.into_iter().map(|(field, record)| Ok((field, tables::decode(record)?))).collect()
+    }
+
+    async fn replace(
+        &self,
+        scope: &Scope,
+        guard: &Guard,
+        contents: &ScopeContents,
+    ) -> Result<bool, StoreError> {
+        let replacement = Box::new((scope.clone(), guard.clone(), contents.clone()));
+        self.writer.run_job(|reply| WriteJob::Replace { replacement, reply }).await
+    }
+
     async fn now(&self) -> Result<Time, StoreError> {
         self.read(read::latest).await?;
         Ok(self.latest.now())
@@ -207,5 +226,22 @@ impl Store for RedbStore {
             ));
         }
         Ok(health)
+    }
+}
+
+#[async_trait]
+impl ListableStore for RedbStore {
+    async fn inventory(&self) -> Result<Inventory, StoreError> {
+        let (scopes, indexes) = self.read(read::names).await?;
+        let index = |(home, index): (String, String)| {
+            Ok((tables::parse_scope(&home)?.index_scope(), index))
+        };
+        Ok(Inventory {
+            scopes: scopes
+                .iter()
+                .map(|name| tables::parse_scope(name))
+                .collect::<Result<_, _>>()?,
+            indexes: indexes.into_iter().map(index).collect::<Result<_, StoreError>>()?,
+        })
     }
 }

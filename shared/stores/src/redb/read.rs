@@ -1,5 +1,6 @@
 //! What is read from a snapshot. Each function opens one, so all it gives is of one moment.
 
+use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use ::redb::{Database, Error, ReadableDatabase, ReadableTable};
@@ -35,6 +36,51 @@ pub(super) fn fields(
         Ok(table.get((&*scope, field.as_str()))?.map(|bytes| bytes.value().to_vec()))
     };
     fields.iter().map(record).collect()
+}
+
+/// Returns all records of a scope as they are stored.
+pub(super) fn all_records(
+    database: &Database,
+    scope: &Scope,
+) -> Result<Vec<(String, Vec<u8>)>, Error> {
+    let table = database.begin_read()?.open_table(RECORDS)?;
+    let scope = scope_name(scope);
+    let next = format!("{scope}\0");
+    let found = table.range((&*scope, "")..(next.as_str(), ""))?;
+    found
+        .map(|entry| {
+            let (key, record) = entry?;
+            Ok((key.value().1.to_owned(), record.value().to_vec()))
+        })
+        .collect()
+}
+
+/// The names of scopes, and of indexes with their scopes.
+type Names = (BTreeSet<String>, Vec<(String, String)>);
+
+/// Returns the names of all scopes and indexes.
+pub(super) fn names(database: &Database) -> Result<Names, Error> {
+    let snapshot = database.begin_read()?;
+    let (records, events) = (snapshot.open_table(RECORDS)?, snapshot.open_table(EVENTS)?);
+    let mut scopes = BTreeSet::new();
+    let mut from = String::new();
+    while let Some(entry) = records.range((from.as_str(), "")..)?.next().transpose()? {
+        let scope = entry.0.value().0.to_owned();
+        from = format!("{scope}\0");
+        scopes.insert(scope);
+    }
+    from.clear();
+    while let Some(entry) = events.range((from.as_str(), 0)..)?.next().transpose()? {
+        let scope = entry.0.value().0.to_owned();
+        from = format!("{scope}\0");
+        scopes.insert(scope);
+    }
+    let mut indexes = Vec::new();
+    for entry in snapshot.open_table(SIZES)?.iter()? {
+        let (key, _) = entry?;
+        indexes.push((key.value().0.to_owned(), key.value().1.to_owned()));
+    }
+    Ok((scopes, indexes))
 }
 
 /// Gives a page of events.

@@ -2,6 +2,7 @@
 
 use ::redb::{ReadableTable, TableDefinition, WriteTransaction};
 use standfast_domain::commit::{CommitId, IndexScope, Scope, StoredRecord};
+use standfast_domain::ids::{Partition, TaskId};
 use standfast_engine::ports::StoreError;
 
 /// (scope, field) -> version in 8 bytes, big endian, and the record.
@@ -51,6 +52,18 @@ pub(super) fn index_scope_name(index_scope: IndexScope) -> String {
     match index_scope {
         IndexScope::Partition(partition) => format!("p{:02x}", partition.number()),
         IndexScope::Installation => "sys".to_owned(),
+    }
+}
+
+/// Parses what [`scope_name`] returns.
+pub(super) fn parse_scope(name: &str) -> Result<Scope, StoreError> {
+    let partition = name.strip_prefix('p').and_then(|hex| u8::from_str_radix(hex, 16).ok());
+    match (name, partition.and_then(Partition::new)) {
+        ("sys", _) => Ok(Scope::Installation),
+        (_, Some(partition)) => Ok(Scope::Partition(partition)),
+        (_, None) => TaskId::parse(name)
+            .map(Scope::Task)
+            .map_err(|_| StoreError::Corrupt(format!("unknown scope `{name}`"))),
     }
 }
 

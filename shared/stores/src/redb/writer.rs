@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
 use ::redb::{Database, Error, ReadableTable, Table, WriteTransaction};
-use standfast_domain::commit::{Commit, CommitResult, Scope};
+use standfast_domain::commit::{Commit, CommitResult, Guard, Scope};
 use standfast_domain::ids::TaskId;
 use standfast_domain::time::Time;
-use standfast_engine::ports::StoreError;
+use standfast_engine::ports::{ScopeContents, StoreError};
 use tokio::sync::oneshot;
 
 use super::MonotonicTime;
@@ -35,6 +35,8 @@ pub(super) enum WriteJob {
     Commit { commits: Vec<Commit>, reply: WriteReply<(Time, Vec<CommitResult>)> },
     /// A step of an erasure.
     Erase { task: TaskId, limit: usize, reply: WriteReply<bool> },
+    /// The replacement of a scope, if a guard holds.
+    Replace { replacement: Box<(Scope, Guard, ScopeContents)>, reply: WriteReply<bool> },
 }
 
 /// Whether a commit is stored, and the records it returns.
@@ -43,7 +45,7 @@ type EncodedCommitAnswer = (bool, Vec<Option<Vec<u8>>>);
 /// An answer that waits for the transaction to be on disk.
 enum WriteAnswer {
     Commit(Vec<EncodedCommitAnswer>),
-    Erase(bool),
+    Flag(bool),
 }
 
 /// The way to the thread.
@@ -115,11 +117,14 @@ fn answer(group: Vec<WriteJob>, outcome: Result<(Time, Vec<WriteAnswer>), StoreE
             (WriteJob::Commit { reply, .. }, WriteAnswer::Commit(answers)) => {
                 let _ = reply.send(decode(answers).map(|answers| (time, answers)));
             }
-            (WriteJob::Erase { reply, .. }, WriteAnswer::Erase(left)) => {
-                let _ = reply.send(Ok(left));
+            (
+                WriteJob::Erase { reply, .. } | WriteJob::Replace { reply, .. },
+                WriteAnswer::Flag(flag),
+            ) => {
+                let _ = reply.send(Ok(flag));
             }
-            (WriteJob::Commit { .. }, WriteAnswer::Erase(_))
-            | (WriteJob::Erase { .. }, WriteAnswer::Commit(_)) => {
+            (WriteJob::Commit { .. }, WriteAnswer::Flag(_))
+            | (WriteJob::Erase { .. } | WriteJob::Replace { .. }, WriteAnswer::Commit(_)) => {
                 unreachable!("replies must match the order of jobs")
             }
         }
@@ -129,7 +134,9 @@ fn answer(group: Vec<WriteJob>, outcome: Result<(Time, Vec<WriteAnswer>), StoreE
 fn refuse(job: WriteJob, error: &StoreError) {
     match job {
         WriteJob::Commit { reply, .. } => drop(reply.send(Err(error.clone()))),
-        WriteJob::Erase { reply, .. } => drop(reply.send(Err(error.clone()))),
+        WriteJob::Erase { reply, .. } | WriteJob::Replace { reply, .. } => {
+            drop(reply.send(Err(error.clone())))
+        }
     }
 }
 
@@ -156,7 +163,13 @@ fn write_group(
                     WriteAnswer::Commit(open.commits(commits, &mut changed)?)
                 }
                 WriteJob::Erase { task, limit, .. } => {
-                    WriteAnswer::Erase(open.erase(task, *limit, &mut changed)?)
+                    WriteAnswer::Flag(open.erase(task, *limit, &mut changed)?)
+                }
+                WriteJob::Replace { replacement, .. } => {
+                    let (scope, guard, contents) = &**replacement;
+                    let replaced = open.replace(&scope_name(scope), guard, contents)?;
+                    changed |= replaced;
+                    WriteAnswer::Flag(replaced)
                 }
             });
         }
@@ -312,6 +325,32 @@ impl<'a> OpenTables<'a> {
         }
         *changed = *changed || room < limit.max(1) || !numbers.is_empty();
         Ok(!self.fields_from(&scope, 1)?.is_empty() || !self.numbers_from(&scope, 1)?.is_empty())
+    }
+
+    fn replace(
+        &mut self,
+        scope: &str,
+        guard: &Guard,
+        contents: &ScopeContents,
+    ) -> Result<bool, Error> {
+        let found = self.records.get((scope, guard.field.as_str()))?;
+        if found.and_then(|record| tables::version(record.value())) != guard.version {
+            return Ok(false);
+        }
+        for field in self.fields_from(scope, usize::MAX)? {
+            self.records.remove((scope, field.as_str()))?;
+        }
+        for number in self.numbers_from(scope, usize::MAX)? {
+            self.events.remove((scope, number))?;
+        }
+        for (field, record) in &contents.records {
+            let stored = tables::encode(record.version, &record.bytes);
+            self.records.insert((scope, field.as_str()), stored.as_slice())?;
+        }
+        for (number, event) in (0..).zip(&contents.events) {
+            self.events.insert((scope, number), event.as_slice())?;
+        }
+        Ok(true)
     }
 
     fn fields_from(&self, scope: &str, limit: usize) -> Result<Vec<String>, Error> {

@@ -3,7 +3,8 @@
 --
 -- KEYS: the clock, then for each commit: records (hash), events (list), the records of another task
 --       for each guard over one, one key for each run of index changes.
--- ARGV: the caller's latest time, the number of commits, then for each commit
+-- ARGV: the caller's latest time, the number of commits, flags (1: use this server's clock; 2: write
+--       even at the memory limit), then for each commit
 --         id, seven 16-bit numbers in one text (how many guards, guards over other tasks, puts,
 --         removes, events, runs and returns), guard fields, guard versions ('' demands absence),
 --         field, version and replacement ('' for none) of each guard over another task, put fields
@@ -11,7 +12,8 @@
 --         its signed size (+n adds, -n removes) and members (adds: with the score before each), and
 --         fields to return.
 --       Each part lies in one piece, so that `unpack(ARGV, from, to)` needs no table of its own.
--- Gives {time, {applied, records...}, ...}; an absent record is nil.
+-- Returns {time, {outcome, records...}, ...}; an absent record is nil. The outcome is 0 if the commit
+-- was rejected, 1 if it was applied, and 2 if an earlier call had applied it.
 --
 -- Within a commit, what can fail for a key of the wrong type comes first, so that nothing is
 -- written by halves: events where the guards have read the records, else records after the log's
@@ -25,7 +27,13 @@ local CHUNK = 500
 local call, pick, piece = redis.call, unpack, string.sub
 local ARGV, KEYS = ARGV, KEYS
 
-local key, arg = 2, 3
+local key, arg = 2, 4
+local flags = tonumber(ARGV[3])
+
+-- Redis checks its memory limit only at a script's first write, and never rejects a deletion.
+if flags >= 2 then
+  call('HDEL', KEYS[2], '')
+end
 
 -- Gives what the last command said.
 local function chunked(command, name, from, to)
@@ -126,7 +134,7 @@ local function apply()
     answer = call('HMGET', records, pick(ARGV, arg, arg + returns - 1))
     arg = arg + returns
   end
-  table.insert(answer, 1, (writing or standing) and 1 or 0)
+  table.insert(answer, 1, writing and 1 or standing and 2 or 0)
   return answer
 end
 
@@ -138,7 +146,7 @@ end
 -- The time never goes back: it is the latest of Redis's clock, the latest stored by any process
 -- and the caller's own. Storing it must not fail the call (out of memory, after commits that
 -- were all refused): the next one stores it.
-local time = call('TIME')
+local time = flags % 2 == 1 and call('TIME') or { 0, 0 }
 local last = tonumber(call('GET', KEYS[1]) or 0) or 0
 local now = math.max(time[1] * 1000 + math.floor(time[2] / 1000), tonumber(ARGV[1]), last)
 if now > last then

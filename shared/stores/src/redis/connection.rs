@@ -14,27 +14,29 @@
 //! queued behind another caller's, for that one.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
-use ::redis::aio::MultiplexedConnection;
-use ::redis::{AsyncConnectionConfig, Client, RedisResult};
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use standfast_engine::ports::StoreError;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
+use super::link::{Connector, Link, SentinelLookup};
 use super::reply_parser::classify_error;
+use super::topology::{SentinelGroup, Topology};
 
 /// The pause after the first failed attempt to connect.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 /// The longest pause between attempts: how late a Redis that came back may be noticed.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// How often the Sentinels are asked whether the primary has changed.
+const SENTINEL_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A connection, and which one it is.
 #[derive(Clone)]
 pub(super) struct RedisConnection {
-    pub(super) connection: MultiplexedConnection,
+    pub(super) link: Link,
     number: u64,
     since: Instant,
 }
@@ -65,8 +67,7 @@ fn pauses() -> ExponentialBackoff {
 
 /// Hands out the shared connection.
 pub(super) struct SharedRedisConnection {
-    client: Client,
-    config: AsyncConnectionConfig,
+    pub(super) connector: Connector,
     current: RwLock<Option<RedisConnection>>,
     attempts: Mutex<ConnectAttempts>,
     /// Attempts that ended, readable without the gate.
@@ -75,10 +76,9 @@ pub(super) struct SharedRedisConnection {
 
 impl SharedRedisConnection {
     /// Connects nothing yet.
-    pub(super) fn new(client: Client, config: AsyncConnectionConfig) -> Self {
+    pub(super) fn new(connector: Connector) -> Self {
         Self {
-            client,
-            config,
+            connector,
             current: RwLock::new(None),
             attempts: Mutex::new(ConnectAttempts { made: 0, failure: None, pauses: pauses() }),
             attempts_ended: 0.into(),
@@ -86,16 +86,11 @@ impl SharedRedisConnection {
     }
 
     /// Gives the connection, making one if there is none. Cancel safe.
-    pub(super) async fn get(&self) -> Result<RedisConnection, StoreError> {
+    pub(super) async fn get(self: &Arc<Self>) -> Result<RedisConnection, StoreError> {
         match self.current() {
             Some(live) => Ok(live),
             None => self.connect().await,
         }
-    }
-
-    /// Makes a connection that is not kept.
-    pub(super) async fn connect_separate(&self) -> RedisResult<MultiplexedConnection> {
-        self.client.get_multiplexed_async_connection_with_config(&self.config).await
     }
 
     /// Forgets a connection that proved dead, unless another has taken its place.
@@ -114,7 +109,7 @@ impl SharedRedisConnection {
         self.attempts_ended.load(Ordering::Acquire)
     }
 
-    async fn connect(&self) -> Result<RedisConnection, StoreError> {
+    async fn connect(self: &Arc<Self>) -> Result<RedisConnection, StoreError> {
         let before = self.ended();
         let mut attempts = self.attempts.lock().await;
         if let Some(live) = self.current() {
@@ -126,15 +121,17 @@ impl SharedRedisConnection {
             }
             tokio::time::sleep_until(*at + *pause).await;
         }
-        let made = self.client.get_multiplexed_async_connection_with_config(&self.config).await;
+        let made = Box::pin(self.connector.connect()).await;
         self.attempts_ended.fetch_add(1, Ordering::AcqRel);
         match made {
-            Ok(connection) => {
+            Ok(link) => {
+                if let (0, Topology::Sentinel(group)) = (attempts.made, &self.connector.topology) {
+                    tokio::spawn(follow_sentinel(Arc::downgrade(self), group.clone()));
+                }
                 attempts.made += 1;
                 attempts.failure = None;
                 attempts.pauses = pauses();
-                let live =
-                    RedisConnection { connection, number: attempts.made, since: Instant::now() };
+                let live = RedisConnection { link, number: attempts.made, since: Instant::now() };
                 *self.current.write().unwrap_or_else(PoisonError::into_inner) = Some(live.clone());
                 Ok(live)
             }
@@ -144,6 +141,24 @@ impl SharedRedisConnection {
                 attempts.failure = Some((Instant::now(), pause, error.clone()));
                 Err(error)
             }
+        }
+    }
+}
+
+/// Drops the connection to a former primary. One that is cut off from its Sentinels keeps accepting
+/// writes, so no error would prompt a reconnect.
+async fn follow_sentinel(shared: Weak<SharedRedisConnection>, group: SentinelGroup) {
+    let Ok(mut lookup) = SentinelLookup::new(&group) else { return };
+    loop {
+        tokio::time::sleep(SENTINEL_POLL_INTERVAL).await;
+        let Some(shared) = shared.upgrade() else { return };
+        if let Some(live) = shared.current()
+            && let Link::Server(_, server) = &live.link
+            && let Ok(primary) = lookup.primary().await
+            && primary.addr() != server.addr()
+        {
+            tracing::info!(primary = %primary.addr(), "Sentinel has promoted another Redis server");
+            shared.forget(&live);
         }
     }
 }

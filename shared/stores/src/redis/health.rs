@@ -4,18 +4,14 @@
 use std::collections::BTreeMap;
 
 use standfast_domain::time::{Span, Time};
-use standfast_engine::ports::StoreHealth;
-
-/// What is wrong with a Redis in cluster mode, and what to do.
-pub(super) const IN_CLUSTER_MODE: &str = "runs in cluster mode, where one script cannot commit \
-    to several partitions: use a primary without `cluster-enabled`";
+use standfast_engine::ports::{MEMORY_PERCENT_MAX, StoreHealth};
 
 /// The oldest Redis with all commands and guarantees used here.
 const VERSION_MIN: (u32, u32) = (6, 2);
 /// The settings that are asked for: a pattern, since Redis 6.2 takes no second name.
 pub(super) const SETTINGS: &str = "*appendfsync*";
-/// Percent of `maxmemory` from which writes may soon be refused.
-const MEMORY_WARNING_PERCENT: u64 = 90;
+/// The percentage of `maxmemory` from which health warns.
+const MEMORY_WARNING_PERCENT: u8 = 75;
 /// How far Redis's clock may lag behind the latest time given before it is worth a sentence.
 const CLOCK_LAG_MAX: Span = Span::from_secs(5);
 
@@ -31,6 +27,10 @@ pub(super) struct RedisHealthInput<'a> {
     pub(super) latest: Time,
     /// The marker's key, if a replica has been seen.
     pub(super) replica_marker: Option<String>,
+    /// The declared number of replicas. With it, critical writes are confirmed.
+    pub(super) replicas: Option<u32>,
+    /// Whether confirmations can wait for the disk.
+    pub(super) has_waitaof: bool,
 }
 
 /// Turns findings into sentences.
@@ -39,10 +39,10 @@ pub(super) fn evaluate_health(findings: &RedisHealthInput<'_>) -> StoreHealth {
     let mut health = StoreHealth { product: product(&info), ..StoreHealth::default() };
     judge_version(&info, &mut health);
     judge_role(&info, &mut health);
+    health.memory_used_percent = memory_used_percent(findings.info);
     judge_memory(&info, &mut health);
-    judge_file(&info, &mut health);
-    judge_syncing(&findings.settings, &mut health);
-    judge_replicas(&info, findings.replica_marker.as_deref(), &mut health);
+    judge_persistence(findings, &info, &mut health);
+    judge_replicas(findings, &info, &mut health);
     let lag = findings.latest.since(findings.clock);
     if lag > CLOCK_LAG_MAX {
         health.warnings.push(format!(
@@ -52,6 +52,37 @@ pub(super) fn evaluate_health(findings: &RedisHealthInput<'_>) -> StoreHealth {
         ));
     }
     health
+}
+
+/// Combines the health of a cluster's primaries, each with its address.
+pub(super) fn of_cluster<'a>(
+    primaries: impl Iterator<Item = (&'a str, StoreHealth)>,
+) -> StoreHealth {
+    let mut all = StoreHealth::default();
+    for (count, (address, one)) in (1..).zip(primaries) {
+        let located = |finding| format!("{address}: {finding}");
+        all.product = format!("{} cluster, primaries: {count}", one.product);
+        all.durability_risks.extend(one.durability_risks.into_iter().map(located));
+        all.faults.extend(one.faults.into_iter().map(located));
+        all.warnings.extend(one.warnings.into_iter().map(located));
+        all.replicas_missing += one.replicas_missing;
+        all.memory_used_percent = all.memory_used_percent.max(one.memory_used_percent);
+    }
+    all
+}
+
+pub(super) fn is_primary(info: &str) -> bool {
+    fields(info).get("role").is_none_or(|role| *role == "master")
+}
+
+/// Returns the percentage of `maxmemory` in use, counted as Redis does to enforce it.
+pub(super) fn memory_used_percent(info: &str) -> Option<u8> {
+    let info = fields(info);
+    let number = |name| info.get(name).and_then(|text| text.parse::<u64>().ok());
+    let used =
+        number("used_memory")?.saturating_sub(number("mem_not_counted_for_evict").unwrap_or(0));
+    let percent = used.saturating_mul(100).checked_div(number("maxmemory")?)?;
+    u8::try_from(percent.min(100)).ok()
 }
 
 fn fields(info: &str) -> BTreeMap<&str, &str> {
@@ -89,9 +120,6 @@ fn judge_role(info: &BTreeMap<&str, &str>, health: &mut StoreHealth) {
             .push(format!("Redis is a {role} and rejects writes: point the URL at the primary")),
         None => health.warnings.push(unknown("the Redis role", "INFO")),
     }
-    if info.get("cluster_enabled") == Some(&"1") {
-        health.faults.push(format!("Redis {IN_CLUSTER_MODE}"));
-    }
 }
 
 fn judge_memory(info: &BTreeMap<&str, &str>, health: &mut StoreHealth) {
@@ -104,15 +132,32 @@ fn judge_memory(info: &BTreeMap<&str, &str>, health: &mut StoreHealth) {
         Some(_) => {}
         None => health.warnings.push(unknown("maxmemory-policy", "INFO")),
     }
-    let number = |name| info.get(name).and_then(|text| text.parse::<u64>().ok());
-    if let (Some(used), Some(most)) = (number("used_memory"), number("maxmemory"))
-        && most > 0
-        && used.saturating_mul(100) / most >= MEMORY_WARNING_PERCENT
-    {
+    if let Some(percent) = health.memory_used_percent.filter(|it| *it >= MEMORY_WARNING_PERCENT) {
         health.warnings.push(format!(
-            "Redis uses {used} of {most} bytes and will reject writes at the limit: raise \
-             maxmemory or shorten retention"
+            "Redis uses {percent}% of maxmemory, and new tasks are rejected from \
+             {MEMORY_PERCENT_MAX}%: raise maxmemory, run `standfast purge`, or archive tasks"
         ));
+    }
+}
+
+/// Checks that the primary keeps confirmed writes across its own restart.
+fn judge_persistence(
+    findings: &RedisHealthInput<'_>,
+    info: &BTreeMap<&str, &str>,
+    health: &mut StoreHealth,
+) {
+    let syncs = findings.settings.get("appendfsync").is_none_or(|setting| setting != "no");
+    if findings.has_waitaof && syncs && info.get("aof_enabled") == Some(&"1") {
+        judge_file(info, health);
+    } else if findings.settings.is_empty() && findings.replicas.is_some_and(|count| count > 0) {
+        health.warnings.push(
+            "Redis hides its persistence settings, so durability relies on the replicas: the \
+             service must promote one, and never restart the primary with older data"
+                .into(),
+        );
+    } else {
+        judge_file(info, health);
+        judge_syncing(&findings.settings, health);
     }
 }
 
@@ -178,27 +223,50 @@ fn judge_syncing(settings: &BTreeMap<String, String>, health: &mut StoreHealth) 
 /// Replicas connect with `PSYNC`; backups by `redis-cli --rdb` use `SYNC`.
 pub(super) fn shows_replica(info: &str) -> bool {
     let info = fields(info);
-    has_connected_replica(&info)
+    connected_replicas(&info) > 0
         || info.get("cmdstat_psync").is_some_and(|stats| !stats.starts_with("calls=0,"))
 }
 
 /// A client that only copies the data listens on no port and cannot be promoted.
-fn has_connected_replica(info: &BTreeMap<&str, &str>) -> bool {
-    let connected = info.get("connected_slaves").and_then(|number| number.parse().ok());
-    let copying =
-        |(name, value): &(&&str, &&str)| name.starts_with("slave") && value.contains(",port=0,");
-    connected.unwrap_or(0) > info.iter().filter(copying).count()
+fn connected_replicas(info: &BTreeMap<&str, &str>) -> u32 {
+    let connected: Option<u32> = info.get("connected_slaves").and_then(|it| it.parse().ok());
+    connected.unwrap_or(0).saturating_sub(count_replicas(info, ",port=0,"))
+}
+
+fn count_replicas(info: &BTreeMap<&str, &str>, property: &str) -> u32 {
+    let has = |(name, value): (&&str, &&str)| name.starts_with("slave") && value.contains(property);
+    info.iter().map(has).map(u32::from).sum()
+}
+
+/// Describes replicas that could be promoted without having confirmed a write.
+pub(super) fn undeclared_replicas(info: &str, declared: u32) -> Option<String> {
+    let connected = connected_replicas(&fields(info));
+    (connected > declared).then(|| {
+        format!(
+            "Redis has a replica that is not declared, and a failover could lose acknowledged \
+             writes: start all processes with `--redis-replicas {connected}`"
+        )
+    })
 }
 
 /// Replicas receive a write after it was acknowledged, and a disconnected one not at all.
-fn judge_replicas(info: &BTreeMap<&str, &str>, marker: Option<&str>, health: &mut StoreHealth) {
-    if has_connected_replica(info) {
-        health.durability_risks.push(
-            "Redis has a replica, and a failover would lose unreplicated writes: run Redis \
-             without replicas"
-                .into(),
-        );
-    } else if let Some(marker) = marker {
+fn judge_replicas(
+    findings: &RedisHealthInput<'_>,
+    info: &BTreeMap<&str, &str>,
+    health: &mut StoreHealth,
+) {
+    let declared = findings.replicas.unwrap_or(0);
+    let online = count_replicas(info, ",state=online,");
+    health.replicas_missing = declared.saturating_sub(online);
+    if health.replicas_missing > 0 {
+        health.warnings.push(format!(
+            "{online} of {declared} declared replicas are online, so side effects wait, and \
+             cancellations and approvals are not acknowledged: restore the replicas"
+        ));
+    }
+    if let Some(problem) = undeclared_replicas(findings.info, declared) {
+        health.durability_risks.push(problem);
+    } else if let (0, Some(marker)) = (declared, &findings.replica_marker) {
         health.durability_risks.push(format!(
             "Redis has a replica that is disconnected, and a failover would lose all writes since \
              then: if it was removed permanently, run `CONFIG RESETSTAT` and then `DEL {marker}`"
@@ -235,6 +303,8 @@ mod tests {
             clock: Time(0),
             latest: Time(0),
             replica_marker: None,
+            replicas: None,
+            has_waitaof: false,
         })
     }
 
@@ -251,7 +321,6 @@ mod tests {
             ("aof_enabled:1", "aof_enabled:0", "CONFIG SET appendonly yes"),
             ("role:master", "role:slave", "point the URL at the primary"),
             ("7.0.15", "6.0.9", "use Redis 6.2 or newer"),
-            ("cluster_enabled:0", "cluster_enabled:1", "without `cluster-enabled`"),
             ("status:ok", "status:err", "free disk space"),
         ] {
             let health = of(&SOUND.replace(from, to), settings("always"));
@@ -295,6 +364,34 @@ mod tests {
     }
 
     #[test]
+    fn declared_replicas_are_safe_if_the_primary_cannot_lose_confirmed_writes() {
+        let replicated = format!("{SOUND}connected_slaves:1\r\nslave0:port=1,state=online,lag=0");
+        let volatile = replicated.replace("aof_enabled:1", "aof_enabled:0");
+        for (info, settings, replicas, has_waitaof, is_safe) in [
+            (&replicated, settings("always"), 1, false, true),
+            (&replicated, settings("always"), 0, true, false),
+            (&replicated, settings("everysec"), 1, true, true),
+            (&replicated, settings("everysec"), 1, false, false),
+            (&replicated, settings("no"), 1, true, false),
+            (&volatile, settings("always"), 1, true, false),
+            (&volatile, BTreeMap::new(), 1, false, true),
+            (&replicated, settings("always"), 2, false, true),
+        ] {
+            let health = evaluate_health(&RedisHealthInput {
+                info,
+                settings,
+                clock: Time(0),
+                latest: Time(0),
+                replica_marker: Some("marker".to_owned()),
+                replicas: Some(replicas),
+                has_waitaof,
+            });
+            assert_eq!(health.durability_risks.is_empty(), is_safe, "{health:?}");
+            assert_eq!(health.replicas_missing, replicas.saturating_sub(1), "{health:?}");
+        }
+    }
+
+    #[test]
     fn a_program_that_copies_the_data_is_no_replica() {
         let copying = "slave0:ip=::1,port=0,state=wait_bgsave,offset=0,lag=0";
         let replica = "slave1:ip=::1,port=6379,state=online,offset=14,lag=0";
@@ -330,6 +427,8 @@ mod tests {
             clock: Time(0),
             latest: Time(5_000),
             replica_marker: None,
+            replicas: None,
+            has_waitaof: false,
         };
         assert!(!evaluate_health(&findings).warnings.iter().any(|text| text.contains("clock")));
         findings.latest = Time(65_000);

@@ -7,6 +7,8 @@
 //! {standfast:p07}:i:NAME                sorted set, all scores 0: an index
 //! {standfast:sys}:r                     hash: the installation's records (`:e`, `:i:` alike)
 //! {standfast:sys}:clock                 string: the latest time given, in milliseconds
+//! {standfast:p07}:clock                 the same for one partition, in a cluster
+//! {standfast:p07}:tmp:NAME              temporary data
 //! ```
 //!
 //! A partition's number is in hexadecimal, as in task ids. The braces are Redis's hash tag:
@@ -15,6 +17,7 @@
 use std::fmt;
 
 use standfast_domain::commit::{IndexScope, Scope};
+use standfast_domain::ids::{Partition, TaskId};
 
 /// Bytes of a prefix: it is repeated in every key, so it should be short.
 const PREFIX_BYTES_MAX: usize = 32;
@@ -56,10 +59,45 @@ impl RedisKeyPrefix {
         RedisKey { prefix: self, home: IndexScope::Installation, kind: "replicated", name: None }
     }
 
-    /// Names the text that holds the latest time given.
-    pub(super) fn clock(&self) -> RedisKey<'_> {
-        RedisKey { prefix: self, home: IndexScope::Installation, kind: "clock", name: None }
+    /// Names the string that holds the latest time.
+    pub(super) fn clock(&self, home: IndexScope) -> RedisKey<'_> {
+        RedisKey { prefix: self, home, kind: "clock", name: None }
     }
+
+    /// Names a key that is deleted at once or expires.
+    pub(super) fn scratch<'a>(&'a self, home: IndexScope, name: &'a str) -> RedisKey<'a> {
+        RedisKey { prefix: self, home, kind: "tmp", name: Some(name) }
+    }
+
+    /// Parses a key of this prefix.
+    pub(super) fn parse(&self, key: &str) -> Option<(IndexScope, StoredKey)> {
+        let (tag, rest) = key.strip_prefix('{')?.split_once("}:")?;
+        let own = match tag.strip_prefix(&self.0)?.strip_prefix(':')? {
+            "sys" => Scope::Installation,
+            partition => {
+                let number = u8::from_str_radix(partition.strip_prefix('p')?, 16).ok()?;
+                Scope::Partition(Partition::new(number)?)
+            }
+        };
+        let home = own.index_scope();
+        let stored = match rest.split_once(':') {
+            None if matches!(rest, "r" | "e") => StoredKey::Scope(own),
+            Some(("r" | "e", task)) => StoredKey::Scope(Scope::Task(TaskId::parse(task).ok()?)),
+            Some(("i", index)) => StoredKey::Index(index.to_owned()),
+            _ => StoredKey::Other,
+        };
+        Some((home, stored))
+    }
+}
+
+/// What a key holds.
+pub(super) enum StoredKey {
+    /// The records or events of a scope.
+    Scope(Scope),
+    /// The index with this name.
+    Index(String),
+    /// State of the Redis adapter.
+    Other,
 }
 
 fn task_name(scope: &Scope) -> Option<&str> {
@@ -94,8 +132,6 @@ impl fmt::Display for RedisKey<'_> {
 
 #[cfg(test)]
 mod tests {
-    use standfast_domain::ids::{Partition, TaskId};
-
     use super::*;
 
     #[test]
@@ -109,7 +145,7 @@ mod tests {
             (prefix.records(&Scope::Partition(partition)), "{standfast:p3f}:r"),
             (prefix.index(IndexScope::Partition(partition), "a:{b}"), "{standfast:p3f}:i:a:{b}"),
             (prefix.records(&Scope::Installation), "{standfast:sys}:r"),
-            (prefix.clock(), "{standfast:sys}:clock"),
+            (prefix.clock(IndexScope::Installation), "{standfast:sys}:clock"),
         ] {
             assert_eq!(key.to_string(), wanted);
         }

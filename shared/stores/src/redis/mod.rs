@@ -1,54 +1,64 @@
-//! The store for installations of many processes: one Redis primary, version 6.2 or newer.
+//! The store for installations of many processes: Redis 6.2 or newer, or Valkey, as a single
+//! primary, behind Sentinel, or as a cluster.
 //!
 //! Every commit goes through one Lua script (`script`), which Redis runs alone: it compares,
-//! then writes. Hot calls share one connection (`connection`); health uses a small pool, so
-//! that a slow `INFO` holds nobody up.
+//! then writes. Hot calls share one connection (`connection`); slow calls use small pools
+//! (`primaries`).
 //!
 //! Time: Redis's `TIME`, but never before one given earlier. Each commit stores the latest time
 //! (one key, written at most once a script) and each read looks at it; every process also keeps
 //! the latest it has seen and hands it to its commits. So whatever is stored at a time is
 //! followed only by that time or later ones, for all processes and after a restart. If a clock
-//! was wrong and ahead, time stands still until Redis's has caught up, and health says so.
+//! was wrong and ahead, time stands still until Redis's has caught up, and health says so. A cluster
+//! stores the latest time in each partition, and advances it by `cluster_clock`.
 
+mod cluster_clock;
+mod confirmation;
 mod connection;
+mod contents;
 mod health;
+mod inspection;
 mod keys;
+mod link;
+mod primaries;
 mod reply_parser;
 mod script;
 mod startup_check;
+mod topology;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ::redis::{
-    AsyncConnectionConfig, Client, Cmd, ConnectionAddr, ErrorKind, IntoConnectionInfo, Pipeline,
-    RedisError, RedisResult, RedisWrite, ServerErrorKind, Value,
-};
+use ::redis::{Cmd, ErrorKind, RedisError, RedisResult, RedisWrite, ServerErrorKind, Value};
 use async_trait::async_trait;
-use deadpool_redis::{Manager, Pool, PoolError, Runtime};
-use standfast_domain::commit::{Commit, CommitResult, IndexScope, Scope, StoredRecord};
+use futures::future::join_all;
+use standfast_domain::commit::{Commit, CommitResult, Guard, IndexScope, Scope, StoredRecord};
 use standfast_domain::ids::TaskId;
 use standfast_domain::time::Time;
-use standfast_engine::ports::{IndexRange, LoadRequest, Store, StoreError, StoreHealth};
+use standfast_engine::ports::{
+    HistoryMark, IndexRange, LoadRequest, ScopeContents, Store, StoreError, StoreHealth,
+};
+use tokio::time::Instant;
 
-use self::connection::SharedRedisConnection;
+use self::cluster_clock::ClusterClock;
+use self::confirmation::{Confirmations, Unconfirmed};
+use self::connection::{RedisConnection, SharedRedisConnection};
 use self::keys::{RedisKey, RedisKeyPrefix};
+use self::link::{Commands, Connector};
+use self::primaries::Primaries;
 use self::reply_parser::ReconnectPolicy;
-use self::script::ScriptReference;
+use self::script::{ScriptClock, ScriptReference};
 pub use self::startup_check::RedisStartupError;
+use self::topology::Topology;
 use crate::limits;
-
-/// Connections for health; two callers at once are already many.
-const POOL_SIZE: usize = 2;
-
-/// Keys that one step of a walk over all of Redis looks at.
-const SCAN_COUNT: usize = 500;
 
 /// Where Redis is and how patient to be with it.
 #[derive(Clone, Debug)]
 pub struct RedisOptions {
-    /// Such as `redis://user:password@host:6379/0`, `rediss` for TLS, or `redis+unix:///path`.
+    /// Such as `redis://user:password@host:6379/0`, `rediss` for TLS, `redis+unix:///path`,
+    /// `redis+sentinel://host,host/NAME` or `redis+cluster://host,host`.
     pub url: String,
     /// Starts every key: up to 32 letters, digits and dashes.
     pub prefix: String,
@@ -58,6 +68,8 @@ pub struct RedisOptions {
     pub response_timeout: Duration,
     /// The longest one attempt to connect takes, with its handshake.
     pub connect_timeout: Duration,
+    /// How many replicas each primary has. If set, [`Store::confirm`] waits for all of them.
+    pub replicas: Option<u32>,
 }
 
 impl RedisOptions {
@@ -68,6 +80,7 @@ impl RedisOptions {
             prefix: "standfast".to_owned(),
             response_timeout: Duration::from_secs(10),
             connect_timeout: Duration::from_secs(5),
+            replicas: None,
         }
     }
 }
@@ -86,11 +99,17 @@ pub enum RedisConnectError {
     Store(#[from] StoreError),
 }
 
-/// Keeps everything in one Redis. Cheap to call from any number of tasks at once.
+/// Keeps everything in Redis. Cheap to call from any number of tasks at once.
 pub struct RedisStore {
     prefix: RedisKeyPrefix,
-    shared: SharedRedisConnection,
-    pool: Pool,
+    shared: Arc<SharedRedisConnection>,
+    primaries: Primaries,
+    /// Present if the operator has declared the replicas.
+    confirmations: Option<Confirmations>,
+    /// Present in a cluster.
+    cluster_clock: Option<ClusterClock>,
+    /// When the memory use was last read, and its percentage.
+    memory: Mutex<(Option<Instant>, Option<u8>)>,
     /// The script's digest, by which Redis knows it.
     digest: String,
     /// The latest time given, in milliseconds.
@@ -102,33 +121,19 @@ impl RedisStore {
     pub fn open(options: &RedisOptions) -> Result<Self, RedisConnectError> {
         let prefix = RedisKeyPrefix::new(&options.prefix)
             .ok_or_else(|| RedisConnectError::Prefix(options.prefix.clone()))?;
-        let config = AsyncConnectionConfig::new()
-            .set_response_timeout(Some(options.response_timeout))
-            .set_connection_timeout(Some(options.connect_timeout));
-        let url = |error: RedisError| RedisConnectError::Url(error.to_string());
-        let info = options.url.as_str().into_connection_info().map_err(url)?;
-        if let ConnectionAddr::TcpTls { insecure: true, .. } = info.addr() {
-            let wanted =
-                "`#insecure` is not supported: set SSL_CERT_FILE to the server's CA certificate";
-            return Err(RedisConnectError::Url(wanted.to_owned()));
-        }
-        // Commands are small and waited for: without this the kernel holds some back.
-        let tcp = info.tcp_settings().clone().set_nodelay(true);
-        let info = info.set_tcp_settings(tcp);
-        let manager = Manager::new_with_config(info.clone(), config.clone()).map_err(url)?;
-        let pool = Pool::builder(manager)
-            .max_size(POOL_SIZE)
-            .wait_timeout(Some(options.response_timeout))
-            .create_timeout(Some(options.connect_timeout))
-            .recycle_timeout(Some(options.response_timeout))
-            .runtime(Runtime::Tokio1)
-            .build()
-            .map_err(|error| RedisConnectError::Url(error.to_string()))?;
-        let client = Client::open(info).map_err(url)?;
+        let connector = Connector {
+            topology: Topology::parse(&options.url).map_err(RedisConnectError::Url)?,
+            response_timeout: options.response_timeout,
+            connect_timeout: options.connect_timeout,
+        };
         Ok(Self {
             prefix,
-            shared: SharedRedisConnection::new(client, config),
-            pool,
+            cluster_clock: matches!(connector.topology, Topology::Cluster(_))
+                .then(ClusterClock::default),
+            shared: Arc::new(SharedRedisConnection::new(connector)),
+            primaries: Primaries::default(),
+            confirmations: options.replicas.map(Confirmations::new),
+            memory: Mutex::default(),
             digest: ::redis::Script::new(script::SOURCE).get_hash().to_owned(),
             latest: AtomicI64::new(0),
         })
@@ -141,33 +146,8 @@ impl RedisStore {
         Ok(store)
     }
 
-    /// Removes everything under this store's prefix. For what was made for a while under a
-    /// prefix of its own, such as a benchmark; nothing may use it any more. A crash leaves the
-    /// rest for the next call.
-    pub async fn remove_all(&self) -> Result<(), StoreError> {
-        let mut cursor = 0;
-        loop {
-            let mut pipe = Pipeline::with_capacity(1);
-            let mut scan = ::redis::cmd("SCAN");
-            scan.arg(cursor).arg("MATCH").arg(self.prefix.all()).arg("COUNT").arg(SCAN_COUNT);
-            pipe.add_command(scan);
-            let page = self.send_all(&pipe).await?.into_iter().next().unwrap_or_default();
-            let mut parts = reply_parser::array(page)?.into_iter();
-            cursor = reply_parser::number_in_text(parts.next().unwrap_or_default())?;
-            let keys = reply_parser::array(parts.next().unwrap_or_default())?;
-            if !keys.is_empty() {
-                let mut unlink = ::redis::cmd("UNLINK");
-                for key in keys {
-                    unlink.arg(reply_parser::bytes(key)?);
-                }
-                let mut pipe = Pipeline::with_capacity(1);
-                pipe.add_command(unlink);
-                self.send_all(&pipe).await?;
-            }
-            if cursor == 0 {
-                return Ok(());
-            }
-        }
+    fn is_cluster(&self) -> bool {
+        self.cluster_clock.is_some()
     }
 
     /// Gives the later of a time and the latest given.
@@ -175,131 +155,140 @@ impl RedisStore {
         Time(time.0.max(self.latest.fetch_max(time.0, Ordering::AcqRel)))
     }
 
-    /// Sends one command, except that a missing script is the caller's to handle.
-    async fn send(&self, cmd: &Cmd) -> Result<RedisResult<Value>, StoreError> {
+    /// Returns the latest time that this process knows without asking a single server.
+    async fn local_time(&self) -> Result<Time, StoreError> {
+        Ok(self.monotonic_time(match &self.cluster_clock {
+            Some(clock) => Box::pin(clock.now(self.primaries.all(&self.shared))).await?,
+            None => Time(0),
+        }))
+    }
+
+    /// Sends one command. Returns `None` if Redis does not know the script.
+    async fn send_script(&self, home: IndexScope, cmd: Cmd) -> Result<Option<Value>, StoreError> {
         let mut live = self.shared.get().await?;
-        let result = live.connection.send_packed_command(cmd).await;
-        match result.and_then(reply_parser::reply_or_error) {
-            Ok(value) => Ok(Ok(value)),
-            Err(error) if error.kind() == ErrorKind::Server(ServerErrorKind::NoScript) => {
-                Ok(Err(error))
-            }
+        match live.link.send(&self.prefix, home, cmd).await.and_then(reply_parser::reply_or_error) {
+            Ok(value) => Ok(Some(value)),
+            Err(error) if error.kind() == ErrorKind::Server(ServerErrorKind::NoScript) => Ok(None),
             Err(error) => Err(self.handle_error(&live, &error)),
         }
     }
 
+    /// Sends one command about the keys of a scope.
+    async fn send(&self, home: IndexScope, cmd: Cmd) -> Result<Value, StoreError> {
+        let unknown = || StoreError::Unavailable("Redis did not load the script".to_owned());
+        self.send_script(home, cmd).await?.ok_or_else(unknown)
+    }
+
     /// Sends commands in one round trip and gives a reply for each.
-    async fn send_all(&self, pipe: &Pipeline) -> Result<Vec<Value>, StoreError> {
-        if pipe.is_empty() {
+    async fn send_all(&self, commands: Commands) -> Result<Vec<Value>, StoreError> {
+        let count = commands.len();
+        if count == 0 {
             return Ok(Vec::new());
         }
         let mut live = self.shared.get().await?;
-        let result = live.connection.send_packed_commands(pipe, 0, pipe.len()).await;
+        let result = live.link.send_all(&self.prefix, commands).await;
         match result.and_then(|all| {
             all.into_iter().map(reply_parser::reply_or_error).collect::<RedisResult<Vec<_>>>()
         }) {
-            Ok(values) if values.len() == pipe.len() => Ok(values),
+            Ok(values) if values.len() == count => Ok(values),
             Ok(values) => Err(StoreError::Corrupt(format!(
-                "expected {} replies from redis, found {}",
-                pipe.len(),
+                "expected {count} replies from redis, found {}",
                 values.len()
             ))),
             Err(error) => Err(self.handle_error(&live, &error)),
         }
     }
 
-    fn handle_error(&self, live: &connection::RedisConnection, error: &RedisError) -> StoreError {
+    /// Sends commands, then reads the time in the same round trip.
+    async fn send_timed(&self, mut commands: Commands) -> Result<(Time, Vec<Value>), StoreError> {
+        let count = commands.len();
+        let mut homes = BTreeSet::new();
+        if self.is_cluster() {
+            homes.extend(commands.iter().map(|(home, _)| *home));
+        }
+        if homes.is_empty() {
+            homes.insert(IndexScope::Installation);
+        }
+        commands
+            .extend(homes.into_iter().map(|it| (it, key_command("GET", &self.prefix.clock(it)))));
+        if !self.is_cluster() {
+            commands.push((IndexScope::Installation, ::redis::cmd("TIME")));
+        }
+        let mut replies = self.send_all(commands).await?;
+        let mut time = match self.is_cluster() {
+            true => self.local_time().await?,
+            false => reply_parser::time(replies.pop().unwrap_or_default())?,
+        };
+        for stored in replies.drain(count..) {
+            time = time.max(Time(reply_parser::number_in_text(stored)?));
+        }
+        Ok((self.monotonic_time(time), replies))
+    }
+
+    fn handle_error(&self, live: &RedisConnection, error: &RedisError) -> StoreError {
         let verdict = reply_parser::classify_error(error);
-        match verdict.reconnect {
-            ReconnectPolicy::Now => self.shared.forget(live),
-            ReconnectPolicy::IfOld if !live.is_fresh() => self.shared.forget(live),
-            ReconnectPolicy::IfOld | ReconnectPolicy::No => {}
+        let reconnects = match verdict.reconnect {
+            // The other nodes of a cluster still work, so its connection is replaced less often.
+            ReconnectPolicy::Now => !self.is_cluster() || !live.is_fresh(),
+            ReconnectPolicy::IfOld => !live.is_fresh(),
+            ReconnectPolicy::No => false,
+        };
+        if reconnects {
+            self.shared.forget(live);
         }
         verdict.error
     }
 
-    /// Runs one script. A Redis that does not know it (restarted, failed over, flushed) has done
-    /// nothing, so the whole unit is sent again with the source.
-    async fn commit_unit(
+    /// Applies commits in order. In a cluster, they must all belong to `home`. A Redis that does not
+    /// know the script (restarted, failed over, flushed) has done nothing, so its source is sent.
+    async fn commit_in_order(
         &self,
-        unit: &[Commit],
-        into: &mut Vec<CommitResult>,
-    ) -> Result<Time, StoreError> {
-        let latest = Time(self.latest.load(Ordering::Acquire));
-        let digest = ScriptReference::Digest(&self.digest);
-        let known = self.send(&script::command(digest, &self.prefix, latest, unit)).await?;
-        let value = match known {
-            Ok(value) => value,
-            Err(_) => self
-                .send(&script::command(ScriptReference::Source, &self.prefix, latest, unit))
-                .await?
-                .map_err(|error| StoreError::Unavailable(error.to_string()))?,
-        };
-        script::answers(value, unit, into)
-    }
-
-    /// Reads the last two replies of a pipeline that ends with [`push_time`].
-    fn parse_time(&self, replies: &mut Vec<Value>) -> Result<Time, StoreError> {
-        let latest = reply_parser::number_in_text(replies.pop().unwrap_or_default())?;
-        let clock = clock(replies.pop().unwrap_or_default())?;
-        Ok(self.monotonic_time(Time(clock.0.max(latest))))
-    }
-
-    /// Returns the marker's key if any process has seen a replica. The marker is stored because
-    /// Redis forgets a disconnected replica when it restarts.
-    async fn replica_marker(&self, info: &str) -> Result<Option<String>, StoreError> {
-        let key = self.prefix.replicated();
-        let stored = self.send(&key_command("GET", &key)).await?;
-        if matches!(stored, Ok(Value::Nil)) {
-            if !health::shows_replica(info) {
-                return Ok(None);
-            }
-            // A Redis that refuses writes still has a health report. The next check tries again.
-            let _ = self.send(key_command("SET", &key).arg(1)).await;
+        home: IndexScope,
+        commits: &[&Commit],
+    ) -> Result<Vec<CommitResult>, StoreError> {
+        let mut results = Vec::with_capacity(commits.len());
+        for unit in script::split_commits(commits) {
+            let latest = self.local_time().await?;
+            let clock = ScriptClock { home, latest, trusts_server: !self.is_cluster() };
+            let command = |reference| script::command(reference, &self.prefix, clock, unit);
+            let reply =
+                match self.send_script(home, command(ScriptReference::Digest(&self.digest))).await?
+                {
+                    Some(reply) => reply,
+                    None => self.send(home, command(ScriptReference::Source)).await?,
+                };
+            self.monotonic_time(script::answers(reply, unit, self.is_cluster(), &mut results)?);
         }
-        Ok(Some(key.to_string()))
+        Ok(results)
     }
 
-    /// Gives what `INFO` says, Redis's time, the latest time stored, and some settings.
-    async fn read_health_input(
+    /// Applies the commits of each partition in order, and the partitions concurrently.
+    async fn commit_by_partition(
         &self,
-    ) -> RedisResult<(String, Value, Value, BTreeMap<String, String>)> {
-        let mut connection = self.pool.get().await.map_err(from_pool)?;
-        let mut pipe = Pipeline::with_capacity(3);
-        pipe.cmd("INFO").arg("all");
-        push_time(&mut pipe, &self.prefix);
-        let (info, time, stored) = pipe.query_async(&mut connection).await?;
-        // Managed services and access lists forbid this one; that is no failure.
-        let mut ask = ::redis::cmd("CONFIG");
-        let settings = ask.arg("GET").arg(health::SETTINGS).query_async(&mut connection).await;
-        Ok((info, time, stored, settings.unwrap_or_default()))
+        commits: &[Commit],
+    ) -> Result<Vec<CommitResult>, StoreError> {
+        let mut groups: BTreeMap<IndexScope, (Vec<usize>, Vec<&Commit>)> = BTreeMap::new();
+        for (position, commit) in commits.iter().enumerate() {
+            let (positions, commits) = groups.entry(commit.scope.index_scope()).or_default();
+            positions.push(position);
+            commits.push(commit);
+        }
+        let calls = groups.iter().map(|(home, (_, commits))| self.commit_in_order(*home, commits));
+        let mut results = Vec::with_capacity(commits.len());
+        for (group, (positions, _)) in
+            join_all(Vec::from_iter(calls)).await.into_iter().zip(groups.values())
+        {
+            results.extend(positions.iter().zip(group?));
+        }
+        results.sort_unstable_by_key(|(position, _)| **position);
+        Ok(results.into_iter().map(|(_, result)| result).collect())
     }
-}
-
-/// Adds Redis's own time and the latest given: two replies.
-fn push_time(pipe: &mut Pipeline, prefix: &RedisKeyPrefix) {
-    pipe.cmd("TIME");
-    pipe.add_command(key_command("GET", &prefix.clock()));
-}
-
-fn clock(value: Value) -> Result<Time, StoreError> {
-    let mut parts = reply_parser::array(value)?.into_iter();
-    let seconds = reply_parser::number_in_text(parts.next().unwrap_or_default())?;
-    let micros = reply_parser::number_in_text(parts.next().unwrap_or_default())?;
-    Ok(Time(seconds.saturating_mul(1_000).saturating_add(micros / 1_000)))
 }
 
 fn key_command(command: &str, key: &RedisKey<'_>) -> Cmd {
     let mut cmd = ::redis::cmd(command);
     cmd.write_arg_fmt(key);
     cmd
-}
-
-fn from_pool(error: PoolError) -> RedisError {
-    match error {
-        PoolError::Backend(error) => error,
-        other => (ErrorKind::Io, "acquire a connection", other.to_string()).into(),
-    }
 }
 
 fn range_command(prefix: &RedisKeyPrefix, range: &IndexRange) -> Cmd {
@@ -329,17 +318,15 @@ impl Store for RedisStore {
         loads: &[LoadRequest],
     ) -> Result<(Time, Vec<Vec<Option<StoredRecord>>>), StoreError> {
         limits::check_loads(loads);
-        let mut pipe = Pipeline::with_capacity(loads.len() + 2);
+        let mut commands = Vec::with_capacity(loads.len() + 2);
         for load in loads.iter().filter(|load| !load.fields.is_empty()) {
             let mut cmd = key_command("HMGET", &self.prefix.records(&load.scope));
             for field in &load.fields {
                 cmd.write_arg(field.as_bytes());
             }
-            pipe.add_command(cmd);
+            commands.push((load.scope.index_scope(), cmd));
         }
-        push_time(&mut pipe, &self.prefix);
-        let mut replies = self.send_all(&pipe).await?;
-        let time = self.parse_time(&mut replies)?;
+        let (time, replies) = self.send_timed(commands).await?;
         let mut replies = replies.into_iter();
         let mut all = Vec::with_capacity(loads.len());
         for load in loads {
@@ -358,12 +345,13 @@ impl Store for RedisStore {
         if commits.is_empty() {
             return Ok((self.now().await?, Vec::new()));
         }
-        let mut answers = Vec::with_capacity(commits.len());
-        let mut time = Time::default();
-        for unit in script::split_commits(commits) {
-            time = self.monotonic_time(self.commit_unit(unit, &mut answers).await?);
-        }
-        Ok((time, answers))
+        let results = match self.is_cluster() {
+            true => Box::pin(self.commit_by_partition(commits)).await?,
+            false => {
+                self.commit_in_order(IndexScope::Installation, &Vec::from_iter(commits)).await?
+            }
+        };
+        Ok((self.monotonic_time(Time(0)), results))
     }
 
     async fn read_events(
@@ -378,22 +366,16 @@ impl Store for RedisStore {
             return Ok(Vec::new());
         };
         let last = from.saturating_add_unsigned(limit as u64 - 1);
-        let mut pipe = Pipeline::with_capacity(1);
         let mut cmd = key_command("LRANGE", &self.prefix.events(scope));
         cmd.arg(from).arg(last);
-        pipe.add_command(cmd);
-        let replies = self.send_all(&pipe).await?;
-        let values = reply_parser::array(replies.into_iter().next().unwrap_or_default())?;
+        let values = reply_parser::array(self.send(scope.index_scope(), cmd).await?)?;
         values.into_iter().map(reply_parser::bytes).collect()
     }
 
     async fn read_ranges(&self, ranges: &[IndexRange]) -> Result<Vec<Vec<String>>, StoreError> {
         limits::check_ranges(ranges);
-        let mut pipe = Pipeline::with_capacity(ranges.len());
-        for range in ranges {
-            pipe.add_command(range_command(&self.prefix, range));
-        }
-        let pages = self.send_all(&pipe).await?.into_iter();
+        let commands = ranges.iter().map(|it| (it.index_scope, range_command(&self.prefix, it)));
+        let pages = self.send_all(commands.collect()).await?.into_iter();
         pages
             .map(|page| reply_parser::array(page)?.into_iter().map(reply_parser::text).collect())
             .collect()
@@ -403,11 +385,10 @@ impl Store for RedisStore {
         &self,
         indexes: &[(IndexScope, String)],
     ) -> Result<Vec<u64>, StoreError> {
-        let mut pipe = Pipeline::with_capacity(indexes.len());
-        for (home, index) in indexes {
-            pipe.add_command(key_command("ZCARD", &self.prefix.index(*home, index)));
-        }
-        let counts = self.send_all(&pipe).await?.into_iter();
+        let command = |(home, index): &(IndexScope, String)| {
+            (*home, key_command("ZCARD", &self.prefix.index(*home, index)))
+        };
+        let counts = self.send_all(indexes.iter().map(command).collect()).await?.into_iter();
         counts.map(|count| Ok(reply_parser::integer(Some(count))?.unsigned_abs())).collect()
     }
 
@@ -418,9 +399,7 @@ impl Store for RedisStore {
         let scope = Scope::Task(task.clone());
         let mut cmd = key_command("UNLINK", &self.prefix.records(&scope));
         cmd.write_arg_fmt(self.prefix.events(&scope));
-        let mut pipe = Pipeline::with_capacity(1);
-        pipe.add_command(cmd);
-        self.send_all(&pipe).await?;
+        self.send(scope.index_scope(), cmd).await?;
         Ok(false)
     }
 
@@ -429,32 +408,53 @@ impl Store for RedisStore {
                               redis.call('UNLINK', KEYS[1], KEYS[2]) end";
         let scope = Scope::Task(task.clone());
         let keys = [self.prefix.records(&scope), self.prefix.events(&scope)];
-        let mut pipe = Pipeline::with_capacity(1);
-        pipe.cmd("EVAL").arg(SCRIPT).arg(keys.len()).arg(&keys.map(|key| key.to_string()));
-        self.send_all(&pipe).await.map(drop)
+        let mut cmd = ::redis::cmd("EVAL");
+        cmd.arg(SCRIPT).arg(keys.len()).arg(&keys.map(|key| key.to_string()));
+        self.send(scope.index_scope(), cmd).await.map(drop)
+    }
+
+    async fn read_records(&self, scope: &Scope) -> Result<Vec<(String, StoredRecord)>, StoreError> {
+        self.scan_records(scope).await
+    }
+
+    async fn replace(
+        &self,
+        scope: &Scope,
+        guard: &Guard,
+        contents: &ScopeContents,
+    ) -> Result<bool, StoreError> {
+        self.replace_in_parts(scope, guard, contents).await
+    }
+
+    async fn confirm(
+        &self,
+        home: IndexScope,
+        mark: Option<&HistoryMark>,
+    ) -> Result<(), StoreError> {
+        let Some(confirmations) = &self.confirmations else { return Ok(()) };
+        let mut retries = 1;
+        loop {
+            let primary = self.primaries.of(&self.shared, &self.prefix, home).await?;
+            let script = confirmation::script(&self.prefix, home, mark);
+            match confirmations.confirm(primary, script).await {
+                Ok(()) => return Ok(()),
+                Err(Unconfirmed::Unsafe(reason)) => return Err(StoreError::Unreplicated(reason)),
+                Err(Unconfirmed::Server(error)) if retries == 0 => return Err(error),
+                Err(Unconfirmed::Server(_)) => self.primaries.forget(),
+            }
+            retries -= 1;
+        }
+    }
+
+    async fn memory_used_percent(&self) -> Option<u8> {
+        self.recent_memory_percent().await
     }
 
     async fn now(&self) -> Result<Time, StoreError> {
-        let mut pipe = Pipeline::with_capacity(2);
-        push_time(&mut pipe, &self.prefix);
-        let mut replies = self.send_all(&pipe).await?;
-        self.parse_time(&mut replies)
+        Ok(self.send_timed(Vec::new()).await?.0)
     }
 
     async fn health(&self) -> Result<StoreHealth, StoreError> {
-        let (info, time, stored, settings) = self
-            .read_health_input()
-            .await
-            .map_err(|error| reply_parser::classify_error(&error).error)?;
-        let clock = clock(time)?;
-        let stored = reply_parser::number_in_text(stored)?;
-        let latest = Time(stored.max(self.latest.load(Ordering::Acquire)));
-        Ok(health::evaluate_health(&health::RedisHealthInput {
-            info: &info,
-            settings,
-            clock,
-            latest,
-            replica_marker: self.replica_marker(&info).await?,
-        }))
+        self.inspect(self.now().await?).await
     }
 }

@@ -3,6 +3,7 @@
 
 use ::redis::{ErrorKind, RedisError, RedisResult, Value};
 use standfast_domain::commit::{CommitId, StoredRecord};
+use standfast_domain::time::Time;
 use standfast_engine::ports::StoreError;
 
 fn unexpected_reply(wanted: &str, found: &Value) -> StoreError {
@@ -64,6 +65,14 @@ pub(super) fn number_in_text(value: Value) -> Result<i64, StoreError> {
         .map_err(|_| StoreError::Corrupt("expected a number in the clock's key".into()))
 }
 
+/// Takes the reply to `TIME`.
+pub(super) fn time(value: Value) -> Result<Time, StoreError> {
+    let mut parts = array(value)?.into_iter();
+    let seconds = number_in_text(parts.next().unwrap_or_default())?;
+    let micros = number_in_text(parts.next().unwrap_or_default())?;
+    Ok(Time(seconds.saturating_mul(1_000).saturating_add(micros / 1_000)))
+}
+
 /// Takes `wanted` records.
 pub(super) fn records(
     values: impl ExactSizeIterator<Item = Value>,
@@ -76,7 +85,8 @@ pub(super) fn records(
     values.map(record).collect()
 }
 
-fn record(value: Value) -> Result<Option<StoredRecord>, StoreError> {
+/// Takes one record.
+pub(super) fn record(value: Value) -> Result<Option<StoredRecord>, StoreError> {
     if value == Value::Nil {
         return Ok(None);
     }
@@ -124,6 +134,11 @@ pub(super) enum ReconnectPolicy {
     Now,
     /// It works but may lead to the wrong server; a new one leads to the same if it is new.
     IfOld,
+}
+
+/// Converts an error of a connection that is not shared.
+pub(super) fn store_error(error: RedisError) -> StoreError {
+    classify_error(&error).error
 }
 
 /// Judges an error. Unknown ones count as `Unavailable`: trying again is always safe.

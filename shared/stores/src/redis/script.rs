@@ -4,7 +4,7 @@
 use std::io::Write;
 
 use ::redis::{Cmd, RedisWrite, Value};
-use standfast_domain::commit::{Commit, CommitResult, Guard, IndexChange, Scope};
+use standfast_domain::commit::{Commit, CommitResult, Guard, IndexChange, IndexScope, Scope};
 use standfast_domain::ids::TaskId;
 use standfast_domain::time::Time;
 use standfast_engine::ports::{BATCH_MAX, StoreError};
@@ -14,6 +14,9 @@ use super::reply_parser::{array, integer, records};
 
 /// The source; see there for the layout of keys and arguments.
 pub(super) const SOURCE: &str = include_str!("commit.lua");
+/// Outcomes of a commit in the script's reply.
+const REJECTED: i64 = 0;
+const REPEATED: i64 = 2;
 
 /// How the script is named in a call.
 #[derive(Clone, Copy)]
@@ -26,10 +29,12 @@ pub(super) enum ScriptReference<'a> {
 
 /// Cuts a call's commits into scripts that each name at most [`BATCH_MAX`] things, so that no
 /// script keeps other clients waiting; a commit is never cut, since it is atomic.
-pub(super) fn split_commits(commits: &[Commit]) -> impl Iterator<Item = &[Commit]> {
+pub(super) fn split_commits<'a, 'c>(
+    commits: &'a [&'c Commit],
+) -> impl Iterator<Item = &'a [&'c Commit]> {
     let mut rest = commits;
     std::iter::from_fn(move || {
-        let mut sum = rest.first().map(weight)?;
+        let mut sum = weight(rest.first()?);
         let mut taken = 1;
         for commit in &rest[1..] {
             sum += weight(commit);
@@ -52,24 +57,36 @@ fn weight(commit: &Commit) -> usize {
         + commit.returns.len()
 }
 
-/// Builds the call that applies a unit; `latest` is the latest time this process has seen.
+/// The clock of a script.
+#[derive(Clone, Copy)]
+pub(super) struct ScriptClock {
+    /// The scope whose clock key it updates.
+    pub(super) home: IndexScope,
+    /// The latest time that this process knows.
+    pub(super) latest: Time,
+    /// Whether the server's own clock may advance the time.
+    pub(super) trusts_server: bool,
+}
+
+/// Builds the call that applies a unit.
 pub(super) fn command(
     call: ScriptReference<'_>,
     prefix: &RedisKeyPrefix,
-    latest: Time,
-    unit: &[Commit],
+    clock: ScriptClock,
+    unit: &[&Commit],
 ) -> Cmd {
-    let payload: usize = unit.iter().map(payload).sum();
-    let names: usize = unit.iter().map(weight).sum();
+    let commits = || unit.iter().copied();
+    let payload: usize = commits().map(payload).sum();
+    let names: usize = commits().map(weight).sum();
     let mut cmd = Cmd::with_capacity(16 + 12 * unit.len() + 3 * names, payload + 96 * names + 512);
     match call {
         ScriptReference::Digest(digest) => cmd.arg("EVALSHA").arg(digest),
         ScriptReference::Source => cmd.arg("EVAL").arg(SOURCE),
     };
     let keys = |commit: &Commit| 2 + other_guards(commit).count() + index_runs(commit).count();
-    let keys: usize = unit.iter().map(keys).sum();
+    let keys: usize = commits().map(keys).sum();
     cmd.arg(1 + keys);
-    cmd.write_arg_fmt(prefix.clock());
+    cmd.write_arg_fmt(prefix.clock(clock.home));
     for commit in unit {
         cmd.write_arg_fmt(prefix.records(&commit.scope));
         cmd.write_arg_fmt(prefix.events(&commit.scope));
@@ -80,11 +97,20 @@ pub(super) fn command(
             cmd.write_arg_fmt(prefix.index(commit.scope.index_scope(), &run[0].index));
         }
     }
-    cmd.arg(latest.0).arg(unit.len());
+    let may_exceed_limit = commits().all(|commit| commit.may_exceed_limit || only_removes(commit));
+    let flags = u8::from(clock.trusts_server) + 2 * u8::from(may_exceed_limit);
+    cmd.arg(clock.latest.0).arg(unit.len()).arg(flags);
     for commit in unit {
         write_commit(&mut cmd, commit);
     }
     cmd
+}
+
+fn only_removes(commit: &Commit) -> bool {
+    commit.writes.iter().all(|(_, bytes)| bytes.is_none())
+        && commit.events.is_empty()
+        && commit.indexes.iter().all(|change| !change.add)
+        && commit.replacements().next().is_none()
 }
 
 fn payload(commit: &Commit) -> usize {
@@ -190,18 +216,24 @@ fn write_run(cmd: &mut Cmd, run: &[IndexChange]) {
     }
 }
 
-/// Reads what the script gave: its time, and an answer for each commit of the unit.
+/// Parses the script's time and results. A connection that resends requests by itself hides from the
+/// caller that a repeated commit may return newer records, so those are dropped.
 pub(super) fn answers(
     value: Value,
-    unit: &[Commit],
+    unit: &[&Commit],
+    is_resent_silently: bool,
     into: &mut Vec<CommitResult>,
 ) -> Result<Time, StoreError> {
     let mut parts = array(value)?.into_iter();
     let time = Time(integer(parts.next())?);
     for commit in unit {
         let mut fields = array(parts.next().unwrap_or_default())?.into_iter();
-        let applied = integer(fields.next())? == 1;
-        into.push(CommitResult { applied, records: records(fields, commit.returns.len())? });
+        let outcome = integer(fields.next())?;
+        let mut records = records(fields, commit.returns.len())?;
+        if outcome == REPEATED && is_resent_silently {
+            records.clear();
+        }
+        into.push(CommitResult { applied: outcome != REJECTED, records });
     }
     Ok(time)
 }
@@ -220,7 +252,7 @@ mod tests {
     #[test]
     fn many_commits_become_units_of_bounded_size_in_order() {
         let commits = [commit(1, 300), commit(2, 200), commit(3, 1), commit(4, 500), commit(5, 0)];
-        let ids: Vec<Vec<u64>> = split_commits(&commits)
+        let ids: Vec<Vec<u64>> = split_commits(&commits.each_ref())
             .map(|unit| unit.iter().map(|commit| commit.id.0).collect())
             .collect();
         assert_eq!(ids, [vec![1, 2], vec![3], vec![4, 5]]);

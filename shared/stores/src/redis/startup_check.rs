@@ -1,62 +1,156 @@
-//! The first look at a Redis: what no waiting can cure is told at once, with what to do.
+//! Detects configuration errors at startup, which waiting cannot fix.
 
-use ::redis::{ErrorKind, RedisError};
+use std::collections::HashMap;
+
+use ::redis::{ConnectionInfo, ErrorKind, RedisError};
 use standfast_engine::ports::StoreError;
 
+use super::link::Connector;
+use super::topology::{SentinelGroup, Topology, at_address};
 use super::{RedisStore, health, reply_parser};
 
-/// Why nothing can begin on a Redis.
+/// Why a process cannot start on a Redis.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RedisStartupError {
-    /// It does not answer, or not yet: waiting may help.
+    /// It is unavailable. Waiting may help.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// It answers, and says no: only another address, or another Redis, helps.
+    /// It responds, but does not match the configuration.
     #[error("use this Redis server: {0}")]
     Unusable(String),
 }
 
+/// The kind of server that a URL expects.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ServerMode {
+    Standalone,
+    Sentinel,
+    Cluster,
+}
+
 impl RedisStore {
-    /// Asks Redis, over a connection of its own, whether it lets us in and is of a kind that can
-    /// be used.
+    /// Checks the credentials, and that the servers match the URL and the declared replicas.
     pub async fn check_startup(&self) -> Result<(), RedisStartupError> {
-        let mut connection =
-            self.shared.connect_separate().await.map_err(|error| classify_startup_error(&error))?;
-        let mut info = ::redis::cmd("INFO");
-        let said = info.arg("cluster").query_async::<String>(&mut connection).await;
-        let said = match said {
-            Ok(said) => said,
-            // Access lists may forbid this one; what else they forbid is told where it is asked.
-            Err(error) if error.code() == Some("NOPERM") => return Ok(()),
-            Err(error) => return Err(classify_startup_error(&error)),
+        let connector = &self.shared.connector;
+        match &connector.topology {
+            Topology::Single(server) => {
+                check_mode(connector, server, ServerMode::Standalone).await?
+            }
+            Topology::Cluster(nodes) => {
+                drop(first_usable(connector, nodes, ServerMode::Cluster).await?)
+            }
+            Topology::Sentinel(group) => {
+                let primary = monitored_primary(connector, group).await?;
+                check_mode(connector, &primary, ServerMode::Standalone).await?;
+            }
+        }
+        let Some(declared) = self.confirmations.as_ref().map(|it| it.replicas()) else {
+            return Ok(());
         };
-        match said.lines().any(|line| line.trim() == "cluster_enabled:1") {
-            true => Err(RedisStartupError::Unusable(format!("it {}", health::IN_CLUSTER_MODE))),
-            false => Ok(()),
+        for primary in self.primaries.all(&self.shared).await? {
+            let info: String = primary.query(::redis::cmd("INFO").arg("replication")).await?;
+            if let Some(problem) = health::undeclared_replicas(&info, declared) {
+                return Err(RedisStartupError::Unusable(problem));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns true if the URL names Sentinel or a cluster, which can promote replicas.
+    pub fn can_fail_over(&self) -> bool {
+        !matches!(self.shared.connector.topology, Topology::Single(_))
+    }
+}
+
+/// Returns the first server that is reachable. One that is of another kind is an error.
+async fn first_usable<'a>(
+    connector: &Connector,
+    servers: &'a [ConnectionInfo],
+    mode: ServerMode,
+) -> Result<&'a ConnectionInfo, RedisStartupError> {
+    let mut last = StoreError::Unavailable("the URL names no server".to_owned());
+    for server in servers {
+        match check_mode(connector, server, mode).await {
+            Ok(()) => return Ok(server),
+            Err(RedisStartupError::Store(error)) => last = error,
+            Err(error) => return Err(error),
+        }
+    }
+    Err(last.into())
+}
+
+async fn check_mode(
+    connector: &Connector,
+    server: &ConnectionInfo,
+    expected: ServerMode,
+) -> Result<(), RedisStartupError> {
+    let failed = |error| classify_startup_error(&error, expected);
+    let mut connection = connector.connect_to(server).await.map_err(failed)?;
+    let info = match ::redis::cmd("INFO").query_async::<String>(&mut connection).await {
+        Ok(info) => info,
+        // An access list may forbid INFO. Health reports that.
+        Err(error) if error.code() == Some("NOPERM") => return Ok(()),
+        Err(error) => return Err(failed(error)),
+    };
+    let has = |ending| info.lines().any(|line| line.trim_end().ends_with(ending));
+    let (found, what, scheme) = if has("_mode:sentinel") {
+        (ServerMode::Sentinel, "is a Sentinel", "redis+sentinel://HOST:PORT/NAME")
+    } else if has("cluster_enabled:1") {
+        (ServerMode::Cluster, "runs in cluster mode", "redis+cluster://HOST:PORT")
+    } else {
+        (ServerMode::Standalone, "is neither a Sentinel nor in cluster mode", "redis://HOST:PORT")
+    };
+    match found == expected {
+        true => Ok(()),
+        false => {
+            Err(RedisStartupError::Unusable(format!("{} {what}; use {scheme}", server.addr())))
         }
     }
 }
 
-/// Tells apart what may pass and what is refused for good. The password and the number of the
-/// database are those of the URL, and a process keeps its URL.
-fn classify_startup_error(error: &RedisError) -> RedisStartupError {
+async fn monitored_primary(
+    connector: &Connector,
+    group: &SentinelGroup,
+) -> Result<ConnectionInfo, RedisStartupError> {
+    let sentinel = first_usable(connector, &group.sentinels, ServerMode::Sentinel).await?;
+    let failed = |error| classify_startup_error(&error, ServerMode::Sentinel);
+    let mut connection = connector.connect_to(sentinel).await.map_err(failed)?;
+    let mut cmd = ::redis::cmd("SENTINEL");
+    let primaries: Vec<HashMap<String, String>> =
+        cmd.arg("MASTERS").query_async(&mut connection).await.map_err(failed)?;
+    let address = |primary: &HashMap<String, String>| {
+        let (host, port) = (primary.get("ip")?, primary.get("port")?.parse().ok()?);
+        (primary.get("name")? == &group.name).then(|| at_address(&group.primary, host, port))
+    };
+    primaries.iter().find_map(address).ok_or_else(|| {
+        let names = Vec::from_iter(primaries.iter().filter_map(|it| it.get("name").cloned()));
+        let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+        let name = &group.name;
+        RedisStartupError::Unusable(format!(
+            "Sentinel has no primary named `{name}`; it monitors {names}"
+        ))
+    })
+}
+
+/// Separates outages from rejections. A process keeps its URL, so the latter are permanent.
+fn classify_startup_error(error: &RedisError, mode: ServerMode) -> RedisStartupError {
     if let Some(refused) = reply_parser::tls_refusal(error) {
         return RedisStartupError::Unusable(refused);
     }
     let is = |code: &str| error.code() == Some(code);
-    let refused = if error.kind() == ErrorKind::AuthenticationFailed || is("WRONGPASS") {
+    let mentions = |reason| error.detail().is_some_and(|detail| detail.contains(reason));
+    let is_wrong = error.kind() == ErrorKind::AuthenticationFailed || is("WRONGPASS");
+    let is_missing = is("NOAUTH") || mentions("Authentication required");
+    let refused = if mode == ServerMode::Sentinel && (is_wrong || is_missing) {
+        "Sentinel rejected the credentials; check `?sentinel_password=` in the URL"
+    } else if is_wrong {
         "it rejected the user or password in the URL"
-    } else if is("NOAUTH") || error_mentions(error, "Authentication required") {
+    } else if is_missing {
         "it requires a password; add one to the URL"
-    } else if error_mentions(error, "DB index") {
+    } else if mentions("DB index") {
         "the database number in the URL does not exist"
     } else {
         return RedisStartupError::Store(reply_parser::classify_error(error).error);
     };
     RedisStartupError::Unusable(refused.to_owned())
-}
-
-/// True if Redis gave such a reason when it did not let the connection choose its database.
-fn error_mentions(error: &RedisError, reason: &str) -> bool {
-    error.detail().is_some_and(|detail| detail.contains(reason))
 }

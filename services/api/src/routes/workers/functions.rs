@@ -66,6 +66,7 @@ pub(crate) async fn execute(
         start: start.iter().map(|id| step_id("/start", id)).collect::<Result<_, _>>()?,
         ceiling: caller.identity.ceiling.clone(),
         is_queue_paused: api.engine().is_queue_paused(context.queue()).await,
+        received: from,
     };
     let synced = claims.sync(&task, request, from, caller.principal().clone()).await;
     let (synced, now) = (found_or_fenced(path, synced)?, api.engine().now().await?);

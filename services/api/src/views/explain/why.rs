@@ -54,7 +54,7 @@ pub(super) fn why(facts: &ExplainContext<'_>, view: &TaskView) -> TaskBlockers {
     if text.is_empty() && !view.state.is_ended() {
         text.push(idle_line(facts.summary.records.header.children_open));
     }
-    TaskBlockers { holds: view.holds.clone(), waiting, unattended, text }
+    TaskBlockers { holds: view.holds.clone(), waiting, unattended, unreplicated: None, text }
 }
 
 fn unattended_line(who: MissingProcess) -> String {

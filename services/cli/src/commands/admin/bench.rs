@@ -292,7 +292,7 @@ impl BenchBackend {
 
     async fn services(redis: &str, amqp: &str) -> Result<Self, CliError> {
         let prefix = name();
-        let store = stores::redis(redis, &prefix)?;
+        let store = stores::redis(redis, &prefix, stores::ReplicaArgs::default())?;
         let fault = |fault| CliError::usage(format!("failed to {fault}"));
         let settings = RabbitSettings::parse(amqp).map_err(fault)?;
         let settings = settings.with_prefix(&prefix).map_err(fault)?;

@@ -38,6 +38,8 @@ pub struct FunctionRequest {
     pub ceiling: Arc<Ceiling>,
     /// Whether the function's queue is paused, so that only inline calls may start.
     pub is_queue_paused: bool,
+    /// How many journal entries the code has received.
+    pub received: u32,
 }
 
 /// What a running function does.
@@ -105,6 +107,10 @@ pub(super) fn decide(
     }
     if header.phase != Phase::Main {
         return end_attempt::hand_back(view, at, "the task is ending", given);
+    }
+    // After a failover, the code may depend on results that the store has lost. It must replay.
+    if request.received > view.function(&at.step)?.length {
+        return end_attempt::hand_back(view, at, "the store has lost journal entries", given);
     }
     match &request.action {
         FunctionAction::Call(new) => calls::add(view, (function, claim), new, given),

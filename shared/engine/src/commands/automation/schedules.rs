@@ -198,10 +198,10 @@ impl Automation<'_> {
         if let Some(slot) = schedule.catch_up(&calendar, self.engine.now().await?) {
             match self.start_run(&schedule, slot, Some(schedule.run_key(slot)), true).await {
                 Ok(outcome) => schedule.record(slot, outcome, &calendar),
-                // The slot stays due until the queue has room.
-                Err(RequestError::Engine(EngineError::Refused(CommandRejection::QueueFull(
-                    ..,
-                )))) => {}
+                // The slot stays due until the queue or the store has room.
+                Err(RequestError::Engine(EngineError::Refused(
+                    CommandRejection::QueueFull(..) | CommandRejection::StoreFull(_),
+                ))) => {}
                 Err(error) => return Err(error),
             }
             crash::point("schedule.submitted");
@@ -236,7 +236,9 @@ impl Automation<'_> {
                 // The schedule was changed after this slot's run had started.
                 CommandRejection::IdempotencyKeyReused(task) => Ok(RunOutcome::Started(task)),
                 CommandRejection::AlreadyRunning(task) => Ok(RunOutcome::Skipped(task)),
-                CommandRejection::QueueFull(..) => Err(rejection.into()),
+                CommandRejection::QueueFull(..) | CommandRejection::StoreFull(_) => {
+                    Err(rejection.into())
+                }
                 _ => Ok(RunOutcome::Failed(format!("failed to {rejection}"))),
             },
             Err(error @ RequestError::Engine(_)) => Err(error),

@@ -45,6 +45,7 @@ pub async fn fork_task(
     let (ref new, submission) = prepare_fork(submitter, of, options).await?;
     let engine = submitter.engine;
     engine.prepare(&submission).await?;
+    engine.require_memory(new).await?;
     let by = submission.submitted_by.clone();
     if let Some(inherited) = &submission.inherited
         && let Some(ForkOrigin { task, checkpoint, .. }) = &inherited.forked_from

@@ -67,12 +67,19 @@ impl ClaimService {
         let ceiling = request.ceiling.clone();
         let (action, is_queue_paused) = (FunctionAction::Call(Vec::new()), request.is_queue_paused);
         // The request without its calls, which may be large.
-        let starter = FunctionRequest { at: at.clone(), action, start, ceiling, is_queue_paused };
+        let starter = FunctionRequest {
+            at: at.clone(),
+            action,
+            start,
+            ceiling,
+            is_queue_paused,
+            received: from,
+        };
         let view = self.execute_request(task, request, actor).await?;
         let state = view.step(&at.step).map_err(view_error)?;
         let function = view.function(&at.step).map_err(view_error)?;
         let mut synced = Synced {
-            status: match (state.attempt == at.attempt, suspends) {
+            status: match (state.attempt == at.attempt, suspends && from <= function.length) {
                 (true, _) => AttemptStatus::Running,
                 (false, true) => AttemptStatus::Suspended,
                 (false, false) => AttemptStatus::Ended,

@@ -42,7 +42,9 @@ impl FoundRecord {
         let reason = match &error {
             StoreError::Corrupt(reason) => format!("cannot be loaded: {reason}"),
             StoreError::Unversioned(_) => "has no version prefix".to_owned(),
-            StoreError::Unavailable(_) | StoreError::ReadOnly(_) => return Err(error),
+            StoreError::Unavailable(_) | StoreError::ReadOnly(_) | StoreError::Unreplicated(_) => {
+                return Err(error);
+            }
         };
         let bytes = match error {
             StoreError::Unversioned(bytes) => Some(bytes),

@@ -14,6 +14,7 @@ use standfast_domain::state::index::throttled_index;
 use standfast_domain::state::record::{FLOW_FORMAT, Key};
 
 use super::Engine;
+use crate::ports::MEMORY_PERCENT_MAX;
 use crate::runtime::versioned;
 use crate::{EngineError, retry_on_conflict};
 
@@ -36,7 +37,7 @@ pub struct QueueOptions {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct QueueSettings {
     queues: BTreeMap<Queue, QueueOptions>,
-    /// Whether any queue has ever had a maximum depth, so that submissions may be deferred.
+    /// Whether submissions may be deferred: a queue has had a maximum depth, or the store was full.
     pub may_defer: bool,
 }
 
@@ -92,14 +93,25 @@ impl Engine {
         change: impl Fn(&mut QueueOptions),
     ) -> Result<(), EngineError> {
         self.register_queues([queue].into_iter()).await?;
-        let settings = retry_on_conflict(|| async {
-            let (stored, version) = self.load_shared(Scope::Installation, FIELD).await?;
-            let mut settings: QueueSettings = stored.unwrap_or_default();
+        self.change_settings(|settings| {
             change(settings.queues.entry(queue.clone()).or_default());
             settings.may_defer |= settings.of(queue).max_depth.is_some();
             settings.queues.retain(|_, options| *options != QueueOptions::default());
+        })
+        .await
+    }
+
+    async fn change_settings(
+        &self,
+        change: impl Fn(&mut QueueSettings),
+    ) -> Result<(), EngineError> {
+        let settings = retry_on_conflict(|| async {
+            let (stored, version) = self.load_shared(Scope::Installation, FIELD).await?;
+            let mut settings: QueueSettings = stored.unwrap_or_default();
+            change(&mut settings);
             let commit = self.new_commit(Scope::Installation).guard(FIELD, version);
-            let commit = commit.put(FIELD, versioned::encode(FLOW_FORMAT, &settings));
+            let mut commit = commit.put(FIELD, versioned::encode(FLOW_FORMAT, &settings));
+            commit.may_exceed_limit = true;
             Ok::<_, EngineError>(self.commit_raw(commit).await?.then_some(settings))
         });
         let (settings, read_at) = (Arc::new(settings.await?), Some(self.clock().monotonic()));
@@ -114,12 +126,29 @@ impl Engine {
         Ok(self.store().count_entries(&indexes).await?.iter().sum())
     }
 
-    /// Rejects a new task if the queue of one of its first steps is full.
+    /// Rejects a new task if the store is nearly full, so that existing tasks can finish.
+    pub(crate) async fn require_memory(&self, task: &TaskId) -> Result<(), EngineError> {
+        let used = self.store().memory_used_percent().await;
+        let Some(percent) = used.filter(|percent| *percent >= MEMORY_PERCENT_MAX) else {
+            return Ok(());
+        };
+        if self.task_exists(task).await? {
+            return Ok(());
+        }
+        if !self.queue_settings().await.may_defer {
+            // AMQP submissions must leave the intake queue, or they would block cancellations.
+            Box::pin(self.change_settings(|settings| settings.may_defer = true)).await?;
+        }
+        Err(CommandRejection::StoreFull(percent).into())
+    }
+
+    /// Rejects a new task if the store, or the queue of one of its first steps, is full.
     pub(super) async fn require_room(
         &self,
         task: &TaskId,
         submission: &Submission,
     ) -> Result<(), EngineError> {
+        self.require_memory(task).await?;
         let settings = self.queue_settings().await;
         if settings.queues.is_empty() {
             return Ok(());
