@@ -37,7 +37,7 @@ impl RedisStore {
                 check_mode(connector, server, ServerMode::Standalone).await?
             }
             Topology::Cluster(nodes) => {
-                drop(first_usable(connector, nodes, ServerMode::Cluster).await?)
+                first_usable(connector, nodes, ServerMode::Cluster).await.map(|_| ())?
             }
             Topology::Sentinel(group) => {
                 let primary = monitored_primary(connector, group).await?;
