@@ -1,11 +1,21 @@
-//! `standfast dev`: runs the API, a scheduler and a worker in one process.
+//! `standfast dev`: runs the API, a scheduler and a worker in one process, and optionally
+//! supervises the user's own worker.
+
+mod edits;
+mod file_watcher;
+mod loop_guard;
+mod sources;
+mod supervisor;
+mod worker_process;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::Args;
 use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
 
+use self::supervisor::{Supervisor, SupervisorArgs};
 use crate::exit::Exit;
 use crate::failure::CliError;
 use crate::output;
@@ -18,12 +28,17 @@ use crate::wiring::stores::DATA_DEFAULT;
 /// The arguments of `standfast dev`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Example:
+Examples:
+  standfast dev -- python app.py                         # the server and your worker
   standfast dev
   standfast submit examples/release-notes.yaml --wait    # in another terminal
 
 Commands that use the same data directory connect to this server automatically. The API at --listen
-requires no authentication until the first token is created.")]
+requires no authentication until the first token is created.
+
+The worker receives STANDFAST_URL and STANDFAST_TOKEN. It restarts when it crashes, and when a
+source file or .env file under the current directory changes. Hidden directories, virtual
+environments, node_modules and caches are not watched.")]
 pub struct DevArgs {
     /// Loopback address for the API and the web console
     #[arg(long, env = "STANDFAST_LISTEN", value_name = "HOST:PORT", hide_env_values = true)]
@@ -37,6 +52,8 @@ pub struct DevArgs {
     work: EmbeddedArgs,
     #[command(flatten)]
     log: LogArgs,
+    #[command(flatten)]
+    worker: SupervisorArgs,
 }
 
 /// Serves the data directory until shutdown.
@@ -46,6 +63,7 @@ pub async fn execute(args: DevArgs) -> Result<Exit, CliError> {
         let advice = "use 127.0.0.1, or run `standfast api` to accept remote connections";
         return Err(CliError::usage(message).and(advice));
     }
+    let supervisor = Supervisor::new(args.worker, &args.data)?;
     logging::start(&args.log)?;
     let mut interrupts = Interrupts::listen()?;
     let listener: TcpListener = listen(args.listen).await?;
@@ -55,10 +73,27 @@ pub async fn execute(args: DevArgs) -> Result<Exit, CliError> {
     output::note(&format!(
         "console and API at http://{address} · data in {data} · press Ctrl-C to stop"
     ));
-    interrupts.next().await;
-    output::note("shutting down and requeueing running steps; press Ctrl-C again to force");
+    let shutdown = CancellationToken::new();
+    let serve = async {
+        // The server outlives the worker, which needs it to hand back its attempts.
+        let supervised = match supervisor {
+            Some(supervisor) => supervisor.run(embedded.endpoint(), &shutdown).await,
+            None => {
+                shutdown.cancelled().await;
+                Ok(())
+            }
+        };
+        embedded.close().await;
+        supervised.map(|()| Exit::Completed)
+    };
+    let forced = async {
+        interrupts.next().await;
+        output::note("shutting down and requeueing running steps; press Ctrl-C again to force");
+        shutdown.cancel();
+        interrupts.next().await;
+    };
     tokio::select! {
-        () = embedded.close() => Ok(Exit::Completed),
-        () = interrupts.next() => Ok(Exit::Interrupted),
+        result = serve => result,
+        () = forced => Ok(Exit::Interrupted),
     }
 }
