@@ -19,11 +19,13 @@ RUN apt-get update \
     && apt-get install -y --no-install-recommends ca-certificates git tini \
     && rm -rf /var/lib/apt/lists/*
 # A new named volume inherits the owner of its mount point, so create those here.
-RUN useradd --system --uid 10001 --user-group --home-dir /var/lib/standfast standfast \
+RUN groupadd --system --gid 10001 standfast \
+    && useradd --system --uid 10001 --gid 10001 --home-dir /var/lib/standfast standfast \
     && install -d -o standfast -g standfast \
         /var/lib/standfast /var/lib/standfast/blobs /var/lib/standfast/setup
 COPY --from=build /out/standfast /usr/local/bin/standfast
-USER standfast
+# Numeric, because Kubernetes cannot verify `runAsNonRoot` for a name.
+USER 10001:10001
 WORKDIR /var/lib/standfast
 ENTRYPOINT ["tini", "--", "standfast"]
 CMD ["--help"]

@@ -16,36 +16,52 @@
 #     docker compose run --rm --entrypoint standfast setup \
 #         token create --role admin --principal user:admin
 #
+# Diagnostics:  docker compose run --rm scheduler doctor
 # More workers: docker compose up -d --scale worker-default=3
 
 name: standfast
 
 x-standfast: &standfast
   image: standfast:local
-  build: .
-  restart: unless-stopped
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   networks: [inside]
 
+x-process: &process
+  <<: *standfast
+  # Only `setup` builds the image, because concurrent builds of one tag conflict.
+  pull_policy: never
+  depends_on:
+    redis: { condition: service_healthy }
+    rabbitmq: { condition: service_healthy }
+    setup: { condition: service_completed_successfully }
+  restart: unless-stopped
+  # Compose cannot percent-encode, and the password may contain characters such as `/` or `@`.
+  entrypoint:
+    - tini
+    - --
+    - sh
+    - -euc
+    - |
+      encoded=$$(printf %s "$$RABBITMQ_PASSWORD" | od -An -v -tx1 | tr -d '\n' | tr ' ' %)
+      export STANDFAST_AMQP="amqp://standfast:$$encoded@rabbitmq:5672/%2f"
+      exec standfast "$$@"
+    - sh
+  volumes: ["blobs:/var/lib/standfast/blobs"]
+  healthcheck:
+    test: [CMD, standfast, health, --admin-addr, "127.0.0.1:9090"]
+    interval: 10s
+    timeout: 5s
+    retries: 3
+    start_period: 30s
+
 # Settings shared by all processes.
 x-settings: &settings
   STANDFAST_REDIS: redis://redis:6379
-  STANDFAST_AMQP: amqp://standfast:${RABBITMQ_PASSWORD:-standfast}@rabbitmq:5672/%2f
+  RABBITMQ_PASSWORD: ${RABBITMQ_PASSWORD:-standfast}
   STANDFAST_BLOBS: file:///var/lib/standfast/blobs
   # Serves health checks and metrics inside the container only.
   STANDFAST_ADMIN_ADDR: 127.0.0.1:9090
-
-x-healthy: &healthy
-  test: [CMD, standfast, health, --admin-addr, "127.0.0.1:9090"]
-  interval: 10s
-  timeout: 5s
-  retries: 3
-  start_period: 30s
-
-x-needs: &needs
-  redis: { condition: service_healthy }
-  rabbitmq: { condition: service_healthy }
 
 services:
   # Stores all task state. Irreversible effects require syncing every write, and an evicted record
@@ -53,7 +69,7 @@ services:
   redis:
     # Minor versions are pinned, so that a pull only fetches patches. See "Upgrading RabbitMQ and
     # Redis" in docs/guides/operations.md.
-    image: redis:8.10
+    image: redis:8.8
     command:
       - redis-server
       - --appendonly
@@ -78,13 +94,16 @@ services:
 
   # Delivers messages. Losing this volume loses no accepted task.
   rabbitmq:
-    image: rabbitmq:4.4
+    image: rabbitmq:4.2
+    # Also applies to the health check. As root, an early check would create an Erlang cookie that
+    # the server cannot read.
+    user: rabbitmq
     # The host name determines the node's name and data directory.
     hostname: rabbitmq
     environment:
       RABBITMQ_DEFAULT_USER: standfast
       # RabbitMQ is only reachable on the internal network. If others can reach that, set
-      # RABBITMQ_PASSWORD before the first start.
+      # RABBITMQ_PASSWORD, in ASCII characters, before the first start.
       RABBITMQ_DEFAULT_PASS: ${RABBITMQ_PASSWORD:-standfast}
     volumes: ["rabbitmq:/var/lib/rabbitmq"]
     networks: [inside]
@@ -102,8 +121,10 @@ services:
   # only its owner can read.
   setup:
     <<: *standfast
+    build: .
     restart: "no"
-    depends_on: *needs
+    depends_on:
+      redis: { condition: service_healthy }
     environment: *settings
     entrypoint: [tini, --, sh, -euc]
     command:
@@ -120,55 +141,41 @@ services:
     volumes: ["setup:/var/lib/standfast/setup"]
 
   api:
-    <<: *standfast
+    <<: *process
     command: [api]
-    depends_on:
-      <<: *needs
-      setup: { condition: service_completed_successfully }
     environment:
       <<: *settings
       # Listens on all container interfaces. The port is only published on the host's loopback.
       STANDFAST_LISTEN: 0.0.0.0:8080
     ports: ["127.0.0.1:8080:8080"]
-    volumes: ["blobs:/var/lib/standfast/blobs"]
-    healthcheck: *healthy
     stop_grace_period: 20s
 
   # Can be scaled: schedulers share the partitions automatically.
   scheduler:
-    <<: *standfast
+    <<: *process
     command: [scheduler]
-    depends_on: *needs
     environment: *settings
-    volumes: ["blobs:/var/lib/standfast/blobs"]
-    healthcheck: *healthy
     stop_grace_period: 20s
 
   # `stop_grace_period` exceeds the worker's own grace period, so that it can hand back unfinished
   # attempts before it is killed.
   worker-default:
-    <<: *standfast
+    <<: *process
     command: [worker]
-    depends_on: *needs
     environment:
       <<: *settings
       STANDFAST_QUEUE: default
       STANDFAST_CONCURRENCY: "8"
-    volumes: ["blobs:/var/lib/standfast/blobs"]
-    healthcheck: *healthy
     stop_grace_period: 60s
 
   # A separate queue keeps long attempts from delaying short ones.
   worker-research:
-    <<: *standfast
+    <<: *process
     command: [worker]
-    depends_on: *needs
     environment:
       <<: *settings
       STANDFAST_QUEUE: research
       STANDFAST_CONCURRENCY: "2"
-    volumes: ["blobs:/var/lib/standfast/blobs"]
-    healthcheck: *healthy
     stop_grace_period: 60s
 
 networks:
