@@ -149,10 +149,11 @@ async fn no_process_outlives_the_server() {
 async fn a_second_interrupt_kills_a_worker_that_ignores_signals() {
     let mut project = Project::with_script(&[], &format!("trap '' TERM; {WITH_CHILD}"));
     let processes = project.started(1).await;
-    signal("INT", project.dev.0.id());
-    project.logged("shutting down").await;
-    signal("INT", project.dev.0.id());
-    assert_eq!(project.dev.0.wait().unwrap().code(), Some(130));
+    let status = wait::until("a forced exit", async || {
+        signal("INT", project.dev.0.id());
+        project.dev.0.try_wait().unwrap()
+    });
+    assert_eq!(status.await.code(), Some(130));
     all_exit(&processes).await;
 }
 

@@ -10,6 +10,7 @@ mod worker_process;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use tokio::net::TcpListener;
@@ -24,6 +25,9 @@ use crate::wiring::logging::{self, LogArgs};
 use crate::wiring::processes::listen;
 use crate::wiring::signals::Interrupts;
 use crate::wiring::stores::DATA_DEFAULT;
+
+/// Wrappers such as `npx` forward Ctrl-C, so one key press can arrive as two signals.
+const DUPLICATE_SIGNAL_WINDOW: Duration = Duration::from_millis(250);
 
 /// The arguments of `standfast dev`.
 #[derive(Args, Debug)]
@@ -90,7 +94,10 @@ pub async fn execute(args: DevArgs) -> Result<Exit, CliError> {
         interrupts.next().await;
         output::note("shutting down and requeueing running steps; press Ctrl-C again to force");
         shutdown.cancel();
-        interrupts.next().await;
+        let first = Instant::now();
+        while first.elapsed() < DUPLICATE_SIGNAL_WINDOW {
+            interrupts.next().await;
+        }
     };
     tokio::select! {
         result = serve => result,
