@@ -18,7 +18,7 @@ use crate::commands::inspect::{
     report, status, steps, workers,
 };
 use crate::commands::serve::{api, dev, scheduler, worker};
-use crate::commands::start::{plan, result, run, submit};
+use crate::commands::start::{init, plan, result, run, submit};
 
 /// Durable tasks for long-running agents.
 #[derive(Debug, Parser)]
@@ -32,6 +32,8 @@ pub struct CliArgs {
 /// The subcommands, implemented in `commands`.
 #[derive(Debug, Subcommand)]
 pub enum CliCommand {
+    /// Create a Python or TypeScript project with an example task and a test
+    Init(init::InitArgs),
     /// Run a plan locally, without a server
     Run(run::RunArgs),
     /// Start a durable function or a plan, or a batch of them
@@ -148,7 +150,7 @@ pub enum CliCommand {
 
 /// The sections of the help, one for each folder of `commands`.
 const GROUPS: &[(&str, &[&str])] = &[
-    ("Start", &["run", "submit", "result", "plan"]),
+    ("Start", &["init", "run", "submit", "result", "plan"]),
     (
         "Inspect",
         &[

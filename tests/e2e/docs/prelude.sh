@@ -2,11 +2,9 @@
 # Sourced before each shell block. Maps the commands that a reader would install or build to the
 # ones in this checkout, so that the tests neither compile nor download anything.
 
-standfast() { "$DOCS_BINARY" "$@"; }
+standfast() { PYTHONPATH="$DOCS_ROOT/shared/sdks/python/src:${PYTHONPATH:-}" "$DOCS_BINARY" "$@"; }
 
 python() { PYTHONPATH="$DOCS_ROOT/shared/sdks/python/src:${PYTHONPATH:-}" "$DOCS_PYTHON" "$@"; }
-
-cargo() { [ "$1 $2" = "run --" ] && standfast "${@:3}"; }
 
 npx() {
     [ "$1" = tsx ] &&

@@ -18,7 +18,7 @@ ROOT = HERE.parents[2]
 BINARY = Path(os.environ.get("STANDFAST_TEST_BINARY", ROOT / "target/debug/standfast")).resolve()
 # Only ends a command that hangs. It is generous so that a busy machine does not fail a page.
 TIMEOUT_SECONDS = 90
-START_SERVER = "standfast dev\n"
+START_SERVER = re.compile(r"standfast dev(?: -- python (?P<script>\S+))?\n")
 DOCUMENTED_URL = "http://127.0.0.1:8080"
 
 
@@ -27,13 +27,13 @@ def run_page(blocks: list[File | Command]) -> None:
     with tempfile.TemporaryDirectory(prefix="standfast-docs-") as folder, ExitStack() as cleanup:
         terminal = Terminal(Path(folder), cleanup)
         terminal.run(Command(0, "prepare_directory"))
-        if all(block.text != START_SERVER for block in blocks):
+        if not any(START_SERVER.fullmatch(block.text) for block in blocks):
             terminal.start_server()
         for block in blocks:
             if isinstance(block, File):
                 Path(folder, block.name).write_text(terminal.localize(block.text), "utf-8")
-            elif block.text == START_SERVER:
-                terminal.start_server()
+            elif start := START_SERVER.fullmatch(block.text):
+                terminal.start_server(start["script"], block.expected)
             else:
                 terminal.run(block)
 
@@ -53,8 +53,9 @@ class Terminal:
             raise PageError(f"{DOCUMENTED_URL} is used before `standfast dev`")
         return text
 
-    def start_server(self) -> None:
-        server = self.spawn("standfast dev --listen 127.0.0.1:0", subprocess.PIPE)
+    def start_server(self, script: str | None = None, expected: str = "") -> None:
+        worker = f' -- "$DOCS_PYTHON" {script}' if script else ""
+        server = self.spawn(f"standfast dev --listen 127.0.0.1:0{worker}", subprocess.PIPE)
         assert server.stdout
         watchdog = threading.Timer(TIMEOUT_SECONDS, kill_group, [server])
         watchdog.start()
@@ -63,9 +64,10 @@ class Terminal:
             output += line
             if address := re.search(r"http://127\.0\.0\.1:\d+", line):
                 self.url = address[0]
+            if self.url and not missing_line(expected, output):
                 break
         watchdog.cancel()
-        if not self.url:
+        if not self.url or missing_line(expected, output):
             raise PageError(f"`standfast dev` did not start:\n{output}")
         # Keep reading, or a full pipe would block the server.
         threading.Thread(target=server.stdout.read, daemon=True).start()

@@ -5,7 +5,7 @@
 PYTHON_PACKAGES=("pika==1.4.4" "aiohttp==3.14.5" "certifi" "typing-extensions>=4.7" "pydantic>=2" "hatchling>=1.27" "mypy==2.5.0" "ruff==0.17.8")
 # The agent adapters and their tests, which need Python 3.11.
 PYTHON_PACKAGES+=("pydantic-ai-slim[mcp,openai]==2.82.0" "openai-agents==0.28.0" "openai==3.76.1"
-    "genai-prices==0.4.0" "fastmcp-slim[server]==4.2.5" "mcp==2.4.1" "pytest==9.2.0")
+    "genai-prices==0.4.0" "fastmcp-slim[server]==4.2.5" "mcp==2.4.1" "pytest==9.2.0" "pyyaml>=6")
 
 has_packages() {
     # Importing the frameworks would take seconds.

@@ -124,13 +124,13 @@ stage_deny() {
 stage_scripts() {
     local sdk=shared/sdks/python
     require_shellcheck
-    shellcheck --external-sources --check-sourced .ci/run tests/run
+    shellcheck --external-sources --check-sourced .ci/run tests/run services/release/build
     find tests/scripts -maxdepth 1 -type f -exec shellcheck --external-sources {} +
     find examples -name node_modules -prune -o -name '*.sh' -exec shellcheck --severity=warning {} +
     use_python
-    "$STANDFAST_TEST_PYTHON" -m ruff check --no-cache --config $sdk/pyproject.toml $sdk examples tests
+    "$STANDFAST_TEST_PYTHON" -m ruff check --no-cache --config $sdk/pyproject.toml $sdk examples tests services/cli
     "$STANDFAST_TEST_PYTHON" -m mypy --config-file $sdk/pyproject.toml --cache-dir "$TARGET/mypy" \
-        $sdk/src $sdk/tests tests/e2e/docs
+        $sdk/src $sdk/tests tests/e2e/docs services/cli/src/commands/start/init/python
 }
 
 stage_compose() {
@@ -143,4 +143,9 @@ stage_compose() {
     fi
     compose --project-directory . -f "$file" config --quiet
     compose --project-directory . -f "$file" -f tests/scripts/lib/compose.yaml config --quiet
+    tests/scripts/deployment
+}
+
+stage_installation() {
+    tests/scripts/installation
 }

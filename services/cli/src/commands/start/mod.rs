@@ -1,5 +1,6 @@
 //! Commands that start tasks.
 
+pub mod init;
 pub mod plan;
 pub mod result;
 pub mod run;

@@ -90,7 +90,7 @@ use async_trait::async_trait;
 use serde_json::Value;
 use standfast_domain::state::record::EffectClass;
 
-pub use process_tree::reap_orphans;
+pub use process_tree::{reap_orphans, start_unrelated_group};
 
 use super::fields::{InputFields, display_value, is_template, one_or_more, type_name};
 use super::{

@@ -18,11 +18,12 @@
 //! worker left behind are ended by [`reap_orphans`] at the next start. Elsewhere than on
 //! Linux only the first process is ended.
 //!
-//! The worker's process must start nothing else in process groups of their own: it would be
-//! taken for an attempt's.
+//! The worker's process must start any other process group with [`start_unrelated_group`], or it
+//! is taken for an attempt's.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::atomic::{AtomicI32, Ordering};
 use std::sync::{Mutex, MutexGuard, Once, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -56,6 +57,19 @@ static LIVE_ATTEMPTS: Mutex<Vec<AttemptProcessId>> = Mutex::new(Vec::new());
 
 fn live_attempts() -> MutexGuard<'static, Vec<AttemptProcessId>> {
     LIVE_ATTEMPTS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The process group that belongs to no attempt, or -1.
+static UNRELATED_GROUP: AtomicI32 = AtomicI32::new(-1);
+
+/// Starts a process group that ending an attempt leaves alone. It replaces the previous one.
+pub fn start_unrelated_group(command: &mut Command) -> io::Result<Child> {
+    // The lock keeps attempts from listing the process before it is registered.
+    let _attempts = live_attempts();
+    let child = command.process_group(0).spawn()?;
+    let leader = child.id().and_then(|pid| i32::try_from(pid).ok());
+    UNRELATED_GROUP.store(leader.unwrap_or(-1), Ordering::Relaxed);
+    Ok(child)
 }
 
 /// All processes of one attempt. Dropping it kills them.
@@ -258,6 +272,7 @@ impl ProcessSnapshot<'_> {
         let own_group = self.all.get(&self.own).map(|own| own.group);
         process.parent == self.own
             && Some(process.group) != own_group
+            && process.group != UNRELATED_GROUP.load(Ordering::Relaxed)
             && !self.attempts.iter().any(|one| one.leader == process.pid)
     }
 }
