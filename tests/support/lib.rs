@@ -16,6 +16,7 @@ pub mod private_redis;
 pub mod processes;
 pub mod redis_monitor;
 pub mod sdk_workers;
+pub mod tools;
 pub mod wait;
 
 /// Makes an HTTP client of a person or program outside of the product.
