@@ -1,10 +1,15 @@
 //! The shared store for large outputs, artifacts and full logs.
 //!
-//! Blobs are named by task and SHA-256, so writes are idempotent. A marker file ties the location
-//! to one installation.
+//! Blobs are named by task and SHA-256, so writes are idempotent. They live in a directory or an
+//! S3 bucket, and marker files tie that location to one installation.
 
+mod copy;
 mod folder;
+mod markers;
+mod outage;
 mod records;
+mod s3;
+mod upload;
 mod workspace;
 
 use std::path::{Path, PathBuf};
@@ -12,16 +17,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use futures::{Stream, StreamExt, TryStreamExt};
+use futures::{StreamExt, TryStreamExt};
 use object_store::local::LocalFileSystem;
 use object_store::memory::InMemory;
 use object_store::path::Path as BlobPath;
-use object_store::{ObjectStore, ObjectStoreExt, PutPayload, WriteMultipart};
+use object_store::{GetOptions, ObjectStore, ObjectStoreExt};
 use sha2::{Digest, Sha256};
 use standfast_domain::ids::TaskId;
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_util::io::ReaderStream;
+use tokio_util::sync::CancellationToken;
 
+pub use self::copy::CopyCounts;
+use self::outage::OutageMonitor;
 pub(crate) use self::records::BlobBackedStore;
 pub use self::workspace::WorkspaceObjects;
 
@@ -31,12 +39,12 @@ const CHUNK_BYTES: usize = 256 * 1024;
 /// Why a blob could not be kept or read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BlobError {
-    /// The URL names no place that this program can use.
+    /// The location cannot be used, for a reason that an operator must fix.
     #[error("open the blob store at `{url}`: {reason}")]
     Url {
         /// What was given.
         url: String,
-        /// What was expected.
+        /// The cause and the remedy.
         reason: String,
     },
     /// The place belongs to another installation.
@@ -60,9 +68,37 @@ pub enum BlobError {
 impl From<object_store::Error> for BlobError {
     fn from(error: object_store::Error) -> Self {
         match error {
-            object_store::Error::NotFound { path, .. } => Self::Missing(path),
-            other => Self::Unavailable(other.to_string()),
+            object_store::Error::NotFound { ref path, .. } if is_missing(&error) => {
+                Self::Missing(path.clone())
+            }
+            other => Self::Unavailable(s3::describe(&other)),
         }
+    }
+}
+
+/// A missing bucket or a proxy without a backend also responds with 404, and both can recover.
+fn is_missing(error: &object_store::Error) -> bool {
+    let object_store::Error::NotFound { source, .. } = error else { return false };
+    let text = source.to_string();
+    !text.contains("404 Not Found") || text.contains("NoSuchKey")
+}
+
+/// Why an operation failed. Only a failure of the backend indicates an outage.
+#[derive(Debug)]
+enum OperationError {
+    Backend(object_store::Error),
+    Local(BlobError),
+}
+
+impl From<object_store::Error> for OperationError {
+    fn from(error: object_store::Error) -> Self {
+        Self::Backend(error)
+    }
+}
+
+impl From<std::io::Error> for OperationError {
+    fn from(error: std::io::Error) -> Self {
+        Self::Local(error.into())
     }
 }
 
@@ -83,127 +119,194 @@ pub struct StoredBlob {
     pub sha256: String,
 }
 
-/// The place of an installation's blobs. Cheap to clone.
+/// The location of an installation's blobs. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct BlobStore {
     store: Arc<dyn ObjectStore>,
-    /// The folder behind the store, which is synced; none in memory.
+    /// The directory behind the store, if there is one. Writes to it are synced.
     root: Option<PathBuf>,
+    is_remote: bool,
+    /// The URL as it was given, for error messages.
+    url: Arc<str>,
+    monitor: Arc<OutageMonitor>,
+    /// If set, operations wait for the end of an outage until this is cancelled.
+    patience: Option<CancellationToken>,
 }
 
 impl BlobStore {
-    /// Opens the place at a `file:` URL or plain path; makes it, and its marker, if it is new.
+    /// Opens a path, `file:///PATH` or `s3://BUCKET/PREFIX` for an installation, and claims it if
+    /// it is unused. S3 is configured by the `AWS_*` environment variables.
+    ///
+    /// Services use [`Self::open_shared`], which also requires the location of their peers.
     pub async fn open(url: &str, installation: &str) -> Result<Self, BlobError> {
-        let fault =
-            |reason: &str| BlobError::Url { url: url.to_owned(), reason: reason.to_owned() };
+        Self::open_with(url, installation, environment()).await
+    }
+
+    /// Like [`Self::open`], with these variables instead of the environment.
+    pub async fn open_with(
+        url: &str,
+        installation: &str,
+        variables: Vec<(String, String)>,
+    ) -> Result<Self, BlobError> {
+        let blobs = Self::connect(url, variables).await?;
+        blobs.claim(installation).await?;
+        Ok(blobs)
+    }
+
+    async fn connect(url: &str, variables: Vec<(String, String)>) -> Result<Self, BlobError> {
+        let unusable = |reason: String| BlobError::Url { url: url.to_owned(), reason };
         let path = match url.split_once("://") {
+            // Such a URL is not repeated in the error, because it may contain a secret.
+            Some((scheme, rest)) if scheme != "file" && rest.contains(['@', '?']) => {
+                let reason = "expected no credentials or parameters; set the AWS_* variables";
+                let url = format!("{scheme}://…");
+                return Err(BlobError::Url { url, reason: reason.to_owned() });
+            }
+            Some(("s3", location)) => {
+                let store = Box::pin(s3::connect(location, variables)).await.map_err(unusable)?;
+                return Ok(Self { is_remote: true, ..Self::new(store, url) });
+            }
             Some(("file", path)) => path,
             Some(_) => {
-                return Err(fault("expected `file:///PATH`, a directory shared by all processes"));
+                return Err(unusable("expected `file:///PATH` or `s3://BUCKET/PREFIX`".to_owned()));
             }
             None => url,
         };
         if path.is_empty() {
-            return Err(fault("the path is empty"));
+            return Err(unusable("the path is empty".to_owned()));
         }
-        std::fs::create_dir_all(path).map_err(|error| fault(&error.to_string()))?;
-        let root = std::fs::canonicalize(path).map_err(|error| fault(&error.to_string()))?;
+        std::fs::create_dir_all(path).map_err(|error| unusable(error.to_string()))?;
+        let root = std::fs::canonicalize(path).map_err(|error| unusable(error.to_string()))?;
         let store =
-            LocalFileSystem::new_with_prefix(&root).map_err(|error| fault(&error.to_string()))?;
-        let found = folder::take(&root, installation)?;
-        if found != installation {
-            return Err(BlobError::OtherInstallation { wanted: installation.to_owned(), found });
-        }
-        Ok(Self { store: Arc::new(store), root: Some(root) })
+            LocalFileSystem::new_with_prefix(&root).map_err(|error| unusable(error.to_string()))?;
+        Ok(Self { root: Some(root), ..Self::new(Arc::new(store), url) })
     }
 
-    /// Makes a place in this process's memory: for simulations, which may touch no disk.
+    /// Creates a store in this process's memory, for simulations.
     pub fn in_memory() -> Self {
-        Self { store: Arc::new(InMemory::new()), root: None }
+        Self::new(Arc::new(InMemory::new()), "memory")
     }
 
-    /// Keeps bytes for a task. They are on disk when this returns.
+    fn new(store: Arc<dyn ObjectStore>, url: &str) -> Self {
+        let monitor = Arc::new(OutageMonitor::new(store.clone()));
+        Self { store, root: None, is_remote: false, url: url.into(), monitor, patience: None }
+    }
+
+    /// Stores bytes for a task. They are durable when this returns.
     pub async fn put(&self, task: &TaskId, bytes: Bytes) -> Result<StoredBlob, BlobError> {
         let sha256 = hex::encode(Sha256::digest(&bytes));
         let kept = StoredBlob { name: name(task, &sha256), bytes: bytes.len() as u64, sha256 };
-        let path = BlobPath::from(kept.name.as_str());
-        self.store.put(&path, PutPayload::from_bytes(bytes)).await?;
-        self.sync(&kept.name).await?;
+        self.put_named(&kept.name, bytes).await?;
         Ok(kept)
     }
 
-    /// Keeps a file's content for a task. It is on disk when this returns.
+    async fn put_named(&self, name: &str, bytes: Bytes) -> Result<(), BlobError> {
+        self.run(|| {
+            let content = futures::stream::iter([Ok(bytes.clone())]).boxed();
+            self.write(name, bytes.len() as u64, content)
+        })
+        .await
+    }
+
+    /// Stores a file's content for a task. It is durable when this returns.
     pub async fn put_file(&self, task: &TaskId, file: &Path) -> Result<StoredBlob, BlobError> {
         let (sha256, bytes) = digest_file(file).await?;
         let kept = StoredBlob { name: name(task, &sha256), bytes, sha256 };
-        let path = BlobPath::from(kept.name.as_str());
-        let reader = tokio::fs::File::open(file).await?;
-        let content = ReaderStream::with_capacity(reader, CHUNK_BYTES);
-        self.write(&path, content.map_err(BlobError::from)).await?;
-        self.sync(&kept.name).await?;
+        self.run(|| async {
+            let reader = tokio::fs::File::open(file).await?;
+            let content = ReaderStream::with_capacity(reader, CHUNK_BYTES);
+            self.write(&kept.name, bytes, content.err_into().boxed()).await
+        })
+        .await?;
         Ok(kept)
     }
 
-    /// Gives a blob a second name, under another task: each of the two can be removed without the
-    /// other. Nothing is copied unless the file system has no hard links.
+    /// Gives a blob a second name, under another task, so that either can be removed without the
+    /// other. A directory uses a hard link if it can, and S3 copies on the server. Idempotent.
     pub async fn link(&self, name: &str, to: &str) -> Result<(), BlobError> {
         let (from, path) = (BlobPath::from(name), BlobPath::from(to));
-        if self.store.head(&path).await.is_ok() {
-            return Ok(()); // an earlier try has come so far
-        }
-        match self.store.copy(&from, &path).await {
-            Err(error @ object_store::Error::NotFound { .. }) => return Err(error.into()),
-            Err(_) => {
-                let content = self.store.get(&from).await?.into_stream();
-                self.write(&path, content.map_err(BlobError::from)).await?;
+        self.run(|| async {
+            if self.store.head(&path).await.is_ok() {
+                return Ok(());
             }
-            Ok(()) => {}
-        }
-        self.sync(to).await
+            if self.store.copy(&from, &path).await.is_ok() {
+                return Ok(self.sync(to).await?);
+            }
+            let source = self.store.get(&from).await?;
+            self.write(to, source.meta.size, source.into_stream().err_into().boxed()).await
+        })
+        .await
     }
 
-    async fn write(
-        &self,
-        path: &BlobPath,
-        content: impl Stream<Item = Result<Bytes, BlobError>>,
-    ) -> Result<(), BlobError> {
-        let mut writer = WriteMultipart::new(self.store.put_multipart(path).await?);
-        let mut content = std::pin::pin!(content);
-        while let Some(piece) = content.next().await {
-            writer.put(piece?);
-            writer.wait_for_capacity(4).await?;
-        }
-        writer.finish().await?;
-        Ok(())
-    }
-
-    async fn sync(&self, name: &str) -> Result<(), BlobError> {
+    async fn sync(&self, name: &str) -> std::io::Result<()> {
         let Some(root) = &self.root else { return Ok(()) };
         let (root, name) = (root.clone(), name.to_owned());
         let synced = tokio::task::spawn_blocking(move || folder::sync(&root, &name)).await;
-        Ok(synced.map_err(std::io::Error::other)??)
+        synced.map_err(std::io::Error::other)?
     }
 
-    /// Reads a blob whole.
+    /// Reads a whole blob.
     pub async fn get(&self, name: &str) -> Result<Bytes, BlobError> {
-        Ok(self.store.get(&BlobPath::from(name)).await?.bytes().await?)
+        let path = BlobPath::from(name);
+        self.run(|| async { Ok(self.store.get(&path).await?.bytes().await?) }).await
     }
 
-    /// Reads a blob piece by piece.
+    /// Reads up to `length` bytes of a blob. Returns none if `offset` is at or past its end.
+    pub async fn get_range(
+        &self,
+        name: &str,
+        offset: u64,
+        length: u64,
+    ) -> Result<Bytes, BlobError> {
+        let path = BlobPath::from(name);
+        self.run(|| async {
+            let options =
+                GetOptions { range: Some((offset..offset + length).into()), ..<_>::default() };
+            match self.store.get_opts(&path, options).await {
+                Ok(part) => Ok(part.bytes().await?),
+                // Backends report an unsatisfiable range in different ways.
+                Err(error) => match self.store.head(&path).await {
+                    Ok(blob) if offset >= blob.size => Ok(Bytes::new()),
+                    Ok(_) | Err(_) => Err(error.into()),
+                },
+            }
+        })
+        .await
+    }
+
+    /// Writes a blob to a file, replacing its content.
+    pub async fn get_file(&self, name: &str, file: &Path) -> Result<(), BlobError> {
+        let path = BlobPath::from(name);
+        self.run(|| async {
+            let mut content = self.store.get(&path).await?.into_stream();
+            let mut writer = tokio::fs::File::create(file).await?;
+            while let Some(chunk) = content.try_next().await? {
+                writer.write_all(&chunk).await?;
+            }
+            Ok(writer.flush().await?)
+        })
+        .await
+    }
+
+    /// Reads a blob in chunks.
     pub async fn stream(
         &self,
         name: &str,
     ) -> Result<BoxStream<'static, Result<Bytes, BlobError>>, BlobError> {
-        let result = self.store.get(&BlobPath::from(name)).await?;
+        let path = BlobPath::from(name);
+        let result = self.run(|| async { Ok(self.store.get(&path).await?) }).await?;
         Ok(result.into_stream().map_err(BlobError::from).boxed())
     }
 
     /// Removes all blobs of a task. A crash leaves the rest for the next call.
     pub async fn remove_task(&self, task: &TaskId) -> Result<(), BlobError> {
         let prefix = BlobPath::from(task.as_str());
-        let found = self.store.list(Some(&prefix)).map_ok(|meta| meta.location).boxed();
-        let removed: Result<Vec<BlobPath>, _> = self.store.delete_stream(found).try_collect().await;
-        removed?;
+        self.run(|| async {
+            let found = self.store.list(Some(&prefix)).map_ok(|meta| meta.location).boxed();
+            self.store.delete_stream(found).try_collect::<Vec<BlobPath>>().await?;
+            Ok(())
+        })
+        .await?;
         let Some(root) = &self.root else { return Ok(()) };
         // A write that a crash has cut off may have left a file that no list shows.
         match tokio::fs::remove_dir_all(root.join(task.as_str())).await {
@@ -211,6 +314,14 @@ impl BlobStore {
             Ok(()) | Err(_) => Ok(()),
         }
     }
+}
+
+/// Returns the environment variables that configure S3.
+fn environment() -> Vec<(String, String)> {
+    std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .filter(|(name, _)| name.starts_with("AWS_"))
+        .collect()
 }
 
 fn name(task: &TaskId, sha256: &str) -> String {
@@ -247,6 +358,9 @@ mod tests {
         let file = place.path().join("file");
         std::fs::write(&file, b"hello").unwrap();
         assert_eq!(blobs.put_file(&task, &file).await.unwrap(), kept);
+        for (offset, expected) in [(0, "hel"), (3, "lo"), (5, ""), (9, "")] {
+            assert_eq!(blobs.get_range(&kept.name, offset, 3).await.unwrap(), expected);
+        }
         blobs.remove_task(&task).await.unwrap();
         assert!(blobs.get(&kept.name).await.is_err());
         blobs.remove_task(&task).await.unwrap();
@@ -259,6 +373,13 @@ mod tests {
         BlobStore::open(&url, "one").await.unwrap();
         let other = BlobStore::open(&url, "two").await.unwrap_err();
         assert!(matches!(other, BlobError::OtherInstallation { .. }), "{other}");
-        assert!(matches!(BlobStore::open("s3://x", "one").await, Err(BlobError::Url { .. })));
+    }
+
+    #[tokio::test]
+    async fn an_unsupported_url_is_rejected_without_its_secret() {
+        for (url, expected) in [("gs://x", "s3://BUCKET/PREFIX"), ("gs://key:s3cret@x", "AWS_*")] {
+            let error = BlobStore::open(url, "one").await.unwrap_err().to_string();
+            assert!(error.contains(expected) && !error.contains("s3cret"), "{error}");
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! The blob directory's ownership marker, and the syncs that make blobs durable.
+//! The blob directory's markers, and the syncs that make blobs durable.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
@@ -7,12 +7,9 @@ use std::{io, process};
 
 use crate::runtime::disk::sync_folder;
 
-/// The file that names the installation that a folder belongs to.
-const MARKER: &str = "standfast-installation";
-
-/// Marks a folder as the installation's if it is nobody's yet; gives whose it is.
-pub(super) fn take(root: &Path, installation: &str) -> io::Result<String> {
-    take_with(root, installation, |from, to| fs::hard_link(from, to))
+/// Creates a marker file unless it exists, and returns its content.
+pub(super) fn take(root: &Path, name: &str, content: &str) -> io::Result<String> {
+    take_with(root, name, content, |from, to| fs::hard_link(from, to))
 }
 
 /// A hard link comes to be whole or not at all, and never in the place of another file. Some file
@@ -20,12 +17,13 @@ pub(super) fn take(root: &Path, installation: &str) -> io::Result<String> {
 /// moment could both do, so the last word is what the marker says afterwards.
 fn take_with(
     root: &Path,
-    installation: &str,
+    name: &str,
+    content: &str,
     link: impl Fn(&Path, &Path) -> io::Result<()>,
 ) -> io::Result<String> {
-    let marker = root.join(MARKER);
+    let marker = root.join(name);
     if !marker.try_exists()? {
-        let own = write_own(root, installation)?;
+        let own = write_own(root, name, content)?;
         let linked = match link(&own, &marker) {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => fs::rename(&own, &marker),
             Ok(()) | Err(_) => fs::remove_file(&own),
@@ -37,13 +35,13 @@ fn take_with(
 }
 
 /// Writes a marker under a name that no other process uses.
-fn write_own(root: &Path, installation: &str) -> io::Result<PathBuf> {
+fn write_own(root: &Path, name: &str, content: &str) -> io::Result<PathBuf> {
     let mut number = process::id();
     loop {
-        let path = root.join(format!("{MARKER}.{number}"));
+        let path = root.join(format!("{name}.{number}"));
         match File::create_new(&path) {
             Ok(mut file) => {
-                file.write_all(installation.as_bytes())?;
+                file.write_all(content.as_bytes())?;
                 file.sync_all()?;
                 return Ok(path);
             }
@@ -71,6 +69,8 @@ fn folders<'b>(root: &Path, blob: &'b Path) -> impl Iterator<Item = &'b Path> {
 mod tests {
     use super::*;
 
+    const MARKER: &str = "marker";
+
     fn names(root: &Path) -> Vec<String> {
         let name = |entry: io::Result<fs::DirEntry>| {
             entry.unwrap().file_name().into_string().expect("names are text")
@@ -82,9 +82,9 @@ mod tests {
     fn a_folder_is_taken_once_also_where_there_are_no_hard_links() {
         let none = |_: &Path, _: &Path| Err(io::Error::from(ErrorKind::PermissionDenied));
         let place = tempfile::tempdir().unwrap();
-        assert_eq!(take_with(place.path(), "one", none).unwrap(), "one");
-        assert_eq!(take_with(place.path(), "two", none).unwrap(), "one");
-        assert_eq!(take(place.path(), "two").unwrap(), "one");
+        assert_eq!(take_with(place.path(), MARKER, "one", none).unwrap(), "one");
+        assert_eq!(take_with(place.path(), MARKER, "two", none).unwrap(), "one");
+        assert_eq!(take(place.path(), MARKER, "two").unwrap(), "one");
         assert_eq!(names(place.path()), [MARKER]);
     }
 
@@ -95,7 +95,7 @@ mod tests {
             fs::write(to, "one").unwrap();
             fs::hard_link(from, to)
         };
-        assert_eq!(take_with(place.path(), "two", later).unwrap(), "one");
+        assert_eq!(take_with(place.path(), MARKER, "two", later).unwrap(), "one");
         assert_eq!(names(place.path()), [MARKER]);
     }
 

@@ -46,9 +46,15 @@ impl BlobBackedStore {
         self.blobs.get().ok_or_else(error)
     }
 
+    /// Returns whether the blob store has failed and not yet recovered.
+    pub fn is_unavailable(&self) -> bool {
+        self.blobs.get().is_some_and(BlobStore::is_unavailable)
+    }
+
     /// Returns `None` for a missing or damaged blob, which must not fail other tasks' reads.
     async fn read(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
-        match self.blobs()?.get(name).await {
+        let blobs = self.blobs()?;
+        match blobs.unless_unavailable(blobs.get(name)).await {
             Ok(bytes) => Ok(name.ends_with(&hex::encode(Sha256::digest(&bytes))).then_some(bytes)),
             Err(BlobError::Missing(_)) => Ok(None),
             Err(error) => Err(error.into()),
@@ -74,7 +80,8 @@ impl BlobBackedStore {
                 if is_large(write)
                     && let Some(bytes) = write.1.take()
                 {
-                    let blob = self.blobs()?.put(task, bytes.into()).await?;
+                    let blobs = self.blobs()?;
+                    let blob = blobs.unless_unavailable(blobs.put(task, bytes.into())).await?;
                     write.1 = Some([Record::IN_BLOB, blob.name.as_bytes()].concat());
                 }
             }
@@ -127,7 +134,8 @@ impl Store for BlobBackedStore {
         }
         let (now, mut results) = self.store.commit(&commits).await?;
         for result in &mut results {
-            self.restore(&mut result.records).await?;
+            // The commit is stored. A reference that remains is loaded again when it is needed.
+            let _ = self.restore(&mut result.records).await;
         }
         Ok((now, results))
     }

@@ -2,14 +2,17 @@
 
 use std::io;
 
-use futures::TryStreamExt;
+use futures::{StreamExt, TryStreamExt};
 use object_store::path::Path as BlobPath;
-use object_store::{ObjectStore, ObjectStoreExt};
+use object_store::{ObjectMeta, ObjectStore};
 use standfast_domain::ids::TaskId;
 use standfast_workspace::{Digest, Objects};
 use tokio::runtime::Handle;
 
 use super::{BlobError, BlobStore};
+
+/// Objects that a fork copies at a time, to hide the latency of S3.
+const CONCURRENT_LINKS: usize = 16;
 
 fn prefix(task: &TaskId) -> BlobPath {
     BlobPath::from(format!("{task}/workspace"))
@@ -42,10 +45,7 @@ impl Objects for WorkspaceObjects {
     fn put(&self, bytes: Vec<u8>) -> io::Result<Digest> {
         let digest = Digest::of(&bytes);
         let name = self.name(&digest);
-        let written = self.runtime.block_on(async {
-            self.blobs.store.put(&BlobPath::from(name.as_str()), bytes.into()).await?;
-            self.blobs.sync(&name).await
-        });
+        let written = self.runtime.block_on(self.blobs.put_named(&name, bytes.into()));
         written.map(|()| digest).map_err(io::Error::other)
     }
 }
@@ -58,11 +58,15 @@ impl BlobStore {
 
     /// Shares the objects of a workspace with a fork.
     pub(crate) async fn link_workspace(&self, from: &TaskId, to: &TaskId) -> Result<(), BlobError> {
-        let objects: Vec<_> = self.store.list(Some(&prefix(from))).try_collect().await?;
-        for object in objects {
-            let name = format!("{}/{}", prefix(to), object.location.filename().unwrap_or_default());
-            self.link(object.location.as_ref(), &name).await?;
-        }
-        Ok(())
+        let source = prefix(from);
+        let objects: Vec<_> =
+            self.run(|| async { Ok(self.store.list(Some(&source)).try_collect().await?) }).await?;
+        futures::stream::iter(objects)
+            .map(Ok)
+            .try_for_each_concurrent(CONCURRENT_LINKS, |object: ObjectMeta| async move {
+                let digest = object.location.filename().unwrap_or_default();
+                self.link(object.location.as_ref(), &format!("{}/{digest}", prefix(to))).await
+            })
+            .await
     }
 }
