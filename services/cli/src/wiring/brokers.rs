@@ -14,9 +14,11 @@ const WAIT: Duration = Duration::from_secs(5);
 /// RabbitMQ connection options.
 #[derive(Args, Clone, Debug)]
 pub struct BrokerArgs {
-    /// RabbitMQ URL, such as amqp://user:password@host:5672/%2f
+    /// RabbitMQ URL, such as amqp://user:password@host:5672/%2f. For a cluster, repeat the option
+    /// or separate the URLs of its nodes with commas
     #[arg(long, env = "STANDFAST_AMQP", value_name = "URL", hide_env_values = true)]
-    amqp: String,
+    #[arg(required = true)]
+    amqp: Vec<String>,
     /// Prefix for RabbitMQ exchange and queue names
     #[arg(long, env = "STANDFAST_AMQP_PREFIX", hide_env_values = true, value_name = "NAME")]
     #[arg(default_value = PREFIX)]
@@ -26,9 +28,10 @@ pub struct BrokerArgs {
 /// RabbitMQ connection options, for commands that also work without a broker.
 #[derive(Args, Clone, Debug)]
 pub struct AnyBrokerArgs {
-    /// RabbitMQ URL, such as amqp://user:password@host:5672/%2f
+    /// RabbitMQ URL, such as amqp://user:password@host:5672/%2f. For a cluster, repeat the option
+    /// or separate the URLs of its nodes with commas
     #[arg(long, env = "STANDFAST_AMQP", value_name = "URL", hide_env_values = true)]
-    amqp: Option<String>,
+    amqp: Vec<String>,
     /// Prefix for RabbitMQ exchange and queue names
     #[arg(long, env = "STANDFAST_AMQP_PREFIX", hide_env_values = true, value_name = "NAME")]
     #[arg(default_value = PREFIX)]
@@ -38,14 +41,14 @@ pub struct AnyBrokerArgs {
 impl AnyBrokerArgs {
     /// Returns the broker, if one was named.
     pub fn named(&self) -> Option<BrokerArgs> {
-        let amqp = self.amqp.clone()?;
-        Some(BrokerArgs { amqp, amqp_prefix: self.amqp_prefix.clone() })
+        let Self { amqp, amqp_prefix } = self.clone();
+        (!amqp.is_empty()).then_some(BrokerArgs { amqp, amqp_prefix })
     }
 }
 
 /// Reads the settings.
 pub fn settings(args: &BrokerArgs) -> Result<RabbitSettings, RabbitSettingsError> {
-    RabbitSettings::parse(&args.amqp)?.with_prefix(&args.amqp_prefix)
+    RabbitSettings::parse(&args.amqp.join(","))?.with_prefix(&args.amqp_prefix)
 }
 
 /// Connects and declares the shared topology, with a short timeout.

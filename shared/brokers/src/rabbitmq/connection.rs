@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use lapin::{Connection, ConnectionProperties, ErrorKind, Event};
 use standfast_engine::ports::BrokerError;
 use tokio::sync::watch;
@@ -20,7 +21,7 @@ use tracing::{info, warn};
 
 use super::counters::SharedRabbitCounters;
 use super::probe;
-use super::settings::{CALL_TIMEOUT, RabbitSettings};
+use super::settings::{BrokerNode, CALL_TIMEOUT, RabbitSettings};
 use super::topology;
 
 /// First and longest pause between two attempts. The first is short, since most losses are a
@@ -31,6 +32,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 pub(crate) const STABLE_AFTER: Duration = Duration::from_secs(5);
 /// Longest wait for the broker's greeting and the log-in: RabbitMQ itself allows that long.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The head start of each node over the next one in the list.
+const NODE_DELAY: Duration = Duration::from_millis(250);
 /// How often the connection's state is looked at, should an event have been missed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Longest wait for a polite goodbye.
@@ -203,22 +206,29 @@ async fn keep_connected(
 ) {
     let mut pauses = RetryBackoff::new();
     let mut warned = false;
-    let (mut ever, mut again) = (false, false);
+    let (mut ever, mut again, mut first) = (false, false, 0);
     loop {
-        let opened = open(&settings, purpose, again).await;
+        let opened = match &settings.nodes[..] {
+            // The usual start needs no greeting, which RabbitMQ logs as a broken connection.
+            [node] if !again => log_in(&settings, node, purpose).await.map(|it| (it, 0)),
+            _ => open(&settings, purpose, first).await,
+        };
         again = true;
         match opened {
-            Ok(connection) => {
+            Ok((connection, node)) => {
+                let broker = settings.nodes[node].address();
+                // If this connection is lost, its node is tried last.
+                first = node + 1;
                 if ever {
                     counts.reconnections.add(1);
                 }
                 if warned {
-                    info!(purpose, broker = %settings.address(), "reconnected to the broker");
+                    info!(purpose, %broker, "reconnected to the broker");
                 }
                 ever = true;
                 let since = Instant::now();
                 let reason = watch_connection(Arc::new(connection), &state).await;
-                warn!(purpose, broker = %settings.address(), %reason, "connection lost; retrying");
+                warn!(purpose, %broker, %reason, "connection lost; retrying");
                 warned = true;
                 if since.elapsed() >= STABLE_AFTER {
                     pauses = RetryBackoff::new();
@@ -236,75 +246,108 @@ async fn keep_connected(
     }
 }
 
-/// Opens a connection. A try that is not the first asks for the greeting beforehand: a log-in
-/// that is never answered cannot be called off, its thread and its socket stay, and a broker that
-/// hangs for a day would collect thousands of them.
+/// Connects to the first node that accepts a login, beginning with the node at index `first`.
+///
+/// A node must send its greeting before the login starts: a login that gets no response cannot be
+/// cancelled, its thread and socket stay, and a broker that hangs for a day would collect
+/// thousands of them. Greetings are requested shortly after each other, so a hanging node costs
+/// little time.
 async fn open(
     settings: &RabbitSettings,
     purpose: &str,
-    again: bool,
-) -> Result<Connection, ConnectionFault> {
-    if again {
-        match timeout(HANDSHAKE_TIMEOUT, probe::greeting(settings)).await {
-            Ok(Ok(_)) => {}
-            Ok(Err(error)) => return Err(unreachable(settings, &error)),
-            Err(_) => return Err(login_timeout(settings)),
+    first: usize,
+) -> Result<(Connection, usize), ConnectionFault> {
+    let count = settings.nodes.len();
+    let greet = |position: usize| async move {
+        sleep(NODE_DELAY * position as u32).await;
+        let index = (first + position) % count;
+        (index, greet(&settings.nodes[index]).await)
+    };
+    let mut greetings: FuturesUnordered<_> = (0..count).map(greet).collect();
+    let mut faults = Vec::new();
+    while let Some((index, greeted)) = greetings.next().await {
+        let connection = match greeted {
+            Ok(()) => log_in(settings, &settings.nodes[index], purpose).await,
+            Err(fault) => Err(fault),
+        };
+        match connection {
+            Ok(connection) => return Ok((connection, index)),
+            Err(fault) => faults.push(fault),
         }
     }
-    let name = format!("{} {purpose}", settings.names.exchange());
-    let properties = ConnectionProperties::default().with_connection_name(name.into());
-    let attempt = Connection::connect_uri(settings.uri.clone(), properties);
-    match timeout(HANDSHAKE_TIMEOUT, attempt).await {
-        Ok(Ok(connection)) => Ok(connection),
-        Ok(Err(error)) => Err(connection_fault(settings, &error)),
-        Err(_) => Err(login_timeout(settings)),
+    let refused = faults.iter().any(|fault| fault.refused);
+    let texts: Vec<String> = faults.into_iter().map(|fault| fault.text).collect();
+    Err(ConnectionFault { text: texts.join("; "), refused })
+}
+
+async fn greet(node: &BrokerNode) -> Result<(), ConnectionFault> {
+    match timeout(HANDSHAKE_TIMEOUT, probe::greeting(node)).await {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(error)) => Err(unreachable(node, &error)),
+        Err(_) => Err(login_timeout(node)),
     }
 }
 
-fn login_timeout(settings: &RabbitSettings) -> ConnectionFault {
-    ConnectionFault { text: format!("login to {} timed out", settings.address()), refused: false }
+/// Logs in to one node.
+pub(crate) async fn log_in(
+    settings: &RabbitSettings,
+    node: &BrokerNode,
+    purpose: &str,
+) -> Result<Connection, ConnectionFault> {
+    let name = format!("{} {purpose}", settings.names.exchange());
+    let properties = ConnectionProperties::default().with_connection_name(name.into());
+    let attempt = Connection::connect_uri(node.uri.clone(), properties);
+    match timeout(HANDSHAKE_TIMEOUT, attempt).await {
+        Ok(Ok(connection)) => Ok(connection),
+        Ok(Err(error)) => Err(connection_fault(node, &error)),
+        Err(_) => Err(login_timeout(node)),
+    }
+}
+
+fn login_timeout(node: &BrokerNode) -> ConnectionFault {
+    ConnectionFault { text: format!("login to {} timed out", node.address()), refused: false }
 }
 
 /// Says in whole words why the broker was not reached, and whether it said no.
-fn connection_fault(settings: &RabbitSettings, error: &lapin::Error) -> ConnectionFault {
-    let place = settings.address();
+fn connection_fault(node: &BrokerNode, error: &lapin::Error) -> ConnectionFault {
+    let place = node.address();
     match error.kind() {
         ErrorKind::ProtocolError(fault) if fault.get_id() == 403 => ConnectionFault {
             text: format!(
                 "{place} rejected user `{}`: check user and password ({})",
-                settings.user(),
+                node.user(),
                 fault.get_message()
             ),
             refused: true,
         },
         ErrorKind::ProtocolError(fault) if fault.get_id() == 530 => {
-            not_allowed(settings, fault.get_message().as_str())
+            not_allowed(node, fault.get_message().as_str())
         }
-        ErrorKind::IOError(fault) => unreachable(settings, fault),
+        ErrorKind::IOError(fault) => unreachable(node, fault),
         _ => ConnectionFault { text: format!("{place}: {error}"), refused: false },
     }
 }
 
 /// Explains code 530, which has two causes: the virtual host is missing or closed to the user, or
 /// there are as many connections as may be. Of those some may end, so that is no refusal for good.
-fn not_allowed(settings: &RabbitSettings, said: &str) -> ConnectionFault {
+fn not_allowed(node: &BrokerNode, said: &str) -> ConnectionFault {
     let text = format!(
         "{} denied access to user `{}`: create the virtual host and grant access, or, if a \
          connection limit was reached, close other connections or raise the limit ({said})",
-        settings.address(),
-        settings.user()
+        node.address(),
+        node.user()
     );
     ConnectionFault { text, refused: !topology::is_limit_reached(said) }
 }
 
-fn unreachable(settings: &RabbitSettings, error: &std::io::Error) -> ConnectionFault {
-    let (place, text) = (settings.address(), error.to_string());
+fn unreachable(node: &BrokerNode, error: &std::io::Error) -> ConnectionFault {
+    let (place, text) = (node.address(), error.to_string());
     let says = |part: &str| text.contains(part);
     // Of an authority that nobody has named, or that has changed its key.
     let unknown_authority = says("UnknownIssuer") || says("BadSignature");
     let refused = unknown_authority || says("invalid peer certificate");
     let text = if says("lookup address") || says("resolve") {
-        format!("cannot resolve host `{}`: {text}", settings.host())
+        format!("cannot resolve host `{}`: {text}", node.host())
     } else if unknown_authority {
         format!("{place}: {text}: set SSL_CERT_FILE to the server's CA certificate")
     } else {
@@ -370,8 +413,8 @@ pub(crate) async fn open_separate(
     settings: &RabbitSettings,
     purpose: &str,
 ) -> Result<RabbitConnection, BrokerError> {
-    let connection = open(settings, purpose, true).await;
-    let connection = connection.map_err(|fault| BrokerError::Unavailable(fault.text))?;
+    let connection = open(settings, purpose, 0).await;
+    let (connection, _) = connection.map_err(|fault| BrokerError::Unavailable(fault.text))?;
     Ok(RabbitConnection { connection: Arc::new(connection), generation: 0 })
 }
 
@@ -398,7 +441,7 @@ mod tests {
     fn who_is_not_let_in_learns_of_both_causes_and_waits_where_it_is_a_limit() {
         let settings = RabbitSettings::parse("amqp://ana:s3cret@mq/jobs").unwrap();
         let refused = |said: &str| {
-            let ConnectionFault { text, refused } = not_allowed(&settings, said);
+            let ConnectionFault { text, refused } = not_allowed(&settings.nodes[0], said);
             for part in [said, "`ana`", "create the virtual host", "raise the limit"] {
                 assert!(text.contains(part), "{part}: {text}");
             }

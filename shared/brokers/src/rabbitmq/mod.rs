@@ -6,6 +6,7 @@
 //! could not be accepted, `probe` asks the broker for its name and version.
 
 mod acks;
+mod cluster;
 mod connection;
 mod consumer;
 mod control;
@@ -47,6 +48,7 @@ use self::publisher::{AmqpMessage, PublishOutcome, Publisher};
 use self::settings::short_string;
 use crate::limits::check_message;
 
+pub use self::cluster::NodeStatus;
 pub use self::counters::RabbitCounters;
 pub use self::counters::RabbitStatus;
 pub use self::rejected::REASON_HEADER;
@@ -124,6 +126,7 @@ impl RabbitBroker {
         };
         if let Some(wait) = wait {
             broker.begin(Instant::now() + wait).await?;
+            broker.require_one_cluster().await?;
         }
         Ok(broker)
     }

@@ -11,7 +11,7 @@ use lapin::types::parsing::parse_field_table;
 use lapin::types::{AMQPValue, FieldTable};
 use tokio::time::timeout;
 
-use super::settings::RabbitSettings;
+use super::settings::{BrokerNode, RabbitSettings};
 
 /// Longest wait for the greeting.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
@@ -31,10 +31,10 @@ pub(crate) struct BrokerProduct {
     pub(crate) text: String,
 }
 
-/// Gives, for example, `RabbitMQ 3.10.8`; none if the broker does not say.
+/// Returns, for example, `RabbitMQ 3.10.8`, from the first node that responds.
 pub(crate) async fn read_product(settings: &RabbitSettings) -> Option<String> {
-    let greeting = timeout(GREETING_TIMEOUT, greeting(settings)).await.ok()?.ok()?;
-    let (_, properties) = parse_field_table(greeting.get(START_HEAD_BYTES..)?).ok()?;
+    let nodes = settings.nodes.iter().map(|node| Box::pin(read_properties(node)));
+    let (properties, _) = futures::future::select_ok(nodes).await.ok()?;
     let product = text(&properties, "product")?;
     Some(match text(&properties, "version") {
         Some(version) => format!("{product} {version}"),
@@ -42,10 +42,21 @@ pub(crate) async fn read_product(settings: &RabbitSettings) -> Option<String> {
     })
 }
 
-/// Reads the payload of the broker's greeting.
-pub(crate) async fn greeting(settings: &RabbitSettings) -> std::io::Result<Vec<u8>> {
+/// Returns the name of a node's cluster, which is empty if the node does not send one.
+pub(crate) async fn read_cluster_name(node: &BrokerNode) -> std::io::Result<String> {
+    Ok(text(&read_properties(node).await?, "cluster_name").unwrap_or_default())
+}
+
+async fn read_properties(node: &BrokerNode) -> std::io::Result<FieldTable> {
+    let greeting = timeout(GREETING_TIMEOUT, greeting(node)).await??;
+    let table = greeting.get(START_HEAD_BYTES..).and_then(|table| parse_field_table(table).ok());
+    Ok(table.ok_or_else(|| std::io::Error::other("not an AMQP greeting"))?.1)
+}
+
+/// Reads the payload of a node's greeting.
+pub(crate) async fn greeting(node: &BrokerNode) -> std::io::Result<Vec<u8>> {
     let runtime = lapin::runtime::default_runtime().map_err(std::io::Error::other)?;
-    let mut stream = settings.uri.connect_async(&runtime).await?;
+    let mut stream = node.uri.connect_async(&runtime).await?;
     stream.write_all(HELLO).await?;
     stream.flush().await?;
     let mut head = [0; FRAME_HEAD_BYTES];

@@ -36,20 +36,30 @@ pub struct RabbitSettingsError(String);
 /// How to reach RabbitMQ, and the prefix of all names there.
 #[derive(Clone)]
 pub struct RabbitSettings {
-    pub(crate) uri: AMQPUri,
+    /// The nodes of one cluster; at least one.
+    pub(crate) nodes: Vec<BrokerNode>,
     pub(crate) names: BrokerNames,
 }
 
-impl RabbitSettings {
-    /// Reads `amqp://USER:PASSWORD@HOST:PORT/VHOST?heartbeat=10` (or `amqps`). User and
-    /// password default to `guest`, an empty virtual host means `/`, and an unknown parameter
-    /// is refused rather than ignored.
-    pub fn parse(url: &str) -> Result<Self, RabbitSettingsError> {
+/// The address and credentials of one node.
+#[derive(Clone)]
+pub(crate) struct BrokerNode {
+    pub(crate) uri: AMQPUri,
+}
+
+impl BrokerNode {
+    fn parse(url: &str) -> Result<Self, RabbitSettingsError> {
         check_parameters(url)?;
-        let mut uri: AMQPUri = url.parse().map_err(|fault: String| {
-            let form = "amqp://USER:PASSWORD@HOST:5672/VHOST";
-            RabbitSettingsError(format!("expected a URL such as {form}: {fault}"))
-        })?;
+        let malformed = |fault: &str| {
+            RabbitSettingsError(format!(
+                "expected a URL such as amqp://USER:PASSWORD@HOST:5672/VHOST, or one such URL per \
+                 node, separated by commas: {fault}"
+            ))
+        };
+        let mut uri: AMQPUri = url.parse().map_err(|fault: String| malformed(&fault))?;
+        if uri.authority.host.contains(',') {
+            return Err(malformed("a URL has several hosts"));
+        }
         if let Some(host) = bracketed_host(url) {
             // The URL parser hands out no host for an IPv6 address and would take localhost.
             uri.authority.host = host;
@@ -71,7 +81,45 @@ impl RabbitSettings {
             }
             Some(_) => {}
         }
-        Ok(Self { uri, names: BrokerNames { prefix: PREFIX.to_owned() } })
+        Ok(Self { uri })
+    }
+
+    /// Returns host, port and virtual host, without the password.
+    pub(crate) fn address(&self) -> String {
+        format!("{}, virtual host `{}`", self.host_and_port(), self.uri.vhost)
+    }
+
+    pub(crate) fn host_and_port(&self) -> String {
+        format!("{}:{}", self.host(), self.uri.authority.port)
+    }
+
+    pub(crate) fn host(&self) -> &str {
+        &self.uri.authority.host
+    }
+
+    pub(crate) fn user(&self) -> &str {
+        &self.uri.authority.userinfo.username
+    }
+}
+
+impl RabbitSettings {
+    /// Parses `amqp://USER:PASSWORD@HOST:PORT/VHOST?heartbeat=10` (or `amqps`), or one such URL
+    /// per node, separated by commas. User and password default to `guest`, an empty virtual host
+    /// means `/`, and an unknown parameter is an error.
+    pub fn parse(urls: &str) -> Result<Self, RabbitSettingsError> {
+        let nodes = split_urls(urls).into_iter().map(BrokerNode::parse);
+        let nodes = nodes.collect::<Result<Vec<_>, _>>()?;
+        let differs = |node: &&BrokerNode| {
+            node.uri.vhost != nodes[0].uri.vhost || node.user() != nodes[0].user()
+        };
+        if let Some(node) = nodes.iter().find(differs) {
+            return Err(RabbitSettingsError(format!(
+                "expected the same user and virtual host in every URL, but {} differs from {}",
+                node.host_and_port(),
+                nodes[0].host_and_port()
+            )));
+        }
+        Ok(Self { nodes, names: BrokerNames { prefix: PREFIX.to_owned() } })
     }
 
     /// Sets another prefix, so that several installations can share a broker.
@@ -91,18 +139,30 @@ impl RabbitSettings {
         &self.names
     }
 
-    /// Gives host, port and virtual host, without the password.
+    /// Returns the hosts, ports and virtual host, without the password.
     pub fn address(&self) -> String {
-        format!("{}:{}, virtual host `{}`", self.host(), self.uri.authority.port, self.uri.vhost)
-    }
-
-    pub(crate) fn host(&self) -> &str {
-        &self.uri.authority.host
+        let nodes: Vec<String> = self.nodes.iter().map(BrokerNode::host_and_port).collect();
+        format!("{}, virtual host `{}`", nodes.join(", "), self.nodes[0].uri.vhost)
     }
 
     pub(crate) fn user(&self) -> &str {
-        &self.uri.authority.userinfo.username
+        self.nodes[0].user()
     }
+}
+
+/// Splits at the commas that precede a URL. Others belong to a password or a virtual host.
+fn split_urls(mut text: &str) -> Vec<&str> {
+    let starts_url = |rest: &str| {
+        let scheme = rest.trim_start().split_once("://").map_or("", |(scheme, _)| scheme);
+        !scheme.is_empty() && scheme.chars().all(|letter| letter.is_ascii_alphabetic())
+    };
+    let mut urls = Vec::new();
+    while let Some((at, _)) = text.match_indices(',').find(|(at, _)| starts_url(&text[at + 1..])) {
+        urls.push(text[..at].trim_end());
+        text = text[at + 1..].trim_start();
+    }
+    urls.push(text);
+    urls
 }
 
 impl fmt::Debug for RabbitSettings {
@@ -229,7 +289,7 @@ mod tests {
         let settings = RabbitSettings::parse("amqp://mq.example.org/").unwrap();
         assert_eq!(settings.address(), "mq.example.org:5672, virtual host `/`");
         assert_eq!(settings.user(), "guest");
-        assert_eq!(settings.uri.query.heartbeat, Some(HEARTBEAT_SECONDS));
+        assert_eq!(settings.nodes[0].uri.query.heartbeat, Some(HEARTBEAT_SECONDS));
         assert_eq!(settings.names().rejected(), "standfast.rejected");
     }
 
@@ -239,7 +299,18 @@ mod tests {
             RabbitSettings::parse("amqps://ana:s3cret@[::1]:7/jobs?heartbeat=5").unwrap();
         assert!(!format!("{settings:?}").contains("s3cret"), "{settings:?}");
         assert_eq!(settings.address(), "::1:7, virtual host `jobs`");
-        assert_eq!(settings.uri.query.heartbeat, Some(5));
+        assert_eq!(settings.nodes[0].uri.query.heartbeat, Some(5));
+    }
+
+    #[test]
+    fn only_a_comma_before_a_url_separates_nodes() {
+        for (urls, address) in [
+            ("amqp://u:a,b@one/x,y", "one:5672, virtual host `x,y`"),
+            ("amqp://u:a,b@one,amqps://u:a,b@two", "one:5672, two:5671, virtual host `/`"),
+            ("amqp://one/v?heartbeat=5 , amqp://[::1]:7/v", "one:5672, ::1:7, virtual host `v`"),
+        ] {
+            assert_eq!(RabbitSettings::parse(urls).unwrap().address(), address);
+        }
     }
 
     #[test]
@@ -250,6 +321,11 @@ mod tests {
             ("amqp://h/?frame_max=8192", "131072"),
             ("http://h/", "scheme"),
             ("h:5672", "URL"),
+            ("amqp://a,b/", "one such URL per node"),
+            ("amqp://a:1,b:2/", "one such URL per node"),
+            ("amqp://a/,http://b/", "scheme"),
+            ("amqp://a/x,amqp://b/y", "b:5672 differs from a:5672"),
+            ("amqp://u:p@a,amqp://b", "the same user"),
         ] {
             let fault = RabbitSettings::parse(url).unwrap_err().to_string();
             assert!(fault.contains(word), "{url}: {fault}");
