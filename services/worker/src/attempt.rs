@@ -179,6 +179,11 @@ impl RunningAttempt<'_> {
                 AttemptStep::End { acknowledge } => is_reported = acknowledge,
             }
         }
+        if reporter.has_stdout {
+            let HeldClaim { claims, task, at, .. } = &**self.claim;
+            let attempt = (at, self.claimed.round);
+            Box::pin(log_storage::compact(claims, task, attempt, &resources.log)).await;
+        }
         if is_made || resources.log.is_spooled() {
             self.runner.directories.remove(&resources.directory).await;
         }
@@ -196,7 +201,7 @@ impl RunningAttempt<'_> {
         let is_empty = claimed.inputs.is_empty() && claimed.artifact.is_none() && !is_checked;
         match is_empty && !self.handler.uses_directory() {
             true => (false, Ok(directories.path_of(name))),
-            false => (true, directories.make(name, &claimed.inputs).await),
+            false => (true, self.claim.transfer(directories.make(name, &claimed.inputs)).await),
         }
     }
 
@@ -320,8 +325,8 @@ impl RunningAttempt<'_> {
         let declared = self.claimed.artifact.as_ref();
         let mut names: Vec<String> = declared.into_iter().cloned().collect();
         names.extend(success.artifacts.into_iter().filter(|name| declared != Some(name)));
-        let directories = &self.runner.directories;
-        match directories.save_artifacts(&self.claimed.task, directory, &names).await {
+        let saving = self.runner.directories.save_artifacts(&self.claimed.task, directory, &names);
+        match self.claim.transfer(saving).await {
             Ok(artifacts) => OutcomeReport::Succeeded {
                 output: success.output,
                 artifacts,

@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::state::outcome::Artifact;
 use standfast_engine::blobs::BlobStore;
+use tokio_util::sync::CancellationToken;
 
 use crate::files::{self, FilesError};
 
@@ -50,9 +51,10 @@ pub struct LocalDirectories {
 }
 
 impl LocalDirectories {
-    /// Keeps directories in `root`, which is made when it is first needed.
+    /// Keeps directories in `root`, which is made when it is first needed. Transfers of artifacts
+    /// wait for the end of an S3 outage until they are dropped.
     pub fn new(root: PathBuf, blobs: BlobStore) -> Self {
-        Self { root, blobs }
+        Self { root, blobs: blobs.retrying_until(CancellationToken::new()) }
     }
 
     async fn fill(

@@ -4,11 +4,9 @@
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
-use futures::StreamExt;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::state::outcome::Artifact;
 use standfast_engine::blobs::{BlobError, BlobStore};
-use tokio::io::AsyncWriteExt;
 
 /// Why a directory could not be prepared or an artifact not kept.
 #[derive(Debug, thiserror::Error)]
@@ -47,13 +45,7 @@ pub(crate) async fn write_inputs(
                 .map_err(join_error)??;
             continue;
         }
-        let mut file = tokio::fs::File::create(&target).await?;
-        let mut pieces = blobs.stream(&artifact.blob).await?;
-        while let Some(piece) = pieces.next().await {
-            file.write_all(&piece?).await?;
-        }
-        file.flush().await?;
-        drop(file);
+        blobs.get_file(&artifact.blob, &target).await?;
         set_read_only(&target)?;
     }
     Ok(())

@@ -7,6 +7,7 @@ use standfast_domain::ids::TaskId;
 use standfast_domain::state::record::AttemptLog;
 use standfast_domain::state::view::Attempt;
 use standfast_engine::EngineError;
+use standfast_engine::compact_log::compact_log;
 use standfast_engine::dispatch::claims::ClaimService;
 use tokio::sync::watch;
 
@@ -16,6 +17,8 @@ use crate::handlers::{LogSink, LogSnapshot};
 const STORE_INTERVAL: Duration = Duration::from_secs(1);
 /// Tries of the last write against heartbeats that come in between.
 const FINAL_WRITE_ATTEMPTS: u32 = 5;
+/// A shorter log is not worth another write, and is hardly larger than a reference to the output.
+const COMPACT_BYTES_MIN: u64 = 256;
 
 /// Runs an attempt's handler and stores the log every second while it grows.
 pub(crate) async fn store_while<T>(
@@ -90,6 +93,22 @@ pub(crate) async fn store_final(claims: &ClaimService, task: &TaskId, at: &Attem
                 return;
             }
         }
+    }
+}
+
+/// Removes the text that the attempt's accepted output repeats from its stored log.
+pub(crate) async fn compact(
+    claims: &ClaimService,
+    task: &TaskId,
+    (at, round): (&Attempt, u32),
+    log: &LogSink,
+) {
+    let snapshot = log.snapshot();
+    let is_blob_complete = snapshot.spooled_bytes == snapshot.total_bytes;
+    if snapshot.total_bytes >= COMPACT_BYTES_MIN
+        && let Err(error) = compact_log(claims.engine(), task, at, round, is_blob_complete).await
+    {
+        tracing::debug!(%task, step = %at.step, %error, "failed to compact the log");
     }
 }
 

@@ -33,7 +33,14 @@ impl ClaimRenewer<'_> {
             biased;
             never = self.claim.driver.pass_on(self.cancel_notice, self.force_shutdown) => never,
             never = self.send_heartbeats() => never,
+            never = self.interrupt_at_forced_shutdown() => never,
         }
+    }
+
+    async fn interrupt_at_forced_shutdown(&self) -> Infallible {
+        self.force_shutdown.cancelled().await;
+        self.claim.interrupted.cancel();
+        std::future::pending().await
     }
 
     async fn send_heartbeats(&self) -> Infallible {
@@ -44,13 +51,16 @@ impl ClaimRenewer<'_> {
         while let Some(news) = self.claim.driver.next(heartbeat).await {
             // Most attempts end before the first heartbeat, so its future is not part of theirs.
             let answer = Box::pin(self.renew(news)).await;
+            if matches!(answer, HeartbeatAnswer::EndRequested { .. } | HeartbeatAnswer::Refused) {
+                self.claim.interrupted.cancel();
+            }
             self.claim.driver.handle(Input::HeartbeatAnswered { answer });
         }
         std::future::pending().await
     }
 
     async fn renew(&self, news: ProgressNews) -> HeartbeatAnswer {
-        let HeldClaim { claims, task, at, actor, driver } = self.claim;
+        let HeldClaim { claims, task, at, actor, driver, .. } = self.claim;
         let sent_at = driver.now();
         let details = (news == ProgressNews::Details).then(|| self.progress.details()).flatten();
         let news = ProgressUpdate { details, is_alive: news != ProgressNews::None, cost: None };

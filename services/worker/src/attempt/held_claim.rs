@@ -7,7 +7,11 @@ use standfast_attempt::{AttemptSettings, ClaimTerms};
 use standfast_attempt_driver::AttemptDriver;
 use standfast_domain::ids::{Principal, TaskId};
 use standfast_domain::state::view::Attempt;
+use standfast_engine::blobs::BlobStore;
 use standfast_engine::dispatch::claims::{ClaimService, ClaimedAttempt};
+use tokio_util::sync::CancellationToken;
+
+use crate::files::FilesError;
 
 /// How long after its deadline a handler is told to end: it knows the deadline, and what it says
 /// at it by itself is more than that it was told to end.
@@ -21,6 +25,8 @@ pub(crate) struct HeldClaim {
     pub actor: Principal,
     /// Says what is to be done next.
     pub driver: AttemptDriver,
+    /// Cancelled when the attempt must end, also before and after its handler runs.
+    pub interrupted: CancellationToken,
 }
 
 impl HeldClaim {
@@ -43,6 +49,28 @@ impl HeldClaim {
         let timing = claims.clone();
         let clock = Arc::new(move || timing.engine().clock().monotonic());
         let driver = AttemptDriver::new(&terms, settings, clock);
-        Self { claims, task: claimed.task.clone(), at, actor, driver }
+        let interrupted = driver.cancellation().child_token();
+        Self { claims, task: claimed.task.clone(), at, actor, driver, interrupted }
+    }
+
+    /// Returns a blob store that waits for the end of an outage while the attempt may continue.
+    pub(crate) fn patient_blobs(&self) -> BlobStore {
+        self.claims.blobs().retrying_until(self.interrupted.clone())
+    }
+
+    /// Runs a transfer of artifacts, unless the attempt must end while S3 is unavailable.
+    pub(crate) async fn transfer<T>(
+        &self,
+        transfer: impl Future<Output = Result<T, FilesError>>,
+    ) -> Result<T, FilesError> {
+        let abandoned = async {
+            self.interrupted.cancelled().await;
+            Box::pin(self.claims.blobs().outage()).await
+        };
+        tokio::select! {
+            biased;
+            result = transfer => result,
+            error = abandoned => Err(error.into()),
+        }
     }
 }

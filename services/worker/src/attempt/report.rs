@@ -21,6 +21,8 @@ pub(super) struct AttemptReporter<'a> {
     /// What is reported of it, until that is answered.
     report: Option<OutcomeReport>,
     is_logged: bool,
+    /// Whether an output with a program's standard output was accepted.
+    pub has_stdout: bool,
     end: AttemptEnd,
 }
 
@@ -33,7 +35,17 @@ impl<'a> AttemptReporter<'a> {
     ) -> Self {
         let (report, is_logged) = (None, false);
         let end = AttemptEnd { reported: false, result: AttemptResult::HandedBack, next: None };
-        Self { claim, claimed, intents, chained, outcome, report, is_logged, end }
+        Self {
+            claim,
+            claimed,
+            intents,
+            chained,
+            outcome,
+            report,
+            is_logged,
+            has_stdout: false,
+            end,
+        }
     }
 
     /// Reports the outcome, or the failure that takes its place.
@@ -54,7 +66,7 @@ impl<'a> AttemptReporter<'a> {
     }
 
     async fn send(&mut self, report: &OutcomeReport) -> ReportAnswer {
-        let HeldClaim { claims, task, at, actor, driver } = self.claim;
+        let HeldClaim { claims, task, at, actor, driver, .. } = self.claim;
         let (at, actor, chained) = (at.clone(), actor.clone(), self.chained.clone());
         let requested_at = driver.now();
         let completing = claims.complete_and_claim_next(task, at, report.clone(), actor, chained);
@@ -66,6 +78,8 @@ impl<'a> AttemptReporter<'a> {
         match answer {
             Ok(next) => {
                 self.end.next = next.map(|next| (Box::new(next), requested_at));
+                self.has_stdout = matches!(report,
+                    OutcomeReport::Succeeded { output, .. } if output.get("stdout").is_some());
                 self.end.result = match report {
                     OutcomeReport::Succeeded { .. } => AttemptResult::Succeeded,
                     OutcomeReport::Failed { .. } => AttemptResult::Failed,
@@ -89,7 +103,7 @@ impl<'a> AttemptReporter<'a> {
         if let Some(outcome) = self.outcome.take() {
             self.report_effect(&outcome).await;
         }
-        let HeldClaim { claims, task, at, actor, driver } = self.claim;
+        let HeldClaim { claims, task, at, actor, driver, .. } = self.claim;
         let why = "its worker is shutting down".to_owned();
         let answer = match claims.hand_back(task, at.clone(), why, actor.clone()).await {
             Ok(()) => ReportAnswer::Accepted,

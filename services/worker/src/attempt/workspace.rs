@@ -41,7 +41,7 @@ async fn open(
     head: &WorkspaceHead,
 ) -> Result<(Workspace, Option<Digest>), RequestError> {
     let base = head.snapshot.as_ref().map(|id| parse_snapshot("snapshot", id)).transpose()?;
-    let (task, objects) = (claim.task.to_string(), claim.claims.blobs().workspace(&claim.task));
+    let (task, objects) = (claim.task.to_string(), claim.patient_blobs().workspace(&claim.task));
     let open =
         move || cache.open(&task, base, |from, to, out| write_changes(&objects, from, to, out));
     Ok((blocking(open).await?, base))
@@ -49,15 +49,16 @@ async fn open(
 
 async fn save(
     cache: Arc<Cache>,
-    HeldClaim { claims, task, at, .. }: &HeldClaim,
+    claim: &HeldClaim,
     mut workspace: Workspace,
     base: Option<Digest>,
 ) -> Result<(), RequestError> {
+    let (HeldClaim { claims, task, at, .. }, blobs) = (claim, claim.patient_blobs());
     let (changes, workspace) = blocking(move || Ok((workspace.changes()?, workspace))).await?;
     let snapshot = match changes {
-        Some(changes) => Some(
-            upload((claims.engine(), claims.blobs()), (task, at), base, changes).await?.snapshot,
-        ),
+        Some(changes) => {
+            Some(upload((claims.engine(), &blobs), (task, at), base, changes).await?.snapshot)
+        }
         None => base,
     };
     blocking(move || {
