@@ -1,6 +1,7 @@
 //! Fault injection with real processes and servers. `chaos/` is a separate program.
 #![allow(clippy::unwrap_used)]
 
+mod blobs;
 mod broker;
 mod crash_points;
 mod processes;

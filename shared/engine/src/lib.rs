@@ -5,6 +5,7 @@
 mod attempt_log;
 pub mod blobs;
 pub mod commands;
+pub mod compact_log;
 pub mod dispatch;
 pub mod installation;
 pub mod ports;

@@ -10,7 +10,15 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("standfast-expressions", &[]),
     ("standfast-protocol", &[]),
     ("standfast-workspace", &[]),
-    ("standfast-engine", &["standfast-domain", "standfast-expressions", "standfast-workspace"]),
+    (
+        "standfast-engine",
+        &[
+            "standfast-domain",
+            "standfast-expressions",
+            "standfast-http-client",
+            "standfast-workspace",
+        ],
+    ),
     ("standfast-stores", &["standfast-domain", "standfast-engine"]),
     ("standfast-brokers", &["standfast-domain", "standfast-engine"]),
     ("standfast-http-client", &[]),

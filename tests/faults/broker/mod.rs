@@ -5,6 +5,7 @@
 mod broken_queues;
 mod cancelled_consumers;
 mod cancelled_tasks;
+mod cluster;
 mod consumer_timeout;
 mod invalid_messages;
 mod restarts;

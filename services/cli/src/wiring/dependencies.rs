@@ -59,13 +59,20 @@ impl ServiceDependencies {
         store: Arc<dyn Store>,
         broker: Arc<dyn Broker>,
         blobs: &str,
+        deployment: DeploymentMode,
         allow_private_addresses: bool,
     ) -> Result<Self, CliError> {
         let clock = Arc::new(SystemClock::default());
         let engine = Engine::start(store, broker, clock, Arc::new(SystemRandom));
         engine.start_statistics();
         let installation = Installation::open(&engine).await.map_err(stores::failure)?;
-        let blobs = BlobStore::open(blobs, &installation.id).await.map_err(blobs_error)?;
+        let blobs = match deployment {
+            DeploymentMode::Folder { .. } => BlobStore::open(blobs, &installation.id).await,
+            DeploymentMode::Processes => {
+                BlobStore::open_shared(&engine, blobs, &installation.id).await
+            }
+        };
+        let blobs = blobs.map_err(blobs_error)?;
         let handlers = handlers::built_in(&installation.id, allow_private_addresses)?;
         let registry = Arc::new(WorkerRegistry::new(engine.clone()));
         let tokens = Arc::new(TokenService::new(engine.clone()));
@@ -83,7 +90,7 @@ impl ServiceDependencies {
             claim_length: CLAIM_DURATION,
             retention: RETENTION_DEFAULT,
             public_hosts: Vec::new(),
-            deployment: DeploymentMode::Processes,
+            deployment,
         })
     }
 
@@ -122,8 +129,6 @@ pub fn blobs_error(error: BlobError) -> CliError {
         BlobError::Url { .. } | BlobError::Missing(_) | BlobError::OtherInstallation { .. } => {
             failure
         }
-        BlobError::Unavailable(_) => {
-            failure.and("check the directory's permissions and free space")
-        }
+        BlobError::Unavailable(_) => failure.and("check the permissions and free space of --blobs"),
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use standfast_brokers::rabbitmq::RabbitBroker;
+use standfast_brokers::rabbitmq::{NodeStatus, RabbitBroker};
 use standfast_domain::commit::IndexScope;
 use standfast_domain::ids::{Partition, Queue};
 use standfast_domain::state::index::{self, ready_index};
@@ -82,6 +82,12 @@ pub async fn broker(args: &AnyBrokerArgs) -> Vec<DoctorCheck> {
     let mut checks = vec![passed_check("broker", format!("{} at {place}", health.product))];
     let advice = |fault: String| problem("broker", Severity::Error, fault, "");
     checks.extend(health.faults.into_iter().map(advice));
+    let advice = "check the node with `rabbitmq-diagnostics cluster_status`";
+    checks.extend(broker.check_nodes().await.into_iter().map(|(node, status)| match status {
+        NodeStatus::Clustered => passed_check("broker node", format!("{node} is in the cluster")),
+        NodeStatus::Unreachable(cause) => problem("broker node", Severity::Warning, cause, advice),
+        NodeStatus::Separate(cause) => problem("broker node", Severity::Error, cause, advice),
+    }));
     checks.push(rejected(&broker).await);
     checks.push(dead_steps(&broker).await);
     broker.close().await;
@@ -235,8 +241,8 @@ async fn blobs_marker(engine: &Engine, url: &str) -> DoctorCheck {
         Ok(installation) => installation,
         Err(error) => return fault("blobs", stores::failure(error)),
     };
-    match BlobStore::open(url, &installation.id).await {
-        Ok(_) => {
+    match BlobStore::check_shared(engine, url, &installation.id).await {
+        Ok(()) => {
             passed_check("blobs", format!("{url} belongs to installation {}", installation.id))
         }
         Err(error) => fault("blobs", blobs_error(error)),

@@ -186,12 +186,12 @@ async fn start(
     let blobs = data.join("blobs").display().to_string();
     let allow_private = work.is_some_and(|work| work.allow_private_addresses);
     let broker = Arc::new(InProcessBroker::new());
+    let mode = DeploymentMode::Folder { works: work.is_some() };
     let mut parts =
-        ServiceDependencies::start(Arc::new(store), broker, &blobs, allow_private).await?;
+        ServiceDependencies::start(Arc::new(store), broker, &blobs, mode, allow_private).await?;
     if !parts.engine.webhooks().await.map_err(stores::failure)?.is_empty() {
         parts.engine.start_notifications();
     }
-    parts.deployment = DeploymentMode::Folder { works: work.is_some() };
     let (shutdown, force_shutdown) = (CancellationToken::new(), CancellationToken::new());
     let (mut tasks, mut admin) = (Vec::new(), AdminEndpoints::default());
     if let Some(work) = work {

@@ -62,7 +62,8 @@ pub struct InstallationArgs {
     redis_prefix: String,
     #[command(flatten)]
     broker: BrokerArgs,
-    /// Directory for artifacts, logs and large values; must be shared by all processes
+    /// Where all processes keep artifacts, logs and large values: s3://BUCKET/PREFIX or a shared
+    /// directory
     #[arg(long, env = "STANDFAST_BLOBS", value_name = "URL", hide_env_values = true)]
     blobs: String,
     /// Allow side effects that are not idempotent even if Redis can lose acknowledged writes. They
@@ -159,8 +160,10 @@ async fn connect(
     let broker = RabbitBroker::connect(settings, wait).await.map_err(brokers::failure)?;
     let rabbit = Arc::new(broker);
     let broker: Arc<dyn Broker> = rabbit.clone();
+    let mode = standfast_api::DeploymentMode::Processes;
     let parts =
-        ServiceDependencies::start(store, broker, &args.blobs, allow_private_addresses).await?;
+        ServiceDependencies::start(store, broker, &args.blobs, mode, allow_private_addresses)
+            .await?;
     parts.engine.start_notifications();
     Ok((parts, rabbit))
 }

@@ -1,11 +1,11 @@
 //! Reads an attempt's log from its record and the blob store.
 
-use futures::StreamExt;
 use standfast_domain::ids::StepId;
 use standfast_domain::state::record::{AttemptLog, Claim, Definition, Key, Record, StepState};
 
 use crate::attempt_log::{LogSlice, PAGE_BYTES_MAX, gap, slice, total};
 use crate::blobs::BlobStore;
+use crate::compact_log::read_expanded;
 use crate::queries::records::{TaskRecords, read_definition, read_task_records};
 use crate::queries::step_status::last_attempt;
 use crate::{Engine, RequestError};
@@ -54,13 +54,8 @@ async fn read_attempt_log(
     let (state, claim, ended) = step_status(engine, base, definition).await?;
     let last = last_attempt(definition, &state, claim.is_some());
     let attempt = asked.unwrap_or(last);
-    let log_key = Key::Log(step.clone(), attempt);
     // The claim is read before the log: if the attempt has ended, its log is complete.
-    let found = read_task_records(engine, &base.task, vec![log_key.clone()]).await?;
-    let log = match found.into_values().next() {
-        Some(Record::Log(log)) => log,
-        _ => AttemptLog::default(),
-    };
+    let log = read_expanded(engine, &base.task, step, attempt).await?;
     let running = claim.is_some_and(|claim| claim.attempt == attempt);
     let to_come = attempt > last || attempt == 0;
     let over = !running && (!to_come || state.is_settled() || ended);
@@ -122,25 +117,14 @@ async fn log_page(
     })
 }
 
-/// Reads part of a full log. Workers limit its size, so streaming up to `offset` is cheap.
+/// Reads part of a full log.
 async fn from_blob(
     blobs: &BlobStore,
     blob: &str,
     offset: u64,
     most: usize,
 ) -> Result<Option<LogSlice>, RequestError> {
-    let mut stream = blobs.stream(blob).await?;
-    let (mut at, mut piece) = (0_u64, Vec::new());
-    while let Some(bytes) = stream.next().await {
-        let bytes = bytes?;
-        let skip = offset.saturating_sub(at).min(bytes.len() as u64);
-        at += bytes.len() as u64;
-        let wanted = &bytes[usize::try_from(skip).unwrap_or(bytes.len())..];
-        piece.extend_from_slice(&wanted[..wanted.len().min(most - piece.len())]);
-        if piece.len() == most {
-            break;
-        }
-    }
+    let mut piece = blobs.get_range(blob, offset, most as u64).await?;
     if piece.is_empty() {
         return Ok(None);
     }

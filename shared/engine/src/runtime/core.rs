@@ -155,11 +155,11 @@ impl EngineCore {
         let (durability, (outbox, promises)) = (DurabilityCache::default(), Outbox::new());
         let (limiter, limit_operations) = Limiter::new();
         let standing = Arc::new(StoreMonitor::default());
-        let large_records = Arc::new(BlobBackedStore::new(store));
-        let store = large_records.clone();
         let noted = MonitoredStore { store, clock: clock.clone(), monitor: standing.clone() };
+        // Outside the monitor, so that a blob outage is not reported as one of the store.
+        let large_records = Arc::new(BlobBackedStore::new(Arc::new(noted)));
         let core = Self {
-            store: Arc::new(noted),
+            store: large_records.clone(),
             large_records,
             store_monitor: standing,
             result_notices: ResultNotices::start(broker.clone(), ids.clone()),
@@ -350,7 +350,10 @@ impl EngineCore {
     ) -> Result<(), StoreError> {
         let waited = self.clock.monotonic().saturating_sub(start);
         match error {
-            StoreError::Unavailable(_) if waited < patience => {
+            // Waiting for the blob store would hold up the other tasks of a lane.
+            StoreError::Unavailable(_)
+                if waited < patience && !self.large_records.is_unavailable() =>
+            {
                 self.clock.sleep(STORE_RETRY_PAUSE).await;
                 Ok(())
             }

@@ -169,8 +169,14 @@ impl Lane {
     async fn process_round(&mut self, inputs: Vec<LaneMessage>) {
         let mut batches = self.group(inputs);
         while !batches.is_empty() {
+            // During a blob outage, a task with large records must not fail its neighbours.
+            let waiting = match self.core.large_records.is_unavailable() {
+                true => batches.split_off(1),
+                false => Vec::new(),
+            };
             let ready = self.decide_all(batches).await;
             batches = self.commit_all(ready).await;
+            batches.extend(waiting);
         }
     }
 

@@ -419,8 +419,10 @@ async fn load_payload(claims: &ClaimService, payload: Payload) -> Result<Value, 
         Payload::Inline(value) => Ok(value),
         Payload::Blob { name, .. } => {
             let corrupt = |error: String| EngineError::from(StoreError::Corrupt(error));
-            let bytes =
-                claims.blobs().get(&name).await.map_err(|error| corrupt(error.to_string()))?;
+            let bytes = claims.blobs().get(&name).await.map_err(|error| match error {
+                crate::blobs::BlobError::Unavailable(_) => StoreError::from(error).into(),
+                error => corrupt(error.to_string()),
+            })?;
             serde_json::from_slice(&bytes).map_err(|error| corrupt(error.to_string()))
         }
     }
