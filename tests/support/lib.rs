@@ -16,6 +16,7 @@ pub mod private_redis;
 pub mod private_s3;
 pub mod processes;
 pub mod redis_monitor;
+pub mod redis_topologies;
 pub mod sdk_workers;
 pub mod tools;
 pub mod wait;

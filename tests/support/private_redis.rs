@@ -1,15 +1,20 @@
 //! A private Redis server on a free port, stopped when the test ends.
 
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use crate::ports::free_port;
 use crate::wait;
 
+/// The server on the `PATH`.
+pub const SYSTEM_REDIS: &str = "redis-server";
+const CONFIGURATION: &str = "server.conf";
 /// The folder of the append-only files within that of the server.
 const APPEND_ONLY_DIRECTORY: &str = "appendonlydir";
 
 /// A running redis-server.
 pub struct PrivateRedis {
+    program: PathBuf,
     child: Child,
     pub port: u16,
     directory: tempfile::TempDir,
@@ -19,11 +24,22 @@ pub struct PrivateRedis {
 impl PrivateRedis {
     /// Starts one; `arguments` come after the port and folder.
     pub async fn start(arguments: &[&str]) -> Self {
+        Self::start_program(Path::new(SYSTEM_REDIS), arguments).await
+    }
+
+    /// Like [`Self::start`], with another build of Redis or Valkey.
+    pub async fn start_program(program: &Path, arguments: &[&str]) -> Self {
+        Self::start_configured(program, "", arguments).await
+    }
+
+    /// Like [`Self::start_program`], with the lines of a configuration file.
+    pub async fn start_configured(program: &Path, configuration: &str, arguments: &[&str]) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let port = free_port();
         let arguments: Vec<String> = arguments.iter().map(|text| (*text).to_owned()).collect();
-        let child = spawn(port, directory.path(), &arguments);
-        let redis = Self { child, port, directory, arguments };
+        std::fs::write(directory.path().join(CONFIGURATION), configuration).unwrap();
+        let child = spawn(program, port, directory.path(), &arguments);
+        let redis = Self { program: program.to_owned(), child, port, directory, arguments };
         redis.wait_until_ready().await;
         redis
     }
@@ -34,7 +50,7 @@ impl PrivateRedis {
     }
 
     /// Returns the data directory.
-    pub fn path(&self) -> &std::path::Path {
+    pub fn path(&self) -> &Path {
         self.directory.path()
     }
 
@@ -57,7 +73,7 @@ impl PrivateRedis {
 
     /// Starts it on its files after a kill.
     pub async fn start_again(&mut self) {
-        self.child = spawn(self.port, self.directory.path(), &self.arguments);
+        self.child = spawn(&self.program, self.port, self.directory.path(), &self.arguments);
         self.wait_until_ready().await;
     }
 
@@ -68,14 +84,14 @@ impl PrivateRedis {
     }
 
     /// Copies its append-only files as they are at one moment.
-    pub fn copy_files(&self, to: &std::path::Path) {
+    pub fn copy_files(&self, to: &Path) {
         self.signal("STOP");
         copy(&self.directory.path().join(APPEND_ONLY_DIRECTORY), to);
         self.signal("CONT");
     }
 
     /// Replaces the append-only files with a copy. The server must be stopped.
-    pub fn restore_files(&self, from: &std::path::Path) {
+    pub fn restore_files(&self, from: &Path) {
         let files = self.directory.path().join(APPEND_ONLY_DIRECTORY);
         std::fs::remove_dir_all(&files).unwrap();
         copy(from, &files);
@@ -113,8 +129,9 @@ impl Drop for PrivateRedis {
     }
 }
 
-fn spawn(port: u16, directory: &std::path::Path, arguments: &[String]) -> Child {
-    Command::new("redis-server")
+fn spawn(program: &Path, port: u16, directory: &Path, arguments: &[String]) -> Child {
+    Command::new(program)
+        .arg(directory.join(CONFIGURATION))
         .args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", ""])
         .arg("--dir")
         .arg(directory)
@@ -124,7 +141,7 @@ fn spawn(port: u16, directory: &std::path::Path, arguments: &[String]) -> Child 
         .expect("these tests start a Redis of their own: install redis-server")
 }
 
-fn copy(from: &std::path::Path, to: &std::path::Path) {
+fn copy(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();

@@ -37,6 +37,8 @@ pub struct ServiceInstallation {
     pub queues: Vec<String>,
     /// The broker: the shared one, or a node of the test's own.
     pub amqp: String,
+    /// Environment variables that override the usual ones.
+    variables: Vec<(&'static str, String)>,
 }
 
 impl ServiceInstallation {
@@ -80,9 +82,16 @@ impl ServiceInstallation {
             claim_length,
             queues: Vec::new(),
             amqp: amqp.to_owned(),
+            variables: Vec::new(),
         };
         own.token = own.make_token("admin", "user:operator");
         own
+    }
+
+    /// Points later commands at another Redis deployment, whose primaries have that many replicas.
+    pub fn use_redis(&mut self, url: String, replicas: u32) {
+        self.variables =
+            vec![("STANDFAST_REDIS", url), ("STANDFAST_REDIS_REPLICAS", replicas.to_string())];
     }
 
     pub fn path(&self) -> &Path {
@@ -106,6 +115,7 @@ impl ServiceInstallation {
         command.env("STANDFAST_CLAIM_LENGTH", self.claim_length);
         command.env("STANDFAST_TOKEN", &self.token);
         command.env("STANDFAST_LISTEN", format!("127.0.0.1:{}", self.port));
+        command.envs(self.variables.iter().cloned());
         command
     }
 

@@ -6,7 +6,7 @@ mod reference;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::commands::admin::{
-    bench, completions, dead, doctor, health, limit, queue, token, verify, webhook,
+    bench, completions, dead, doctor, health, limit, queue, token, transfer, verify, webhook,
 };
 use crate::commands::automate::{schedule, trigger};
 use crate::commands::control::{
@@ -130,6 +130,10 @@ pub enum CliCommand {
     Webhook(webhook::WebhookArgs),
     /// List, requeue or delete dead-lettered AMQP messages
     Dead(dead::DeadArgs),
+    /// Copy a stopped installation, with its open tasks, into a directory
+    Export(transfer::ExportArgs),
+    /// Load an export or a local data directory into Redis
+    Import(transfer::ImportArgs),
     /// Diagnose problems with the store, broker and workers
     Doctor(doctor::DoctorArgs),
     /// Benchmark throughput and latency
@@ -210,6 +214,8 @@ const GROUPS: &[(&str, &[&str])] = &[
             "token",
             "webhook",
             "dead",
+            "export",
+            "import",
             "bench",
             "completions",
         ],

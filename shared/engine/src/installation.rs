@@ -5,6 +5,7 @@ pub mod refusals;
 pub mod schedulers;
 pub mod signatures;
 pub mod tokens;
+pub mod transfer;
 pub mod webhooks;
 
 use serde::{Deserialize, Serialize};
@@ -15,6 +16,8 @@ use crate::ports::StoreError;
 use crate::{Engine, EngineError};
 
 const FIELD: &str = "installation";
+/// The record while an export or import writes the store. No version can start on it.
+const INCOMPLETE_COPY: &[u8] = b"incomplete copy";
 
 /// An installation's identity; written once, at its first start.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +45,10 @@ impl Installation {
 }
 
 fn check(bytes: &[u8]) -> Result<Installation, EngineError> {
+    if bytes == INCOMPLETE_COPY {
+        let reason = "an export or import into this store has not finished; run it again";
+        return Err(StoreError::Corrupt(reason.to_owned()).into());
+    }
     let found: Installation = serde_json::from_slice(bytes)
         .map_err(|error| StoreError::Corrupt(format!("record `{FIELD}`: {error}")))?;
     if found.format > FORMAT || found.partitions != PARTITIONS {

@@ -208,6 +208,12 @@ pub trait Store: Send + Sync {
         Ok(())
     }
 
+    /// Returns a number that changes whenever the store may have lost writes, as in a failover. All
+    /// records that were cached before then are invalid, including immutable ones.
+    fn generation(&self) -> u64 {
+        0
+    }
+
     /// Returns the percentage of the memory limit that was recently in use, if there is a limit.
     async fn memory_used_percent(&self) -> Option<u8> {
         None

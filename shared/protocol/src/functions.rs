@@ -25,6 +25,10 @@ pub struct SyncRequest {
     /// The number of journal entries that the worker has received.
     #[serde(default)]
     pub from: u32,
+    /// The most calls, open or settled, that a response has reported in this run. If the store has
+    /// fewer after a failover, the attempt is handed back and the function replays.
+    #[serde(default)]
+    pub recorded: u32,
     /// New calls, in the order in which the code made them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub calls: Vec<FunctionCall>,

@@ -1,9 +1,9 @@
 //! The cases that every store must pass.
 
 use futures::future::join_all;
-use standfast_domain::commit::{Commit, CommitId, Guard, IndexScope, Scope};
+use standfast_domain::commit::{Commit, CommitId, Guard, IndexScope, Scope, StoredRecord};
 use standfast_domain::ids::TaskId;
-use standfast_engine::ports::{BATCH_MAX, LoadRequest, Store};
+use standfast_engine::ports::{BATCH_MAX, LoadRequest, ScopeContents, Store};
 
 use super::support::{
     CommitBuilder, applied, bodies, commit, commit_all, load, members, partition, range, task,
@@ -118,7 +118,8 @@ pub async fn a_repeat_with_events_is_applied_once_also_after_later_commits(store
     assert!(applied(store, &next).await);
     let answers = commit_all(store, &[first.clone().returns(&["a"]), first, next.clone()]).await;
     assert!(answers.iter().all(|answer| answer.applied));
-    assert_eq!(answers[0].records[0].as_ref().unwrap().version, next.id);
+    // A repeated commit returns the current records, or none.
+    assert!(answers[0].records.iter().all(|it| it.as_ref().unwrap().version == next.id));
     assert_eq!(bodies(store, &scope, 0, 10).await, ["x", "y", "z"]);
     assert_eq!(store.count_entries(&[(scope.index_scope(), "i".to_owned())]).await.unwrap(), [0]);
 }
@@ -439,4 +440,28 @@ pub async fn health_names_the_product(store: &dyn Store) {
     let health = store.health().await.unwrap();
     let known = ["redis ", "valkey ", "redb ", "memory"];
     assert!(known.iter().any(|name| health.product.starts_with(name)), "{health:?}");
+}
+
+pub async fn a_scope_is_replaced_with_its_versions_if_the_guard_holds(store: &dyn Store) {
+    let first = commit(&task()).put("old", "1").events(0, &["old"]).add("i", "m");
+    assert!(applied(store, &first).await);
+    let record = |n: u64| StoredRecord { version: CommitId(n), bytes: vec![0, 255] };
+    let contents = ScopeContents {
+        records: (0..700).map(|n| (format!("{n:03}"), record(n))).collect(),
+        events: (0..1_100).map(|n| format!("{}{n}", CommitId(n)).into_bytes()).collect(),
+    };
+    assert!(!store.replace(&task(), &Guard::new("old", None), &contents).await.unwrap());
+    assert_eq!(bodies(store, &task(), 0, 10).await, ["old"]);
+
+    assert!(store.replace(&task(), &Guard::new("old", Some(first.id)), &contents).await.unwrap());
+    assert_eq!(store.read_records(&task()).await.unwrap(), contents.records);
+    assert_eq!(bodies(store, &task(), 499, 2).await, ["499", "500"]);
+    let next = commit(&task()).guard("007", Some(CommitId(7))).events(1_100, &["next"]);
+    assert!(applied(store, &next).await);
+
+    let empty = ScopeContents::default();
+    assert!(store.replace(&task(), &Guard::new("old", None), &empty).await.unwrap());
+    assert!(store.read_records(&task()).await.unwrap().is_empty());
+    assert!(bodies(store, &task(), 0, 10).await.is_empty());
+    assert_eq!(members(store, range(task().index_scope(), "i")).await, ["m"]);
 }

@@ -5,9 +5,19 @@ mod property;
 mod redb_only;
 mod redis_only;
 mod support;
+mod topologies;
+mod transfer;
 
 macro_rules! each {
     ($($case:ident)*) => {
+        /// Runs all cases, each under a new prefix.
+        async fn run_all_cases(url: &str) {
+            $(let mut options = standfast_stores::redis::RedisOptions::new(url);
+            options.prefix = uuid::Uuid::new_v4().simple().to_string();
+            let store = standfast_stores::redis::RedisStore::connect(&options).await.unwrap();
+            Box::pin(cases::$case(&store)).await;)*
+        }
+
         mod redis_store {
             $(#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             async fn $case() {
@@ -53,6 +63,7 @@ each! {
     a_refusal_gives_the_records_as_they_are
     of_a_hundred_writers_exactly_one_wins_each_round
     an_erased_task_leaves_nothing_and_others_alone
+    a_scope_is_replaced_with_its_versions_if_the_guard_holds
     time_never_goes_back
     scopes_and_homes_are_apart
     absent_things_are_empty

@@ -107,6 +107,7 @@ impl<'a> Function<'a> {
         start.retain(|call| role(call.as_str()) == "inline");
         let request = FunctionRequest {
             received: 0,
+            recorded: 0,
             at: self.at.clone(),
             action,
             start,

@@ -49,6 +49,22 @@ async fn a_retried_request_returns_the_same_claim() {
 }
 
 #[tokio::test]
+async fn code_that_knows_lost_calls_or_results_must_replay() {
+    let (task, mut main) = start().await;
+    task.make(&main, call("a", 0, json!(1))).await;
+    for lost in [json!({ "from": 1 }), json!({ "recorded": 2 })] {
+        assert_eq!(task.sync(&main, lost.clone()).await["status"], "running");
+        for action in [json!({ "suspend": true }), json!({ "calls": [call("b", 0, json!(2))] })] {
+            let synced = task.sync(&main, with(lost.clone(), action)).await;
+            assert_eq!((&synced["status"], &synced["open"]), (&json!("ended"), &json!(["a"])));
+            main = task.claim("main").await;
+        }
+    }
+    let suspension = json!({ "recorded": 1, "suspend": true });
+    assert_eq!(task.sync(&main, suspension).await["status"], "suspended");
+}
+
+#[tokio::test]
 async fn a_rejection_wakes_the_function_with_the_note() {
     let (task, main) = start().await;
     let mut pay = call("pay", 0, json!({ "usd": 10 }));

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::args::{self, CliCommand};
 use crate::commands::admin::{
-    bench, completions, dead, doctor, health, limit, queue, token, verify, webhook,
+    bench, completions, dead, doctor, health, limit, queue, token, transfer, verify, webhook,
 };
 use crate::commands::automate::{schedule, trigger};
 use crate::commands::control::{
@@ -101,6 +101,8 @@ async fn dispatch(command: CliCommand) -> Result<Exit, CliError> {
         CliCommand::Limit(args) => interruptible(limit::execute(args)).await,
         CliCommand::Queue(args) => interruptible(queue::execute(args)).await,
         CliCommand::Dead(args) => interruptible(dead::execute(args)).await,
+        CliCommand::Export(args) => interruptible(transfer::export(args)).await,
+        CliCommand::Import(args) => interruptible(transfer::import(args)).await,
         CliCommand::Doctor(args) => interruptible(doctor::execute(args)).await,
         CliCommand::Dev(args) => dev::execute(args).await,
         CliCommand::Api(args) => api::execute(args).await,

@@ -220,6 +220,7 @@ fn sync(at: &Attempt, action: FunctionAction, start: &[&str]) -> Command {
     let (at, start) = (at.clone(), start.iter().map(|name| id(name)).collect());
     Command::Function(Box::new(FunctionRequest {
         received: 0,
+        recorded: 0,
         at,
         action,
         start,

@@ -193,6 +193,10 @@ impl Store for BlobBackedStore {
         self.store.confirm(home, mark).await
     }
 
+    fn generation(&self) -> u64 {
+        self.store.generation()
+    }
+
     async fn memory_used_percent(&self) -> Option<u8> {
         self.store.memory_used_percent().await
     }

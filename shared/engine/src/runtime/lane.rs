@@ -144,6 +144,8 @@ struct TaskBatch {
     task: TaskId,
     /// In a box: a batch is moved often.
     view: Box<View>,
+    /// The store's generation when the view was first loaded.
+    generation: u64,
     /// Bytes of the large records that went into it.
     large_bytes: usize,
     requests: Vec<CommandRequest>,
@@ -225,12 +227,14 @@ impl Lane {
         let heat = cached.as_ref().map(|cached| cached.contention).unwrap_or_default();
         let (fresh, bulk) =
             (cached.is_none(), cached.as_ref().map_or(0, |cached| cached.large_bytes));
+        let generation = cached.as_ref().map_or(self.core.store.generation(), |it| it.generation);
         let view = cached.map_or_else(|| Box::new(View::new(task.clone())), |cached| cached.view);
         let (requests, left) = (Vec::new(), Vec::new());
         let (refusals, loads, room) = (0, 0, BATCH_CHANGES_MAX);
         TaskBatch {
             task,
             view,
+            generation,
             large_bytes: bulk,
             requests,
             remaining: left,
@@ -267,6 +271,7 @@ impl Lane {
             for group in shared_leases::groups(open) {
                 let mut decided = Vec::with_capacity(group.len());
                 for mut batch in group {
+                    batch.discard_if_older_than(self.core.store.generation());
                     pending.apply_to(&mut batch.view);
                     match self.decide_one(&mut batch) {
                         Ok(one) => decided.push((batch, one)),
@@ -530,7 +535,7 @@ impl Lane {
             batch.view.forget_announcements();
             let none = Box::new(View::new(batch.task.clone()));
             let view = std::mem::replace(&mut batch.view, none);
-            self.views.insert(view, batch.contention, batch.large_bytes);
+            self.views.insert(view, batch.contention, batch.large_bytes, batch.generation);
         }
     }
 }

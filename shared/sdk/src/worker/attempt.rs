@@ -59,9 +59,10 @@ pub(super) fn start(
     slot: Option<Slot>,
     cancel_notice: Arc<Notify>,
 ) -> impl Future<Output = bool> + Send + use<> {
-    let (context, guards) = hold(worker, received, cancel_notice);
+    let held = hold(worker, received, cancel_notice);
     let worker = Arc::clone(worker);
     async move {
+        let Some((context, guards)) = held else { return true };
         let _guards = (guards, worker.track_attempt());
         let name = &context.claim().handler;
         let handler =
@@ -83,26 +84,30 @@ pub(super) fn start_call(
     handler: ErasedHandler,
     cancel_notice: Arc<Notify>,
 ) -> impl Future<Output = Option<StoredOutput>> + Send + use<> {
-    let (context, guards) = hold(worker, received, cancel_notice);
+    let held = hold(worker, received, cancel_notice);
     let worker = Arc::clone(worker);
     async move {
-        let _guards = guards;
+        let (context, _guards) = held?;
         run(&worker, &context, Some(&handler), None).await.stored
     }
 }
 
-/// Renews a claim until the guards are dropped.
+/// Renews a claim until the guards are dropped. Returns `None` if the attempt is already running
+/// here, which happens when a store failover has lost its first claim.
 fn hold(
     worker: &RunningWorker,
     ReceivedClaim { claim, requested_at }: ReceivedClaim,
     cancel_notice: Arc<Notify>,
-) -> (Context, (HeldAttempt, DropGuard)) {
+) -> Option<(Context, (HeldAttempt, DropGuard))> {
     let id = AttemptId::new(&claim.task, &claim.step, claim.attempt);
+    if worker.transport.link.holds(&id) {
+        return None;
+    }
     let held = worker.transport.link.hold(id, Arc::clone(&cancel_notice));
     let backend = ContextBackend::Api(worker.transport.http.clone());
     let context = Context::new(claim, requested_at, worker.id.clone(), backend);
     let renewed = worker.heartbeats.keep(&context, cancel_notice);
-    (context, (held, renewed))
+    Some((context, (held, renewed)))
 }
 
 struct AttemptEnd {

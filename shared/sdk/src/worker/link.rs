@@ -85,6 +85,10 @@ impl Link {
         HeldAttempt { link: Arc::clone(self), id }
     }
 
+    pub fn holds(&self, id: &AttemptId) -> bool {
+        lock(&self.state).attempts.contains_key(id)
+    }
+
     pub fn held_attempts(&self) -> Vec<AttemptId> {
         lock(&self.state).attempts.keys().cloned().collect()
     }

@@ -4246,6 +4246,7 @@ export interface components {
          *     and `missing`.
          */
         SyncRequest: {
+            recorded?: number;
             /**
              * Format: int32
              * @description The function's attempt number.

@@ -14,9 +14,9 @@ use super::primaries::Primary;
 use super::reply_parser;
 
 /// How long a sample is extrapolated before the clocks are read again.
-const SAMPLE_TTL: Duration = Duration::from_secs(5);
+const SAMPLE_TTL: Duration = Duration::from_secs(1);
 /// How long a primary may take to report its time.
-const SAMPLE_TIMEOUT: Duration = Duration::from_secs(2);
+const SAMPLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct ClusterClock {
@@ -41,8 +41,9 @@ impl ClusterClock {
         {
             return Ok(now);
         }
+        let sampled = async { sample(&primaries.await?).await }.await;
         *sampled_at = Some(Instant::now());
-        match async { sample(&primaries.await?).await }.await {
+        match sampled {
             Ok(now) => {
                 *self.sample.lock().unwrap_or_else(PoisonError::into_inner) =
                     Some((now, Instant::now()));

@@ -50,8 +50,6 @@ impl RedisConnection {
 
 /// Attempts so far, guarded by the gate.
 struct ConnectAttempts {
-    /// Connections made; the number of the newest.
-    made: u64,
     /// How the last attempt failed; `None` if it did not.
     failure: Option<(Instant, Duration, StoreError)>,
     pauses: ExponentialBackoff,
@@ -72,6 +70,8 @@ pub(super) struct SharedRedisConnection {
     attempts: Mutex<ConnectAttempts>,
     /// Attempts that ended, readable without the gate.
     attempts_ended: AtomicU64,
+    /// Connections made; the number of the newest.
+    made: AtomicU64,
 }
 
 impl SharedRedisConnection {
@@ -80,8 +80,9 @@ impl SharedRedisConnection {
         Self {
             connector,
             current: RwLock::new(None),
-            attempts: Mutex::new(ConnectAttempts { made: 0, failure: None, pauses: pauses() }),
+            attempts: Mutex::new(ConnectAttempts { failure: None, pauses: pauses() }),
             attempts_ended: 0.into(),
+            made: 0.into(),
         }
     }
 
@@ -99,6 +100,10 @@ impl SharedRedisConnection {
         if slot.as_ref().is_some_and(|live| live.number == dead.number) {
             *slot = None;
         }
+    }
+
+    pub(super) fn connections_made(&self) -> u64 {
+        self.made.load(Ordering::Acquire)
     }
 
     fn current(&self) -> Option<RedisConnection> {
@@ -125,13 +130,13 @@ impl SharedRedisConnection {
         self.attempts_ended.fetch_add(1, Ordering::AcqRel);
         match made {
             Ok(link) => {
-                if let (0, Topology::Sentinel(group)) = (attempts.made, &self.connector.topology) {
+                let number = self.made.fetch_add(1, Ordering::AcqRel) + 1;
+                if let (1, Topology::Sentinel(group)) = (number, &self.connector.topology) {
                     tokio::spawn(follow_sentinel(Arc::downgrade(self), group.clone()));
                 }
-                attempts.made += 1;
                 attempts.failure = None;
                 attempts.pauses = pauses();
-                let live = RedisConnection { link, number: attempts.made, since: Instant::now() };
+                let live = RedisConnection { link, number, since: Instant::now() };
                 *self.current.write().unwrap_or_else(PoisonError::into_inner) = Some(live.clone());
                 Ok(live)
             }

@@ -446,6 +446,11 @@ impl Store for RedisStore {
         }
     }
 
+    /// A new connection may lead to another server, or to one that has restarted.
+    fn generation(&self) -> u64 {
+        self.shared.connections_made() + self.primaries.changes()
+    }
+
     async fn memory_used_percent(&self) -> Option<u8> {
         self.recent_memory_percent().await
     }

@@ -2,6 +2,7 @@
 //! replica confirmations. They use small pools, so a slow one does not delay the shared connection.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -74,6 +75,7 @@ type SlotRange = (std::ops::RangeInclusive<u16>, Primary);
 pub(super) struct Primaries {
     known: Mutex<Option<(Instant, Arc<[SlotRange]>)>>,
     slots: OnceLock<HashMap<IndexScope, u16>>,
+    changes: AtomicU64,
 }
 
 impl Primaries {
@@ -102,6 +104,11 @@ impl Primaries {
         let owner = ranges.iter().find(|(slots, _)| slots.contains(&slot));
         let missing = || StoreError::Unavailable(format!("no Redis node serves hash slot {slot}"));
         owner.map(|(_, primary)| primary.clone()).ok_or_else(missing)
+    }
+
+    /// Counts how often a primary was first seen. A cluster connection follows failovers silently.
+    pub(super) fn changes(&self) -> u64 {
+        self.changes.load(Ordering::Acquire)
     }
 
     /// Drops the pools, whose connections may lead to a former primary.
@@ -136,6 +143,8 @@ impl Primaries {
         for (first, last, server) in servers {
             let address = server.addr().to_string();
             if !pools.contains_key(&address) {
+                let is_cluster = matches!(shared.connector.topology, Topology::Cluster(_));
+                self.changes.fetch_add(u64::from(is_cluster), Ordering::AcqRel);
                 pools.insert(address.clone(), Primary::new(&server, &shared.connector)?);
             }
             ranges.push((first..=last, pools[&address].clone()));

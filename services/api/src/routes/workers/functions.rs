@@ -55,7 +55,7 @@ pub(crate) async fn execute(
     let (claims, action) = (api.claims(), other_action(&request)?);
     let read = || Box::pin(claims.function_context(&task, &at.step));
     let context = found_or_fenced(path, context.get_or_try_init(read).await)?;
-    let SyncRequest { from, calls: sent, start, .. } = request;
+    let SyncRequest { from, recorded, calls: sent, start, .. } = request;
     let mut calls = Vec::with_capacity(sent.len());
     for call in sent {
         calls.push(claims.prepare_call(&task, context, raw_call(call)?).await?);
@@ -67,6 +67,7 @@ pub(crate) async fn execute(
         ceiling: caller.identity.ceiling.clone(),
         is_queue_paused: api.engine().is_queue_paused(context.queue()).await,
         received: from,
+        recorded,
     };
     let synced = claims.sync(&task, request, from, caller.principal().clone()).await;
     let (synced, now) = (found_or_fenced(path, synced)?, api.engine().now().await?);

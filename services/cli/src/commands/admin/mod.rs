@@ -9,5 +9,6 @@ pub mod health;
 pub mod limit;
 pub mod queue;
 pub mod token;
+pub mod transfer;
 pub mod verify;
 pub mod webhook;

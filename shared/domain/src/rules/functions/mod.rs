@@ -40,6 +40,8 @@ pub struct FunctionRequest {
     pub is_queue_paused: bool,
     /// How many journal entries the code has received.
     pub received: u32,
+    /// How many calls, open or settled, the code knows to be stored.
+    pub recorded: u32,
 }
 
 /// What a running function does.
@@ -61,6 +63,16 @@ impl FunctionRequest {
     /// Identifies the claims of this attempt, so that a retried request returns them again.
     pub fn claim_request(&self) -> ClaimRequestId {
         claim_request(&self.at.step, self.at.attempt)
+    }
+
+    /// Returns true if the code knows calls or results that a failover has lost, so it must replay.
+    /// A plain poll is exempt: it tells code that was cached before a rewind about the new run.
+    fn relies_on_lost_calls(&self, view: &View) -> Result<bool, DecideError> {
+        let function = view.function(&self.at.step)?;
+        let is_poll = self.start.is_empty()
+            && matches!(&self.action, FunctionAction::Call(new) if new.is_empty());
+        let stored = function.length as usize + function.open.len();
+        Ok(!is_poll && (self.received > function.length || self.recorded as usize > stored))
     }
 
     /// Returns the command that claims a call for the function's worker, if it may run there.
@@ -108,9 +120,8 @@ pub(super) fn decide(
     if header.phase != Phase::Main {
         return end_attempt::hand_back(view, at, "the task is ending", given);
     }
-    // After a failover, the code may depend on results that the store has lost. It must replay.
-    if request.received > view.function(&at.step)?.length {
-        return end_attempt::hand_back(view, at, "the store has lost journal entries", given);
+    if request.relies_on_lost_calls(view)? {
+        return end_attempt::hand_back(view, at, "the store has lost some of its calls", given);
     }
     match &request.action {
         FunctionAction::Call(new) => calls::add(view, (function, claim), new, given),

@@ -64,7 +64,7 @@ impl ClaimService {
         if let FunctionAction::Call(calls) = &request.action {
             sent.extend(calls.iter().map(|it| (it.plan.id.clone(), it.call.fingerprint.clone())));
         }
-        let ceiling = request.ceiling.clone();
+        let (ceiling, recorded) = (request.ceiling.clone(), request.recorded);
         let (action, is_queue_paused) = (FunctionAction::Call(Vec::new()), request.is_queue_paused);
         // The request without its calls, which may be large.
         let starter = FunctionRequest {
@@ -74,12 +74,16 @@ impl ClaimService {
             ceiling,
             is_queue_paused,
             received: from,
+            recorded,
         };
         let view = self.execute_request(task, request, actor).await?;
         let state = view.step(&at.step).map_err(view_error)?;
         let function = view.function(&at.step).map_err(view_error)?;
+        // A suspension that was turned into a hand-back must not leave the code cached.
+        let is_current = from <= function.length
+            && recorded as usize <= function.length as usize + function.open.len();
         let mut synced = Synced {
-            status: match (state.attempt == at.attempt, suspends && from <= function.length) {
+            status: match (state.attempt == at.attempt, suspends && is_current) {
                 (true, _) => AttemptStatus::Running,
                 (false, true) => AttemptStatus::Suspended,
                 (false, false) => AttemptStatus::Ended,

@@ -5,6 +5,7 @@ use standfast_domain::error::DecideError;
 use standfast_domain::ids::StepId;
 use standfast_domain::rules::Command;
 use standfast_domain::state::record::Key;
+use standfast_domain::state::view::View;
 
 use super::{CommandRequest, ExecutionResult, TaskBatch};
 use crate::EngineError;
@@ -42,6 +43,15 @@ pub(super) fn reply(batch: &mut TaskBatch, decided: Box<DecidedBatch>) {
 }
 
 impl TaskBatch {
+    /// Drops a view that may hold records which the store has lost.
+    pub(super) fn discard_if_older_than(&mut self, generation: u64) {
+        if std::mem::replace(&mut self.generation, generation) != generation {
+            *self.view = View::new(self.task.clone());
+            (self.is_fresh, self.large_bytes) = (true, 0);
+            self.remaining.clear(); // the `work` index has what is still due
+        }
+    }
+
     /// Returns true if a function's request goes on to claim a limited call. It then needs no
     /// message, which would only race with that claim.
     pub(super) fn will_claim(&self, step: &StepId) -> bool {

@@ -28,6 +28,8 @@ pub(super) struct CachedView {
     pub contention: Contention,
     /// Bytes of the large records that went into it.
     pub large_bytes: usize,
+    /// The store's generation when it was first loaded.
+    pub generation: u64,
     age: u64,
 }
 
@@ -50,7 +52,7 @@ impl ViewCache {
     }
 
     /// Keeps a view, unless it is too large by itself.
-    pub fn insert(&mut self, view: Box<View>, heat: Contention, bulk: usize) {
+    pub fn insert(&mut self, view: Box<View>, heat: Contention, bulk: usize, generation: u64) {
         let len = view.len();
         if len > RECORDS_MAX || bulk > LARGE_BYTES_MAX {
             return;
@@ -66,7 +68,7 @@ impl ViewCache {
         self.large_bytes += bulk;
         self.views.insert(
             view.task().clone(),
-            CachedView { view, contention: heat, large_bytes: bulk, age: self.age },
+            CachedView { view, contention: heat, large_bytes: bulk, generation, age: self.age },
         );
     }
 
@@ -90,7 +92,12 @@ mod tests {
     }
 
     fn keep(views: &mut ViewCache, number: u8, bulk: usize) {
-        views.insert(Box::new(View::for_missing_task(task(number))), Contention::default(), bulk);
+        views.insert(
+            Box::new(View::for_missing_task(task(number))),
+            Contention::default(),
+            bulk,
+            0,
+        );
     }
 
     #[test]

@@ -431,6 +431,7 @@ impl Driver<'_> {
 
     async fn sync(&mut self, mut request: SyncRequest) {
         request.from = lock(&self.execution.journal).received();
+        request.recorded = self.execution.recorded;
         let response = match self.host.sync(request).await {
             Ok(response) => response,
             Err(error) => {
@@ -445,6 +446,8 @@ impl Driver<'_> {
         };
         (self.execution.run, self.is_root) = (Some(response.run), Some(response.is_root));
         self.open = response.open.into_iter().collect();
+        let recorded = response.length + self.open.len() as u32;
+        self.execution.recorded = self.execution.recorded.max(recorded);
         let mut journal = lock(&self.execution.journal);
         response.entries.into_iter().for_each(|entry| journal.receive(entry));
         self.is_behind = response.length > journal.received();

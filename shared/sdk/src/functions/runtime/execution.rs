@@ -47,6 +47,8 @@ pub(crate) struct Execution {
     pub journal: Arc<Mutex<Journal>>,
     /// Changes when the task is rewound.
     pub(super) run: Option<String>,
+    /// The most calls that the server has reported, by which it detects lost writes.
+    pub(super) recorded: u32,
     pub(super) wakeup: Arc<Wakeup>,
     code: Option<BoxFuture<'static, Result<Value, HandlerError>>>,
     input_bytes: usize,
@@ -91,6 +93,7 @@ impl Execution {
         Self {
             journal,
             run: None,
+            recorded: 0,
             wakeup: Arc::new(Wakeup { is_woken: AtomicBool::new(true), notify: Notify::new() }),
             // Tokio's cooperative yields would occur at other points during replay.
             code: Some(Box::pin(tokio::task::unconstrained(code))),

@@ -187,7 +187,7 @@ export class Driver {
     return ms > 0 ? this.idle(ms) : this.reportMismatch({ missing: id });
   }
 
-  private async reportMismatch(request: Omit<SyncRequest, "from">): Promise<void> {
+  private async reportMismatch(request: Omit<SyncRequest, "from" | "recorded">): Promise<void> {
     await this.sync(request);
     if (!this.exit) throw new Error("the journal changed during replay");
   }
@@ -290,15 +290,17 @@ export class Driver {
     });
   }
 
-  private async sync(request: Omit<SyncRequest, "from">): Promise<void> {
+  private async sync(request: Omit<SyncRequest, "from" | "recorded">): Promise<void> {
     const { execution } = this;
     this.isBehind = false;
-    const response = await this.host.sync({ from: execution.received, ...request });
+    const { received: from, recorded } = execution;
+    const response = await this.host.sync({ from, recorded, ...request });
     if (response.status !== "running") this.exit = response.status;
     if (request.calls?.length) this.openAtClose = Infinity;
     execution.run = response.run;
     this.isRoot = response.is_root ?? false;
     this.open = new Set(response.open);
+    execution.recorded = Math.max(recorded, response.length + this.open.size);
     for (const entry of response.entries ?? []) execution.receive(entry);
     this.isBehind ||= response.length > execution.received;
     for (const claim of response.claims ?? []) this.runCall(claim);

@@ -30,6 +30,8 @@ export class Execution implements Scope {
   /** The number of entries received. */
   received = 0;
   run: unknown;
+  /** The most calls that the server has reported, by which it detects lost writes. */
+  recorded = 0;
   ending: Ending | undefined;
   /** Until when the code may be waiting for something other than a call. */
   busyUntil = 0;

@@ -27,6 +27,7 @@ export interface CallMessage {
 
 export interface SyncRequest {
   from: number;
+  recorded: number;
   calls?: CallMessage[];
   start?: string[];
   cancel?: string[];

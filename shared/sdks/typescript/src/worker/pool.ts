@@ -20,6 +20,8 @@ export class Pool implements AttemptHost {
   readonly workspaces: Workspaces;
   /** The attempts that are running or not yet reported. */
   readonly attempts = new Set<RunningAttempt>();
+  /** The same attempts by key. A store failover can lose a claim and then issue it again. */
+  private readonly running = new Map<string, RunningAttempt>();
   connection: Connection | undefined;
   isOldServer = false;
   /** `draining` starts no attempts. `forced` also hands back the running ones. */
@@ -52,6 +54,10 @@ export class Pool implements AttemptHost {
 
   /** Runs a claimed attempt, or hands it back during shutdown. */
   start(claim: Schemas["Claim"], requestedAt: number): void {
+    if (this.running.has(attemptKey(claim))) {
+      this.changed(); // The duplicate has used a credit.
+      return;
+    }
     const task = this.functions.definitions.get(claim.handler);
     const handler = task
       ? () => this.functions.run(task, attempt)
@@ -67,6 +73,7 @@ export class Pool implements AttemptHost {
     handler: Handler | undefined,
     requestedAt: number,
   ): Promise<Completion | undefined> {
+    if (this.running.has(attemptKey(claim))) return Promise.resolve(undefined);
     return new Promise((resolve) => {
       this.launch(
         new RunningAttempt(this, claim, handler, requestedAt, resolve),
@@ -77,19 +84,15 @@ export class Pool implements AttemptHost {
 
   private launch(attempt: RunningAttempt, canRun: boolean): void {
     this.attempts.add(attempt);
+    this.running.set(attemptKey(attempt.claim), attempt);
     if (!this.connection) attempt.pollForCancellation();
     if (this.state === "forced") attempt.handle({ type: "force_shutdown" });
     else if (canRun) attempt.prepare();
     else attempt.handle({ type: "shutdown" });
   }
 
-  cancel({ task, step, attempt }: AttemptId): void {
-    for (const running of this.attempts) {
-      const { claim } = running;
-      if (claim.task === task && claim.step === step && claim.attempt === attempt) {
-        running.handle({ type: "cancel_notice" });
-      }
-    }
+  cancel(id: AttemptId): void {
+    this.running.get(attemptKey(id))?.handle({ type: "cancel_notice" });
   }
 
   drain(): void {
@@ -116,6 +119,7 @@ export class Pool implements AttemptHost {
 
   onEnded(attempt: RunningAttempt): void {
     this.attempts.delete(attempt);
+    this.running.delete(attemptKey(attempt.claim));
     this.changed();
   }
 
@@ -139,4 +143,8 @@ export class Pool implements AttemptHost {
       watcher();
     });
   }
+}
+
+function attemptKey({ task, step, attempt }: AttemptId): string {
+  return `${task}/${step}/${attempt}`;
 }

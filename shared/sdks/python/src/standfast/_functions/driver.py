@@ -318,7 +318,7 @@ class Driver:
 
     async def _sync(self, request: Json, local: Local | None = None) -> None:
         code = self.code
-        request["from"] = code.received
+        request["from"], request["recorded"] = code.received, code.recorded
         if local:
             request["start"] = list(local)
         response = await self._host.sync(request, local or {})
@@ -326,6 +326,7 @@ class Driver:
             raise _Detached(response["status"])
         code.run, self._is_root = response["run"], response.get("is_root", False)
         code.open = set(response.get("open", ()))
+        code.recorded = max(code.recorded, response["length"] + len(code.open))
         for entry in response.get("entries", ()):
             code.receive(entry)
         for claim in response.get("claims", ()):

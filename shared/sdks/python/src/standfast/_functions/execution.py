@@ -51,6 +51,8 @@ class Execution(Activity):
         self.open: set[str] = set()
         self.seen = self.threads = 0
         self.run: object = None
+        #: The most calls that the server has reported, by which it detects lost writes.
+        self.recorded = 0
         self.patches: dict[tuple[str, ...], bool] = {}
         self.returned: Returned | None = None
         #: Once set, the code gets no more results and its calls are ignored.

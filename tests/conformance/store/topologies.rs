@@ -1,0 +1,109 @@
+//! The store on Sentinel, Redis Cluster and Valkey.
+
+use std::path::Path;
+
+use standfast_domain::commit::CommitId;
+use standfast_engine::ports::{HistoryMark, Store, StoreError};
+use standfast_stores::redis::{RedisOptions, RedisStartupError, RedisStore};
+use standfast_tests::private_redis::SYSTEM_REDIS;
+use standfast_tests::redis_topologies::{RedisCluster, SentinelGroup};
+use standfast_tests::{tools, wait};
+
+use super::run_all_cases;
+use super::support::{CommitBuilder, applied, commit, task, task_id};
+
+fn open(url: &str, replicas: u32) -> RedisStore {
+    RedisStore::open(&RedisOptions { replicas: Some(replicas), ..RedisOptions::new(url) }).unwrap()
+}
+
+async fn assert_rejected_at_startup(url: &str, replicas: u32, cause: &str) {
+    let checked = open(url, replicas).check_startup().await;
+    let is_named =
+        matches!(&checked, Err(RedisStartupError::Unusable(text)) if text.contains(cause));
+    assert!(is_named, "{url}: {checked:?}");
+}
+
+/// Appends an event and returns the task's new position.
+async fn append(store: &RedisStore, number: u64) -> HistoryMark {
+    let next = commit(&task()).put("header", "h").events(number, &["e"]);
+    assert!(applied(store, &next).await);
+    HistoryMark { task: task_id(1), version: next.id, events: number + 1 }
+}
+
+async fn assert_unreplicated(store: &RedisStore, mark: &HistoryMark, cause: &str) {
+    let confirmed = store.confirm(task().index_scope(), Some(mark)).await;
+    let is_named =
+        matches!(&confirmed, Err(StoreError::Unreplicated(text)) if text.contains(cause));
+    assert!(is_named, "{confirmed:?}");
+}
+
+async fn check_sentinel(program: &Path) {
+    let mut group = SentinelGroup::start(program).await;
+    run_all_cases(&group.url()).await;
+    assert_rejected_at_startup(&group.url(), 0, "--redis-replicas 1").await;
+    assert_rejected_at_startup(&group.url().replace("main", "other"), 1, "monitors main").await;
+    assert_rejected_at_startup(&group.sentinel.url(), 1, "is a Sentinel").await;
+    let not_sentinel = group.primary.url().replace("redis:", "redis+sentinel:") + "/main";
+    assert_rejected_at_startup(&not_sentinel, 1, "use redis://").await;
+
+    let (store, home) = (open(&group.url(), 1), task().index_scope());
+    store.check_startup().await.unwrap();
+    assert!(store.health().await.unwrap().durability_risks.is_empty());
+    let (kept, later) = (append(&store, 0).await, append(&store, 1).await);
+    store.confirm(home, Some(&later)).await.unwrap();
+    group.cut_replication().await;
+    let lost = append(&store, 2).await;
+    assert_unreplicated(&store, &lost, "0 of 1 replicas").await;
+    assert_eq!(store.health().await.unwrap().replicas_missing, 1);
+
+    group.fail_over().await;
+    wait::until_ok("the new primary", async || store.confirm(home, Some(&kept)).await).await;
+    assert_unreplicated(&store, &lost, "has lost the change").await;
+}
+
+async fn check_cluster(program: &Path) {
+    let cluster = RedisCluster::start(program).await;
+    run_all_cases(&cluster.url()).await;
+    assert_rejected_at_startup(&cluster.nodes[0].url(), 0, "use redis+cluster://").await;
+
+    let store = open(&cluster.url(), 0);
+    store.check_startup().await.unwrap();
+    let mark = append(&store, 0).await;
+    store.confirm(task().index_scope(), Some(&mark)).await.unwrap();
+    let unknown = HistoryMark { version: CommitId(1), ..mark.clone() };
+    assert_unreplicated(&store, &unknown, "has lost the change").await;
+
+    for node in &cluster.nodes {
+        node.command(&["CONFIG", "SET", "maxmemory", "1"]).await;
+    }
+    let mut ending = commit(&task()).put("gate", "closed");
+    assert!(matches!(store.commit(&[ending.clone()]).await, Err(StoreError::ReadOnly(_))));
+    ending.may_exceed_limit = true;
+    assert!(applied(&store, &ending).await);
+    store.confirm(task().index_scope(), Some(&mark)).await.unwrap();
+    assert_eq!(store.memory_used_percent().await, Some(100));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sentinel_conforms_and_confirms_only_replicated_writes() {
+    check_sentinel(Path::new(SYSTEM_REDIS)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_of_three_primaries_conforms() {
+    check_cluster(Path::new(SYSTEM_REDIS)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn newer_servers_conform_on_valkey() {
+    let valkey = tools::program("valkey-server", "valkey-server");
+    check_sentinel(&valkey).await;
+    check_cluster(&valkey).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn newer_servers_conform_on_redis_8() {
+    let redis = tools::program("redis-server>=8", "redis-server");
+    check_sentinel(&redis).await;
+    check_cluster(&redis).await;
+}
