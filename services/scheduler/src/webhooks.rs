@@ -1,38 +1,73 @@
-//! Tells webhooks what they are still to be told.
+//! Finds due webhook deliveries and hands each to its webhook's sender.
+//!
+//! All webhooks share one index, ordered by due time, so the backlog of a hanging receiver fills
+//! its front. Each round therefore reads the newest entries, and continues a sweep over the rest.
 
-use std::collections::BTreeSet;
-use std::error::Error;
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+mod request;
+mod sender;
 
-use reqwest::header::CONTENT_TYPE;
-use reqwest::{Client, StatusCode, Url};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use standfast_domain::ids::Partition;
 use standfast_domain::state::index::{DELIVERIES, time_key};
 use standfast_domain::time::Span;
-use standfast_engine::{DeliveryOutcome, DueDelivery, Engine, EngineError};
-use standfast_http_client::addresses::{check_literal_host, guarded_client};
+use standfast_engine::installation::webhooks::webhook_of;
+use standfast_engine::ports::IndexRange;
+use standfast_engine::{Engine, EngineError};
 
+use self::request::WebhookClient;
+use self::sender::Sender;
 use crate::context::{PeriodicTask, SchedulerContext};
-use crate::index_scan;
 
-/// Deliveries of one partition that one round takes.
-const ROUND_MAX: usize = 100;
-/// Deliveries that are under way at a time: a slow receiver takes a place, not the scheduler.
-const IN_FLIGHT_MAX: usize = 64;
-/// How long a receiver may take.
-const TIMEOUT: Duration = Duration::from_secs(15);
+/// The entries that one read returns per partition.
+const PAGE: usize = 200;
+/// The pages of a sweep per round. It only continues while it finds deliveries to queue.
+const SWEEP_PAGES_MAX: usize = 5;
 
-/// The duty.
+/// The webhook job.
 pub(crate) struct Webhooks {
-    client: Client,
-    allow_private: bool,
-    in_flight: Arc<Mutex<BTreeSet<String>>>,
+    client: Arc<WebhookClient>,
+    senders: BTreeMap<String, Arc<Sender>>,
+    /// The last entry that the sweep has read, in partitions that have more.
+    cursors: BTreeMap<Partition, String>,
 }
 
 impl Webhooks {
     pub fn new(allow_private: bool) -> Result<Self, reqwest::Error> {
-        let client = guarded_client(allow_private).timeout(TIMEOUT).build()?;
-        Ok(Self { client, allow_private, in_flight: Arc::default() })
+        let client = Arc::new(WebhookClient::new(allow_private)?);
+        Ok(Self { client, senders: BTreeMap::new(), cursors: BTreeMap::new() })
+    }
+
+    /// Reads the next page of each partition. Returns whether a sender accepted an entry.
+    async fn sweep(
+        &mut self,
+        engine: &Engine,
+        partitions: &[Partition],
+        before: &str,
+    ) -> Result<bool, EngineError> {
+        let range = |partition: &Partition| IndexRange {
+            after: self.cursors.get(partition).cloned().unwrap_or_default(),
+            ..due_page(*partition, before)
+        };
+        let ranges = Vec::from_iter(partitions.iter().map(range));
+        let pages = engine.store().read_ranges(&ranges).await?;
+        let unfinished = partitions.iter().zip(&pages).filter(|(_, page)| page.len() == PAGE);
+        self.cursors = unfinished.map(|(it, page)| (*it, page[PAGE - 1].clone())).collect();
+        Ok(self.offer(engine, pages))
+    }
+
+    /// Queues entries, oldest first. Returns whether a sender accepted one.
+    fn offer(&mut self, engine: &Engine, pages: Vec<Vec<String>>) -> bool {
+        let mut members = Vec::from_iter(pages.into_iter().flatten());
+        members.sort_unstable();
+        let mut accepted = false;
+        for member in members {
+            let create = || Sender::new(engine.clone(), self.client.clone());
+            let sender = self.senders.entry(webhook_of(&member).to_owned()).or_insert_with(create);
+            accepted |= sender.offer(member);
+        }
+        accepted
     }
 }
 
@@ -41,69 +76,36 @@ impl PeriodicTask for Webhooks {
 
     async fn run_once(&mut self, shared: &SchedulerContext) -> Result<(), EngineError> {
         let engine = &shared.engine;
-        let before = Some(time_key(engine.now().await?.after(Span::from_millis(1))));
-        let busy = self.in_flight.lock().expect("no panic while held").clone();
-        let idle = |member: &String| !busy.contains(member);
-        let partitions = shared.partitions();
-        let mut due =
-            index_scan::until_enough(engine, partitions, DELIVERIES, before, ROUND_MAX, idle)
-                .await?;
-        due.sort(); // they begin with their time
-        due.truncate(IN_FLIGHT_MAX.saturating_sub(busy.len()));
-        if due.is_empty() {
-            return Ok(());
+        let before = time_key(engine.now().await?.after(Span::from_millis(1)));
+        let backlogged = Vec::from_iter(self.cursors.keys().copied());
+        let mut partitions = shared.partitions();
+        let mut is_productive = self.sweep(engine, &partitions, &before).await?;
+        partitions.retain(|it| self.cursors.contains_key(it) || backlogged.contains(it));
+        if !partitions.is_empty() {
+            let newest = |it: &Partition| IndexRange { reverse: true, ..due_page(*it, &before) };
+            let ranges = Vec::from_iter(partitions.iter().map(newest));
+            self.offer(engine, engine.store().read_ranges(&ranges).await?);
         }
-        for delivery in engine.due_deliveries(due).await? {
-            self.in_flight.lock().expect("no panic while held").insert(delivery.member.clone());
-            let (client, allow_private) = (self.client.clone(), self.allow_private);
-            let (engine, in_flight) = (engine.clone(), self.in_flight.clone());
-            tokio::spawn(async move {
-                deliver(&engine, &client, allow_private, &delivery).await;
-                in_flight.lock().expect("no panic while held").remove(&delivery.member);
-            });
+        for _ in 1..SWEEP_PAGES_MAX {
+            if !is_productive || self.cursors.is_empty() {
+                break;
+            }
+            let unfinished = Vec::from_iter(self.cursors.keys().copied());
+            is_productive = self.sweep(engine, &unfinished, &before).await?;
         }
+        self.senders.retain(|_, sender| !sender.is_unused());
+        self.senders.values().for_each(Sender::dispatch);
         Ok(())
     }
 }
 
-/// Sends one and notes what became of it. What cannot be noted is sent again, under the same id.
-async fn deliver(engine: &Engine, client: &Client, allow_private: bool, delivery: &DueDelivery) {
-    let outcome = send(client, allow_private, delivery).await;
-    if let Err(error) = engine.settle_delivery(delivery, outcome).await {
-        tracing::warn!(id = delivery.id, %error, "failed to store a webhook delivery result");
+impl Drop for Webhooks {
+    fn drop(&mut self) {
+        self.senders.values().for_each(|sender| sender.clear());
     }
 }
 
-async fn send(client: &Client, allow_private: bool, delivery: &DueDelivery) -> DeliveryOutcome {
-    let url = match Url::parse(&delivery.url) {
-        Ok(url) => url,
-        Err(error) => return DeliveryOutcome::Failed(format!("invalid address: {error}")),
-    };
-    if !allow_private && let Err(refused) = check_literal_host(&url) {
-        return DeliveryOutcome::Failed(refused.to_string());
-    }
-    let request = client
-        .post(url)
-        .header(CONTENT_TYPE, "application/cloudevents+json")
-        .header("webhook-id", &delivery.id)
-        .header("webhook-timestamp", &delivery.timestamp)
-        .header("webhook-signature", &delivery.signature)
-        .body(delivery.body.clone());
-    match request.send().await {
-        Ok(response) if response.status().is_success() => DeliveryOutcome::Delivered,
-        Ok(response) if response.status() == StatusCode::GONE => DeliveryOutcome::Unwanted,
-        Ok(response) => DeliveryOutcome::Failed(format!("returned {}", response.status())),
-        Err(error) => DeliveryOutcome::Failed(causes(error.without_url())),
-    }
-}
-
-/// Says why a request failed, with what lies below.
-fn causes(error: reqwest::Error) -> String {
-    let mut all = vec![error.to_string()];
-    let mut cause = error.source();
-    while let Some(below) = cause {
-        all.push(below.to_string());
-        cause = below.source();
-    }
-    all.join(": ")
+fn due_page(partition: Partition, before: &str) -> IndexRange {
+    let before = Some(before.to_owned());
+    IndexRange { before, limit: PAGE, ..IndexRange::first_page(partition, DELIVERIES) }
 }

@@ -2,6 +2,7 @@
 //! authorities that the machine trusts; and which addresses a client may reach that others name.
 
 pub mod addresses;
+pub mod retry_after;
 
 use std::sync::{Arc, OnceLock};
 use std::{error, io, iter};

@@ -17,7 +17,18 @@ pub struct AddWebhookRequest {
     pub events: Vec<String>,
 }
 
-/// A new webhook.
+/// A request to replace a webhook's signing secret.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct RotateWebhookRequest {
+    /// How long earlier secrets keep signing too, in milliseconds. Defaults to a day, and can be
+    /// at most 30 days. With 0, they are revoked immediately.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overlap_ms: Option<u64>,
+}
+
+/// A webhook with its new signing secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AddWebhookResponse {
     /// The webhook.
@@ -41,6 +52,9 @@ pub struct WebhookView {
     pub created_at: String,
     /// Whether delivery is disabled, because the endpoint failed for a day or unsubscribed.
     pub disabled: bool,
+    /// After a rotation, when earlier secrets stop signing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub old_secret_expires_at: Option<String>,
     /// When deliveries started failing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failing_since: Option<String>,

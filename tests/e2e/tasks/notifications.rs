@@ -1,7 +1,7 @@
 //! Notifications through RabbitMQ and webhooks.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -47,7 +47,6 @@ async fn a_webhook_receives_each_event_once_after_an_outage() {
     let port = free_port().to_string();
     let url = format!("http://127.0.0.1:{port}/");
     let added = binary::run_json(directory, &["webhook", "add", "me", &url], &[0]);
-    let secret = added["secret"].as_str().unwrap();
 
     std::fs::write(directory.join("plan.json"), asking().to_string()).unwrap();
     let task = binary::run_json(directory, &["submit", "plan.json"], &[0]);
@@ -58,11 +57,7 @@ async fn a_webhook_receives_each_event_once_after_an_outage() {
     })
     .await;
 
-    let events = directory.join("events");
-    let mut receiver = Command::new("python3");
-    receiver.arg(examples_directory().join("python/webhook.py")).args(["--port", &port]);
-    receiver.env("STANDFAST_WEBHOOK_SECRET", secret).stdin(Stdio::null());
-    let _receiver = ChildProcess::start(receiver, &events);
+    let (_receiver, events) = start_receiver(directory, &port, &added["secret"]);
     wait::until("a question and a reminder", async || {
         let counts = received(&events);
         (counts.contains_key("hold.opened") && counts.contains_key("hold.reminded")).then_some(())
@@ -78,6 +73,55 @@ async fn a_webhook_receives_each_event_once_after_an_outage() {
     assert_eq!((counts["hold.opened"], counts["task.completed"]), (1, 1), "{counts:?}");
     let list = binary::run_json(directory, &["webhook", "list"], &[0]);
     assert_eq!(list["webhooks"][0]["failing_since"], Value::Null, "it works again");
+}
+
+/// Starts the example receiver with a secret. Returns its process and its output file.
+fn start_receiver(directory: &Path, port: &str, secret: &Value) -> (ChildProcess, PathBuf) {
+    let (secret, mut receiver) = (secret.as_str().unwrap(), Command::new("python3"));
+    let events = directory.join(format!("events-{}", uuid::Uuid::new_v4()));
+    receiver.arg(examples_directory().join("python/webhook.py")).args(["--port", port]);
+    receiver.env("STANDFAST_WEBHOOK_SECRET", secret).stdin(Stdio::null());
+    (ChildProcess::start(receiver, &events), events)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn both_secrets_verify_during_an_overlap_and_a_revoked_one_does_not() {
+    let place = tempfile::tempdir().unwrap();
+    let directory = place.path();
+    let _dev = binary::start_dev(directory, &["--allow-private-addresses"]).await;
+    let run = |arguments: &[&str]| binary::run_json(directory, arguments, &[0]);
+    let mut receivers = Vec::new();
+    for (name, overlap) in [("new", "1h"), ("old", "1h"), ("revoked", "0s")] {
+        let port = free_port().to_string();
+        let added = run(&["webhook", "add", name, &format!("http://127.0.0.1:{port}/")]);
+        let rotated = run(&["webhook", "rotate", name, "--overlap", overlap]);
+        assert_ne!(rotated["secret"], added["secret"]);
+        assert_eq!(rotated["webhook"]["old_secret_expires_at"].is_string(), name != "revoked");
+        let secret = if name == "new" { &rotated["secret"] } else { &added["secret"] };
+        receivers.push(start_receiver(directory, &port, secret));
+        let address = format!("127.0.0.1:{port}");
+        wait::until("a receiver", async || std::net::TcpStream::connect(&address).ok()).await;
+    }
+    std::fs::write(directory.join("plan.json"), asking().to_string()).unwrap();
+    run(&["submit", "plan.json"]);
+    for (_, events) in &receivers[..2] {
+        wait::until("an event", async || received(events).remove("hold.opened")).await;
+    }
+    wait::until("the revoked secret to fail", async || {
+        (run(&["webhook", "list"])["webhooks"][2]["error"] == "returned 401 Unauthorized")
+            .then_some(())
+    })
+    .await;
+
+    for (arguments, error) in [
+        (["missing", "1h"], "failed to find webhook `missing`"),
+        (["new", "31d"], "expected at most 30d"),
+    ] {
+        let [name, overlap] = arguments;
+        let output = binary::run(directory, &["webhook", "rotate", name, "--overlap", overlap]);
+        let text = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && text.contains(error), "{text}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

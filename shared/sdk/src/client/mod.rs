@@ -49,7 +49,8 @@ use standfast_protocol::tasks::{SubmitRequest, SubmitResponse};
 use standfast_protocol::tasks::{TaskPage, TaskQuery, TaskSearch, TaskView};
 use standfast_protocol::verify::{RepairReport, VerifyReport};
 use standfast_protocol::webhooks::{
-    AddWebhookRequest, AddWebhookResponse, RemoveWebhookResponse, WebhookList, WebhookView,
+    AddWebhookRequest, AddWebhookResponse, RemoveWebhookResponse, RotateWebhookRequest,
+    WebhookList, WebhookView,
 };
 use standfast_protocol::workers::WorkerList;
 
@@ -507,6 +508,16 @@ impl Client {
     pub async fn enable_webhook(&self, name: &str) -> Result<WebhookView, Error> {
         let call = self.http.call(Method::POST, &fill(paths::WEBHOOK_ENABLE, &[name]));
         self.http.fetch(call.retry_mode(RetryMode::Always)).await
+    }
+
+    /// Replaces a webhook's signing secret. The new one is returned only in this response.
+    pub async fn rotate_webhook(
+        &self,
+        name: &str,
+        request: &RotateWebhookRequest,
+    ) -> Result<AddWebhookResponse, Error> {
+        let call = self.http.call(Method::POST, &fill(paths::WEBHOOK_ROTATE, &[name]));
+        self.http.fetch(call.json(request)?.retry_mode(RetryMode::IfNotAccepted)).await
     }
 
     /// Removes a webhook.

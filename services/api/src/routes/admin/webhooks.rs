@@ -1,4 +1,4 @@
-//! Adds, lists, enables and removes webhooks.
+//! Adds, lists, enables, rotates and removes webhooks.
 
 use std::collections::BTreeSet;
 
@@ -10,12 +10,17 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use standfast_domain::ids::StepId;
 use standfast_domain::state::notification::Occurrence;
-use standfast_engine::installation::webhooks::{WEBHOOKS_MAX, Webhook, WebhookConflict};
+use standfast_domain::time::{Span, Time};
+use standfast_engine::installation::webhooks::{
+    OLD_KEYS_MAX, OVERLAP_DEFAULT, OVERLAP_MAX, RotationError, WEBHOOKS_MAX, Webhook,
+    WebhookConflict,
+};
 use standfast_protocol::limits::REQUEST_BYTES_MAX;
 use standfast_protocol::paths;
 use standfast_protocol::problem::ProblemKind;
 use standfast_protocol::webhooks::{
-    AddWebhookRequest, AddWebhookResponse, RemoveWebhookResponse, WebhookList, WebhookView,
+    AddWebhookRequest, AddWebhookResponse, RemoveWebhookResponse, RotateWebhookRequest,
+    WebhookList, WebhookView,
 };
 
 use crate::Api;
@@ -34,8 +39,8 @@ pub(crate) async fn list(
     State(api): State<Api>,
     _: Authorized<required::Administer>,
 ) -> Result<Json<WebhookList>, ApiError> {
-    let all = api.engine().webhooks().await?;
-    Ok(Json(WebhookList { webhooks: all.iter().map(view).collect() }))
+    let (all, now) = (api.engine().webhooks().await?, api.engine().now().await?);
+    Ok(Json(WebhookList { webhooks: all.iter().map(|webhook| view(webhook, now)).collect() }))
 }
 
 /// Adds a webhook. Its signing key is returned only once.
@@ -58,7 +63,8 @@ pub(crate) async fn add(
         url: request.url,
         created_by: caller.principal().clone(),
         created_at: api.engine().now().await?,
-        secret: [api.engine().random(), api.engine().random()].concat(),
+        secret: api.engine().new_webhook_secret(),
+        old_keys: Vec::new(),
         failing: None,
         disabled: false,
     };
@@ -74,8 +80,40 @@ pub(crate) async fn add(
             )));
         }
     }
-    let secret = format!("{SECRET_PREFIX}{}", STANDARD.encode(&webhook.secret));
-    Ok(Json(AddWebhookResponse { webhook: view(&webhook), secret }))
+    Ok(Json(with_secret(&webhook, webhook.created_at)))
+}
+
+/// Replaces a webhook's signing key. During the overlap, requests carry a signature for each key.
+#[utoipa::path(post, path = paths::WEBHOOK_ROTATE, tag = "webhooks",
+    params(("name" = String, Path, description = "The webhook name")),
+    request_body = RotateWebhookRequest,
+    responses(
+        (status = 200, body = AddWebhookResponse, description = "The webhook and its new key"),
+    ))]
+pub(crate) async fn rotate(
+    State(api): State<Api>,
+    _: Authorized<required::Administer>,
+    place: PathParams,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Json<AddWebhookResponse>, ApiError> {
+    let request: RotateWebhookRequest = extract::json(&headers, body, REQUEST_BYTES_MAX).await?;
+    let overlap = request.overlap_ms.map_or(OVERLAP_DEFAULT, Span::from_millis);
+    if overlap > OVERLAP_MAX {
+        let expected = format!("expected at most {} ({OVERLAP_MAX})", OVERLAP_MAX.0);
+        return Err(bad_parameter("/overlap_ms", expected));
+    }
+    match api.engine().rotate_webhook(place.name(), overlap).await? {
+        Ok(webhook) => Ok(Json(with_secret(&webhook, api.engine().now().await?))),
+        Err(RotationError::NotFound) => Err(not_found(place.name())),
+        Err(RotationError::TooManyKeys) => Err(ApiError::new(
+            ProblemKind::NotApplicable,
+            format!(
+                "{OLD_KEYS_MAX} earlier secrets still sign; wait until one expires, or revoke \
+                 them by rotating with an overlap of 0"
+            ),
+        )),
+    }
 }
 
 /// Removes a webhook and drops its undelivered events.
@@ -103,9 +141,12 @@ pub(crate) async fn enable(
     place: PathParams,
 ) -> Result<Json<WebhookView>, ApiError> {
     let found = api.engine().enable_webhook(place.name()).await?;
-    let missing =
-        || ApiError::not_found(format!("failed to find webhook `{}`", plain(place.name())));
-    Ok(Json(view(&found.ok_or_else(missing)?)))
+    let webhook = found.ok_or_else(|| not_found(place.name()))?;
+    Ok(Json(view(&webhook, api.engine().now().await?)))
+}
+
+fn not_found(name: &str) -> ApiError {
+    ApiError::not_found(format!("failed to find webhook `{}`", plain(name)))
 }
 
 fn events(words: &[String]) -> Result<BTreeSet<Occurrence>, ApiError> {
@@ -132,7 +173,13 @@ fn check_url(url: &str) -> Result<(), ApiError> {
     }
 }
 
-fn view(webhook: &Webhook) -> WebhookView {
+fn with_secret(webhook: &Webhook, now: Time) -> AddWebhookResponse {
+    let secret = format!("{SECRET_PREFIX}{}", STANDARD.encode(&webhook.secret));
+    AddWebhookResponse { webhook: view(webhook, now), secret }
+}
+
+fn view(webhook: &Webhook, now: Time) -> WebhookView {
+    let overlap_end = webhook.valid_old_keys(now).map(|key| key.expires_at).max();
     WebhookView {
         name: webhook.name.clone(),
         url: plain(&webhook.url),
@@ -140,6 +187,7 @@ fn view(webhook: &Webhook) -> WebhookView {
         created_by: webhook.created_by.to_string(),
         created_at: webhook.created_at.rfc3339(),
         disabled: webhook.disabled,
+        old_secret_expires_at: overlap_end.map(Time::rfc3339),
         failing_since: webhook.failing.as_ref().map(|failing| failing.since.rfc3339()),
         error: webhook.failing.as_ref().map(|failing| plain(&failing.message)),
     }

@@ -1,7 +1,9 @@
 //! `standfast webhook`: manages HTTP endpoints that receive task events.
 
 use clap::{Args, Subcommand};
-use standfast_protocol::webhooks::{AddWebhookRequest, WebhookView};
+use standfast_domain::time::Span;
+use standfast_engine::installation::webhooks::OVERLAP_MAX;
+use standfast_protocol::webhooks::{AddWebhookRequest, RotateWebhookRequest, WebhookView};
 
 use crate::connect::{IfMissing, ServerArgs, connect};
 use crate::exit::Exit;
@@ -9,7 +11,7 @@ use crate::failure::CliError;
 use crate::output::{self, OutputStyle};
 use crate::show::quantities::when_both;
 use crate::show::table::Table;
-use crate::text;
+use crate::{text, values};
 
 /// The arguments of `standfast webhook`.
 #[derive(Args, Debug)]
@@ -18,6 +20,7 @@ Examples:
   standfast webhook add chat https://chat.example/standfast --event hold.opened
   standfast webhook list
   standfast webhook enable chat
+  standfast webhook rotate chat --overlap 2h
   standfast webhook remove chat
 
 Events use the CloudEvents format and are signed according to Standard Webhooks. To deliver to a
@@ -35,6 +38,8 @@ enum WebhookCommand {
     List(WebhookListArgs),
     /// Re-enable a disabled webhook
     Enable(WebhookNameArgs),
+    /// Replace a webhook's signing secret and print the new one
+    Rotate(WebhookRotateArgs),
     /// Remove a webhook
     Remove(WebhookNameArgs),
 }
@@ -75,12 +80,36 @@ struct WebhookNameArgs {
     server: ServerArgs,
 }
 
+#[derive(Args, Debug)]
+struct WebhookRotateArgs {
+    /// Webhook name
+    name: String,
+    /// How long earlier secrets keep signing too, at most 30d; 0s revokes them. Defaults to 1d
+    #[arg(long, value_name = "DURATION", value_parser = overlap)]
+    overlap: Option<Span>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    server: ServerArgs,
+}
+
+fn overlap(text: &str) -> Result<Span, String> {
+    let overlap = if text == "0" { Span(0) } else { values::duration(text)? };
+    if overlap <= OVERLAP_MAX {
+        Ok(overlap)
+    } else {
+        Err(format!("expected at most {OVERLAP_MAX}"))
+    }
+}
+
 /// Runs the subcommand.
 pub async fn execute(args: WebhookArgs) -> Result<Exit, CliError> {
     match args.command {
         WebhookCommand::Add(args) => add(args).await,
         WebhookCommand::List(args) => list(args).await,
         WebhookCommand::Enable(args) => enable(args).await,
+        WebhookCommand::Rotate(args) => rotate(args).await,
         WebhookCommand::Remove(args) => remove(args).await,
     }
 }
@@ -139,6 +168,25 @@ async fn enable(args: WebhookNameArgs) -> Result<Exit, CliError> {
     let webhook = connection.client.enable_webhook(&args.name).await?;
     connection.close().await;
     output::line(&format!("enabled webhook `{}`", text::plain(&webhook.name)))?;
+    Ok(Exit::Completed)
+}
+
+async fn rotate(args: WebhookRotateArgs) -> Result<Exit, CliError> {
+    let connection = connect(&args.server, IfMissing::Refuse).await?;
+    let mut request = RotateWebhookRequest::default();
+    request.overlap_ms = args.overlap.map(|overlap| overlap.0);
+    let rotated = connection.client.rotate_webhook(&args.name, &request).await?;
+    connection.close().await;
+    if args.json {
+        output::json(&rotated)?;
+        return Ok(Exit::Completed);
+    }
+    output::line(&rotated.secret)?;
+    let old = match &rotated.webhook.old_secret_expires_at {
+        Some(end) => format!("also signs until {}", text::plain(end)),
+        None => "is revoked".to_owned(),
+    };
+    output::note(&format!("the new secret is not shown again; the old one {old}"));
     Ok(Exit::Completed)
 }
 

@@ -9,6 +9,7 @@ use serde::Deserialize;
 use standfast_domain::commit::{Commit, CommitId, IndexChange, IndexScope, Scope, StoredRecord};
 use standfast_domain::ids::{Partition, TaskId};
 use standfast_domain::state::index::{OUTBOX, entries, parse_outbox_member};
+use standfast_domain::state::notification::Notification;
 use standfast_domain::state::record::{Key, Outgoing, Record};
 use tokio::sync::mpsc;
 
@@ -74,14 +75,11 @@ impl EngineCore {
                 }
             }
         }
-        let webhooks = match of.iter().any(|(_, stored)| stored.notification().is_some()) {
-            true => self.known_webhooks().await,
-            false => Ok(Arc::default()),
-        };
         crash::point("outbox.before");
         let results = self.broker.publish(messages, SEND_TIMEOUT).await;
         crash::point("outbox.confirmed");
-        for ((promise, stored), result) in of.into_iter().zip(results) {
+        let mut published = Vec::with_capacity(of.len());
+        for ((promise, stored), result) in of.iter().zip(results) {
             match result {
                 Ok(()) => sent.confirmed += 1,
                 Err(BrokerError::Refused(reason)) => {
@@ -95,15 +93,29 @@ impl EngineCore {
                     continue;
                 }
             }
-            let mut commit = clear_commit(self.commit_id(), promise);
-            if let Some(notification) = stored.notification() {
-                let Ok(webhooks) = &webhooks else { continue }; // the sweep sends it again
-                commit = self.hand_to_webhooks(commit, &promise.task, notification, webhooks);
-            }
-            self.outbox.pending_clears.lock().expect("no panic while held").push(commit);
+            published.push((*promise, stored.notification()));
         }
         self.counters.count_outgoing(sent);
+        self.clear_published(published).await;
         sent
+    }
+
+    /// Queues the clearing of entries, once the deliveries of their notifications are stored.
+    async fn clear_published(&self, mut published: Vec<(&OutboxEntry, Option<&Notification>)>) {
+        let notifications = published.iter().filter_map(|(entry, it)| Some((&entry.task, (*it)?)));
+        let stored = self.store_deliveries(&Vec::from_iter(notifications)).await;
+        if let Err(error) = &stored {
+            tracing::debug!(%error, "failed to store webhook deliveries; the sweep will retry");
+            published.retain(|(_, notification)| notification.is_none());
+        }
+        let clears = published.iter().map(|(entry, _)| clear_commit(self.commit_id(), entry));
+        self.outbox.pending_clears.lock().expect("no panic while held").extend(clears);
+        // A crash before the entries are cleared would deliver their events twice.
+        if stored == Ok(true)
+            && let Err(error) = self.clear_sent().await
+        {
+            tracing::debug!(%error, "failed to clear outbox entries; retrying with the next write");
+        }
     }
 
     async fn prepare_entry(

@@ -3,9 +3,13 @@
 use std::sync::atomic::Ordering;
 
 use standfast_domain::commit::{CommitId, Scope};
+use standfast_domain::time::Span;
 
 use super::Engine;
-use crate::installation::webhooks::{FIELD, WEBHOOKS_MAX, Webhook, WebhookConflict, decode};
+use crate::installation::webhooks::{
+    FIELD, OLD_KEYS_FIELD, RotationError, WEBHOOKS_MAX, Webhook, WebhookConflict, decode,
+    encode_old_keys,
+};
 use crate::{EngineError, retry_on_conflict};
 
 impl Engine {
@@ -54,7 +58,27 @@ impl Engine {
         .await
     }
 
-    /// Changes the list; nothing is written if `change` gives nothing.
+    /// Replaces a webhook's signing key, and returns the webhook. Its old keys keep signing for at
+    /// most `overlap`.
+    pub async fn rotate_webhook(
+        &self,
+        name: &str,
+        overlap: Span,
+    ) -> Result<Result<Webhook, RotationError>, EngineError> {
+        let (now, secret) = (self.now().await?, self.new_webhook_secret());
+        let rotated = self.change_webhooks(|all| {
+            let found = all.iter_mut().find(|one| one.name == name)?;
+            Some(found.rotate(secret.clone(), now, overlap).map(|()| found.clone()))
+        });
+        Ok(rotated.await?.unwrap_or(Err(RotationError::NotFound)))
+    }
+
+    /// Generates a signing key.
+    pub fn new_webhook_secret(&self) -> Vec<u8> {
+        [self.random(), self.random()].concat()
+    }
+
+    /// Changes the list. Nothing is written if it stays the same.
     pub(super) async fn change_webhooks<T>(
         &self,
         change: impl Fn(&mut Vec<Webhook>) -> Option<T>,
@@ -68,7 +92,11 @@ impl Engine {
             }
             let bytes = serde_json::to_vec(&all).expect("plain data");
             let commit = self.new_commit(Scope::Installation).guard(FIELD, version);
-            Ok(self.commit_raw(commit.put(FIELD, bytes)).await?.then_some(done))
+            let commit = match encode_old_keys(&all, self.now().await?) {
+                Some(keys) => commit.put(FIELD, bytes).put(OLD_KEYS_FIELD, keys),
+                None => commit.put(FIELD, bytes).remove(OLD_KEYS_FIELD),
+            };
+            Ok(self.commit_raw(commit).await?.then_some(done))
         })
         .await;
         self.core.forget_webhooks();
@@ -76,9 +104,10 @@ impl Engine {
     }
 
     async fn stored_webhooks(&self) -> Result<(Vec<Webhook>, Option<CommitId>), EngineError> {
-        let [stored] = self.load_stored(Scope::Installation, [FIELD.to_owned()]).await?;
-        let Some(stored) = stored else { return Ok((Vec::new(), None)) };
-        Ok((decode(&stored.bytes)?, Some(stored.version)))
+        let fields = [FIELD, OLD_KEYS_FIELD].map(str::to_owned);
+        let [webhooks, old_keys] = self.load_stored(Scope::Installation, fields).await?;
+        let all = decode(webhooks.as_ref(), old_keys.as_ref())?;
+        Ok((all, webhooks.map(|stored| stored.version)))
     }
 
     /// Lets others be told from now on what happens to tasks. It costs a message and an entry of

@@ -9,6 +9,7 @@ use standfast_domain::plan::read::{ARTIFACT_BYTES_MAX as ARTIFACT_NAME_BYTES_MAX
 use standfast_domain::state::hold::{Answer, HoldReason};
 use standfast_domain::state::notification::Occurrence;
 use standfast_domain::state::outcome::FailureClass;
+use standfast_engine::installation::webhooks::OVERLAP_MAX;
 use standfast_protocol::limits::{
     ANNOUNCED_MAX, ARTIFACTS_MAX, BATCH_TASKS_MAX, KEY_BYTES_MAX, LABEL_FILTERS_MAX,
     NOTE_BYTES_MAX, PAGE_LIMIT_DEFAULT, PAGE_LIMIT_MAX, SEND_TIMEOUT_MS_MAX, SEND_WINDOW_MS_MAX,
@@ -68,6 +69,7 @@ fn for_field(schema: &str, field: &str) -> Value {
         }),
         (_, "as_of" | "created_after" | "created_before") => json!({ "format": "date-time" }),
         (_, "waiting") => one_of(HoldReason::ALL.iter().map(|it| it.as_str()).chain(["any"])),
+        ("RotateWebhookRequest", "overlap_ms") => range(0, OVERLAP_MAX.0),
         ("AddWebhookRequest", "url") => json!({ "format": "uri" }),
         ("AddWebhookRequest", "events") => {
             json!({ "items": one_of(Occurrence::ALL.map(Occurrence::as_str)) })
