@@ -15,6 +15,7 @@ use standfast_domain::flow::{LimitId, Ticket, Upkeep};
 use standfast_domain::ids::{Queue, StepId, TaskId};
 use standfast_domain::queries::results::may_have_result;
 use standfast_domain::rules::TreeCommand;
+use standfast_domain::state::event::Event;
 use standfast_domain::state::view::View;
 use standfast_domain::time::Time;
 use tokio::sync::{broadcast, mpsc, watch};
@@ -30,6 +31,8 @@ use crate::ports::{
 };
 use crate::runtime::cancel_notices;
 use crate::runtime::crash;
+use crate::runtime::labeled_counter::LabeledCounter;
+use crate::runtime::observation::{Latency, Observers};
 use crate::runtime::outbox::{Outbox, OutboxSummary};
 use crate::runtime::result_notices::ResultNotices;
 use crate::runtime::statistics::AttemptStatistics;
@@ -79,6 +82,8 @@ pub struct EngineCounters {
     outgoing_unconfirmed: AtomicU64,
     outgoing_dropped: AtomicU64,
     cost_usd_micros: AtomicU64,
+    /// Webhook deliveries by outcome: `delivered`, `failed`, `abandoned` or `dropped`.
+    pub webhook_deliveries: LabeledCounter,
 }
 
 impl EngineCounters {
@@ -133,6 +138,7 @@ pub(crate) struct EngineCore {
     pub outbox: Outbox,
     pub limiter: Limiter,
     pub counters: EngineCounters,
+    pub observers: Observers,
     /// How the attempts ended that this process has stored.
     pub statistics: AttemptStatistics,
     pub durability: DurabilityCache,
@@ -174,6 +180,7 @@ impl EngineCore {
             outbox,
             limiter,
             counters,
+            observers: Observers::default(),
             statistics: AttemptStatistics::default(),
             durability,
             drivers: ActiveDrivers::default(),
@@ -217,6 +224,12 @@ impl EngineCore {
 
     pub fn notify_changed(&self, task: &TaskId) {
         let _ = self.changed_tasks.send(task.clone()); // nobody may be listening
+    }
+
+    /// Marks a view's changes as stored, after the observers have seen them.
+    pub fn commit_applied(&self, view: &mut View, id: CommitId, events: &[Event]) {
+        self.observers.committed(view, events);
+        view.commit_applied(id);
     }
 
     /// Notifies waiters after a commit to a task.
@@ -330,6 +343,10 @@ impl EngineCore {
             match self.store.commit(commits).await {
                 Ok((now, mut answers)) => {
                     self.observe_time(now);
+                    if let Some(observer) = self.observers.latencies.get() {
+                        let duration = self.clock.monotonic().saturating_sub(start);
+                        observer.observe(Latency::Commit, duration);
+                    }
                     if again {
                         // They may have stood for a while: what they return may be newer.
                         answers.iter_mut().for_each(|answer| answer.records.clear());

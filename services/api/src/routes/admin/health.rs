@@ -23,6 +23,7 @@ use standfast_protocol::health::Durability;
 use standfast_protocol::paths;
 use utoipa::ToSchema;
 
+use crate::middleware::latency::RequestLatencies;
 use crate::middleware::problems::ApiError;
 
 pub use crate::middleware::guard::READY;
@@ -70,6 +71,7 @@ pub struct AdminEndpoints {
     metrics: Arc<Registry>,
     gauges: Option<Arc<dyn GaugeSource>>,
     engine: Option<Engine>,
+    pub(crate) requests: RequestLatencies,
 }
 
 impl AdminEndpoints {
@@ -79,7 +81,7 @@ impl AdminEndpoints {
         metrics: Arc<Registry>,
         gauges: Option<Arc<dyn GaugeSource>>,
     ) -> Self {
-        Self { checks: Arc::new(checks), metrics, gauges, engine: None }
+        Self { checks: Arc::new(checks), metrics, gauges, ..Self::default() }
     }
 
     /// Adds the store's durability to the readiness response.
@@ -174,6 +176,7 @@ pub(crate) async fn ready(admin: &AdminEndpoints) -> Response {
 /// Encodes the counters and current gauges.
 pub(crate) async fn metrics(admin: &AdminEndpoints) -> Response {
     let mut looked_up = Registry::default();
+    admin.requests.register(&mut looked_up);
     if let Some(gauges) = &admin.gauges {
         register(&mut looked_up, gauges.read().await);
     }

@@ -54,6 +54,11 @@ impl Collector for MetricsCollector {
         )?;
         let (name, help) = ("standfast_commands_refused", "Commands denied, by missing permission");
         page.tally(name, help, "right", watched.tokens.refusals().counts())?;
+        let help = "Webhook deliveries, by outcome: delivered, failed, abandoned or dropped";
+        let deliveries = &watched.engine.counters().webhook_deliveries;
+        page.tally("standfast_webhook_deliveries", help, "outcome", deliveries)?;
+        let help = "Trace spans, by outcome: exported or dropped";
+        page.tally("standfast_spans", help, "outcome", watched.engine.span_counts())?;
         of_store(&mut page, watched.engine.store_monitor(), read(&self.faults))?;
         if let Some(scheduler) = &watched.scheduler {
             of_scheduler(&mut page, scheduler)?;

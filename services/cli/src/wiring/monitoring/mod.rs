@@ -1,8 +1,10 @@
-//! The `/readyz` and `/metrics` endpoints of a process.
+//! The readiness checks, metrics and traces of a process.
 
 mod checks;
 mod counts;
-mod depths;
+mod gauges;
+mod latencies;
+pub mod traces;
 
 use std::sync::Arc;
 
@@ -16,7 +18,8 @@ use self::checks::{
     BrokerCheck, FaultCount, SchedulerCheck, StoreCheck, WorkerCheck, WriteCheck, WriteProbe,
 };
 use self::counts::MetricsCollector;
-use self::depths::QueueDepths;
+use self::gauges::InstallationGauges;
+use self::latencies::LatencyHistograms;
 
 /// The monitored components of a process.
 #[derive(Clone)]
@@ -40,7 +43,7 @@ impl MetricSources {
         Self { engine, tokens, rabbit: None, worker: None, scheduler: None }
     }
 
-    /// Starts monitoring. Queue depths are global, so worker-only processes do not report them.
+    /// Starts monitoring. Worker-only processes do not report the gauges of the installation.
     pub fn admin(self) -> AdminEndpoints {
         let faults = FaultCount::default();
         let probe = WriteProbe::start(&self.engine, faults.clone());
@@ -56,12 +59,13 @@ impl MetricSources {
             checks.push(Arc::new(SchedulerCheck(scheduler.clone())));
         }
         let only_worker = self.worker.is_some() && self.scheduler.is_none();
-        let (engine, depths) = (self.engine.clone(), QueueDepths(self.engine.clone()));
+        let (engine, gauges) = (self.engine.clone(), InstallationGauges::new(&self.engine));
         let mut registry = Registry::default();
+        engine.observe_latencies(Arc::new(LatencyHistograms::register(&mut registry)));
         registry.register_collector(Box::new(MetricsCollector { sources: self, faults }));
         let admin = match only_worker {
             true => AdminEndpoints::new(checks, Arc::new(registry), None),
-            false => AdminEndpoints::new(checks, Arc::new(registry), Some(Arc::new(depths))),
+            false => AdminEndpoints::new(checks, Arc::new(registry), Some(Arc::new(gauges))),
         };
         admin.with_durability(&engine)
     }
@@ -150,6 +154,14 @@ mod tests {
         assert!(lines.contains(&"standfast_queue_ready{queue=\"q\"} 50"), "{text}");
         let age = "standfast_queue_oldest_ready_age_seconds{queue=\"q\"} ";
         assert!(lines.iter().any(|line| line.starts_with(age)), "{text}");
+        for line in [
+            "standfast_tasks{state=\"queued\"} 1",
+            "standfast_holds{reason=\"approval\"} 0",
+            "standfast_queue_workers{queue=\"q\"} 0",
+            "standfast_webhook_deliveries_pending 0",
+        ] {
+            assert!(lines.contains(&line), "{line} is missing in {text}");
+        }
         let name = "standfast_commits_total ";
         let commits = lines.iter().find_map(|line| line.strip_prefix(name));
         assert!(commits.unwrap().parse::<u64>().unwrap() > 0, "{text}");

@@ -9,6 +9,7 @@ use standfast_domain::state::view::View;
 
 use super::{ClaimService, ClaimedAttempt, StepClaimRequest, view_error};
 use crate::EngineError;
+use crate::runtime::observation::trace::SpanKey;
 use crate::runtime::resolve;
 
 impl ClaimService {
@@ -43,6 +44,9 @@ impl ClaimService {
         self.complete_view(&mut view, more).await?;
         let inputs = self.read_input_artifacts(&mut view, &ask.step, needs_count).await?;
         let mut claimed = build_claimed_attempt(&view, ask, inputs).map_err(view_error)?;
+        let span = SpanKey::Attempt(ask.step.clone(), claimed.attempt);
+        let meta = view.meta().map_err(view_error)?;
+        claimed.traceparent = self.engine.core.observers.traceparent(&ask.task, meta, &span);
         let definition = view.definition(&ask.step).map_err(view_error)?;
         if definition.plan.workspace {
             // A claim does not guard the header, so the view's may predate the last snapshot.
@@ -149,7 +153,7 @@ fn build_claimed_attempt(
         artifact: definition.plan.artifact.clone(),
         inputs,
         effect: None,
-        traceparent: view.meta()?.traceparent.clone(),
+        traceparent: None,
         limited: claim.limited,
         workspace: None,
     })
