@@ -13,6 +13,7 @@ import {
   type Plan,
   type StartOptions,
 } from "./plan.js";
+import { activeTraceparent } from "./tracing.js";
 import { cleanToken } from "./transport/address.js";
 import {
   backoffMs,
@@ -191,6 +192,7 @@ export class AmqpPublisher {
     const { id, wantsReply, resultTo, correlationId = randomUUID() } = delivery;
     const content = Buffer.from(encode(message, kind === "submit" ? "plan" : kind));
     const token = this.#token;
+    const traceparent = activeTraceparent();
     const properties = {
       contentType: "application/json",
       persistent: true,
@@ -200,6 +202,7 @@ export class AmqpPublisher {
       headers: {
         ...(token && { "standfast-token": token }),
         ...(resultTo && { "standfast-result-to": resultTo }),
+        ...(traceparent && { traceparent }),
       },
       ...(!token && { userId: decodeURIComponent(this.#url.username) || "guest" }),
       ...(wantsReply && { replyTo: REPLIES }),

@@ -23,6 +23,7 @@ except ImportError as error:
 from ._client.plans import NO_INPUT, HandlerCall, encode_plan, function_plan, idempotency_key
 from ._client.results import output_of, seconds, timed_out
 from ._codec import dumps, encode
+from ._tracing import trace_fields
 from ._transport.broker import REPLY_QUEUE, BrokerConnection
 from ._transport.endpoint import clean_token
 from ._transport.loops import background_loop, block_on, settle
@@ -174,6 +175,7 @@ class AmqpPublisher:
         message_id = idempotency_key(key)
         headers: Any = {
             **self._headers,
+            **trace_fields(),
             **({"standfast-result-to": result_to} if result_to else {}),
         }
         return pika.BasicProperties(

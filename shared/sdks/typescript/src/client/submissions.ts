@@ -3,6 +3,7 @@
 import { Snapshot } from "../codec.js";
 import { ApiError, Unreachable } from "../errors.js";
 import { type FunctionPlan, type Plan, submissionKey } from "../plan.js";
+import { activeTraceparent } from "../tracing.js";
 import type { Http } from "../transport/http.js";
 import { backoffMs } from "../transport/retry.js";
 import type { Schemas } from "../types.js";
@@ -15,7 +16,7 @@ const BATCH_CHARS_MAX = 900_000;
 const REQUESTS_MAX = 2;
 
 interface Submission {
-  item: { plan: Snapshot; idempotency_key: Snapshot | undefined };
+  item: { plan: Snapshot; idempotency_key: Snapshot | undefined; traceparent: string | undefined };
   retries: number;
   deadline: number;
   resolve(submitted: Schemas["Submitted"]): void;
@@ -38,6 +39,7 @@ export class Submissions {
       const item = {
         plan: new Snapshot(plan, "plan"),
         idempotency_key: chosen ? new Snapshot(chosen, "key") : undefined,
+        traceparent: activeTraceparent(),
       };
       const deadline = performance.now() + this.patienceMs;
       this.enqueue({ item, retries: 0, deadline, resolve, reject });

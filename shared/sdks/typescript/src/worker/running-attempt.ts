@@ -14,6 +14,7 @@ import type {
   ReportAnswer,
   ReportedFailure,
 } from "../machine/types.js";
+import { inTrace } from "../tracing.js";
 import { ARTIFACT_MS, download } from "../transport/artifacts.js";
 import { type Http, LONG_POLL_MS, RESPONSE_MS } from "../transport/http.js";
 import { pause, TIMER_MS_MAX } from "../transport/retry.js";
@@ -152,7 +153,8 @@ export class RunningAttempt implements AttemptBackend, CallListener {
 
   startHandler(effectKey: string | undefined): void {
     const { handler, claim } = this;
-    this.call.start(() => handler?.(claim.input as never, new Attempt(this, effectKey)), this);
+    const run = () => handler?.(claim.input as never, new Attempt(this, effectKey));
+    this.call.start(() => inTrace(claim.traceparent, run), this);
   }
 
   onOutcome(outcome: Outcome, isStray: boolean): void {

@@ -13,6 +13,7 @@ from typing_extensions import Unpack
 
 from .. import types
 from .._codec import dumps, encode
+from .._tracing import trace_fields
 from .._transport.endpoint import Target
 from .._transport.session import RESPONSE_SECONDS, Call, path
 from ..errors import ApiError, StandfastError
@@ -99,7 +100,8 @@ class Operations:
         """Submits a plan. Repeating a `key` with the same plan returns the existing task."""
         body = dumps({"plan": encode_plan(plan)})
         key = None if plan.get("idempotency_key") else idempotency_key(key)
-        return await self._send(types.Submission, Call("POST", path("tasks"), body, key=key))
+        call = Call("POST", path("tasks"), body, key=key, headers=trace_fields())
+        return await self._send(types.Submission, call)
 
     async def get(self, task: str) -> types.Task:
         """Returns a task."""

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, TypeVar
 
 from .._codec import dumps
+from .._tracing import trace_fields
 from .._transport.loops import TaskSet, settle
 from .._transport.retries import Retries
 from .._transport.session import Call, Session
@@ -36,10 +37,11 @@ Entry = tuple[bytes, "asyncio.Future[Submission]"]
 
 
 def batch_item(plan: Json, key: str | None) -> bytes:
-    """Serializes an encoded plan with its idempotency key."""
-    if plan.get("idempotency_key"):
-        return dumps({"plan": plan})
-    return dumps({"plan": plan, "idempotency_key": idempotency_key(key)})
+    """Serializes an encoded plan with its idempotency key and the caller's trace context."""
+    item: Json = {"plan": plan, **trace_fields()}
+    if not plan.get("idempotency_key"):
+        item["idempotency_key"] = idempotency_key(key)
+    return dumps(item)
 
 
 def batch_items(

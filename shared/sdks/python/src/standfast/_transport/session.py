@@ -59,6 +59,7 @@ class Call:
     params: Mapping[str, Any] | None = None
     media_type: str = "application/json"
     key: str | None = None
+    headers: Mapping[str, str] | None = None
     timeout: float = RESPONSE_SECONDS
     #: If false, the call is retried only when the server cannot have processed it.
     idempotent: bool = True
@@ -166,7 +167,7 @@ class Session:
         if self._http.closed:
             raise StandfastError("the client was closed")
         endpoint = self._endpoint or await self._locate()
-        headers = dict(endpoint.headers)
+        headers = {**endpoint.headers, **(call.headers or {})}
         if call.key:
             headers["Idempotency-Key"] = call.key
         data: bytes | BinaryIO | None = call.content

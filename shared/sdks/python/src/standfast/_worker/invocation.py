@@ -15,6 +15,7 @@ from typing import Any
 
 from .._codec import encode
 from .._handlers import Handler
+from .._tracing import continue_trace
 from .._transport.loops import Mailbox
 from ..attempt import AsyncAttempt, Attempt
 from ..errors import Permanent
@@ -73,6 +74,7 @@ class Invocation:
         self._executor, self._handler, self._state, self._done = executor, handler, state, done
         self._context = (handler.context or executor.context).copy()
         self._context.run(current.set, state)
+        self._context.run(continue_trace, state.claim.get("traceparent"))
         self._task: asyncio.Task[None] | None = None
         self._attempt: object = None
         self._cancelled = False
