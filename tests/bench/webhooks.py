@@ -27,7 +27,7 @@ BATCH_SECONDS = 0.1
 
 
 class Receivers:
-    """`/healthy` records the time since each event occurred. `/hanging` never responds."""
+    """`/healthy` records the time since each event occurred. `/hanging` waits until the end."""
 
     def __init__(self, expected: int) -> None:
         self.delays: dict[str, float] = {}
@@ -52,7 +52,7 @@ class Receivers:
         return web.Response(status=204)
 
     async def _hang(self, request: web.Request) -> web.Response:
-        await asyncio.Event().wait()
+        await self.done.wait()
         return web.Response()
 
 

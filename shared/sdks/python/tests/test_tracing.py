@@ -341,12 +341,16 @@ class WithoutTracing(FunctionTest):
 
         self.serve()
         self.assertEqual(self.finish(parent.start()), 0)
+        plan = {"function": "parent", "queue": self.queue}
+        self.client.apply_trigger("parents", exchange="shop", routing_key="#", plan=plan)
         with TracerProvider().get_tracer("app").start_as_current_span("request") as request:
             handle = parent.start()
-            task = self.client.submit({"function": "parent", "queue": self.queue})["id"]
-        self.assertEqual(self.finish(handle), request.get_span_context().span_id)
-        self.client.wait(task)
-        self.assertEqual(self.client.status(task)["output"], request.get_span_context().span_id)
+            submitted = self.client.submit(plan)["id"]
+            triggered = self.client.send_event("parents", {})["task"]
+        for task in (handle.id, submitted, triggered):
+            self.assertEqual(
+                self.finish(self.client.task(task)), request.get_span_context().span_id
+            )
 
 
 class SeparateProcesses(unittest.TestCase):

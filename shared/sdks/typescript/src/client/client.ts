@@ -22,6 +22,7 @@ import {
   type StartOptions,
   submissionKey,
 } from "../plan.js";
+import { activeTraceparent } from "../tracing.js";
 import type { Address } from "../transport/address.js";
 import { download } from "../transport/artifacts.js";
 import { type Call, Http, LONG_POLL_MS } from "../transport/http.js";
@@ -373,7 +374,8 @@ export class Client {
     options: Omit<Schemas["TriggerEvent"], "body"> = {},
   ): Promise<Schemas["TriggerEventResponse"]> {
     const event = { ...options, body, id: options.id ?? `ts-${randomUUID()}` };
-    return this.send({ method: "POST", path: ["triggers", trigger, "events"], body: event });
+    const path = ["triggers", trigger, "events"];
+    return this.send({ method: "POST", path, body: event, traceparent: activeTraceparent() });
   }
 
   /** Deletes a trigger, and returns whether it existed. */

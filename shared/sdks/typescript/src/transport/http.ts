@@ -20,6 +20,8 @@ export interface Call {
   path: string[] | string;
   query?: Record<string, string | number | undefined>;
   body?: unknown;
+  /** The trace context of a task that the call may start. */
+  traceparent?: string | undefined;
   /** Raw text or bytes to send instead of a JSON body. */
   data?: string | Uint8Array;
   /** A file to send instead of a JSON body. */
@@ -138,6 +140,7 @@ export class Http {
 function requestOf(endpoint: Endpoint, call: Call, signal: AbortSignal | undefined): Request {
   const { data, onValue, waitMs = 0 } = call;
   const headers = { ...endpoint.headers };
+  if (call.traceparent) headers.traceparent = call.traceparent;
   if (call.key) headers["Idempotency-Key"] = keyHeader(call.key);
   if (typeof data === "string") headers["Content-Type"] = "text/plain; charset=utf-8";
   else if (data || call.upload) headers["Content-Type"] = "application/octet-stream";

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import builtins
 import contextlib
+import dataclasses
 import json
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from datetime import datetime
@@ -340,7 +341,7 @@ class Operations:
         """Sends a message to a trigger over HTTP. `id` is the message ID, which deduplicates it."""
         event = {"body": body, **_given(id=id or idempotency_key(), routing_key=routing_key)}
         call = Call.post(path("triggers", trigger, "events"), event)
-        return await self._send(types.Triggered, call)
+        return await self._send(types.Triggered, dataclasses.replace(call, headers=trace_fields()))
 
     async def delete_trigger(self, name: str) -> bool:
         """Deletes a trigger, and returns whether it existed."""
