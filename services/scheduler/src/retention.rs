@@ -98,6 +98,9 @@ async fn remove(
         if header.has_stale_entries {
             return Ok(()); // the work sweep clears it first
         }
+        if shared.engine.has_unsent_notifications(task, &header).await? {
+            return Ok(());
+        }
         may_have_children = header.children > 0;
         let listed = [Key::Meta, Key::Listing, Key::Owner];
         if !remove_header(shared, task, (header, version), &listed).await? {

@@ -110,6 +110,8 @@ pub const WEBHOOKS: &str = "/v1/webhooks";
 pub const WEBHOOK: &str = "/v1/webhooks/{name}";
 /// Re-enables a disabled webhook.
 pub const WEBHOOK_ENABLE: &str = "/v1/webhooks/{name}/enable";
+/// Replaces a signing secret, [`crate::webhooks::RotateWebhookRequest`].
+pub const WEBHOOK_ROTATE: &str = "/v1/webhooks/{name}/rotate";
 /// The caller's identity, and browser sign-in and sign-out: [`crate::sessions::SessionView`].
 pub const SESSION: &str = "/v1/session";
 /// POST announces a worker; GET lists online workers as a [`crate::workers::WorkerList`].

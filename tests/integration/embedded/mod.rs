@@ -12,3 +12,4 @@ mod parent_close;
 mod retention;
 mod store_faults;
 mod submissions;
+mod webhooks;

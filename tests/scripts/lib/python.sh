@@ -6,12 +6,13 @@ PYTHON_PACKAGES=("pika==1.4.4" "aiohttp==3.14.5" "certifi" "typing-extensions>=4
 # The agent adapters and their tests, which need Python 3.11.
 PYTHON_PACKAGES+=("pydantic-ai-slim[mcp,openai]==2.82.0" "openai-agents==0.28.0" "openai==3.76.1"
     "genai-prices==0.4.0" "fastmcp-slim[server]==4.2.5" "mcp==2.4.1" "pytest==9.2.0")
+PYTHON_PACKAGES+=("opentelemetry-sdk==1.46.2" "opentelemetry-proto==1.46.2")
 
 has_packages() {
     # Importing the frameworks would take seconds.
     "$1" -c 'import aiohttp, certifi, hatchling, mypy, pika, pydantic, ruff, typing_extensions
 from importlib.util import find_spec
-assert all(map(find_spec, ["agents", "fastmcp", "genai_prices", "pydantic_ai", "pytest"]))' >/dev/null 2>&1
+assert all(map(find_spec, ["agents", "fastmcp", "genai_prices", "opentelemetry.proto", "pydantic_ai", "pytest"]))' >/dev/null 2>&1
 }
 
 # A launcher around `pip install --target`, for a Python that came without the

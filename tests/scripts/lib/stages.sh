@@ -131,6 +131,8 @@ stage_scripts() {
     "$STANDFAST_TEST_PYTHON" -m ruff check --no-cache --config $sdk/pyproject.toml $sdk examples tests
     "$STANDFAST_TEST_PYTHON" -m mypy --config-file $sdk/pyproject.toml --cache-dir "$TARGET/mypy" \
         $sdk/src $sdk/tests tests/e2e/docs
+    require_programs prometheus promtool
+    promtool test rules services/prometheus/alerts.test.yaml
 }
 
 stage_compose() {

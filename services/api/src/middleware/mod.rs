@@ -5,4 +5,5 @@ pub(crate) mod cookies;
 pub(crate) mod cursor;
 pub(crate) mod extract;
 pub(crate) mod guard;
+pub(crate) mod latency;
 pub(crate) mod problems;

@@ -21,6 +21,7 @@ use utoipa::OpenApi;
 use crate::Api;
 use crate::middleware::auth::{Authorized, required};
 use crate::middleware::guard::guard;
+use crate::middleware::latency::measure;
 use crate::middleware::problems::ApiError;
 use crate::routes::admin::{console, health, limits, queues, repairs, reports, session, webhooks};
 use crate::routes::automation::{schedules, sources, triggers};
@@ -111,6 +112,7 @@ routes! {
     paths::WEBHOOKS => post webhooks::add,
     paths::WEBHOOK => delete webhooks::remove,
     paths::WEBHOOK_ENABLE => post webhooks::enable,
+    paths::WEBHOOK_ROTATE => post webhooks::rotate,
     paths::SESSION => get session::show,
     paths::SESSION => post session::sign_in,
     paths::SESSION => delete session::sign_out,
@@ -166,6 +168,7 @@ pub(crate) fn router(api: &Api) -> Router {
         .fallback(not_found)
         .method_not_allowed_fallback(not_allowed)
         .layer(middleware::from_fn_with_state(api.clone(), guard))
+        .layer(middleware::from_fn_with_state(api.admin().requests.clone(), measure))
         .with_state(api.clone())
         .merge(console::router())
 }

@@ -80,6 +80,7 @@ pub struct EmbeddedInstallation {
     tasks: Vec<JoinHandle<()>>,
     /// The engine, if there is no scheduler to finish its follow-up work.
     idle_engine: Option<Engine>,
+    engine: Engine,
 }
 
 impl EmbeddedInstallation {
@@ -100,6 +101,7 @@ impl EmbeddedInstallation {
             let _ = task.await;
         }
         drop(self.endpoint_file);
+        self.engine.flush_spans().await;
     }
 }
 
@@ -245,6 +247,7 @@ async fn start(
         force_shutdown,
         tasks,
         idle_engine,
+        engine: parts.engine,
     })
 }
 

@@ -143,6 +143,7 @@ impl InstallationProcess {
             let _ = task.await;
         }
         self.dependencies.engine.close_outbox(OUTBOX_CLOSES).await;
+        self.dependencies.engine.flush_spans().await;
         Exit::Completed
     }
 }

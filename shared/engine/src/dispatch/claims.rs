@@ -107,7 +107,7 @@ pub struct ClaimedAttempt {
     pub inputs: Vec<(StepId, Artifact)>,
     /// What it changes outside.
     pub effect: Option<ClaimedEffect>,
-    /// W3C trace context of the submission.
+    /// W3C trace context of the attempt, or of the submission if tracing is off.
     pub traceparent: Option<String>,
     /// The meters that its leases limit.
     pub limited: Vec<Meter>,

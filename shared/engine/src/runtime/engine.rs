@@ -4,6 +4,7 @@ mod deliveries;
 mod follow_ups;
 mod held_tasks;
 mod limits;
+mod observers;
 mod queue_settings;
 mod queues;
 mod records;

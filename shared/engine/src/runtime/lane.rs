@@ -435,7 +435,7 @@ impl Lane {
             crash_points(&batch, CommitStage::Stored);
             if let Some(staged) = staged {
                 shared_leases::wake_overflow(&self.core, &batch.view);
-                batch.view.commit_applied(staged.commit.id);
+                self.core.commit_applied(&mut batch.view, staged.commit.id, &decided.events);
                 load_returned_records(
                     &mut batch,
                     std::mem::take(&mut decided.returned_keys),

@@ -11,6 +11,7 @@ pub(crate) mod engine;
 pub mod labeled_counter;
 pub(crate) mod lane;
 pub(crate) mod notifications;
+pub mod observation;
 pub mod outbox;
 pub mod resolve;
 pub mod result_notices;

@@ -7,6 +7,7 @@ use axum::http::HeaderMap;
 use serde_json::Value;
 use standfast_domain::json::PLAN_BYTES_MAX;
 use standfast_engine::commands::automation::TriggerMessage;
+use standfast_protocol::headers::TRACEPARENT;
 use standfast_protocol::limits::DEFINITION_BYTES_MAX;
 use standfast_protocol::paths;
 use standfast_protocol::schedules::DeleteResponse;
@@ -81,7 +82,9 @@ pub(crate) async fn send(
     let (automation, name) = (api.automation(), path.name());
     let trigger = automation.trigger(name).await?;
     let routing_key = routing_key.unwrap_or_else(|| trigger.spec.routing_key.clone());
-    let message = TriggerMessage { id, routing_key, headers: Default::default(), body };
+    let trace = headers.get(TRACEPARENT).and_then(|value| value.to_str().ok());
+    let headers = trace.into_iter().map(|it| (TRACEPARENT.to_owned(), it.to_owned())).collect();
+    let message = TriggerMessage { id, routing_key, headers, body };
     let mut response = TriggerEventResponse::default();
     if let Some((task, created)) = automation.fire_trigger((name, &trigger), message).await? {
         (response.task, response.created) = (Some(task.to_string()), created);

@@ -5,11 +5,10 @@ use std::time::{Duration, SystemTime};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use reqwest::Response;
-use reqwest::header::{CONTENT_TYPE, DATE, HeaderMap, RETRY_AFTER, SET_COOKIE};
+use reqwest::header::{CONTENT_TYPE, HeaderMap, SET_COOKIE};
 use serde_json::{Map, Value};
 use standfast_domain::amounts::{Amounts, parse_amount};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc2822;
+use standfast_http_client::retry_after::read_retry_after;
 
 use super::super::secrets::SecretMasker;
 use super::super::{
@@ -23,8 +22,6 @@ const HEADERS_BYTES_MAX: usize = 32 * 1024;
 /// The status of a request whose key belongs to one that is still running
 /// (draft-ietf-httpapi-idempotency-key-header, section 2.6).
 const CONFLICT: u16 = 409;
-/// The longest pause that another side may ask for; beyond it the retry rules know better.
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// An answer, read to its end.
 pub(super) struct HttpResponse {
@@ -146,22 +143,6 @@ fn class(answer: &HttpResponse) -> (HandlerFailureClass, Option<Duration>) {
     }
 }
 
-/// Reads `Retry-After` (RFC 9110, section 10.2.3): seconds, or a date, which is compared with
-/// the other side's own clock where it tells the time.
-fn read_retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
-    let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
-    let date = |text: &str| OffsetDateTime::parse(text, &Rfc2822).ok();
-    let pause = match text.parse::<u64>() {
-        Ok(seconds) => Duration::from_secs(seconds),
-        Err(_) => {
-            let their_now = headers.get(DATE).and_then(|value| date(value.to_str().ok()?));
-            let now = their_now.unwrap_or_else(|| OffsetDateTime::from(now));
-            Duration::try_from(date(text)? - now).unwrap_or_default()
-        }
-    };
-    Some(pause.min(RETRY_AFTER_MAX))
-}
-
 fn output_headers(headers: &HeaderMap, masker: &SecretMasker) -> Value {
     let mut shown = Map::new();
     let mut left = HEADERS_BYTES_MAX;
@@ -193,30 +174,4 @@ fn is_json(headers: &HeaderMap) -> bool {
     };
     let kind = text.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
     kind == "application/json" || kind == "text/json" || kind.ends_with("+json")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn pause(list: &[(reqwest::header::HeaderName, &str)]) -> Option<Duration> {
-        let own = |(name, value): &(reqwest::header::HeaderName, &str)| {
-            (name.clone(), value.parse().unwrap())
-        };
-        read_retry_after(&list.iter().map(own).collect(), SystemTime::UNIX_EPOCH)
-    }
-
-    #[test]
-    fn a_pause_is_seconds_or_a_date() {
-        let date = "Thu, 01 Jan 1970 00:01:30 GMT";
-        assert_eq!(pause(&[(RETRY_AFTER, "120")]), Some(Duration::from_secs(120)));
-        assert_eq!(pause(&[(RETRY_AFTER, date)]), Some(Duration::from_secs(90)));
-        let theirs = [(RETRY_AFTER, date), (DATE, "Thu, 01 Jan 1970 00:01:00 GMT")];
-        assert_eq!(pause(&theirs), Some(Duration::from_secs(30)));
-        let past = [(RETRY_AFTER, date), (DATE, "Thu, 01 Jan 1970 00:02:00 GMT")];
-        assert_eq!(pause(&past), Some(Duration::ZERO));
-        assert_eq!(pause(&[(RETRY_AFTER, "99999999999")]), Some(RETRY_AFTER_MAX));
-        assert_eq!(pause(&[(RETRY_AFTER, "soon")]), None);
-        assert_eq!(pause(&[]), None);
-    }
 }

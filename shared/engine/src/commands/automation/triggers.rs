@@ -18,6 +18,7 @@ use standfast_expressions::{EvaluationContext, Expression, resolve_data};
 use super::{Automation, evaluate_input, require_name, require_valid};
 use crate::commands::submission::fault_at;
 use crate::commands::submission::flow::{check_references, check_template};
+use crate::commands::trace_context;
 use crate::ports::{Binding, BrokerError, StoreError};
 use crate::runtime::versioned;
 use crate::{EngineError, RequestError, retry_on_conflict};
@@ -156,7 +157,9 @@ impl Automation<'_> {
         };
         let (creator, body) =
             (self.identity(&trigger.creator).await?, spec.target.submission(input));
-        let submission = self.prepare(&creator, body, ("trigger", name), Some(key)).await?;
+        let mut submission = self.prepare(&creator, body, ("trigger", name), Some(key)).await?;
+        submission.traceparent =
+            message.headers.get("traceparent").and_then(|it| trace_context::read(it));
         match self.engine.submit(submission).await {
             // A duplicate need not have the same body.
             Err(EngineError::Refused(

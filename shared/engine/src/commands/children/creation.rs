@@ -24,6 +24,7 @@ use super::predecessors::EarlierTasks;
 use super::{ChildrenStep, buffered};
 use crate::commands::children::predecessors::{earlier_tasks, inherited_by};
 use crate::ports::StoreError;
+use crate::runtime::observation::trace::SpanKey;
 use crate::{Engine, EngineError};
 
 /// Bytes of input in the children that are being created at one time. Each has its own copy.
@@ -149,7 +150,8 @@ async fn read_family(
     };
     ancestors.push(task.clone());
     let sha256 = digest_hex(&json!(plan.plan));
-    let meta = *meta;
+    let span = SpanKey::Step(step.clone(), own.round);
+    let meta = Meta { traceparent: engine.core.observers.traceparent(task, &meta, &span), ..*meta };
     let earlier = earlier_tasks(engine, task, definition, own, input.items.as_deref()).await?;
     Ok(Some(Family {
         meta,
