@@ -65,6 +65,7 @@ impl ServiceDependencies {
         let clock = Arc::new(SystemClock::default());
         let engine = Engine::start(store, broker, clock, Arc::new(SystemRandom));
         engine.start_statistics();
+        super::monitoring::traces::start(&engine);
         let installation = Installation::open(&engine).await.map_err(stores::failure)?;
         let blobs = match deployment {
             DeploymentMode::Folder { .. } => BlobStore::open(blobs, &installation.id).await,

@@ -146,6 +146,7 @@ impl InstallationProcess {
             let _ = task.await;
         }
         self.dependencies.engine.close_outbox(OUTBOX_CLOSES).await;
+        self.dependencies.engine.flush_spans().await;
         Exit::Completed
     }
 }

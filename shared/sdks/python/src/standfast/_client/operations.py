@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import builtins
 import contextlib
+import dataclasses
 import json
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from datetime import datetime
@@ -13,6 +14,7 @@ from typing_extensions import Unpack
 
 from .. import types
 from .._codec import dumps, encode
+from .._tracing import trace_fields
 from .._transport.endpoint import Target
 from .._transport.session import RESPONSE_SECONDS, Call, path
 from ..errors import ApiError, StandfastError
@@ -99,7 +101,8 @@ class Operations:
         """Submits a plan. Repeating a `key` with the same plan returns the existing task."""
         body = dumps({"plan": encode_plan(plan)})
         key = None if plan.get("idempotency_key") else idempotency_key(key)
-        return await self._send(types.Submission, Call("POST", path("tasks"), body, key=key))
+        call = Call("POST", path("tasks"), body, key=key, headers=trace_fields())
+        return await self._send(types.Submission, call)
 
     async def get(self, task: str) -> types.Task:
         """Returns a task."""
@@ -338,7 +341,7 @@ class Operations:
         """Sends a message to a trigger over HTTP. `id` is the message ID, which deduplicates it."""
         event = {"body": body, **_given(id=id or idempotency_key(), routing_key=routing_key)}
         call = Call.post(path("triggers", trigger, "events"), event)
-        return await self._send(types.Triggered, call)
+        return await self._send(types.Triggered, dataclasses.replace(call, headers=trace_fields()))
 
     async def delete_trigger(self, name: str) -> bool:
         """Deletes a trigger, and returns whether it existed."""
