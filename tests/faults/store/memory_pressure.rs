@@ -29,6 +29,14 @@ async fn a_full_redis_rejects_new_tasks_and_still_ends_existing_ones() {
     assert!(shop.completes(&finishing).await);
     assert!(installation.run(&["doctor"], 1).contains("new tasks are rejected"));
 
+    let metrics = format!("{}/metrics", installation.url());
+    wait::until("the memory gauge", async || {
+        let request = standfast_tests::http_client().get(&metrics).bearer_auth(&installation.token);
+        let page = request.send().await.ok()?.text().await.ok()?;
+        page.contains("standfast_store_memory_ratio 0.").then_some(())
+    })
+    .await;
+
     installation.redis.command(&["CONFIG", "SET", "maxmemory", "50mb"]).await;
     let (is_cancelled, output) = shop.command(&["cancel", &stuck, "--yes"]).await;
     assert!(is_cancelled, "{output}");

@@ -1,6 +1,5 @@
 //! Readiness checks for `/readyz`.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -8,6 +7,7 @@ use async_trait::async_trait;
 use standfast_api::admin::ReadinessCheck;
 use standfast_domain::commit::Scope;
 use standfast_engine::Engine;
+use standfast_engine::ports::StoreHealth;
 use tokio_util::task::AbortOnDropHandle;
 
 /// Interval between probe writes.
@@ -45,8 +45,8 @@ pub struct WriteProbe {
     _writing: AbortOnDropHandle<()>,
 }
 
-/// The number of store configuration problems, for metrics.
-pub type FaultCount = Arc<AtomicU64>;
+/// The store's latest health report, for metrics.
+pub type LastHealth = Arc<Mutex<StoreHealth>>;
 
 #[derive(Default)]
 struct LastWrite {
@@ -57,14 +57,13 @@ struct LastWrite {
 
 impl WriteProbe {
     /// Starts the probe.
-    pub fn start(engine: &Engine, faults: FaultCount) -> Self {
+    pub fn start(engine: &Engine, health: LastHealth) -> Self {
         let last = Arc::new(Mutex::new(LastWrite::default()));
         let (engine, noted) = (engine.clone(), last.clone());
         let writing = tokio::spawn(async move {
-            let mut known = Vec::new();
             loop {
                 write(&engine, &noted).await;
-                check_settings(&engine, &mut known, &faults).await;
+                check_settings(&engine, &health).await;
                 let failed = lock(&noted).error.is_some();
                 tokio::time::sleep(if failed { WRITE_RETRY_DELAY } else { WRITE_INTERVAL }).await;
             }
@@ -84,20 +83,21 @@ async fn write(engine: &Engine, last: &Mutex<LastWrite>) {
 }
 
 /// Logs changes in the store's configuration problems.
-async fn check_settings(engine: &Engine, known: &mut Vec<String>, count: &AtomicU64) {
+async fn check_settings(engine: &Engine, last: &Mutex<StoreHealth>) {
     let Ok(health) = engine.store().health().await else { return };
-    count.store(health.faults.len() as u64, Ordering::Relaxed);
-    if health.faults == *known {
-        return;
-    }
+    let mut last = lock(last);
     match health.faults.is_empty() {
+        _ if health.faults == last.faults => {}
         true => tracing::info!("store configuration is safe again"),
         false => tracing::warn!(faults = health.faults.join("; "), "the store may lose data"),
     }
-    *known = health.faults;
+    if health.replicas_missing > last.replicas_missing {
+        tracing::warn!(missing = health.replicas_missing, "side effects are waiting for Redis replicas");
+    }
+    *last = health;
 }
 
-fn lock(last: &Mutex<LastWrite>) -> MutexGuard<'_, LastWrite> {
+pub(super) fn lock<T>(last: &Mutex<T>) -> MutexGuard<'_, T> {
     last.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

@@ -11,17 +11,18 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use standfast_brokers::rabbitmq::RabbitBroker;
 use standfast_engine::StoreMonitor;
 use standfast_engine::runtime::labeled_counter::LabeledCounter;
+use standfast_engine::ports::StoreHealth;
 use standfast_worker::QueueGauges;
 
 use super::MetricSources;
-use super::checks::FaultCount;
+use super::checks::{LastHealth, lock};
 
 /// Collects the metrics of a process.
 pub struct MetricsCollector {
     /// The components that hold the counters.
     pub sources: MetricSources,
-    /// The number of store configuration problems.
-    pub faults: FaultCount,
+    /// The store's latest health report.
+    pub health: LastHealth,
 }
 
 impl fmt::Debug for MetricsCollector {
@@ -59,7 +60,7 @@ impl Collector for MetricsCollector {
         page.tally("standfast_webhook_deliveries", help, "outcome", deliveries)?;
         let help = "Trace spans, by outcome: exported or dropped";
         page.tally("standfast_spans", help, "outcome", watched.engine.span_counts())?;
-        of_store(&mut page, watched.engine.store_monitor(), read(&self.faults))?;
+        of_store(&mut page, watched.engine.store_monitor(), &lock(&self.health))?;
         if let Some(scheduler) = &watched.scheduler {
             of_scheduler(&mut page, scheduler)?;
         }
@@ -73,7 +74,7 @@ impl Collector for MetricsCollector {
     }
 }
 
-fn of_store(page: &mut MetricsEncoder<'_>, standing: &StoreMonitor, faults: u64) -> fmt::Result {
+fn of_store(page: &mut MetricsEncoder<'_>, standing: &StoreMonitor, health: &StoreHealth) -> fmt::Result {
     let help = "1 if the store is available and writable, otherwise 0";
     page.gauge("standfast_store_up", help, &[], u64::from(standing.is_healthy()))?;
     let help = "Times the store became unavailable or rejected writes";
@@ -81,7 +82,13 @@ fn of_store(page: &mut MetricsEncoder<'_>, standing: &StoreMonitor, faults: u64)
     let help = "Failed store requests";
     page.counter("standfast_store_failures", help, standing.failures())?;
     let help = "Store configuration problems that can lose data or reject writes";
-    page.gauge("standfast_store_faults", help, &[], faults)
+    page.gauge("standfast_store_faults", help, &[], health.faults.len() as u64)?;
+    let help = "Declared Redis replicas that are not online";
+    page.gauge("standfast_store_replicas_missing", help, &[], health.replicas_missing.into())?;
+    let Some(percent) = health.memory_used_percent else { return Ok(()) };
+    let help = "The share of maxmemory that the fullest Redis primary uses";
+    let metric = page.0.encode_descriptor("standfast_store_memory_ratio", help, None, MetricType::Gauge)?;
+    ConstGauge::new(f64::from(percent) / 100.0).encode(metric)
 }
 
 fn of_scheduler(

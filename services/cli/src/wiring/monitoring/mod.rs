@@ -15,7 +15,7 @@ use standfast_engine::Engine;
 use standfast_engine::installation::tokens::TokenService;
 
 use self::checks::{
-    BrokerCheck, FaultCount, SchedulerCheck, StoreCheck, WorkerCheck, WriteCheck, WriteProbe,
+    BrokerCheck, LastHealth, SchedulerCheck, StoreCheck, WorkerCheck, WriteCheck, WriteProbe,
 };
 use self::counts::MetricsCollector;
 use self::gauges::InstallationGauges;
@@ -45,8 +45,8 @@ impl MetricSources {
 
     /// Starts monitoring. Worker-only processes do not report the gauges of the installation.
     pub fn admin(self) -> AdminEndpoints {
-        let faults = FaultCount::default();
-        let probe = WriteProbe::start(&self.engine, faults.clone());
+        let health = LastHealth::default();
+        let probe = WriteProbe::start(&self.engine, health.clone());
         let mut checks: Vec<Arc<dyn ReadinessCheck>> = vec![
             Arc::new(StoreCheck(self.engine.clone())),
             Arc::new(WriteCheck(probe)),
@@ -62,7 +62,7 @@ impl MetricSources {
         let (engine, gauges) = (self.engine.clone(), InstallationGauges::new(&self.engine));
         let mut registry = Registry::default();
         engine.observe_latencies(Arc::new(LatencyHistograms::register(&mut registry)));
-        registry.register_collector(Box::new(MetricsCollector { sources: self, faults }));
+        registry.register_collector(Box::new(MetricsCollector { sources: self, health }));
         let admin = match only_worker {
             true => AdminEndpoints::new(checks, Arc::new(registry), None),
             false => AdminEndpoints::new(checks, Arc::new(registry), Some(Arc::new(gauges))),
