@@ -1,9 +1,10 @@
 // The application shell: navigation, session and routing.
 
 import { useContext, useEffect, useState } from "preact/hooks";
-import { LocationProvider, Route, Router, useLocation } from "preact-iso";
+import { Route, Router, useLocation } from "preact-iso";
 import { client, entriesOf, onSignedOut, type Schemas, unwrap } from "./lib/api";
 import { useLive } from "./lib/live";
+import { Routing } from "./lib/router";
 import { Inbox, InboxContext } from "./pages/inbox";
 import { REPORT, Report } from "./pages/report";
 import { SCHEDULES, Schedules } from "./pages/schedules";
@@ -17,8 +18,6 @@ import { Workers } from "./pages/workers";
 const INBOX_SHOWN = [100, 3000] as const;
 /** The same for the navigation badge, which fetches less because items can be large. */
 const INBOX_COUNTED = [20, 5000] as const;
-/** Paths handled by the client-side router. The others belong to the API. */
-const PAGES = /^\/(?!v1\/)/;
 
 export function App() {
   const [signedOut, setSignedOut] = useState(false);
@@ -31,9 +30,9 @@ export function App() {
     );
   }
   return (
-    <LocationProvider scope={PAGES}>
+    <Routing>
       <Frame onSignOut={() => setSignedOut(true)} />
-    </LocationProvider>
+    </Routing>
   );
 }
 

@@ -3,10 +3,12 @@
 import createClient from "openapi-fetch";
 import { parseExact, stringifyExact } from "../../../../shared/sdks/typescript/src/exact-json";
 import type { components, paths } from "../../../../shared/sdks/typescript/src/schema";
+import { BASE } from "./base";
 
 export type Schemas = components["schemas"];
 
 export const client = createClient<paths>({
+  baseUrl: BASE,
   bodySerializer: (body) => stringifyExact(body),
   fetch: fetchExact,
 });

@@ -1,9 +1,14 @@
-// Polling and long polling that pause while the page is hidden.
+// Hooks that keep values current, and pause while the page is hidden.
 
 import { useCallback, useEffect, useRef, useState } from "preact/hooks";
+import type { Schemas } from "./api";
+import { onUpdate } from "./updates";
 
 /** The retry delay while the API is unavailable. */
 const RETRY_MS = 3000;
+/** A view waits this many times as long as its last read took, which bounds its load on the API. */
+const IDLE_PER_READ = 4;
+const IDLE_MAX_MS = 15_000;
 
 export interface Live<T> {
   value?: T;
@@ -64,6 +69,74 @@ export function useLive<T>(
   const reload = useCallback(() => current.current?.ring(), []);
   const { value, error } = found.key === key ? found : {};
   return { ...(value !== undefined && { value }), ...(error && { error }), reload };
+}
+
+interface UpdatedOptions<T> {
+  /** Selects the changed tasks that affect the value. Defaults to all. */
+  affectedBy?: (task: Schemas["TaskUpdate"], value: T) => boolean;
+  /** The minimum time between a read and the next one that an update causes. */
+  gapMs?: number;
+}
+
+/**
+ * Reads a value, and again whenever the server reports a change to a task. Changing `key` discards
+ * the value. Updates are coalesced, and slow reads are repeated less often.
+ */
+export function useUpdated<T>(
+  key: string,
+  read: () => Promise<T>,
+  { affectedBy = () => true, gapMs = 1000 }: UpdatedOptions<T> = {},
+): Live<T> {
+  const latest = useRef<{ value?: T; affectedBy: typeof affectedBy; idleUntil: number }>({
+    affectedBy,
+    idleUntil: 0,
+  });
+  const timedRead = async () => {
+    const start = performance.now();
+    delete latest.current.value;
+    const value = await read();
+    const end = performance.now();
+    const idleMs = Math.min(Math.max(gapMs, (end - start) * IDLE_PER_READ), IDLE_MAX_MS);
+    Object.assign(latest.current, { value, idleUntil: end + idleMs });
+    return value;
+  };
+  latest.current.affectedBy = affectedBy;
+  const live = useLive(key, timedRead, RETRY_MS, () => undefined);
+  const { reload } = live;
+
+  useEffect(() => {
+    let timer: ReturnType<typeof setTimeout> | undefined;
+    const reloadWhenDue = () => {
+      const { value, idleUntil } = latest.current;
+      // During a read, the next one is not scheduled yet.
+      const waitMs = value === undefined ? gapMs : idleUntil - performance.now();
+      timer = waitMs > 0 ? setTimeout(reloadWhenDue, waitMs) : undefined;
+      if (timer === undefined) reload();
+    };
+    const unsubscribe = onUpdate((update) => {
+      const { value, affectedBy } = latest.current;
+      const isAffected =
+        update === "resync" ||
+        value === undefined ||
+        update.tasks.some((task) => affectedBy(task, value));
+      if (isAffected && timer === undefined) reloadWhenDue();
+    });
+    return () => {
+      unsubscribe();
+      clearTimeout(timer);
+    };
+  }, [reload, gapMs]);
+  return live;
+}
+
+/** Returns the current time, and renders again every `intervalMs`. */
+export function useNow(intervalMs: number): number {
+  const [, setTick] = useState(0);
+  useEffect(() => {
+    const timer = setInterval(() => document.hidden || setTick(Date.now()), intervalMs);
+    return () => clearInterval(timer);
+  }, [intervalMs]);
+  return Date.now();
 }
 
 /** An interruptible sleep. Ringing before the wait ends it immediately, so no wakeup is lost. */

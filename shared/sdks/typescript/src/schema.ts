@@ -4337,6 +4337,13 @@ export interface components {
          */
         TaskState: "queued" | "running" | "waiting" | "blocked" | "cancelling" | "cancelled" | "completed" | "failed";
         /** @description A task and its current state. */
+        TaskUpdate: {
+            id: string;
+            has_holds?: boolean;
+        };
+        TaskUpdates: {
+            tasks: components["schemas"]["TaskUpdate"][];
+        };
         TaskView: {
             /** @description The principals that may approve the task's steps. */
             approvers?: string[];
