@@ -8,6 +8,7 @@ import { Diffs, StandingOption, standingCommand } from "./approval";
 import { fieldsOf, SchemaForm } from "./form";
 import { LeaseButton } from "./lease";
 import { ActionButton, Ago, Command, Failure, useChange } from "./parts";
+import "../styles/hold.css";
 
 /** Hold reasons that renewing the lease also resolves. */
 const RENEWED = new Set(["limit", "lease_expired"]);
