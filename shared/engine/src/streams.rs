@@ -70,6 +70,17 @@ pub enum StreamItem {
     End(TaskState),
 }
 
+/// Returns an ID for the end of a stream, distinct from that of its last event. No event has it,
+/// because a batch never fills the first of its IDs.
+pub fn end_id(last: u64) -> u64 {
+    last.saturating_add(1)
+}
+
+/// Converts an [`end_id`] to the ID of the last event. Other IDs are unchanged.
+pub fn without_end(id: u64) -> u64 {
+    id - u64::from(id % IDS_PER_BATCH == 1)
+}
+
 fn batch_field(number: u64) -> String {
     format!("stream/{number}")
 }

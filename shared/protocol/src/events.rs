@@ -10,7 +10,8 @@
 //!
 //! `id` is the cursor, `event` is the type and `data` is an [`EventView`]. To resume after a
 //! disconnect, send the last ID as `Last-Event-ID`. When the task has finished, the server sends an
-//! [`SSE_ENDED`] message with no ID and `{}` as data, then closes the stream; do not reconnect.
+//! [`SSE_ENDED`] message with `{}` as data, then closes the stream. A request with that message's
+//! ID as `Last-Event-ID` returns 204, which stops a browser's `EventSource` from reconnecting.
 //! Comment lines keep an idle stream alive.
 
 use serde::{Deserialize, Serialize};
@@ -23,6 +24,7 @@ use crate::is_false;
 pub const SSE_ENDED: &str = "ended";
 /// The keep-alive interval of an idle stream, in milliseconds.
 pub const SSE_SILENCE_MS_MAX: u64 = 15_000;
+const END_SUFFIX: &str = ":end";
 
 /// An immutable event in a task's history.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -78,10 +80,15 @@ pub fn cursor(task: &str, sequence: u64) -> String {
     format!("{task}:{sequence}")
 }
 
+/// Returns the ID of the [`SSE_ENDED`] message that follows an event. It is also a valid cursor.
+pub fn end_cursor(task: &str, sequence: u64) -> String {
+    cursor(task, sequence) + END_SUFFIX
+}
+
 /// Parses a cursor or a plain sequence number. Returns `None` if it is malformed or belongs to
 /// another task.
 pub fn read_cursor(task: &str, text: &str) -> Option<u64> {
-    let number = match text.rsplit_once(':') {
+    let number = match text.strip_suffix(END_SUFFIX).unwrap_or(text).rsplit_once(':') {
         Some((of, number)) if of == task => number,
         Some(_) => return None,
         None => text,
@@ -98,6 +105,7 @@ mod tests {
     fn a_cursor_belongs_to_its_task() {
         assert_eq!(read_cursor("t1", &cursor("t1", 12)), Some(12));
         assert_eq!(read_cursor("t2", &cursor("t1", 12)), None);
+        assert_eq!(read_cursor("t1", &end_cursor("t1", 12)), Some(12));
         assert_eq!(read_cursor("t1", "7"), Some(7));
         for text in ["", "x", "+1", "-1", "t1:", "t1:1x", "99999999999999999999"] {
             assert_eq!(read_cursor("t1", text), None, "{text}");

@@ -2,6 +2,9 @@
 //!
 //! It holds the token itself, so any API process can serve a session and revoking the token ends
 //! it. Browsers share cookies between ports, so the cookie's name includes the port.
+//!
+//! It has no `Path`, so the browser limits it to the directory of the sign-in request: `/v1`, under
+//! any path prefix of a proxy. Other applications on the same host never receive the token.
 
 use axum::http::HeaderMap;
 use axum::http::header::COOKIE;
@@ -19,7 +22,12 @@ pub(crate) fn set(token: Option<&str>, host: &str, encrypted: bool) -> String {
     let (name, secret) = (name(host), token.unwrap_or_default());
     let secure = if encrypted { "; Secure" } else { "" };
     let end = if token.is_some() { "" } else { "; Max-Age=0" };
-    format!("{name}={secret}; Path=/; HttpOnly; SameSite=Strict{secure}{end}")
+    format!("{name}={secret}; HttpOnly; SameSite=Strict{secure}{end}")
+}
+
+/// Removes the host-wide cookie that earlier versions set.
+pub(crate) fn remove_host_wide(host: &str) -> String {
+    format!("{}=; Path=/; HttpOnly; SameSite=Strict; Max-Age=0", name(host))
 }
 
 fn name(host: &str) -> String {

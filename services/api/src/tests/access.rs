@@ -102,7 +102,7 @@ async fn a_browser_signs_in_with_a_token_that_scripts_cannot_read() {
     let signed_in = world.send(request("POST", "/v1/session", &headers, "")).await;
     assert_eq!(signed_in.json()["principal"], "user:ana");
     let set = signed_in.headers["set-cookie"].to_str().unwrap().to_owned();
-    assert!(set.ends_with("; Path=/; HttpOnly; SameSite=Strict"), "{set}");
+    assert!(set.ends_with("; HttpOnly; SameSite=Strict") && !set.contains("Path"), "{set}");
     let cookie = format!("other=1; {}", set.split(';').next().unwrap());
 
     let with = |more: &[(&'static str, &'static str)]| {

@@ -32,14 +32,25 @@ impl SseTestReader {
     pub async fn begin_with(world: &TestApi, task: &str, more: &[(&str, &str)]) -> Self {
         let path = format!("/v1/tasks/{task}/events");
         let headers = [&[ACCEPT], more].concat();
-        let response = world.stream(request("GET", &path, &headers, "")).await;
+        Self::open(world, &path, &headers).await
+    }
+
+    /// Opens any stream, and checks that a proxy will not buffer it.
+    pub async fn open(world: &TestApi, path: &str, headers: &[(&str, &str)]) -> Self {
+        let response = world.stream(request("GET", path, headers, "")).await;
         assert_eq!(response.status(), 200);
+        assert_eq!(response.headers()["x-accel-buffering"], "no");
         let body: Body = response.into_body();
         Self { body: body.into_data_stream(), text: String::new() }
     }
 
     /// Gives id and type of the next message; nothing at the end of the stream.
     pub async fn next(&mut self) -> Option<(String, String)> {
+        self.next_with_data().await.map(|(id, kind, _)| (id, kind))
+    }
+
+    /// Returns the ID, type and data of the next message.
+    pub async fn next_with_data(&mut self) -> Option<(String, String, String)> {
         loop {
             if let Some(end) = self.text.find("\n\n") {
                 let message: String = self.text.drain(..end + 2).collect();
@@ -48,7 +59,7 @@ impl SseTestReader {
                     found.unwrap_or_default().trim().to_owned()
                 };
                 if message.contains("data:") {
-                    return Some((field("id:"), field("event:")));
+                    return Some((field("id:"), field("event:"), field("data:")));
                 }
                 continue;
             }
@@ -76,7 +87,7 @@ async fn a_stream_resumes_where_it_broke_and_ends_with_the_task() {
     let mut last = String::new();
     let mut kinds = Vec::new();
     while let Some((id, kind)) = reading.next().await {
-        if id.is_empty() {
+        if id.ends_with(":end") {
             last = kind;
         } else {
             seen.push(id);

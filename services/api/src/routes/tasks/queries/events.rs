@@ -3,21 +3,20 @@
 //! Streams read only the stored log, so they have no gaps and can resume on any API process.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
 use axum::http::header::ACCEPT;
 use axum::http::{HeaderMap, Uri};
-use axum::response::sse::{Event as Message, KeepAlive, Sse};
+use axum::response::sse::Event as Message;
 use axum::response::{IntoResponse, Response};
 use futures::stream::{self, Stream};
 use standfast_domain::ids::TaskId;
 use standfast_domain::state::event::{Change, Event};
 use standfast_engine::queries::events::{EventRead, poll_events};
 use standfast_protocol::events::{
-    EventPage, EventQuery, SSE_ENDED, SSE_SILENCE_MS_MAX, cursor, read_cursor,
+    EventPage, EventQuery, SSE_ENDED, cursor, end_cursor, read_cursor,
 };
 use standfast_protocol::headers::{EVENT_STREAM, LAST_EVENT_ID};
 use standfast_protocol::paths;
@@ -28,6 +27,7 @@ use crate::middleware::auth::{
 use crate::middleware::extract;
 use crate::middleware::problems::ApiError;
 use crate::routes::tasks::queries::change_listener::ChangeListener;
+use crate::routes::tasks::queries::sse;
 use crate::{Api, views};
 
 /// Events that a stream reads at a time.
@@ -47,6 +47,7 @@ const RETRY: Duration = Duration::from_secs(2);
     responses(
         (status = 200, description = "The events",
             content((EventPage = "application/json"), (String = "text/event-stream"))),
+        (status = 204, description = "`Last-Event-ID` is that of the `ended` message"),
     ))]
 pub(crate) async fn events(
     State(api): State<Api>,
@@ -64,9 +65,13 @@ pub(crate) async fn events(
         return Err(ApiError::bad_cursor());
     }
     if wants_stream(&headers) {
+        let is_finished = records.header.state.is_final() && after == records.header.next_event;
+        if is_finished && last == Some(end_cursor(records.task.as_str(), after).as_str()) {
+            return Ok(sse::stop_reconnecting());
+        }
         let wait = ChangeListener::begin(&api, None)?;
         let reader = EventReader { api, task: records.task, next: after };
-        return Ok(event_stream(reader, wait, caller).into_response());
+        return Ok(sse::respond(event_stream(reader, wait, caller)));
     }
     let limit = extract::page_limit(query.limit)?;
     let longest = extract::wait(query.wait_ms)?;
@@ -159,24 +164,22 @@ fn event_stream(
     reader: EventReader,
     wait: ChangeListener,
     caller: Caller,
-) -> Sse<impl Stream<Item = Result<Message, Infallible>>> {
+) -> impl Stream<Item = Message> {
     let hello = Message::default().retry(RETRY).comment("events of one task, in order");
     let looked = reader.api.engine().clock().monotonic();
     let ready = VecDeque::from([hello]);
     let state =
         EventStreamState { reader, wait, caller, access_checked_at: looked, ready, ended: false };
-    let messages = stream::unfold(state, |mut state| async move {
+    stream::unfold(state, |mut state| async move {
         loop {
             if let Some(message) = state.ready.pop_front() {
-                return Some((Ok(message), state));
+                return Some((message, state));
             }
             if state.ended || !state.fill().await {
                 return None;
             }
         }
-    });
-    let silence = Duration::from_millis(SSE_SILENCE_MS_MAX);
-    Sse::new(messages).keep_alive(KeepAlive::new().interval(silence))
+    })
 }
 
 impl EventStreamState {
@@ -237,7 +240,8 @@ impl EventStreamState {
     }
 
     fn end(&mut self) {
-        self.ready.push_back(Message::default().event(SSE_ENDED).data("{}"));
+        let id = end_cursor(self.reader.task.as_str(), self.reader.next);
+        self.ready.push_back(Message::default().id(id).event(SSE_ENDED).data("{}"));
         self.ended = true;
     }
 }

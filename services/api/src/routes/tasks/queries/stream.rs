@@ -1,16 +1,14 @@
 //! Serves the chunks of a task's steps as server-sent events.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
-use axum::response::sse::{Event, KeepAlive, Sse};
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
+use axum::response::sse::Event;
 use futures::{StreamExt, stream};
 use standfast_domain::ids::TaskId;
-use standfast_engine::streams::{StreamItem, read_stream};
-use standfast_protocol::events::SSE_SILENCE_MS_MAX;
+use standfast_engine::streams::{StreamItem, end_id, read_stream, without_end};
 use standfast_protocol::headers::LAST_EVENT_ID;
 use standfast_protocol::paths;
 use standfast_protocol::streams::{StreamEvent, StreamQuery};
@@ -20,6 +18,7 @@ use crate::middleware::auth::{AuthorizedTask, Caller, can_still_see, required};
 use crate::middleware::extract;
 use crate::middleware::problems::ApiError;
 use crate::routes::tasks::queries::change_listener::ChangeListener;
+use crate::routes::tasks::queries::sse;
 
 /// How often a stream rechecks its caller's access.
 const ACCESS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -36,6 +35,7 @@ const POLL_INTERVAL_MIN: Duration = Duration::from_millis(40);
     responses(
         (status = 200, body = String, content_type = "text/event-stream",
             description = "The events"),
+        (status = 204, description = "`Last-Event-ID` is that of the `end` event"),
     ))]
 pub(crate) async fn stream(
     State(api): State<Api>,
@@ -45,19 +45,21 @@ pub(crate) async fn stream(
 ) -> Result<Response, ApiError> {
     let query: StreamQuery = extract::query(&uri)?;
     let last = headers.get(LAST_EVENT_ID).map(|it| it.to_str().ok()?.parse().ok());
-    let after =
+    let requested =
         last.map_or(Some(query.after.unwrap_or(0)), |id| id).ok_or_else(ApiError::bad_cursor)?;
+    let after = without_end(requested);
     let (wait, checked_at) = (ChangeListener::begin(&api, None)?, api.engine().clock().monotonic());
     let first = read_stream(api.engine(), &records.task, after).await?;
+    if last == Some(Some(end_id(after))) && matches!(first[..], [(_, StreamItem::End(_))]) {
+        return Ok(sse::stop_reconnecting());
+    }
     let mut reader =
         Reader { api, caller, task: records.task, wait, after: Some(after), checked_at };
     let hello = Event::default().comment("chunks of one task, in order");
     let first = [vec![hello], reader.render(first)].concat();
     let later =
         stream::unfold(reader, |mut it| async { Some((stream::iter(it.next().await?), it)) });
-    let events = stream::iter(first).chain(later.flatten()).map(Ok::<_, Infallible>);
-    let keep_alive = KeepAlive::new().interval(Duration::from_millis(SSE_SILENCE_MS_MAX));
-    Ok(Sse::new(events).keep_alive(keep_alive).into_response())
+    Ok(sse::respond(stream::iter(first).chain(later.flatten())))
 }
 
 struct Reader {
@@ -105,6 +107,7 @@ impl Reader {
                 }
             };
             let data = serde_json::to_string(&event).expect("events are plain data");
+            let id = self.after.unwrap_or_else(|| end_id(id));
             Event::default().id(id.to_string()).event(name).data(data)
         };
         items.into_iter().map(render).collect()
