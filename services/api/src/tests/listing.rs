@@ -1,6 +1,9 @@
 //! Listing: filters, pages while tasks come and change, cursors that belong elsewhere.
 
+mod counts;
 mod inbox;
+mod proxies;
+mod updates;
 
 use std::collections::BTreeMap;
 

@@ -8,9 +8,11 @@
 //! never change, so a task that exists throughout a listing appears exactly once. The work per page
 //! is bounded: a short page can still have a cursor.
 
+pub mod counts;
 pub mod filter;
 mod hold_sources;
 pub(crate) mod holds;
+pub mod updates;
 
 use standfast_domain::commit::IndexScope;
 use standfast_domain::ids::{Partition, TaskId};
@@ -18,7 +20,7 @@ use standfast_domain::rules::permissions::Identity;
 use standfast_domain::state::index::{
     TASKS, owner_index, parse_task_member, time_key, viewer_index,
 };
-use standfast_domain::state::record::Key;
+use standfast_domain::state::record::{Key, TaskState};
 use standfast_domain::time::Time;
 
 use crate::dispatch::registry::WorkerRegistry;
@@ -104,7 +106,7 @@ async fn smallest_indexes(
     query: &TaskFilter,
 ) -> Result<Vec<String>, RequestError> {
     let mut ways: Vec<Vec<String>> = Vec::new();
-    ways.extend(query.state.map(|state| vec![format!("state:{state}")]));
+    ways.extend(query.state.map(|state| vec![state_index(state)]));
     ways.extend(query.kind.as_ref().map(|kind| vec![format!("kind:{kind}")]));
     ways.extend(query.owner.as_ref().map(|owner| vec![owner_index(owner)]));
     let of_label = |(name, value): &(String, String)| vec![format!("label:{name}={value}")];
@@ -121,6 +123,10 @@ async fn smallest_indexes(
         }
     }
     Ok(best.map_or_else(Vec::new, |(_, way)| way))
+}
+
+fn state_index(state: TaskState) -> String {
+    format!("state:{state}")
 }
 
 /// Returns the indexes of the tasks that the caller may see, unless that is all tasks.

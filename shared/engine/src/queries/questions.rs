@@ -102,21 +102,23 @@ pub async fn evidence_diffs(
     Ok(evidence)
 }
 
-/// Returns a page of tasks with the holds that the caller can answer, and the next position.
+/// Returns a page of matching tasks with the holds that the caller can answer, and the next
+/// position.
 pub async fn read_inbox(
     engine: &Engine,
     caller: &Identity,
+    (filter, reasons): (&TaskFilter, &[HoldReason]),
     from: Option<String>,
     limit: usize,
 ) -> Result<(Vec<(TaskRecords, Vec<InboxEntry>)>, Option<String>), RequestError> {
-    let mut reasons = HoldReason::ALL.to_vec();
-    reasons.retain(|reason| reason.facts().ended_by.is_none());
-    let filters = (&TaskFilter::default(), &HoldFilter { reasons, older_ms: 0, as_of: None });
+    let answerable = reasons.iter().copied().filter(|reason| reason.facts().ended_by.is_none());
+    let filters = (filter, &HoldFilter { reasons: answerable.collect(), older_ms: 0, as_of: None });
     let (tasks, next) =
         inbox_page(engine, caller, filters, from.unwrap_or_default(), limit).await?;
     let mut page = Vec::new();
     for summary in tasks {
-        let entries = inbox_entries(engine, caller, &summary).await?;
+        let mut entries = inbox_entries(engine, caller, &summary).await?;
+        entries.retain(|entry| reasons.contains(&entry.hold.reason));
         page.push((summary.records, entries));
     }
     Ok((page, next))

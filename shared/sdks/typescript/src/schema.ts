@@ -761,6 +761,26 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/tasks/counts": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Counts the tasks that the caller may see, by state. It accepts the filters of the task list,
+         *     except `state`.
+         */
+        get: operations["tasks_counts"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/tasks/{id}": {
         parameters: {
             query?: never;
@@ -1465,6 +1485,27 @@ export interface paths {
         put?: never;
         /** Sends a message to a trigger, as if it had come through its exchange. */
         post: operations["triggers_send"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/updates/stream": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Streams notifications of changes to the tasks that the caller may see.
+         * @description The data of a `tasks` event is a `TaskUpdates`. A `resync` event means that any task may have
+         *     changed.
+         */
+        get: operations["events_updates"];
+        put?: never;
+        post?: never;
         delete?: never;
         options?: never;
         head?: never;
@@ -3714,6 +3755,18 @@ export interface components {
             /** @description This section as lines of text. */
             text: string[];
         };
+        /** @description The number of matching tasks in one state. */
+        StateCount: {
+            /**
+             * Format: int64
+             * @description The number of tasks.
+             */
+            count: number;
+            /** @description False if there were too many tasks to examine, so that `count` is a lower bound. */
+            exact: boolean;
+            /** @description The state. */
+            state: components["schemas"]["TaskState"];
+        };
         /** @description The result of taking over or escalating a step. */
         StepChangeResponse: {
             /** @description Whether the request changed anything. */
@@ -4301,6 +4354,11 @@ export interface components {
             /** @description The reason to record in the task's history. At most 1 KiB. */
             reason?: string | null;
         };
+        /** @description The number of matching tasks that the caller may see, by state. */
+        TaskCounts: {
+            /** @description One entry for each state. */
+            states: components["schemas"]["StateCount"][];
+        };
         /** @description Why a task has no result. */
         TaskError: components["schemas"]["ErrorDetails"] & {
             /** @description A description of the error. */
@@ -4336,14 +4394,19 @@ export interface components {
          * @enum {string}
          */
         TaskState: "queued" | "running" | "waiting" | "blocked" | "cancelling" | "cancelled" | "completed" | "failed";
-        /** @description A task and its current state. */
+        /** @description A task that has changed. */
         TaskUpdate: {
-            id: string;
+            /** @description Whether the task or one of its steps is on hold. */
             has_holds?: boolean;
+            /** @description The task's ID. */
+            id: string;
         };
+        /** @description Tasks that have changed and that the caller may see. */
         TaskUpdates: {
+            /** @description The tasks, including child tasks. */
             tasks: components["schemas"]["TaskUpdate"][];
         };
+        /** @description A task and its current state. */
         TaskView: {
             /** @description The principals that may approve the task's steps. */
             approvers?: string[];
@@ -5402,9 +5465,13 @@ export interface operations {
     answers_inbox: {
         parameters: {
             query?: {
+                /** @description Only holds with this reason, such as `approval`. */
+                waiting?: string;
+                /** @description Only tasks whose ID, kind, goal or a label value contains this text, ignoring case. */
+                text?: string;
                 /** @description The page size, from 1 to 200. Defaults to 50. */
                 limit?: number;
-                /** @description The `next_cursor` of the previous page. */
+                /** @description The `next_cursor` of the previous page. Keep the other parameters unchanged. */
                 cursor?: string;
             };
             header?: never;
@@ -6425,6 +6492,54 @@ export interface operations {
             };
         };
     };
+    tasks_counts: {
+        parameters: {
+            query?: {
+                /** @description Filter by kind */
+                kind?: string;
+                /** @description Filter by owner */
+                owner?: string;
+                /** @description Filter by `key=value`; repeatable */
+                label?: string[];
+                /** @description Text to search for in the ID, kind, goal and label values */
+                text?: string;
+                /** @description Only tasks on hold for this reason, or `any` */
+                waiting?: string;
+                /** @description Only tasks that have been on hold for at least this long */
+                older_ms?: number;
+                /** @description The reference time for `waiting` and `older_ms`; defaults to now */
+                as_of?: string;
+                /** @description Only tasks created at or after this time or date */
+                created_after?: string;
+                /** @description Only tasks created before this time or date */
+                created_before?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The counts */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TaskCounts"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     tasks_get: {
         parameters: {
             query?: never;
@@ -6708,6 +6823,13 @@ export interface operations {
                     "application/json": components["schemas"]["EventPage"];
                     "text/event-stream": string;
                 };
+            };
+            /** @description `Last-Event-ID` is that of the `ended` message */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
             };
             /** @description An error */
             default: {
@@ -7829,6 +7951,13 @@ export interface operations {
                     "text/event-stream": string;
                 };
             };
+            /** @description `Last-Event-ID` is that of the `end` event */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
             /** @description An error */
             default: {
                 headers: {
@@ -7992,6 +8121,35 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["TriggerEventResponse"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    events_updates: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The notifications */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "text/event-stream": string;
                 };
             };
             /** @description An error */

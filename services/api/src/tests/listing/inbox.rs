@@ -63,3 +63,30 @@ async fn a_hold_from_before_the_addressee_indexes_is_found() {
     world.api.engine().change_indexes(Scope::Task(task), removed.into()).await.unwrap();
     assert_eq!(inbox(&world, Role::Publisher, "user:ben").await.0, 1);
 }
+
+#[tokio::test]
+async fn the_inbox_is_filtered_by_reason_and_text() {
+    let world = TestApi::open().await;
+    let steps = json!([
+        { "id": "ask", "uses": "input", "with": { "says": "Where?" } },
+        { "id": "pay", "uses": "echo", "approval": true },
+    ]);
+    world.submit(&json!({ "kind": "trip", "goal": "Visit Lima", "steps": steps })).await;
+    world.submit(&asking("user:local", &[json!(true)])).await;
+    for (query, expected) in [
+        ("waiting=input", vec!["ask"]),
+        ("waiting=approval", vec!["pay", "s0"]),
+        ("text=LIMA", vec!["ask", "pay"]),
+        ("text=lima&waiting=approval", vec!["pay"]),
+        ("waiting=any", vec!["ask", "pay", "s0"]),
+        ("waiting=timer", vec![]),
+    ] {
+        let page = world.get(&format!("/v1/inbox?{query}")).await.json();
+        let items = page["items"].as_array().unwrap().iter();
+        let mut steps = Vec::from_iter(items.map(|item| item["hold"]["step"].as_str().unwrap()));
+        steps.sort_unstable();
+        assert_eq!(steps, expected, "{query}");
+    }
+    let rejected = world.get("/v1/inbox?waiting=soon").await;
+    assert_eq!(rejected.json()["errors"][0]["pointer"], "?waiting");
+}

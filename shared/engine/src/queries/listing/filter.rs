@@ -39,6 +39,8 @@ pub struct TaskFilter {
     pub text: Option<String>,
     /// Requires a failed or blocked step in a task that was not cancelled.
     pub only_failed: bool,
+    /// Whether the caller reads no steps, so that their number need not limit a page.
+    pub skips_steps: bool,
 }
 
 /// Selects open holds.
@@ -53,6 +55,19 @@ pub struct HoldFilter {
 }
 
 impl TaskFilter {
+    /// Returns whether the filter has no conditions.
+    pub(super) fn is_empty(&self) -> bool {
+        let Self { state, kind, owner, labels, holds, text, only_failed, .. } = self;
+        state.is_none()
+            && kind.is_none()
+            && owner.is_none()
+            && labels.is_empty()
+            && self.created_after.or(self.created_before).is_none()
+            && holds.is_none()
+            && text.is_none()
+            && !only_failed
+    }
+
     /// Checks a task's current records against every condition except `holds`.
     pub(super) fn matches(&self, base: &TaskRecords) -> bool {
         let meta = &base.meta;
@@ -68,7 +83,13 @@ impl TaskFilter {
 
     /// Returns how many step records it takes to process a matching task.
     pub(super) fn cost(&self, base: &TaskRecords) -> usize {
-        if self.only_failed { base.header.steps as usize } else { summary_cost(base) }
+        if self.only_failed {
+            base.header.steps as usize
+        } else if self.skips_steps && self.holds.is_none() {
+            0
+        } else {
+            summary_cost(base)
+        }
     }
 }
 

@@ -48,16 +48,23 @@ pub(crate) async fn by_addressee(
         Some(names) => names.into_iter().map(asked_index).collect(),
         None => vec![asked_index(&caller.principal), ASKED_GROUPS.to_owned()],
     };
-    let held: Vec<String> = reasons.iter().copied().map(held_index).collect();
+    let answerable = HoldReason::ALL.iter().filter(|reason| reason.facts().ended_by.is_none());
+    let held: Vec<String> = answerable.copied().map(held_index).collect();
+    let wanted: Vec<String> = reasons.iter().copied().map(held_index).collect();
     let counted = [&[ASKED, ASKED_OPERATORS, CHILDREN].map(str::to_owned)[..], &held].concat();
     let counts = count(store, &counted).await?;
     let (mut sources, mut without_children) = (Vec::new(), Vec::new());
     for (partition, counts) in Partition::all().zip(counts.chunks(counted.len())) {
         let [asked, for_operators, parents, by_reason @ ..] = counts else { continue };
         let source = |index: &String| HoldSource::new(partition, index);
-        if *asked != by_reason.iter().sum::<u64>() {
-            // Some holds are older than the indexes by addressee.
-            sources.extend(held.iter().map(source));
+        let wanted_counts = held.iter().zip(by_reason).filter(|(it, _)| wanted.contains(it));
+        let wanted_count: u64 = wanted_counts.map(|(_, count)| count).sum();
+        if wanted_count == 0 {
+            continue;
+        }
+        // Either some holds are older than the indexes by addressee, or the reasons are selective.
+        if *asked != by_reason.iter().sum::<u64>() || wanted_count <= asked / 2 {
+            sources.extend(wanted.iter().map(source));
             continue;
         }
         if asked > for_operators {

@@ -4,17 +4,19 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::Uri;
 use serde_json::json;
+use standfast_engine::queries::listing::filter::TaskFilter;
 use standfast_engine::queries::questions::{
     EvidenceDiffs, evidence_diffs, read_inbox, step_question,
 };
 use standfast_protocol::paths;
-use standfast_protocol::questions::{InboxItem, InboxPage, InboxQuery, Question};
+use standfast_protocol::questions::{InboxItem, InboxPage, InboxSearch, Question};
 use standfast_protocol::workspaces::WorkspaceDiff;
 
 use crate::middleware::auth::{Authorized, AuthorizedTask, required};
 use crate::middleware::cursor::CursorScope;
-use crate::middleware::extract::{self, PathParams};
+use crate::middleware::extract::{self, PathParams, bad_parameter};
 use crate::middleware::problems::ApiError;
+use crate::routes::tasks::queries::task_filter::parse_reasons;
 use crate::views::text::plain;
 use crate::{Api, views};
 
@@ -47,18 +49,26 @@ pub(crate) async fn question_of_step(
 /// Lists the holds that the caller can answer, oldest first.
 ///
 /// A page may be short or empty and still have a `next_cursor`.
-#[utoipa::path(get, path = paths::INBOX, tag = "answers", params(InboxQuery),
+#[utoipa::path(get, path = paths::INBOX, tag = "answers", params(InboxSearch),
     responses((status = 200, body = InboxPage, description = "A page of holds")))]
 pub(crate) async fn inbox(
     State(api): State<Api>,
     caller: Authorized<required::List>,
     uri: Uri,
 ) -> Result<Json<InboxPage>, ApiError> {
-    let query: InboxQuery = extract::query(&uri)?;
+    let query: InboxSearch = extract::query(&uri)?;
     let limit = extract::page_limit(query.limit)?;
-    let scope = CursorScope::new(&json!("inbox"));
+    let reasons =
+        parse_reasons(query.waiting.as_deref()).map_err(|it| bad_parameter("?waiting", it))?;
+    let text = query.text.map(|text| text.to_lowercase());
+    let scope = CursorScope::new(&match (&query.waiting, &text) {
+        (None, None) => json!("inbox"),
+        filters => json!(["inbox", filters]),
+    });
+    let filter = TaskFilter { text, ..TaskFilter::default() };
     let from = query.cursor.map(|cursor| scope.position(&cursor)).transpose()?;
-    let (tasks, next) = read_inbox(api.engine(), &caller.identity, from, limit).await?;
+    let (tasks, next) =
+        read_inbox(api.engine(), &caller.identity, (&filter, &reasons), from, limit).await?;
     let (now, mut items) = (api.engine().now().await?, Vec::new());
     for (base, entries) in tasks {
         for entry in entries {

@@ -41,12 +41,10 @@ pub(crate) fn parse_filter(
     let after = bound("created_after", &query.created_after);
     let before = bound("created_before", &query.created_before);
     let as_of = bound("as_of", &query.as_of);
-    let reasons = reasons(query.waiting.as_deref());
-    if reasons.is_empty() {
-        let words: Vec<&str> = HoldReason::ALL.iter().map(|reason| reason.as_str()).collect();
-        let message = format!("expected `{ANY}` or one of {}", words.join(", "));
+    let reasons = parse_reasons(query.waiting.as_deref()).unwrap_or_else(|message| {
         faults.push(Fault { pointer: format!("{prefix}waiting"), message });
-    }
+        Vec::new()
+    });
     let owner = query.owner.as_deref().map(Principal::from_input).transpose();
     let owner = owner.unwrap_or_else(|fault| {
         faults.push(Fault { pointer: format!("{prefix}owner"), message: fault.to_string() });
@@ -79,7 +77,7 @@ pub(crate) fn parse_filter(
     Ok((filter, CursorScope::new(&known)))
 }
 
-fn domain_state(state: WireState) -> TaskState {
+pub(crate) fn domain_state(state: WireState) -> TaskState {
     match state {
         WireState::Queued => TaskState::Queued,
         WireState::Running => TaskState::Running,
@@ -92,9 +90,12 @@ fn domain_state(state: WireState) -> TaskState {
     }
 }
 
-/// Returns the reasons that a `waiting` value selects, or none if it is unknown.
-fn reasons(word: Option<&str>) -> Vec<HoldReason> {
-    let word = word.unwrap_or(ANY);
-    let meant = |reason: &HoldReason| word == ANY || reason.as_str() == word;
-    HoldReason::ALL.iter().copied().filter(meant).collect()
+/// Returns the reasons that a `waiting` value selects, or an error message.
+pub(crate) fn parse_reasons(word: Option<&str>) -> Result<Vec<HoldReason>, String> {
+    let Some(word) = word.filter(|word| *word != ANY) else { return Ok(HoldReason::ALL.to_vec()) };
+    let found = HoldReason::ALL.iter().find(|reason| reason.as_str() == word);
+    found.map(|reason| vec![*reason]).ok_or_else(|| {
+        let words: Vec<&str> = HoldReason::ALL.iter().map(|reason| reason.as_str()).collect();
+        format!("expected `{ANY}` or one of {}", words.join(", "))
+    })
 }
