@@ -17,7 +17,7 @@ export function Limits() {
     <>
       <h2>Limits</h2>
       <Failure error={error} />
-      {value?.total === 0 && <p class="empty">No concurrency or rate limits are in use.</p>}
+      {value?.total === 0 && <p class="empty surface">No concurrency or rate limits are in use.</p>}
       {shown.length > 0 && (
         <Table label="Limits" columns={COLUMNS}>
           {shown.map((limit) => (
@@ -52,7 +52,9 @@ function Row({ limit }: { limit: Schemas["LimitList"]["limits"][number] }) {
           const [task, step = ""] = holder.split("/");
           return (
             <div key={holder}>
-              <a href={`/tasks/${task}?step=${encodeURIComponent(step)}`}>{holder}</a>
+              <a href={`/tasks/${task}?step=${encodeURIComponent(step)}`}>
+                <code>{holder}</code>
+              </a>
             </div>
           );
         })}

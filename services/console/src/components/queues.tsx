@@ -18,11 +18,11 @@ export function Queues({ isAdmin }: { isAdmin: boolean }) {
     <>
       <h2>Queues</h2>
       <Failure error={error} />
-      {value?.queues.length === 0 && <p class="empty">No queues have been used yet.</p>}
-      <ol class="queues">
+      {value?.queues.length === 0 && <p class="empty surface">No queues have been used yet.</p>}
+      <ol class="queue-list">
         {value?.queues.map((queue) => (
-          <li key={queue.queue}>
-            <div class="name">
+          <li key={queue.queue} class="surface">
+            <div class="queue-name">
               <h3>{queue.queue}</h3>
               {queue.paused && <State name="paused" />}
               {isAdmin && (
@@ -32,14 +32,7 @@ export function Queues({ isAdmin }: { isAdmin: boolean }) {
                 />
               )}
             </div>
-            <p>
-              {queue.ready} ready
-              {queue.oldest_ready_ms != null && `, longest wait ${span(queue.oldest_ready_ms)}`}
-              {queue.throttled ? `, ${queue.throttled} throttled` : ""}
-              {queue.max_depth != null && `, maximum depth ${queue.max_depth}`}
-              <br />
-              {queue.workers > 0 ? plural(queue.workers, "worker") : "No workers online"}
-            </p>
+            <Figures queue={queue} />
             <Plot
               kind="ended"
               minutes={queue.minutes}
@@ -50,6 +43,26 @@ export function Queues({ isAdmin }: { isAdmin: boolean }) {
         ))}
       </ol>
     </>
+  );
+}
+
+function Figures({ queue }: { queue: Schemas["QueueView"] }) {
+  const { ready, workers, oldest_ready_ms: oldest, throttled, max_depth } = queue;
+  const figures = [
+    ["Ready", ready.toLocaleString("en") + (max_depth != null ? ` of ${max_depth}` : "")],
+    ["Longest wait", oldest != null ? span(oldest) : "–"],
+    ["Throttled", (throttled ?? 0).toLocaleString("en")],
+    ["Workers", workers > 0 ? workers : <span class={ready > 0 ? "failure" : ""}>None</span>],
+  ] as const;
+  return (
+    <dl>
+      {figures.map(([name, figure]) => (
+        <div key={name}>
+          <dt>{name}</dt>
+          <dd>{figure}</dd>
+        </div>
+      ))}
+    </dl>
   );
 }
 
@@ -75,7 +88,7 @@ function Plot({ kind, minutes, count }: PlotProps) {
         })}
       </svg>
       <figcaption>
-        {plural(total, "attempt")} {kind} in the last hour (peak: {most} per minute)
+        {plural(total, "attempt")} {kind} in the last hour{most > 0 && `, peak ${most}/min`}
       </figcaption>
     </figure>
   );

@@ -1,37 +1,224 @@
 // The inbox: holds that the signed-in user can answer, oldest first.
 
-import { createContext } from "preact";
-import { useContext } from "preact/hooks";
+import type { RefObject } from "preact";
+import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
+import { useLocation } from "preact-iso";
+import { Glyph } from "../components/glyph";
 import { Hold } from "../components/hold";
+import {
+  Age,
+  EmptyState,
+  Loading,
+  PageHeading,
+  SelectFilter,
+  TextFilter,
+} from "../components/page";
 import { Failure, useTitle } from "../components/parts";
-import type { Entries, Schemas } from "../lib/api";
-import type { Live } from "../lib/live";
+import { type InboxItem, useInbox } from "../lib/inbox";
+import { answerKeys, openAnswer, useKeys } from "../lib/inbox-keys";
+import { useNow } from "../lib/live";
+import { linkTo } from "../lib/router";
+import { ANSWERABLE_REASONS } from "../lib/task-filter";
+import { sentence } from "../lib/text";
 
-/** Read once for the page and for its count in the navigation. */
-export const InboxContext = createContext<Live<Entries<Schemas["InboxItem"]>>>({
-  reload: () => {},
-});
+const PAGE = 100;
+const REASONS: [string, string][] = [
+  ["", "All reasons"],
+  ...ANSWERABLE_REASONS.map((reason): [string, string] => [reason, sentence(reason)]),
+];
 
 export function Inbox() {
   useTitle("Inbox");
-  const { value, error, reload } = useContext(InboxContext);
+  const { query, route } = useLocation();
+  const { text, waiting } = query;
+  const filter = { ...(text && { text }), ...(waiting && { waiting }) };
+  const [enough, setEnough] = useState(PAGE);
+  const { value, error, reload } = useInbox(filter, enough);
+  useEffect(() => void (enough > PAGE && reload()), [enough, reload]);
+  const search = useRef<HTMLInputElement>(null);
+  useKeys({ "/": () => search.current?.focus() });
+  const change = (changes: object) => route(linkTo("/inbox", { ...filter, ...changes }), true);
   return (
-    <>
-      <h1>Inbox</h1>
+    <div class="inbox">
+      <PageHeading title="Inbox">
+        {/* biome-ignore lint/a11y/useSemanticElements: `search` is too new for some browsers */}
+        <div class="filter-bar" role="search">
+          <TextFilter
+            isSearch
+            inputRef={search}
+            label="Search ID, goal or labels"
+            value={text}
+            onValue={(text) => change({ text })}
+          />
+          <SelectFilter
+            label="Hold reason"
+            value={waiting}
+            choices={REASONS}
+            onValue={(waiting) => change({ waiting })}
+          />
+        </div>
+      </PageHeading>
       <Failure error={error} />
-      {value?.entries.length === 0 && !value.more && <p class="empty">Your inbox is empty.</p>}
-      {value?.entries.map(({ task, kind, goal, hold, question }) => (
-        <article class="item" key={`${task} ${hold.step} ${hold.since}`}>
-          <h2>
-            <a href={`/tasks/${task}`}>{goal || kind}</a>
-          </h2>
-          <p class="quiet">
-            {kind} · {task}
-          </p>
-          <Hold {...{ task, hold, question }} onAnswered={reload} />
-        </article>
+      {!value && !error && <Loading />}
+      {value && value.entries.length > 0 && (
+        <Items
+          items={value.entries}
+          filter={filter}
+          onAnswered={reload}
+          onMore={value.more ? () => setEnough(enough + PAGE) : undefined}
+        />
+      )}
+      {value?.entries.length === 0 && <NoItems isFiltered={!!(text || waiting) || value.more} />}
+    </div>
+  );
+}
+
+function NoItems({ isFiltered }: { isFiltered: boolean }) {
+  if (isFiltered) return <EmptyState glyph="search" title="No matching items" />;
+  return (
+    <EmptyState glyph="check" title="Your inbox is empty">
+      Approvals, questions and failures that need your answer appear here.
+    </EmptyState>
+  );
+}
+
+/** Identifies an item in the URL. A task can have several holds of its own. */
+function idOf({ task, hold }: InboxItem): string {
+  return hold.step ? `${task}/${hold.step}` : `${task}:${hold.reason}`;
+}
+
+/** Returns the index of the current item. When that disappears, its successor takes over. */
+function useCurrent(items: InboxItem[], requested: string | undefined): number {
+  const last = useRef({ requested, id: requested, at: 0 });
+  const id = requested === last.current.requested ? last.current.id : requested;
+  const found = items.findIndex((item) => idOf(item) === id);
+  const at = found >= 0 ? found : Math.min(last.current.at, items.length - 1);
+  last.current = { requested, id: items[at] && idOf(items[at]), at };
+  return at;
+}
+
+interface ItemsProps {
+  items: InboxItem[];
+  filter: Record<string, string>;
+  onAnswered: () => void;
+  onMore: (() => void) | undefined;
+}
+
+function Items({ items, filter, onAnswered, onMore }: ItemsProps) {
+  const { query, route } = useLocation();
+  const now = useNow(10_000);
+  const at = useCurrent(items, query.item);
+  const current = items[at] as InboxItem;
+  const list = useRef<HTMLOListElement>(null);
+  const detail = useRef<HTMLElement>(null);
+  // Incremented to discard an open answer form.
+  const [resets, setResets] = useState(0);
+  const hrefOf = (item: InboxItem) => linkTo("/inbox", { ...filter, item: idOf(item) });
+  const focusRow = (index: number) => list.current?.querySelectorAll("a")[index]?.focus();
+  const move = (by: number) => () => {
+    const next = items[at + by];
+    if (next) route(hrefOf(next), true);
+    focusRow(next ? at + by : at);
+  };
+  const answers = answerKeys(current);
+  const open = ([key, label]: [string, string]) => [key, () => openAnswer(detail.current, label)];
+  useKeys({
+    ...Object.fromEntries([...answers].map(open)),
+    j: move(1),
+    k: move(-1),
+    ArrowDown: move(1),
+    ArrowUp: move(-1),
+    o: () => route(`/tasks/${current.task}`),
+    Escape: () => {
+      setResets(resets + 1);
+      focusRow(at);
+    },
+  });
+  const isFirstRender = useRef(true);
+  useLayoutEffect(() => {
+    // The focus was in an item that has just been answered.
+    if (!isFirstRender.current && document.activeElement === document.body) focusRow(at);
+    isFirstRender.current = false;
+  }, [idOf(current)]);
+  // A phone shows either the list or the requested item.
+  const isOpen = query.item === idOf(current);
+  useLayoutEffect(() => void (isOpen && scrollTo(0, 0)), [isOpen]);
+  return (
+    <div class={isOpen ? "inbox-panes surface is-open" : "inbox-panes surface"}>
+      <div class="inbox-list">
+        <ol ref={list} aria-label="Inbox items">
+          {items.map((item) => (
+            <Row key={idOf(item)} {...{ item, now }} href={hrefOf(item)} is={item === current} />
+          ))}
+        </ol>
+        {onMore && (
+          <button type="button" onClick={onMore}>
+            Show more
+          </button>
+        )}
+      </div>
+      <Detail
+        key={`${idOf(current)} ${current.hold.since} ${current.question?.digest} ${resets}`}
+        {...{ item: current, detail, onAnswered }}
+        back={linkTo("/inbox", filter)}
+      />
+      <Shortcuts answers={answers} />
+    </div>
+  );
+}
+
+function Row({ item, href, is, now }: { item: InboxItem; href: string; is: boolean; now: number }) {
+  const { hold, question } = item;
+  const says = (question?.asked.card as { says?: unknown } | undefined)?.says;
+  return (
+    <li>
+      <a href={href} aria-current={is} tabIndex={is ? 0 : -1}>
+        <span class="inbox-title">{item.goal || item.kind}</span>
+        <Age at={hold.since} now={now} />
+        <span class="inbox-summary">
+          <b class={`state-${hold.class}`}>{sentence(hold.reason)}</b>{" "}
+          {typeof says === "string" && says ? says : hold.message}
+        </span>
+      </a>
+    </li>
+  );
+}
+
+interface DetailProps {
+  item: InboxItem;
+  detail: RefObject<HTMLElement | null>;
+  back: string;
+  onAnswered: () => void;
+}
+
+function Detail({ item, detail, back, onAnswered }: DetailProps) {
+  const { task, kind, goal, owner, hold, question } = item;
+  return (
+    <article class="inbox-detail" ref={detail}>
+      <a class="inbox-back" href={back}>
+        <Glyph name="back" />
+        All items
+      </a>
+      <h2>
+        <a href={`/tasks/${task}`}>{goal || kind}</a>
+      </h2>
+      <p class="quiet">
+        {kind} · {owner} · <code>{task}</code>
+      </p>
+      <Hold {...{ task, hold, question, onAnswered }} />
+    </article>
+  );
+}
+
+function Shortcuts({ answers }: { answers: Map<string, string> }) {
+  const keys = [["j", "Next"], ["k", "Previous"], ...answers, ["o", "Open task"], ["/", "Search"]];
+  return (
+    <ul class="shortcuts" aria-label="Keyboard shortcuts">
+      {keys.map(([key, action]) => (
+        <li key={key}>
+          <kbd>{key}</kbd> {action}
+        </li>
       ))}
-      {value?.more && <p class="quiet">Answer these items to see more.</p>}
-    </>
+    </ul>
   );
 }

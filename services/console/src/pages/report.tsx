@@ -3,12 +3,10 @@
 import type { ComponentChildren } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { useLocation } from "preact-iso";
+import { DateFilter, EmptyState, Loading, PageHeading } from "../components/page";
 import { Failure, useTitle } from "../components/parts";
 import { client, type Schemas, unwrap } from "../lib/api";
 import { dollars, span } from "../lib/text";
-
-/** Under `/tasks`, where the server returns the console for any path. */
-export const REPORT = "/tasks/report";
 
 const DAY_MS = 24 * 60 * 60 * 1000;
 /** The default date range. */
@@ -32,35 +30,25 @@ export function Report() {
   const to = query.to ?? "";
   const { report, error } = useReport(from, to);
   const choose = (choice: object) => {
-    route(`${REPORT}?${new URLSearchParams({ from, to, ...choice })}`, true);
+    route(`/tasks/report?${new URLSearchParams({ from, to, ...choice })}`, true);
   };
   return (
     <>
-      <h1>Report</h1>
-      <div class="filters dates">
-        <label>
-          Submitted from (UTC)
-          <input
-            type="date"
-            value={from}
-            onChange={(event) => choose({ from: event.currentTarget.value })}
-          />
-        </label>
-        <label>
-          Submitted until (UTC)
-          <input
-            type="date"
-            value={to}
-            onChange={(event) => choose({ to: event.currentTarget.value })}
-          />
-        </label>
-      </div>
+      <PageHeading title="Report" summary="Outcomes and costs by task kind. Dates are in UTC.">
+        <div class="filter-bar">
+          <DateFilter label="Submitted from" value={from} onValue={(from) => choose({ from })} />
+          <DateFilter label="Submitted until" value={to} onValue={(to) => choose({ to })} />
+        </div>
+      </PageHeading>
       <Failure error={error} />
-      {report?.kinds.length === 0 && <p class="empty">No tasks were submitted in this period.</p>}
+      {report?.kinds.length === 0 && (
+        <EmptyState glyph="report" title="No tasks were submitted in this period." />
+      )}
+      {report && report.kinds.length > 0 && <Totals total={report.total} />}
       {report && report.kinds.length > 0 && (
         // biome-ignore lint/a11y/noNoninteractiveTabindex: a region that scrolls needs the keyboard
         <section class="scroll" aria-label="Tasks by kind" tabIndex={0}>
-          <table class="report">
+          <table class="report-table">
             <thead>
               <tr>
                 {COLUMNS.map((name) => (
@@ -83,8 +71,29 @@ export function Report() {
           </table>
         </section>
       )}
-      {!report && !error && <p class="quiet">Loading…</p>}
+      {!report && !error && <Loading />}
     </>
+  );
+}
+
+function Totals({ total }: { total: Schemas["ReportRow"] }) {
+  const { completed, cost_per_completed_usd_micros: unitCost } = total;
+  const finished = completed + total.failed + total.cancelled;
+  const figures = [
+    ["Tasks", (finished + total.open).toLocaleString("en")],
+    ["Completion rate", finished > 0 ? `${Math.floor((completed * 100) / finished)}%` : "–"],
+    ["Total cost", dollars(total.cost_usd_micros)],
+    ["Cost per completed task", unitCost != null ? dollars(unitCost) : "–"],
+  ];
+  return (
+    <dl class="key-figures">
+      {figures.map(([name, figure]) => (
+        <div key={name} class="surface">
+          <dt>{name}</dt>
+          <dd>{figure}</dd>
+        </div>
+      ))}
+    </dl>
   );
 }
 
@@ -95,14 +104,16 @@ function Row({ sum, children }: { sum: Schemas["ReportRow"]; children: Component
     <tr>
       <th scope="row">{children}</th>
       {[completed, sum.failed, sum.cancelled, sum.open].map((count, at) => (
-        <td key={COLUMNS[at + 1]}>{count.toLocaleString("en")}</td>
+        <td key={COLUMNS[at + 1]} class={count === 0 ? "quiet" : ""}>
+          {count.toLocaleString("en")}
+        </td>
       ))}
       <td>{dollars(cost)}</td>
       <td>{unitCost != null ? dollars(unitCost) : "–"}</td>
       <td title={`${sum.attempts_lost} of ${attempts} attempts failed or were handed back`}>
         {lost != null ? `${lost}%` : "–"}
       </td>
-      <td>{span(sum.waited_for_people_ms)}</td>
+      <td>{sum.waited_for_people_ms > 0 ? span(sum.waited_for_people_ms) : "–"}</td>
     </tr>
   );
 }

@@ -1,29 +1,27 @@
 // The schedules, with their next and last runs.
 
 import { useLocation } from "preact-iso";
+import { EmptyState, Loading, PageHeading } from "../components/page";
 import { ActionButton, Failure, State, Table, useTitle } from "../components/parts";
 import { pauseSchedule, resumeSchedule, triggerSchedule } from "../lib/actions";
 import { client, type Schemas, unwrap } from "../lib/api";
-import { useLive } from "../lib/live";
-import { sentence } from "../lib/text";
-
-/** Under `/tasks`, where the server returns the console for any path. */
-export const SCHEDULES = "/tasks/schedules";
+import { useNow, useUpdated } from "../lib/live";
+import { sentence, span } from "../lib/text";
 
 const COLUMNS = ["Name", "Starts", "Timing", "Next run", "Last run", "Actions"];
 
 export function Schedules() {
   useTitle("Schedules");
   const read = () => unwrap(client.GET("/v1/schedules"));
-  const { value, error, reload } = useLive("schedules", read, 3000);
+  const { value, error, reload } = useUpdated("schedules", read, { gapMs: 3000 });
   return (
-    <>
-      <h1>Schedules</h1>
+    <div class="schedules-page">
+      <PageHeading title="Schedules" />
       <Failure error={error} />
       {value?.schedules.length === 0 && (
-        <p class="empty">
-          No schedules. Create one with <code>standfast schedule apply</code>.
-        </p>
+        <EmptyState glyph="schedules" title="No schedules">
+          Create one with <code>standfast schedule apply</code>.
+        </EmptyState>
       )}
       {value && value.schedules.length > 0 && (
         <Table label="Schedules" columns={COLUMNS}>
@@ -32,8 +30,8 @@ export function Schedules() {
           ))}
         </Table>
       )}
-      {!value && !error && <p class="quiet">Loading…</p>}
-    </>
+      {!value && !error && <Loading />}
+    </div>
   );
 }
 
@@ -44,18 +42,21 @@ function Row({ schedule, onChange }: { schedule: Schemas["ScheduleView"]; onChan
   return (
     <tr>
       <th scope="row">{name}</th>
-      <td>{schedule.starts}</td>
-      <td>
+      <td data-label="Starts">{schedule.starts}</td>
+      <td data-label="Timing">
         {definition.cron ? (
           <>
-            <code>{definition.cron}</code> {definition.timezone}
+            <code>{definition.cron}</code>
+            <div class="quiet">{definition.timezone}</div>
           </>
         ) : (
           `Every ${definition.every}`
         )}
       </td>
-      <td>{paused ? <State name="paused" /> : next ? <Time at={next} /> : "None"}</td>
-      <td>{last_run ? <LastRun run={last_run} /> : "None"}</td>
+      <td data-label="Next run">
+        {paused ? <State name="paused" /> : next ? <NextRun at={next} /> : "None"}
+      </td>
+      <td data-label="Last run">{last_run ? <LastRun run={last_run} /> : "None"}</td>
       <td>
         <div class="buttons">
           <ActionButton
@@ -72,12 +73,25 @@ function Row({ schedule, onChange }: { schedule: Schemas["ScheduleView"]; onChan
   );
 }
 
+function NextRun({ at }: { at: string }) {
+  return (
+    <>
+      <Time at={at} />
+      <div class="quiet">in {span(Date.parse(at) - useNow(1000))}</div>
+    </>
+  );
+}
+
 function LastRun({ run }: { run: Schemas["ScheduledRun"] }) {
-  const task = run.task && <a href={`/tasks/${run.task}`}>{run.task}</a>;
+  const task = run.task && (
+    <a href={`/tasks/${run.task}`}>
+      <code>{run.task}</code>
+    </a>
+  );
   return (
     <>
       <Time at={run.time} />
-      <div>
+      <div class="quiet">
         {run.outcome === "skipped" && task ? (
           <>Skipped: {task} was unfinished</>
         ) : (
@@ -86,13 +100,13 @@ function LastRun({ run }: { run: Schemas["ScheduledRun"] }) {
           </>
         )}
       </div>
-      {run.error && <div>{run.error}</div>}
+      {run.error && <div class="failure">{run.error}</div>}
     </>
   );
 }
 
 /** A time with its own offset, which is that of the schedule's time zone. */
 function Time({ at }: { at: string }) {
-  const offset = /[+-]\d\d:\d\d/.exec(at.slice(19))?.[0] ?? "UTC";
+  const offset = /[+-]\d\d:\d\d/.exec(at.slice(19))?.[0].replace("+00:00", "") || "UTC";
   return <time dateTime={at}>{`${at.slice(0, 19).replace("T", " ")} ${offset}`}</time>;
 }

@@ -2,6 +2,7 @@
 
 import { useMemo, useState } from "preact/hooks";
 import { useLocation } from "preact-iso";
+import { PageHeading } from "../components/page";
 import { Command, Failure, useChange, useTitle } from "../components/parts";
 import { client, unwrap } from "../lib/api";
 import { parseJson } from "../lib/text";
@@ -35,31 +36,35 @@ export function Submit() {
     if (file) setText(await file.text());
   };
   return (
-    <form onSubmit={submit}>
-      <h1>Submit a plan</h1>
-      <label>
-        Load from file
-        <input
-          type="file"
-          accept=".json,.yaml,.yml"
-          onChange={(event) => void open(event.currentTarget.files)}
-        />
-      </label>
-      <label>
-        Plan (YAML or JSON)
+    <form class="submit-page" onSubmit={submit}>
+      <PageHeading title="Submit a plan" summary="Start a task from a YAML or JSON plan." />
+      <div class="plan-editor surface">
+        <div>
+          <label for="plan">Plan (YAML or JSON)</label>
+          <label class="button">
+            Load from file
+            <input
+              type="file"
+              class="visually-hidden"
+              accept=".json,.yaml,.yml"
+              onChange={(event) => void open(event.currentTarget.files)}
+            />
+          </label>
+        </div>
         <textarea
-          rows={22}
+          id="plan"
+          rows={20}
           value={text}
           spellcheck={false}
           onInput={(event) => setText(event.currentTarget.value)}
         />
-      </label>
-      <Command text="standfast submit plan.yaml" />
+      </div>
       <Failure error={error} />
-      <div class="buttons">
+      <div class="submit-actions">
         <button type="submit" class="primary" disabled={busy}>
           Submit
         </button>
+        <Command text="standfast submit plan.yaml" />
       </div>
     </form>
   );

@@ -1,198 +1,166 @@
 // The task list. Filters are stored in the URL, so that views can be shared.
 
-import { useState } from "preact/hooks";
+import { useEffect, useRef, useState } from "preact/hooks";
 import { useLocation } from "preact-iso";
-import { Ago, Failure, State, useTitle } from "../components/parts";
-import { filterOfMany, RewindManyButton } from "../dialogs/rewind-many";
+import { EmptyState, Loading, PageHeading } from "../components/page";
+import { Failure, useTitle } from "../components/parts";
+import { FilterBar, StateTabs } from "../components/task-filters";
+import { TaskTable } from "../components/task-table";
+import { type BulkAction, BulkDialog } from "../dialogs/bulk";
 import { client, entriesOf, type Schemas, unwrap } from "../lib/api";
-import { useLive } from "../lib/live";
-import { words } from "../lib/text";
+import type { Selection } from "../lib/bulk";
+import { useUpdated } from "../lib/live";
+import { linkTo } from "../lib/router";
+import { bulkFilterOf, filterOf, type ListFilter, queryOf } from "../lib/task-filter";
 
 type Task = Schemas["TaskView"];
 
-/** Enough to fill a window, so that the first view comes soon and is small. */
+/** Enough to fill a window, so that the first view is fast and small. */
 const FIRST = 50;
 const PAGE = 200;
-const STATES = [
-  "queued",
-  "running",
-  "waiting",
-  "blocked",
-  "cancelling",
-  "completed",
-  "failed",
-  "cancelled",
-];
-const REASONS = [
-  "any",
-  "approval",
-  "input",
-  "signal",
-  "timer",
-  "task",
-  "failures",
-  "worker_died",
-  "uncertain_effect",
-  "effect_changed",
-  "replay_mismatch",
-  "undo_failed",
-  "lease",
-  "limit",
-  "lease_expired",
-  "lease_data",
-  "stale_data",
-  "verification",
-  "taken",
-  "paused",
-];
-const TEXTS = [
-  { name: "text", label: "Search ID, goal or labels" },
-  { name: "kind", label: "Kind" },
-  { name: "owner", label: "Owner" },
-  { name: "label", label: "Label (key=value)" },
-];
 
 export function Tasks() {
   useTitle("Tasks");
   const { query, route } = useLocation();
-  const [pages, setPages] = useState(1);
-  const names = ["state", "waiting", ...TEXTS.map((text) => text.name)];
-  const filter = Object.fromEntries(
-    names.flatMap((name) => (query[name] ? [[name, query[name]] as const] : [])),
-  );
-  const key = new URLSearchParams(filter).toString();
-  const many = filterOfMany(filter);
-  // Text search is not indexed, so poll less often.
-  const pauseMs = (filter.text ? 10_000 : 2000) * pages;
-  const { value, error } = useLive(key, () => read(filter, pages), pauseMs);
-  const set = (name: string, choice: string) => {
-    const next = new URLSearchParams(filter);
-    if (choice === "") next.delete(name);
-    else next.set(name, choice);
-    setPages(1);
-    route(next.size > 0 ? `/?${next}` : "/", true);
+  const filter = filterOf(query);
+  const { value, isStale, error, reload, showMore } = useTasks(filter);
+  const tasks = value?.entries ?? [];
+  const selection = useSelection(filter, tasks);
+  const [opened, setOpened] = useState<{ action: BulkAction; selection: Selection }>();
+  const closeDialog = (hasRun: boolean) => {
+    setOpened(undefined);
+    if (!hasRun) return;
+    selection.clear();
+    reload();
   };
+  const change = (changes: ListFilter) => route(linkTo("/", { ...filter, ...changes }), true);
   return (
     <>
-      <h1>Tasks</h1>
-      {/* biome-ignore lint/a11y/useSemanticElements: `search` is too new for some browsers */}
-      <form class="filters" role="search" onSubmit={(event) => event.preventDefault()}>
-        <Choice
-          label="State"
-          value={query.state}
-          choices={STATES}
-          onChoice={(s) => set("state", s)}
-        />
-        <Choice
-          label="Hold reason"
-          value={query.waiting}
-          choices={REASONS}
-          onChoice={(reason) => set("waiting", reason)}
-        />
-        {TEXTS.map(({ name, label }) => (
-          <label key={name}>
-            {label}
-            <input
-              type="search"
-              value={query[name] ?? ""}
-              onChange={(event) => set(name, event.currentTarget.value.trim())}
-            />
-          </label>
-        ))}
-      </form>
+      <PageHeading title="Tasks" />
+      <StateTabs filter={filter} />
+      <FilterBar filter={filter} onChange={change} />
       <Failure error={error} />
-      {many && <RewindManyButton filter={many} />}
-      <ol class="tasks">
-        {value?.entries.map((task) => (
-          <Row key={task.id} task={task} />
-        ))}
-      </ol>
-      {value?.entries.length === 0 && !value.more && <Nothing filtered={key !== ""} />}
-      {value?.entries.length === 0 && value.more && (
-        <p class="empty">No matches among the most recent tasks.</p>
+      {!value && !error && <Loading />}
+      {tasks.length > 0 && (
+        <TaskTable {...{ tasks, isStale }} isSelected={selection.has} onSelect={selection.set} />
       )}
-      {value?.more && (
-        <button type="button" onClick={() => setPages(pages + 1)}>
-          Show more
-        </button>
-      )}
+      {value && tasks.length === 0 && !isStale && <NoTasks filter={filter} more={value.more} />}
+      <div class="list-end">
+        {value?.more && (
+          <button type="button" onClick={showMore}>
+            Show more
+          </button>
+        )}
+      </div>
+      <SelectionBar
+        selection={selection}
+        canWiden={value?.more === true && bulkFilterOf(filter) !== undefined}
+        onAction={(action) => setOpened({ action, selection: selection.capture() })}
+      />
+      {opened && <BulkDialog {...opened} onClose={closeDialog} />}
     </>
   );
 }
 
-function read({ label, ...rest }: Record<string, string>, pages: number) {
-  const enough = pages === 1 ? FIRST : (pages - 1) * PAGE;
-  const limit = Math.min(enough, PAGE);
-  const filter = { ...rest, ...(label && { label: [label] }), limit };
+/** Reads the list. The rows of the previous filter remain until the new ones arrive. */
+function useTasks(filter: ListFilter) {
+  const key = JSON.stringify(filter);
+  const [wanted, setWanted] = useState({ key, pages: 0 });
+  const pages = wanted.key === key ? wanted.pages : 0;
+  const { value, error, reload } = useUpdated(key, () => read(filter, pages));
+  useEffect(() => void (pages > 0 && reload()), [pages, reload]);
+  const previous = useRef(value);
+  if (value || error) previous.current = value;
+  const showMore = () => setWanted({ key, pages: pages + 1 });
+  return { value: previous.current, isStale: !value, error, reload, showMore };
+}
+
+function read(filter: ListFilter, pages: number) {
+  const enough = pages === 0 ? FIRST : pages * PAGE;
+  const parameters = { ...queryOf(filter), limit: Math.min(enough, PAGE) };
   const readPage = async (cursor: { cursor?: string }) => {
-    const query = { ...filter, ...cursor };
+    const query = { ...parameters, ...cursor };
     const page = await unwrap(client.GET("/v1/tasks", { params: { query } }));
     return { entries: page.tasks, next: page.next_cursor };
   };
-  return entriesOf<Task>(enough, readPage, pages);
+  return entriesOf<Task>(enough, readPage, pages + 1);
 }
 
-function Nothing({ filtered }: { filtered: boolean }) {
-  if (filtered) return <p class="empty">No tasks match these filters.</p>;
+/** The selected tasks, which stay selected when new ones push them out of the list. */
+function useSelection(filter: ListFilter, shown: Task[]) {
+  const key = JSON.stringify(filter);
+  const none = { key, tasks: new Map<string, Task>(), isAll: false };
+  const [state, setState] = useState(none);
+  if (state.key !== key) setState(none);
+  const { tasks, isAll } = state.key === key ? state : none;
+  return {
+    size: tasks.size,
+    isAll,
+    has: (task: Task) => isAll || tasks.has(task.id),
+    set(changed: Task[], isSelected: boolean) {
+      const next = new Map(isAll ? shown.map((task) => [task.id, task]) : tasks);
+      for (const task of changed) {
+        if (isSelected) next.set(task.id, task);
+        else next.delete(task.id);
+      }
+      setState({ key, tasks: next, isAll: false });
+    },
+    widen: () => setState({ key, tasks, isAll: true }),
+    clear: () => setState(none),
+    capture(): Selection {
+      const matching = isAll && bulkFilterOf(filter);
+      if (matching) return { filter: matching };
+      const current = new Map(shown.map((task) => [task.id, task]));
+      return { tasks: [...tasks.values()].map((task) => current.get(task.id) ?? task) };
+    },
+  };
+}
+
+interface SelectionBarProps {
+  selection: ReturnType<typeof useSelection>;
+  canWiden: boolean;
+  onAction: (action: BulkAction) => void;
+}
+
+function SelectionBar({ selection, canWiden, onAction }: SelectionBarProps) {
+  if (selection.size === 0) return null;
   return (
-    <p class="empty">
-      No tasks yet. <a href="/submit">Submit one</a>, or run{" "}
-      <code>standfast submit examples/release-notes.yaml</code>.
-    </p>
+    <section class="selection-bar" aria-label="Selection">
+      <strong role="status">
+        {selection.isAll ? "All matching tasks" : selection.size} selected
+      </strong>
+      {canWiden && !selection.isAll && (
+        <button type="button" class="ghost" onClick={selection.widen}>
+          Select all matching
+        </button>
+      )}
+      <button type="button" class="ghost" onClick={selection.clear}>
+        Clear
+      </button>
+      <div>
+        <button type="button" onClick={() => onAction("retry")}>
+          Retry failed steps…
+        </button>
+        <button type="button" class="danger" onClick={() => onAction("cancel")}>
+          Cancel tasks…
+        </button>
+      </div>
+    </section>
   );
 }
 
-interface ChoiceProps {
-  label: string;
-  value: string | undefined;
-  choices: string[];
-  onChoice: (choice: string) => void;
-}
-
-function Choice({ label, value, choices, onChoice }: ChoiceProps) {
+function NoTasks({ filter, more }: { filter: ListFilter; more: boolean }) {
+  if (more) return <EmptyState glyph="search" title="No matches among the most recent tasks" />;
+  if (Object.keys(filter).length > 0) {
+    return (
+      <EmptyState glyph="search" title="No tasks match these filters">
+        <a href="/">Show all tasks</a>
+      </EmptyState>
+    );
+  }
   return (
-    <label>
-      {label}
-      <select value={value ?? ""} onChange={(event) => onChoice(event.currentTarget.value)}>
-        <option value="">–</option>
-        {choices.map((choice) => (
-          <option key={choice} value={choice}>
-            {words(choice)}
-          </option>
-        ))}
-      </select>
-    </label>
+    <EmptyState glyph="tasks" title="No tasks yet">
+      Start one from your code, or <a href="/submit">submit a plan</a>. It will appear here.
+    </EmptyState>
   );
-}
-
-function Row({ task }: { task: Task }) {
-  const { steps } = task;
-  const ended = [steps.succeeded, steps.failed, steps.skipped, steps.cancelled];
-  const settled = ended.reduce<number>((sum, count) => sum + (count ?? 0), 0);
-  return (
-    <li>
-      <a href={`/tasks/${task.id}`}>
-        <State name={task.state} />
-        <span class="name">
-          {task.goal || task.kind}
-          <small>
-            {task.kind} · {task.id} · {task.owner}
-          </small>
-        </span>
-        <span class="quiet">{why(task)}</span>
-        <progress value={settled} max={steps.total} title={`${settled} of ${steps.total} steps`} />
-        <span class="quiet age">
-          <Ago at={task.created_at} />
-        </span>
-      </a>
-    </li>
-  );
-}
-
-function why(task: Task): string {
-  const [hold] = task.holds ?? [];
-  if (hold) return `${hold.step ? `${hold.step}: ` : ""}${hold.message}`;
-  if (task.pause) return "paused";
-  if (task.failure) return task.failure.message;
-  return task.waiting_for ? `waiting: ${words(task.waiting_for)}` : "";
 }

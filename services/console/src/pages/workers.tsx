@@ -1,29 +1,29 @@
-// The queues and the online workers.
+// The queues and the online workers. These are gauges, which change without events, so they poll.
 
 import { Limits } from "../components/limits";
+import { EmptyState, PageHeading } from "../components/page";
 import { Failure, Table, useTitle } from "../components/parts";
 import { Queues } from "../components/queues";
 import { client, unwrap } from "../lib/api";
 import { useLive } from "../lib/live";
+import { useSession } from "../lib/session";
 
 const COLUMNS = ["Worker", "Host", "PID", "Load", "Queues", "Handlers", "Principal"];
 
 export function Workers() {
   useTitle("Queues and workers");
   const { value, error } = useLive("workers", () => unwrap(client.GET("/v1/workers")), 3000);
-  const session = useLive("session", () => unwrap(client.GET("/v1/session")), 60_000);
-  const isAdmin = session.value?.roles.includes("admin") ?? false;
+  const isAdmin = useSession()?.roles.includes("admin") ?? false;
   return (
-    <>
-      <h1>Queues and workers</h1>
+    <div class="workers-page">
+      <PageHeading title="Queues and workers" />
       <Queues isAdmin={isAdmin} />
-      {isAdmin && <Limits />}
       <h2>Workers</h2>
       <Failure error={error} />
       {value?.workers.length === 0 && (
-        <p class="empty">
-          No workers are online. Start one: <code>standfast worker --queue default</code>
-        </p>
+        <EmptyState glyph="workers" title="No workers are online">
+          Start one with <code>standfast worker --queue default</code>.
+        </EmptyState>
       )}
       {value && value.workers.length > 0 && (
         <Table label="Workers" columns={COLUMNS}>
@@ -35,7 +35,7 @@ export function Workers() {
               <td>{worker.host}</td>
               <td>{worker.pid}</td>
               <td>
-                {worker.concurrency ? `${worker.running ?? 0} of ${worker.concurrency}` : "unknown"}
+                <Load running={worker.running ?? 0} slots={worker.concurrency} />
               </td>
               <td>
                 {worker.queues.join(", ")}
@@ -49,6 +49,17 @@ export function Workers() {
           ))}
         </Table>
       )}
-    </>
+      {isAdmin && <Limits />}
+    </div>
+  );
+}
+
+function Load({ running, slots }: { running: number; slots: number | null | undefined }) {
+  if (!slots) return <span class="quiet">Unknown</span>;
+  return (
+    <span class="worker-load">
+      <progress value={running} max={slots} aria-hidden="true" />
+      {running} of {slots}
+    </span>
   );
 }

@@ -1,0 +1,71 @@
+// The header of every page.
+
+import { useLocation } from "preact-iso";
+import { client, unwrap } from "../lib/api";
+import { useInbox } from "../lib/inbox";
+import { useSession } from "../lib/session";
+import { Glyph } from "./glyph";
+import { Failure, useChange } from "./parts";
+
+/** The badge counts no further, because inbox items can be large. */
+const BADGE_MAX = 20;
+const PAGES = [
+  { href: "/", name: "Tasks", glyph: "tasks" },
+  { href: "/inbox", name: "Inbox", glyph: "inbox" },
+  { href: "/workers", name: "Workers", glyph: "workers" },
+  { href: "/tasks/schedules", name: "Schedules", glyph: "schedules" },
+  { href: "/tasks/report", name: "Report", glyph: "report" },
+] as const;
+
+export function Brand() {
+  return (
+    <span class="brand">
+      <img src="/console/icon.svg" alt="" width={22} height={22} />
+      Standfast
+    </span>
+  );
+}
+
+export function Navigation({ onSignOut }: { onSignOut: () => void }) {
+  const { path } = useLocation();
+  const session = useSession();
+  const { error, run } = useChange();
+  const isListed = PAGES.some(({ href }) => href === path);
+  const current = !isListed && path.startsWith("/tasks/") ? "/" : path;
+  const signOut = async () => {
+    if (await run(() => unwrap(client.DELETE("/v1/session")))) onSignOut();
+  };
+  return (
+    <header class="shell">
+      <Brand />
+      <nav aria-label="Pages">
+        {PAGES.map(({ href, name, glyph }) => (
+          <a key={href} href={href} aria-current={current === href ? "page" : undefined}>
+            <Glyph name={glyph} />
+            {name}
+            {href === "/inbox" && <InboxBadge />}
+          </a>
+        ))}
+      </nav>
+      <div class="account">
+        <Failure error={error} />
+        <span class="principal">{session?.principal}</span>
+        {session?.by_token && (
+          <button type="button" onClick={signOut}>
+            Sign out
+          </button>
+        )}
+        <a class="button" href="/submit">
+          <Glyph name="plus" />
+          New task
+        </a>
+      </div>
+    </header>
+  );
+}
+
+function InboxBadge() {
+  const { value } = useInbox({}, BADGE_MAX);
+  if (!value?.entries.length) return null;
+  return <span class="inbox-count">{`${value.entries.length}${value.more ? "+" : ""}`}</span>;
+}
