@@ -1,6 +1,7 @@
+// The shared styles come first, so that those of components override them.
+import "./style.css";
 import { render } from "preact";
 import { App } from "./app";
-import "./style.css";
 
 const root = document.getElementById("app");
 if (root) render(<App />, root);

@@ -2,6 +2,7 @@
 
 import { client, type Schemas, unwrap } from "../lib/api";
 import { useLive } from "../lib/live";
+import { Diff } from "./diff";
 import { Failure } from "./parts";
 
 type Question = Schemas["Question"];
@@ -30,12 +31,12 @@ function LoadedDiffs({ question: { task, step, digest } }: { question: Question 
       {value?.has_earlier_changes && (
         <p>Earlier changes are not shown. They are among the task's artifacts.</p>
       )}
-      {value?.diffs?.map((one) => (
-        <details key={one.step} open>
-          <summary>Changes by {one.step}</summary>
-          <pre>{one.diff}</pre>
-        </details>
-      ))}
+      {/* biome-ignore lint/a11y/noNoninteractiveTabindex: a region that scrolls needs the keyboard */}
+      <section class="diffs" aria-label="Workspace changes" tabIndex={0}>
+        {value?.diffs?.map((one) => (
+          <Diff key={one.step} text={one.diff} by={one.step} />
+        ))}
+      </section>
     </>
   );
 }

@@ -3,54 +3,70 @@
 import { useState } from "preact/hooks";
 import { escalate, renew } from "../lib/actions";
 import { client, type Schemas, unwrap } from "../lib/api";
-import { json, option, parseJson, sentence, words } from "../lib/text";
+import { json, minute, option, parseJson, sentence, words } from "../lib/text";
 import { Diffs, StandingOption, standingCommand } from "./approval";
+import { Exception } from "./exception";
 import { fieldsOf, SchemaForm } from "./form";
 import { LeaseButton } from "./lease";
 import { ActionButton, Ago, Command, Failure, useChange } from "./parts";
+import { Value } from "./value";
 import "../styles/hold.css";
 
 /** Hold reasons that renewing the lease also resolves. */
 const RENEWED = new Set(["limit", "lease_expired"]);
 
+const TITLES: Record<string, string> = {
+  approval: "Approval needed",
+  input: "Input needed",
+  failures: "Step failed",
+  signal: "Waiting for a signal",
+  timer: "Waiting for a timer",
+  task: "Waiting for child tasks",
+  limit: "Limit reached",
+  taken: "Taken over",
+};
+
 interface HoldProps {
   task: string;
   hold: Schemas["HoldView"];
   question?: Schemas["Question"] | null | undefined;
+  /** The exception that caused the hold. */
+  error?: Schemas["ErrorDetails"] | null | undefined;
   onAnswered: () => void;
 }
 
-export function Hold({ task, hold, question, onAnswered }: HoldProps) {
+export function Hold({ task, hold, question, error, onAnswered }: HoldProps) {
   const [chosen, setChosen] = useState<Schemas["AnswerView"]>();
   const answered = () => {
     setChosen(undefined);
     onAnswered();
   };
   return (
-    <section class="hold" aria-label={`${hold.step ?? "the task"}: ${words(hold.reason)}`}>
+    <section
+      class={`hold ${hold.class === "blocked" ? "is-blocked" : ""}`}
+      aria-label={`${hold.step ?? "the task"}: ${words(hold.reason)}`}
+    >
       <h3>
+        {TITLES[hold.reason] ?? sentence(hold.reason)}{" "}
         {hold.step && (
           <a href={`/tasks/${task}?step=${encodeURIComponent(hold.step)}`}>
             <code>{hold.step}</code>
           </a>
         )}{" "}
-        {words(hold.reason)}
         <small>
           for <Ago at={hold.since} />
         </small>
       </h3>
-      {question ? <Card question={question} /> : <p class="text">{hold.message}</p>}
+      {question && <Card question={question} />}
+      {!question && error && <Exception message={hold.message} details={error} />}
+      {!question && !error && <p class="text">{hold.message}</p>}
       {question && <Diffs question={question} />}
-      <p class="quiet">
-        {hold.ends_by.length > 0 && `Can be resolved by ${hold.ends_by.join(", ")}. `}
-        {hold.deadline && `Expires at ${hold.deadline}${hold.then ? ` (${hold.then})` : ""}.`}
-      </p>
       <div class="buttons">
         {hold.answers?.map((answer) => (
           <button
             type="button"
             key={answer.answer}
-            class={answer.answer === "approve" ? "primary" : ""}
+            class={answer.answer === (question ? "approve" : hold.suggested) ? "primary" : ""}
             aria-expanded={chosen?.answer === answer.answer}
             title={answer.effect}
             onClick={() => setChosen(answer)}
@@ -64,6 +80,11 @@ export function Hold({ task, hold, question, onAnswered }: HoldProps) {
         {!hold.step && RENEWED.has(hold.reason) && (
           <LeaseButton task={task} title="Renew" change={renew} onDone={onAnswered} />
         )}
+        <small>
+          {hold.ends_by.length > 0 && `Can be resolved by ${hold.ends_by.join(", ")}. `}
+          {hold.deadline &&
+            `Expires at ${minute(hold.deadline)}${hold.then ? ` (${hold.then})` : ""}.`}
+        </small>
       </div>
       {chosen && (
         <Answer
@@ -82,16 +103,21 @@ function Card({ question }: { question: Schemas["Question"] }) {
   const { asked } = question;
   const card = record(asked.card);
   const effect = record(asked.effect);
+  const hasDiffs = "workspace" in record(card.artifacts);
+  // The diffs are displayed in full below the card.
+  const artifacts = Object.entries(record(card.artifacts))
+    .filter(([name]) => !(hasDiffs && /^workspace$|\/workspace\.diff$/.test(name)))
+    .map(([name, digest]) => `${name} (${String(digest).slice(0, 12)})`);
   const rows: [string, unknown][] = [
     ["Summary", card.says],
     ["Target", effect.target],
     ["Effect class", effect.class],
     ["Scope", card.scope],
-    ["Evidence", card.evidence],
+    ["Evidence", hasDiffs && card.evidence === "workspace" ? undefined : card.evidence],
     ["Unknowns", card.uncertain],
     ["Consequences", card.consequences],
     ["Undo", asked.effect && (question.undo ?? "Not available")],
-    ["Artifacts", card.artifacts],
+    ["Artifacts", artifacts.length > 0 ? artifacts : undefined],
     ["Reapproval reason", card.reason],
     ["Modified by", card.modified_by],
   ];
@@ -100,19 +126,23 @@ function Card({ question }: { question: Schemas["Question"] }) {
     <dl class="card">
       {rows.map(([name, value]) => value != null && <Row key={name} name={name} value={value} />)}
       {question.reason === "approval" && (
-        <Row name="Will run" value={`${asked.handler} ${json(asked.input)}`} exact />
+        <>
+          <dt>Will run</dt>
+          <dd>
+            <Value value={asked.input} prefix={`${asked.handler} `} isExact />
+          </dd>
+        </>
       )}
       {question.quorum > 1 && <Row name="Approvals" value={quorum} />}
     </dl>
   );
 }
 
-function Row({ name, value, exact }: { name: string; value: unknown; exact?: boolean }) {
-  const text = stated(value);
+function Row({ name, value }: { name: string; value: unknown }) {
   return (
     <>
       <dt>{name}</dt>
-      <dd>{exact ? <pre>{text}</pre> : text}</dd>
+      <dd>{stated(value)}</dd>
     </>
   );
 }

@@ -1,8 +1,9 @@
 // A task's budget and permissions, with controls to change them.
 
-import { useState } from "preact/hooks";
-import { narrow, renew, revoke } from "../lib/actions";
+import { useEffect, useState } from "preact/hooks";
+import { narrow, renew, revoke, revokeStanding } from "../lib/actions";
 import { client, type Schemas, unwrap } from "../lib/api";
+import { useLive } from "../lib/live";
 import { amount, costs, minute, span, words } from "../lib/text";
 import { ActionButton, ActionDialog, Failure, useChange } from "./parts";
 
@@ -24,16 +25,18 @@ export function Lease({ lease, isOpen, onChange }: LeaseProps) {
   const others = Object.entries(lease.spent_micros).filter(([meter]) => !named.has(meter));
   const more = costs(Object.fromEntries(others));
   if (!lease.leased) {
-    if (!isOpen) return null;
     return (
-      <div class="no-lease">
+      <div class="lease surface">
         <span class="quiet">This task has no lease and runs with its submitter's permissions.</span>
-        <LeaseButton {...{ task, change: narrow }} title="Set limits" onDone={onChange} />
+        {isOpen && (
+          <LeaseButton {...{ task, change: narrow }} title="Set limits" onDone={onChange} />
+        )}
+        {more.length > 0 && <p>Usage: {more.join(" · ")}</p>}
       </div>
     );
   }
   return (
-    <section class="lease" aria-label="Budget and permissions">
+    <section class="lease surface" aria-label="Budget and permissions">
       <h2>Budget and permissions</h2>
       {isOpen && (
         <div class="buttons">
@@ -43,7 +46,7 @@ export function Lease({ lease, isOpen, onChange }: LeaseProps) {
         </div>
       )}
       <dl class="terms">
-        <Term name={lease.over ? "Expired" : "Expires"} value={end(lease)} />
+        <Term name={lease.over && isOpen ? "Expired" : "Expires"} value={end(lease)} />
         <Term name="Allowed tools" value={tools?.join(", ") || "any"} />
         <Term name="Allowed side effects" value={effects ? effects.join(", ") || "none" : "any"} />
         {more.length > 0 && <Term name="Other usage" value={more.join(" · ")} />}
@@ -53,7 +56,31 @@ export function Lease({ lease, isOpen, onChange }: LeaseProps) {
           <Limit key={limit.meter} limit={limit} />
         ))}
       </ul>
+      {isOpen && lease.standing?.length ? <StandingApprovals lease={lease} /> : null}
     </section>
+  );
+}
+
+function StandingApprovals({ lease }: { lease: View }) {
+  const params = { path: { id: lease.task } };
+  const read = () => unwrap(client.GET("/v1/tasks/{id}/standing-approvals", { params }));
+  const { value, error, reload } = useLive(`${lease.task} standing`, read, 3000, () => undefined);
+  useEffect(reload, [lease]);
+  return (
+    <ul class="limits" aria-label="Standing approvals">
+      {value?.items.map(({ tool, by }) => (
+        <li key={`${tool} ${by}`}>
+          <strong>{tool}</strong>
+          <span>Always approved by {by}</span>
+          <ActionButton action={revokeStanding(lease.task, tool)} onDone={reload} />
+        </li>
+      ))}
+      {error && (
+        <li>
+          <Failure error={error} />
+        </li>
+      )}
+    </ul>
   );
 }
 

@@ -18,23 +18,29 @@ interface CorrectProps {
 
 export function CorrectButton(props: CorrectProps) {
   const [isOpen, setOpen] = useState(false);
-  const close = () => setOpen(false);
-  const title = props.step ? "Correct output" : "Correct input";
-  const corrected = () => {
-    close();
-    props.onDone();
-  };
   return (
     <>
       <button type="button" onClick={() => setOpen(true)}>
-        {title}
+        {titleOf(props)}
       </button>
-      {isOpen && (
-        <Dialog title={title} onClose={close}>
-          <CorrectForm {...props} title={title} onDone={corrected} onCancel={close} />
-        </Dialog>
-      )}
+      {isOpen && <CorrectDialog {...props} onClose={() => setOpen(false)} />}
     </>
+  );
+}
+
+function titleOf({ step }: CorrectProps): string {
+  return step ? "Correct output" : "Correct input";
+}
+
+function CorrectDialog({ onClose, ...props }: CorrectProps & { onClose: () => void }) {
+  const corrected = () => {
+    onClose();
+    props.onDone();
+  };
+  return (
+    <Dialog title={titleOf(props)} onClose={onClose}>
+      <CorrectForm {...props} title={titleOf(props)} onDone={corrected} onCancel={onClose} />
+    </Dialog>
   );
 }
 

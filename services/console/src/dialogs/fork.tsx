@@ -2,12 +2,13 @@
 
 import { useState } from "preact/hooks";
 import { useLocation } from "preact-iso";
+import { Icon } from "../components/icon";
 import { Command, Dialog, Failure, useChange } from "../components/parts";
 import { client, type Schemas, unwrap } from "../lib/api";
 import { useLive } from "../lib/live";
 import { json, option, readValue } from "../lib/text";
 import { Checkpoints } from "./rewind";
-import { namesOf } from "./rewind-plan";
+import { type Line, namesOf, Preview } from "./rewind-plan";
 
 /** The option value for the latest checkpoint. */
 const NOW = "";
@@ -16,28 +17,31 @@ interface ForkProps {
   id: string;
   /** The steps that have settled. */
   steps: string[];
+  /** The preselected step. */
+  after?: string | undefined;
 }
 
-export function ForkButton({ id, steps }: ForkProps) {
+export function ForkButton({ id, title, steps, after }: ForkProps & { title: string }) {
   const [opened, setOpened] = useState<string[]>();
   const close = () => setOpened(undefined);
   return (
     <>
       <button type="button" onClick={() => setOpened(steps)}>
-        Fork
+        <Icon name="fork" />
+        {title}
       </button>
       {opened && (
         <Dialog title="Fork" onClose={close}>
-          <ForkForm id={id} steps={opened} onCancel={close} />
+          <ForkForm id={id} steps={opened} after={after} onCancel={close} />
         </Dialog>
       )}
     </>
   );
 }
 
-function ForkForm({ id, steps, onCancel }: ForkProps & { onCancel: () => void }) {
+function ForkForm({ id, steps, after = NOW, onCancel }: ForkProps & { onCancel: () => void }) {
   const { route } = useLocation();
-  const [from, setFrom] = useState(NOW);
+  const [from, setFrom] = useState(after);
   const [name, setName] = useState("");
   const [text, setText] = useState("");
   const { busy, error, run } = useChange();
@@ -84,10 +88,7 @@ function ForkForm({ id, steps, onCancel }: ForkProps & { onCancel: () => void })
         New value (JSON or text)
         <input value={text} onInput={(event) => setText(event.currentTarget.value)} />
       </label>
-      <h3>Preview</h3>
-      <pre class="plan" aria-live="polite">
-        {plan.value ? linesOf(plan.value).join("\n") : "…"}
-      </pre>
+      <Preview lines={plan.value && linesOf(plan.value)} />
       <Command text={`standfast fork ${id}${options.filter(Boolean).join("")}`} />
       <Failure error={error ?? plan.error} />
       <div class="buttons">
@@ -103,17 +104,17 @@ function ForkForm({ id, steps, onCancel }: ForkProps & { onCancel: () => void })
 }
 
 /** Formats the preview. */
-function linesOf({ kept, steps, effects, continues }: Schemas["ForkPlan"]): string[] {
-  const known = effects.map(({ step, name, uncertain }) => {
+function linesOf({ kept, steps, effects, continues }: Schemas["ForkPlan"]): Line[] {
+  const known = effects.map(({ step, name, uncertain }): Line => {
     const what = uncertain ? "outcome unknown" : "not sent again";
-    return `Inherit  effect ${name} of ${step} (${what})`;
+    return ["Inherit", `effect ${name} of ${step} (${what})`];
   });
   return [
-    `Keep     ${namesOf(kept)}`,
-    `Run      ${namesOf(steps)}`,
+    ["Keep", namesOf(kept)],
+    ["Run", namesOf(steps)],
     ...known,
     ...(continues
-      ? ["Warning  this task is still active, so both will run the remaining steps"]
+      ? [["Warning", "this task is still active, so both will run the remaining steps"] as Line]
       : []),
   ];
 }

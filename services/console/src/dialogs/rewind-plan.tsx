@@ -67,10 +67,7 @@ export function RewindPlanForm(props: RewindPlanFormProps) {
   return (
     <form onSubmit={submit}>
       {children}
-      <h3>Preview</h3>
-      <pre class="plan" aria-live="polite">
-        {plan.value ? linesOf(plan.value).join("\n") : "…"}
-      </pre>
+      <Preview lines={plan.value && linesOf(plan.value)} />
       <Undo effects={plan.value?.effects ?? []} chosen={undo} onChoose={setUndo} />
       <Tasks tasks={plan.value?.tasks ?? []} chosen={tasks} onChoose={setTasks} />
       <label>
@@ -121,32 +118,49 @@ function Undo({ effects, chosen, onChoose }: UndoProps) {
   );
 }
 
-/** Formats the preview. */
-function linesOf(plan: RewindPlan): string[] {
+/** An action of a preview, and what it applies to. */
+export type Line = [verb: string, object: string];
+
+export function Preview({ lines }: { lines: Line[] | undefined }) {
+  return (
+    <>
+      <h3>Preview</h3>
+      <div class="preview" aria-live="polite">
+        {!lines && "…"}
+        {lines?.map(([verb, object]) => (
+          <p key={verb + object}>
+            <strong>{verb}</strong> <span>{object}</span>
+          </p>
+        ))}
+      </div>
+    </>
+  );
+}
+
+function linesOf(plan: RewindPlan): Line[] {
   const { steps, resumed = [], withdrawn = [], kept, effects, tasks = [], reopens } = plan;
   const rerun = steps.filter((step) => !resumed.includes(step));
-  const [undone, stays] = [true, false].map((wanted) =>
-    effects
-      .filter((effect) => (effect.undone ?? false) === wanted)
-      .map(({ step, name }) => `effect ${name} of ${step}`),
-  );
-  return [
-    ...(undone ?? []).map((effect) => `Undo      ${effect} (may be sent again)`),
-    ...(resumed.length > 0 ? [`Resume    ${namesOf(resumed)}`] : []),
-    ...(rerun.length > 0 || resumed.length === 0 ? [`Rerun     ${namesOf(rerun)}`] : []),
-    ...(withdrawn.length > 0 ? [`Withdraw  ${namesOf(withdrawn)}`] : []),
-    ...(kept > 0 ? [`Keep      ${plural(kept, "step")}`] : []),
-    ...(stays ?? []).map((effect) => `Keep      ${effect} (not sent again)`),
-    ...tasks.map(({ step, total, open, choice }) => {
-      const children = `${plural(total, "child task")} of ${step}`;
-      if (choice === "adopt") return `Reuse     ${children}`;
-      if (open === 0) return `Rerun     ${children} (side effects are kept)`;
-      return choice === "keep"
-        ? `Detach    ${open} of ${children}, then rerun all`
-        : `Cancel    ${open} of ${children}, then rerun all`;
-    }),
-    ...(reopens ? ["Reopen    the finished task"] : []),
-  ];
+  const lines: Line[] = [];
+  for (const { step, name } of effects.filter(({ undone }) => undone)) {
+    lines.push(["Undo", `effect ${name} of ${step} (may be sent again)`]);
+  }
+  if (resumed.length > 0) lines.push(["Resume", namesOf(resumed)]);
+  if (rerun.length > 0 || resumed.length === 0) lines.push(["Rerun", namesOf(rerun)]);
+  if (withdrawn.length > 0) lines.push(["Withdraw", namesOf(withdrawn)]);
+  if (kept > 0) lines.push(["Keep", plural(kept, "step")]);
+  for (const { step, name } of effects.filter(({ undone }) => !undone)) {
+    lines.push(["Keep", `effect ${name} of ${step} (not sent again)`]);
+  }
+  lines.push(...tasks.map(childrenLine));
+  if (reopens) lines.push(["Reopen", "the finished task"]);
+  return lines;
+}
+
+function childrenLine({ step, total, open, choice }: Schemas["RewoundTasks"]): Line {
+  const children = `${plural(total, "child task")} of ${step}`;
+  if (choice === "adopt") return ["Reuse", children];
+  if (open === 0) return ["Rerun", `${children} (side effects are kept)`];
+  return [choice === "keep" ? "Detach" : "Cancel", `${open} of ${children}, then rerun all`];
 }
 
 /** Names steps, as many as fit. */

@@ -1,6 +1,7 @@
 // The dialog for rewinding to a step or checkpoint.
 
 import { useState } from "preact/hooks";
+import { Icon } from "../components/icon";
 import { Dialog } from "../components/parts";
 import { client, type Schemas, unwrap } from "../lib/api";
 import { useLive } from "../lib/live";
@@ -18,7 +19,10 @@ export function stepsBack(task: Schemas["TaskView"], steps: Schemas["StepView"][
     (task.steps.failed ?? 0) > 0 ||
     task.holds?.some(({ reason }) => reason === "failures");
   const begun = steps.filter(
-    (step) => !step.finally && (step.attempt > 0 || !/^(pending|ready)$/.test(step.state)),
+    (step) =>
+      !step.finally &&
+      step.skip_reason !== "withdrawn" &&
+      (step.attempt > 0 || !/^(pending|ready)$/.test(step.state)),
   );
   return [...(hasFailed ? [FAILED] : []), ...begun.map(({ id }) => id)];
 }
@@ -42,6 +46,7 @@ export function RewindButton({ id, title, steps, onDone }: RewindProps) {
   return (
     <>
       <button type="button" onClick={() => setOpened(steps)}>
+        <Icon name="rewind" />
         {title}
       </button>
       {opened && (

@@ -197,6 +197,17 @@ export function revoke(id: string): Action {
   };
 }
 
+export function revokeStanding(id: string, name: string): Action {
+  const params = { path: { id, name } };
+  return {
+    title: "Require approval",
+    says: `Revokes the standing approval, so that later calls of ${name} ask again.`,
+    fields: [],
+    command: () => `standfast standing revoke ${id} ${name}`,
+    run: () => unwrap(client.DELETE("/v1/tasks/{id}/standing-approvals/{name}", { params })),
+  };
+}
+
 /** The fields have the names of the options, some of which are repeated. */
 function changeOf(lease: Lease, action: "renew" | "narrow"): Omit<Action, "title" | "says"> {
   const limits = (lease.limits ?? []).flatMap(({ meter, limit_micros: most }) =>

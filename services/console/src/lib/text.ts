@@ -20,6 +20,19 @@ export function span(ms: number): string {
   return `${Math.floor(ms / large)} ${largeName}${rest > 0 ? ` ${rest} ${smallName}` : ""}`;
 }
 
+/** Like `span`, but precise enough for steps: `12 ms`, `4.1 s`, `3 min 20 s`. */
+export function duration(ms: number): string {
+  if (ms < SECOND) return `${Math.max(Math.round(ms), 0)} ms`;
+  if (ms < MINUTE) return `${(Math.floor(ms / 100) / 10).toFixed(1)} s`;
+  const seconds = Math.floor((ms % MINUTE) / SECOND);
+  return ms < HOUR && seconds > 0 ? `${span(ms)} ${seconds} s` : span(ms);
+}
+
+/** A time to the second: `2026-12-24 13:10:05 UTC`. */
+export function second(at: string): string {
+  return `${at.slice(0, 19).replace("T", " ")} UTC`;
+}
+
 /** A time to the minute: `2026-12-24 13:10 UTC`. */
 export function minute(at: string): string {
   return `${at.slice(0, 16).replace("T", " ")} UTC`;

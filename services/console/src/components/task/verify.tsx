@@ -1,8 +1,8 @@
 // Controls to verify and repair a task's history.
 
 import { useState } from "preact/hooks";
-import { client, type Schemas, unwrap } from "../lib/api";
-import { Failure, useChange } from "./parts";
+import { client, type Schemas, unwrap } from "../../lib/api";
+import { Failure, useChange } from "../parts";
 
 type Report = Schemas["VerifyReport"];
 
@@ -19,7 +19,7 @@ export function Verify({ id, onRepaired }: { id: string; onRepaired: () => void 
     onRepaired();
   };
   return (
-    <div>
+    <div class="verify">
       <button type="button" disabled={busy} onClick={() => run(check)}>
         Verify
       </button>{" "}

@@ -1,0 +1,186 @@
+// What matters now: open holds, the error or result, or the work in progress, beside the input.
+
+import { useEffect, useState } from "preact/hooks";
+import { CorrectButton } from "../../dialogs/correct";
+import { stepsBack } from "../../dialogs/rewind";
+import type { Schemas } from "../../lib/api";
+import { useLive } from "../../lib/live";
+import { useChunks } from "../../lib/task/chunks";
+import { needsOperator, POLL_MS, readInput } from "../../lib/task/follow";
+import { type Step, stateOf } from "../../lib/task/history";
+import { taskLink } from "../../lib/task/links";
+import { json, plural, second, words } from "../../lib/text";
+import { Exception } from "../exception";
+import { Hold } from "../hold";
+import { StateIcon } from "../icon";
+import { Failure } from "../parts";
+import { Value } from "../value";
+import type { TaskProps } from "./header";
+
+/** Further holds are shown on request, so that they do not bury the trace. */
+const HOLDS_AT_FIRST = 3;
+const ACTIVE_MAX = 3;
+/** The end of a step's streamed text that fits on its line. */
+const TAIL_CHARS = 160;
+
+export function Attention(props: TaskProps) {
+  const { task, holds, result } = props.summary;
+  const error = result?.error;
+  // A step's failure is displayed in its hold, together with the ways to resolve it.
+  const isInHold = (error?.task ?? task.id) === task.id && holds.length > 0;
+  return (
+    <div class="attention">
+      <div>
+        <Holds {...props} />
+        {task.state === "completed" && result && <Result output={result.output} />}
+        {error && !isInHold && <TaskError task={task} error={error} />}
+        {!task.ended_at && holds.length === 0 && !error && <Activity {...props} />}
+      </div>
+      <Input {...props} />
+    </div>
+  );
+}
+
+function Holds({ summary, trace, onChange }: TaskProps) {
+  const { task, explain, holds, questions } = summary;
+  const [isExpanded, setExpanded] = useState(false);
+  const shown = isExpanded ? holds : holds.slice(0, HOLDS_AT_FIRST);
+  const total = explain.why.holds?.filter(needsOperator).length ?? 0;
+  const errorOf = ({ step, reason }: Schemas["HoldView"]) =>
+    reason === "failures" ? trace.steps.find(({ id }) => id === step)?.failure?.error : undefined;
+  return (
+    <>
+      {shown.map((hold) => (
+        <Hold
+          key={`${hold.step} ${hold.reason} ${hold.since}`}
+          {...{ task: task.id, hold, error: errorOf(hold) }}
+          question={questions.get(hold.step ?? "")}
+          onAnswered={onChange}
+        />
+      ))}
+      {total > shown.length && (
+        <p class="quiet">
+          Showing {shown.length} of {plural(total, "hold")}.{" "}
+          {holds.length > shown.length && (
+            <button type="button" onClick={() => setExpanded(true)}>
+              Show more holds
+            </button>
+          )}
+        </p>
+      )}
+    </>
+  );
+}
+
+function Result({ output }: { output: unknown }) {
+  return (
+    <section class="box surface" aria-label="Result">
+      <h2>Result</h2>
+      {output == null ? <p class="quiet">The task returned no value.</p> : <Value value={output} />}
+    </section>
+  );
+}
+
+function TaskError({ task, error }: { task: Schemas["TaskView"]; error: Schemas["TaskError"] }) {
+  const { stop } = task;
+  if (task.state === "cancelled" && stop) {
+    return (
+      <section class="box surface" aria-label="Cancellation">
+        <h2>Cancelled</h2>
+        <p>
+          By {stop.by} at {second(stop.at)}, in {stop.mode} mode
+          {stop.reason ? `: ${stop.reason}` : "."}
+        </p>
+      </section>
+    );
+  }
+  const origin = error.task ?? task.id;
+  // Only the child's own page can resolve its hold.
+  const link = taskLink(origin, { step: error.step ?? undefined });
+  return (
+    <section class="hold is-blocked" aria-label="Error">
+      <h3>
+        {origin === task.id ? "Task failed" : "Child task failed"}{" "}
+        {(error.step || origin !== task.id) && (
+          <a href={link}>
+            <code>{[origin !== task.id && origin, error.step].filter(Boolean).join("/")}</code>
+          </a>
+        )}
+      </h3>
+      <Exception message={error.message} details={error} />
+    </section>
+  );
+}
+
+function Activity({ summary: { task, explain }, trace }: TaskProps) {
+  const chunksOf = useChunks(task.id, task.state === "running");
+  const unfinished = trace.steps.filter(({ state }) =>
+    /^(running|ready|retrying|held)$/.test(state),
+  );
+  const callers = new Set(unfinished.map(({ called_by }) => called_by));
+  const active = unfinished
+    .filter(({ id }) => !callers.has(id))
+    .sort((one, other) => Number(other.state === "running") - Number(one.state === "running"));
+  const streamed = ({ id, attempt, state }: Step) => {
+    const last = state === "running" ? chunksOf(id, attempt).at(-1) : undefined;
+    return last && ("text" in last ? last.text.slice(-TAIL_CHARS) : `Calling ${last.name}`);
+  };
+  const { at } = explain.next;
+  return (
+    <section class="box surface activity" aria-label="Activity">
+      <h2>
+        {task.stop ? `Cancelling in ${task.stop.mode} mode` : "In progress"}
+        {active.length > ACTIVE_MAX && <small>{plural(active.length, "active step")}</small>}
+      </h2>
+      {active.slice(0, ACTIVE_MAX).map((step) => (
+        <p key={step.id}>
+          <StateIcon name={stateOf(step)} />
+          <a href={taskLink(task.id, { step: step.id })}>{step.id}</a>
+          <span class="name">{streamed(step) ?? statusOf(step)}</span>
+        </p>
+      ))}
+      {active.length === 0 && (
+        <p class="quiet">{at ? `Continues at ${second(at)}` : "No step is active."}</p>
+      )}
+    </section>
+  );
+}
+
+const WAITING_FOR: Record<Schemas["WaitingFor"], string> = {
+  no_worker: "No worker is online for this handler and queue",
+  unsubscribed: "No worker is taking steps from this queue",
+  concurrency: "Waiting for a concurrency limit",
+  rate: "Waiting for a rate limit",
+  queue_paused: "The queue is paused",
+};
+
+/** Describes what an unfinished step is doing, or why a step was skipped. */
+export function statusOf(step: Step): string {
+  const { state, hold, waiting_for: reason, throttled_by: limit, retry_at: retryAt } = step;
+  if (hold) return hold.message;
+  if (reason) return `${WAITING_FOR[reason] ?? words(reason)} (${limit ?? step.queue})`;
+  if (retryAt) return `Next retry at ${second(retryAt)}`;
+  if (step.skip_reason === "withdrawn") return "Withdrawn by a rewind";
+  if (step.skip_reason) return `Skipped (${step.skip_reason})`;
+  if (step.stalled) return "The worker's heartbeat is overdue";
+  return step.summary ?? (state === "ready" ? `Queued in ${step.queue}` : "");
+}
+
+function Input({ summary: { task }, trace, onChange }: TaskProps) {
+  const read = async () => ({ input: await readInput(task.id) });
+  const { value, error, reload } = useLive(`${task.id} input`, read, POLL_MS, () => undefined);
+  // A correction changes the input, and starts a new round.
+  const round = trace.steps.reduce((latest, step) => Math.max(latest, step.round), 1);
+  useEffect(() => {
+    if (round > 1) reload();
+  }, [round]);
+  if (error) return <Failure error={error} />;
+  if (value?.input == null || json(value.input) === "{}") return null;
+  return (
+    <section class="box surface input" aria-label="Task input">
+      <h2>Input</h2>
+      {stepsBack(task, trace.steps).length > 0 && <CorrectButton id={task.id} onDone={onChange} />}
+      <Value value={value.input} />
+    </section>
+  );
+}

@@ -1,0 +1,141 @@
+// Keeps the data of the task page up to date.
+
+import { useEffect, useMemo, useState } from "preact/hooks";
+import { client, type Schemas, unwrap } from "../api";
+import { follow, sleep, useLive } from "../live";
+import { onUpdate } from "../updates";
+import type { Event, Step } from "./history";
+import { readTask, TaskReader, type Trace } from "./reader";
+
+const WAIT_MS = 30_000;
+/** How long events are batched between renders. */
+const GATHER_MS = 250;
+/** The poll interval for changes that produce no event. */
+export const POLL_MS = 1500;
+/** The pages of steps that are read between renders, after the first page. */
+const PAGES_AT_ONCE = 8;
+/** The maximum number of holds shown. */
+const HOLDS_MAX = 20;
+
+export type Summary = Awaited<ReturnType<typeof readSummary>>;
+
+/** Returns everything that the page shows above the trace. `useTrace` reloads it on events. */
+export function useSummary(id: string) {
+  const live = useLive(id, () => readSummary(id), POLL_MS, pauseAfter);
+  const hasEnded = Boolean(live.value?.task.ended_at);
+  // A finished task's events cannot be awaited, but it can still be rewound or forked.
+  useEffect(() => {
+    if (!hasEnded) return;
+    return onUpdate((update) => {
+      if (update === "resync" || update.tasks.some((task) => task.id === id)) live.reload();
+    });
+  }, [id, hasEnded]);
+  return live;
+}
+
+async function readSummary(id: string) {
+  const path = { params: { path: { id } } };
+  const [task, explain, lease] = await Promise.all([
+    readTask(id),
+    unwrap(client.GET("/v1/tasks/{id}/explain", path)),
+    unwrap(client.GET("/v1/tasks/{id}/lease", path)),
+  ]);
+  const clockOffset = Date.parse(explain.task.at) - Date.now();
+  const holds = (explain.why.holds ?? []).filter(needsOperator).slice(0, HOLDS_MAX);
+  const asking = holds.filter(({ reason }) => /^(approval|input)$/.test(reason));
+  const hasResult = task.ended_at || task.state === "blocked";
+  const [questions, result] = await Promise.all([
+    Promise.all(asking.map(({ step }) => questionOf(id, step ?? ""))),
+    hasResult ? unwrap(client.GET("/v1/tasks/{id}/result", path)) : undefined,
+  ]);
+  return { task, explain, lease, holds, result, clockOffset, questions: new Map(questions) };
+}
+
+/** Returns false for the holds that end by themselves. */
+export function needsOperator({ reason }: Schemas["HoldView"]): boolean {
+  return !/^(timer|task)$/.test(reason);
+}
+
+/** Returns a step's question, which is undefined if it has just been answered. */
+async function questionOf(id: string, step: string) {
+  const params = { path: { id, step } };
+  return [
+    step,
+    (await client.GET("/v1/tasks/{id}/steps/{step}/question", { params })).data,
+  ] as const;
+}
+
+/** Returns the poll interval. Polling is needed because claims and progress produce no events. */
+function pauseAfter({ task }: Summary): number | undefined {
+  if (task.ended_at) return undefined;
+  if (task.steps.ready) return POLL_MS;
+  return task.steps.running ? 5000 : 30_000;
+}
+
+export function readInput(id: string): Promise<unknown> {
+  return unwrap(client.GET("/v1/tasks/{id}/input", { params: { path: { id } } }));
+}
+
+export interface LiveTrace extends Trace {
+  events: Event[];
+  /** Whether steps or events are still being read. */
+  isLoading: boolean;
+  error: Error | undefined;
+}
+
+const NO_STEPS: Step[] = [];
+
+/**
+ * Loads a task's steps and events in the background, and calls `onNews` for new events. The steps
+ * are refreshed whenever `task` is replaced. The task's ID must not change.
+ */
+export function useTrace(task: Schemas["TaskView"], onNews: () => void): LiveTrace {
+  const [reader] = useState(() => new TaskReader(task));
+  const history = useEvents(reader, task.ended_at ? task.changed_at : "open", onNews);
+  const read = (): ReturnType<TaskReader["readSteps"]> =>
+    reader.readSteps(value ? PAGES_AT_ONCE : 1);
+  const { value, error, reload } = useLive(`${task.id} steps`, read, POLL_MS, () => undefined);
+  useEffect(reload, [task]);
+  useEffect(() => {
+    if (value?.more) reload();
+  }, [value]);
+  return useMemo(
+    () => ({
+      task,
+      steps: value?.steps ?? NO_STEPS,
+      histories: reader.histories,
+      events: reader.events,
+      isLoading: !value || value.more || !history.isLoaded,
+      error: error ?? history.error,
+    }),
+    [task, value, error, history],
+  );
+}
+
+/** Follows the events until the task ends. A new `run` continues, for instance after a rewind. */
+function useEvents(reader: TaskReader, run: string, onNews: () => void) {
+  const [state, setState] = useState<{ isLoaded: boolean; error?: Error }>({ isLoaded: false });
+  useEffect(() => {
+    const over = new AbortController();
+    let isLive = false;
+    let shownAt = 0;
+    const read = async (signal: AbortSignal) => {
+      const { count, isLast, hasEnded } = await reader.readEvents(isLive ? WAIT_MS : 0, signal);
+      isLive = isLast;
+      if (isLive || Date.now() - shownAt > GATHER_MS) {
+        shownAt = Date.now();
+        setState(({ isLoaded }) => ({ isLoaded: isLoaded || isLast }));
+      }
+      if (isLive) onNews();
+      if (isLive && count > 0 && !hasEnded) await sleep(GATHER_MS);
+      return !hasEnded;
+    };
+    void follow(over.signal, read, (error) => {
+      if (!error) return;
+      isLive = false;
+      setState(({ isLoaded }) => ({ isLoaded, error }));
+    });
+    return () => over.abort();
+  }, [reader, run, onNews]);
+  return state;
+}
