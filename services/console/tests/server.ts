@@ -14,8 +14,10 @@ const BINARY = process.env.STANDFAST_TEST_BINARY ?? BUILT;
 /** With STANDFAST_TEST_DIST=1, pages come from `dist` instead of those that the binary carries. */
 async function pagesBefore(api: string): Promise<string> {
   if (!process.env.STANDFAST_TEST_DIST) return api;
-  const proxy = { "/v1": { target: api, changeOrigin: false } };
-  const { resolvedUrls } = await preview({ preview: { port: 0, proxy } });
+  const proxy = { "/v1": { target: api, changeOrigin: false, ws: true } };
+  const policy = (await fetch(api)).headers.get("Content-Security-Policy") ?? "";
+  const headers = { "Content-Security-Policy": policy };
+  const { resolvedUrls } = await preview({ preview: { port: 0, proxy, headers } });
   return resolvedUrls?.local[0]?.replace(/\/$/, "") ?? api;
 }
 

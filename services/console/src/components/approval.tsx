@@ -1,18 +1,11 @@
 // The parts of an approval request that need their own API call.
 
 import { client, type Schemas, unwrap } from "../lib/api";
-import { useLive } from "../lib/live";
+import { useRead } from "../lib/task/reload";
 import { Diff } from "./diff";
 import { Failure } from "./parts";
 
 type Question = Schemas["Question"];
-
-/** The pause before a failed read is repeated. */
-const RETRY_MS = 3000;
-
-function useOnce<T>(key: string, read: () => Promise<T>) {
-  return useLive(key, read, RETRY_MS, () => undefined);
-}
 
 /** The workspace changes that a request has as evidence. Lists of requests omit them. */
 export function Diffs({ question }: { question: Question }) {
@@ -22,11 +15,11 @@ export function Diffs({ question }: { question: Question }) {
 
 function LoadedDiffs({ question: { task, step, digest } }: { question: Question }) {
   const params = { path: { id: task, step } };
-  const { value, error } = useOnce(digest, () =>
+  const { value, error } = useRead(digest, () =>
     unwrap(client.GET("/v1/tasks/{id}/steps/{step}/question", { params })),
   );
   return (
-    <>
+    <div class="evidence">
       <Failure error={error} />
       {value?.has_earlier_changes && (
         <p>Earlier changes are not shown. They are among the task's artifacts.</p>
@@ -37,7 +30,7 @@ function LoadedDiffs({ question: { task, step, digest } }: { question: Question 
           <Diff key={one.step} text={one.diff} by={one.step} />
         ))}
       </section>
-    </>
+    </div>
   );
 }
 
@@ -50,7 +43,7 @@ interface StandingProps {
 /** Offers a standing approval if the task permits any. The server checks the tool. */
 export function StandingOption({ question, checked, onChange }: StandingProps) {
   const params = { path: { id: question.task } };
-  const { value } = useOnce(question.task, () =>
+  const { value } = useRead(question.task, () =>
     unwrap(client.GET("/v1/tasks/{id}/lease", { params })),
   );
   if (!value?.standing?.length) return null;

@@ -57,10 +57,14 @@ export function Hold({ task, hold, question, error, onAnswered }: HoldProps) {
           for <Ago at={hold.since} />
         </small>
       </h3>
-      {question && <Card question={question} />}
+      {question && (
+        <div class="request">
+          <Card question={question} />
+          <Diffs question={question} />
+        </div>
+      )}
       {!question && error && <Exception message={hold.message} details={error} />}
       {!question && !error && <p class="text">{hold.message}</p>}
-      {question && <Diffs question={question} />}
       <div class="buttons">
         {hold.answers?.map((answer) => (
           <button
@@ -113,7 +117,7 @@ function Card({ question }: { question: Schemas["Question"] }) {
     ["Target", effect.target],
     ["Effect class", effect.class],
     ["Scope", card.scope],
-    ["Evidence", hasDiffs && card.evidence === "workspace" ? undefined : card.evidence],
+    ["Evidence", hasDiffs && stated(card.evidence) === "workspace" ? undefined : card.evidence],
     ["Unknowns", card.uncertain],
     ["Consequences", card.consequences],
     ["Undo", asked.effect && (question.undo ?? "Not available")],

@@ -1,9 +1,9 @@
 // A task's budget and permissions, with controls to change them.
 
-import { useEffect, useState } from "preact/hooks";
+import { useState } from "preact/hooks";
 import { narrow, renew, revoke, revokeStanding } from "../lib/actions";
 import { client, type Schemas, unwrap } from "../lib/api";
-import { useLive } from "../lib/live";
+import { useRead } from "../lib/task/reload";
 import { amount, costs, minute, span, words } from "../lib/text";
 import { ActionButton, ActionDialog, Failure, useChange } from "./parts";
 
@@ -64,8 +64,7 @@ export function Lease({ lease, isOpen, onChange }: LeaseProps) {
 function StandingApprovals({ lease }: { lease: View }) {
   const params = { path: { id: lease.task } };
   const read = () => unwrap(client.GET("/v1/tasks/{id}/standing-approvals", { params }));
-  const { value, error, reload } = useLive(`${lease.task} standing`, read, 3000, () => undefined);
-  useEffect(reload, [lease]);
+  const { value, error, reload } = useRead(`${lease.task} standing`, read, [lease]);
   return (
     <ul class="limits" aria-label="Standing approvals">
       {value?.items.map(({ tool, by }) => (

@@ -1,25 +1,27 @@
 // What matters now: open holds, the error or result, or the work in progress, beside the input.
 
-import { useEffect, useState } from "preact/hooks";
+import { useState } from "preact/hooks";
 import { CorrectButton } from "../../dialogs/correct";
 import { stepsBack } from "../../dialogs/rewind";
 import type { Schemas } from "../../lib/api";
-import { useLive } from "../../lib/live";
 import { useChunks } from "../../lib/task/chunks";
-import { needsOperator, POLL_MS, readInput } from "../../lib/task/follow";
+import { needsOperator, readInput } from "../../lib/task/follow";
 import { type Step, stateOf } from "../../lib/task/history";
 import { taskLink } from "../../lib/task/links";
+import { fieldsOf } from "../../lib/task/messages";
+import { useRead } from "../../lib/task/reload";
 import { json, plural, second, words } from "../../lib/text";
 import { Exception } from "../exception";
 import { Hold } from "../hold";
 import { StateIcon } from "../icon";
 import { Failure } from "../parts";
 import { Value } from "../value";
-import type { TaskProps } from "./header";
+import { Fact, type TaskProps } from "./header";
 
 /** Further holds are shown on request, so that they do not bury the trace. */
 const HOLDS_AT_FIRST = 3;
 const ACTIVE_MAX = 3;
+const ARGUMENTS_MAX = 20;
 /** The end of a step's streamed text that fits on its line. */
 const TAIL_CHARS = 160;
 
@@ -168,19 +170,33 @@ export function statusOf(step: Step): string {
 
 function Input({ summary: { task }, trace, onChange }: TaskProps) {
   const read = async () => ({ input: await readInput(task.id) });
-  const { value, error, reload } = useLive(`${task.id} input`, read, POLL_MS, () => undefined);
   // A correction changes the input, and starts a new round.
   const round = trace.steps.reduce((latest, step) => Math.max(latest, step.round), 1);
-  useEffect(() => {
-    if (round > 1) reload();
-  }, [round]);
+  const { value, error } = useRead(`${task.id} input`, read, [round]);
   if (error) return <Failure error={error} />;
   if (value?.input == null || json(value.input) === "{}") return null;
   return (
     <section class="box surface input" aria-label="Task input">
       <h2>Input</h2>
       {stepsBack(task, trace.steps).length > 0 && <CorrectButton id={task.id} onDone={onChange} />}
-      <Value value={value.input} />
+      <Arguments input={value.input} />
     </section>
+  );
+}
+
+/** Lists a few named arguments, and shows any other input as JSON. */
+function Arguments({ input }: { input: unknown }) {
+  const fields = Array.isArray(input) ? [] : Object.entries(fieldsOf(input));
+  const isFlat = fields.every(([, value]) => typeof value !== "object" || value === null);
+  if (fields.length === 0 || fields.length > ARGUMENTS_MAX || !isFlat)
+    return <Value value={input} />;
+  return (
+    <dl class="arguments" tabIndex={0}>
+      {fields.map(([name, value]) => (
+        <Fact key={name} name={name}>
+          {typeof value === "string" ? value : <span class="json-literal">{json(value)}</span>}
+        </Fact>
+      ))}
+    </dl>
   );
 }

@@ -1,16 +1,17 @@
 // Compares a fork with its source: their outcomes and costs, and where their steps diverge.
 
 import type { ComponentChildren } from "preact";
-import { useEffect, useMemo, useState } from "preact/hooks";
+import { useState } from "preact/hooks";
 import { useLocation } from "preact-iso";
 import { client, type Schemas, unwrap } from "../../lib/api";
-import { useLive, useUpdated } from "../../lib/live";
-import { type Pair, pairsOf } from "../../lib/task/comparison";
-import { POLL_MS, readInput } from "../../lib/task/follow";
+import { useUpdated } from "../../lib/live";
+import { ContentComparer, type Pair, pairsOf } from "../../lib/task/comparison";
+import { readInput } from "../../lib/task/follow";
 import { durationOf, type Step, spansOf, stateOf } from "../../lib/task/history";
 import { taskLink } from "../../lib/task/links";
 import { isModelCall, replyOf } from "../../lib/task/messages";
 import { readStep, readTask, type Trace, TraceCache } from "../../lib/task/reader";
+import { useRead, useReload } from "../../lib/task/reload";
 import { dollars, duration, json, plural, second, sentence } from "../../lib/text";
 import { Icon, StateIcon } from "../icon";
 import { Failure, State } from "../parts";
@@ -66,18 +67,22 @@ async function readSide(cache: TraceCache, id: string) {
 function Comparison(props: { source: string; fork: string; task: Schemas["TaskView"] }) {
   const ids = [props.source, props.fork] as const;
   const [cache] = useState(() => new TraceCache());
-  const read = () => Promise.all([readSide(cache, ids[0]), readSide(cache, ids[1])]);
+  const [contents] = useState(() => new ContentComparer());
+  const read = async () => {
+    const [source, fork] = await Promise.all([readSide(cache, ids[0]), readSide(cache, ids[1])]);
+    return { source, fork, pairs: await contents.refine(source, fork, pairsOf(source, fork)) };
+  };
   const { value, error, reload } = useUpdated(ids.join(), read, {
     affectedBy: ({ id }) => ids.includes(id),
   });
-  useEffect(reload, [props.task]);
+  useReload(reload, [props.task]);
   if (!value) return error ? <Failure error={error} /> : <p class="empty">Loading…</p>;
-  const [source, fork] = value;
+  const { source, fork } = value;
   return (
     <section class="compare" aria-label="Comparison">
       <Failure error={error} />
       <Outcomes source={source} fork={fork} />
-      <Pairs source={source} fork={fork} />
+      <Pairs {...value} />
     </section>
   );
 }
@@ -160,8 +165,7 @@ function Outcomes({ source, fork }: SidesProps) {
   );
 }
 
-function Pairs({ source, fork }: SidesProps) {
-  const pairs = useMemo(() => pairsOf(source, fork), [source, fork]);
+function Pairs({ source, fork, pairs }: SidesProps & { pairs: Pair[] }) {
   const [shown, setShown] = useState(PAIRS_AT_ONCE);
   const own = pairs.filter(({ verdict }) => verdict !== "inherited");
   const inherited = pairs.length - own.length;
@@ -252,12 +256,7 @@ function StepLine({ trace, step }: { trace: Trace; step: Step }) {
 }
 
 function Outcome({ task, id }: { task: string; id: string }) {
-  const { value: step, error } = useLive(
-    `${task}/${id}`,
-    () => readStep(task, id),
-    POLL_MS,
-    () => undefined,
-  );
+  const { value: step, error } = useRead(`${task}/${id}`, () => readStep(task, id));
   if (!step) return <Failure error={error} />;
   if (step.state !== "succeeded")
     return <p class="quiet">{step.failure?.message ?? sentence(stateOf(step))}</p>;

@@ -2,12 +2,11 @@
 
 import type { ComponentType } from "preact";
 import { useEffect, useState } from "preact/hooks";
-import { useLive } from "../../lib/live";
 import { useChunks } from "../../lib/task/chunks";
-import { POLL_MS } from "../../lib/task/follow";
 import type { Step } from "../../lib/task/history";
 import { conversationOf, fieldsOf, type Message, type Part } from "../../lib/task/messages";
 import { readStep, type Trace } from "../../lib/task/reader";
+import { useRead } from "../../lib/task/reload";
 import { orderedSteps } from "../../lib/task/rows";
 import { json, sentence } from "../../lib/text";
 import { Failure } from "../parts";
@@ -35,23 +34,18 @@ export function Conversation({ trace, step, linkTo }: ConversationProps) {
   const wanted = lastTurns(earlier, turns, ({ uses }) => uses === step.uses);
   const ids = wanted.slice(-turns * STEPS_PER_TURN_MAX).map(({ id }) => id);
   const read = () => Promise.all(ids.map((id) => readStep(task, id)));
-  const { value, error, reload } = useLive(
-    `${task}/${step.id} turns`,
-    read,
-    POLL_MS,
-    () => undefined,
-  );
-  const [loadedFor] = useState(ids.join());
-  useEffect(() => {
-    if (ids.join() !== loadedFor || value) reload();
-  }, [ids.join(), step.round]);
+  const { value, error } = useRead(`${task}/${step.id} turns`, read, [ids.join(), step.round]);
 
   const all = conversationOf([...(value ?? []), step]);
   const hasReply = all.at(-1)?.step === step.id;
   const request = hasReply ? all.slice(0, -1) : all;
   const shown = isWhole ? lastTurns(request, turns, ({ role }) => role === "assistant") : request;
   const streamed = useChunks(task, step.state === "running")(step.id, step.attempt);
-  const hasMore = isWhole ? shown.length < request.length : ids.length < earlier.length;
+  // A step with another prompt belongs to an earlier run of the agent.
+  const isSameRun = fieldsOf((value?.[0] ?? step).input).prompt === fieldsOf(step.input).prompt;
+  const hasMore = isWhole
+    ? shown.length < request.length
+    : isSameRun && ids.length < earlier.length;
   const more = (
     <button type="button" class="fold" onClick={() => setTurns(turns + TURNS_AT_ONCE)}>
       Show earlier messages

@@ -16,7 +16,7 @@ const MARGIN = 24;
 const [STEPS_MAX, EDGES_MAX] = [300, 1500];
 const [ZOOM_MIN, ZOOM_MAX, ZOOM_STEP] = [0.02, 2, 1.3];
 /** A graph opens at least this large, even if it then needs panning. */
-const ZOOM_READABLE = 0.55;
+const ZOOM_READABLE = 0.8;
 /** A pointer that moves less than this many pixels clicks instead of panning. */
 const DRAG_MIN = 4;
 

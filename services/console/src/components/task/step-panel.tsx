@@ -1,12 +1,11 @@
 // The side panel with everything about the selected step.
 
 import type { ComponentChildren } from "preact";
-import { useEffect, useState } from "preact/hooks";
+import { useState } from "preact/hooks";
 import { CorrectButton } from "../../dialogs/correct";
 import { ForkButton } from "../../dialogs/fork";
 import { RewindButton, stepsBack } from "../../dialogs/rewind";
 import { amendInput, settle, stopAttempt, take } from "../../lib/actions";
-import { useLive } from "../../lib/live";
 import { needsOperator } from "../../lib/task/follow";
 import {
   durationOf,
@@ -21,6 +20,7 @@ import {
 import { taskLink } from "../../lib/task/links";
 import { isModelCall } from "../../lib/task/messages";
 import { readStep, type Trace } from "../../lib/task/reader";
+import { useRead } from "../../lib/task/reload";
 import { amount, duration, json, second, sentence } from "../../lib/text";
 import { Exception } from "../exception";
 import { Hold } from "../hold";
@@ -57,9 +57,8 @@ export function StepPanel(props: PanelProps) {
   const { trace, id, isNested, closeLink } = props;
   const task = trace.task.id;
   const read = () => readStep(task, id);
-  const { value, error, reload } = useLive(`${task}/${id}`, read, 30_000, () => undefined);
   const listed = trace.steps.find((step) => step.id === id);
-  useEffect(reload, [json(listed), trace.histories.get(id)?.settledAt]);
+  const { value, error, reload } = useRead(`${task}/${id}`, read, [json(listed)]);
   const onChange = () => {
     reload();
     props.onChange();

@@ -1,10 +1,10 @@
 // The tabs that list a task's side effects, artifacts and events.
 
-import { useEffect, useState } from "preact/hooks";
+import { useState } from "preact/hooks";
 import { client, entriesOf, type Schemas, unwrap } from "../../lib/api";
-import { useLive } from "../../lib/live";
-import { type LiveTrace, POLL_MS } from "../../lib/task/follow";
+import type { LiveTrace } from "../../lib/task/follow";
 import { taskLink } from "../../lib/task/links";
+import { useRead } from "../../lib/task/reload";
 import { bytes, json, second } from "../../lib/text";
 import { Failure, State, Table } from "../parts";
 import { Value } from "../value";
@@ -20,15 +20,6 @@ const STANDINGS = {
   in_flight: "in_flight",
   uncertain: "uncertain",
 };
-
-/** Reads again whenever the task changes or `pages` grows. */
-function useRows<T>(task: Task, pages: number, read: () => Promise<T>) {
-  const live = useLive(task.id, read, POLL_MS, () => undefined);
-  useEffect(() => {
-    if (live.value) live.reload();
-  }, [task, pages]);
-  return live;
-}
 
 function StepLink({ task, step }: { task: Task; step: string }) {
   return <a href={taskLink(task.id, { step })}>{step}</a>;
@@ -67,8 +58,10 @@ export function Effects({ task, planned }: { task: Task; planned: string[] }) {
     const page = await unwrap(client.GET("/v1/tasks/{id}/effects", { params }));
     return { entries: page.effects, next: page.next_cursor };
   };
-  const { value, error } = useRows(task, pages, () =>
-    entriesOf(pages * ROWS_AT_ONCE, readPage, pages),
+  const { value, error } = useRead(
+    task.id,
+    () => entriesOf(pages * ROWS_AT_ONCE, readPage, pages),
+    [task, pages],
   );
   return (
     <>
@@ -122,9 +115,8 @@ function contentOf(exchange: Schemas["Exchange"] | null | undefined): unknown {
 export function Artifacts({ task }: { task: Task }) {
   const [shown, setShown] = useState(ROWS_AT_ONCE);
   const params = { path: { id: task.id } };
-  const { value, error } = useRows(task, 1, () =>
-    unwrap(client.GET("/v1/tasks/{id}/artifacts", { params })),
-  );
+  const read = () => unwrap(client.GET("/v1/tasks/{id}/artifacts", { params }));
+  const { value, error } = useRead(task.id, read, [task]);
   const artifacts = value?.artifacts ?? [];
   return (
     <>

@@ -5,7 +5,7 @@ import { durationOf, type Span, stateOf } from "../../lib/task/history";
 import { taskLink } from "../../lib/task/links";
 import type { Row, StepRow } from "../../lib/task/rows";
 import type { Scale } from "../../lib/task/scale";
-import { dollars, duration, plural } from "../../lib/text";
+import { duration, plural } from "../../lib/text";
 import { Icon, StateIcon } from "../icon";
 import { statusOf } from "./attention";
 
@@ -91,7 +91,7 @@ function Cells(props: RowProps & { row: Exclude<Row, { kind: "more" }> }) {
         </span>
       </span>
       <span class="figure">{ms !== undefined && duration(ms)}</span>
-      <span class="figure cost">{cost ? dollars(cost) : ""}</span>
+      <span class="figure cost">{cost ? alignedDollars(cost) : ""}</span>
       <span class="lane">
         {scale.gaps.map(([from, to]) => (
           <i key={from} class="gap" style={placeOf(scale, from, to)} />
@@ -102,6 +102,11 @@ function Cells(props: RowProps & { row: Exclude<Row, { kind: "more" }> }) {
       </span>
     </a>
   );
+}
+
+/** Always has four decimals, so that a column of amounts lines up. */
+function alignedDollars(micros: number): string {
+  return `$${(micros / 1e6).toFixed(micros < 1e8 ? 4 : 0)}`;
 }
 
 function typeOf({ step, history, isFunction }: StepRow): string {

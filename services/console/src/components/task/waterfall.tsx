@@ -7,16 +7,19 @@ import type { Expansion, Tree } from "../../lib/task/children";
 import type { LiveTrace } from "../../lib/task/follow";
 import { matching, type Row, rowsOf } from "../../lib/task/rows";
 import { type Interval, idlePeriods, Scale } from "../../lib/task/scale";
-import { duration } from "../../lib/text";
+import { duration, span } from "../../lib/text";
 import { percent, ROW_HEIGHT, WaterfallRow } from "./waterfall-row";
 import "../../styles/trace.css";
 
 /** The rows that are rendered beyond each edge of the viewport. */
 const OVERSCAN = 10;
+/** Shorter traces are rendered whole, so that the browser can search and print them. */
+const RENDERED_WHOLE_MAX = 100;
 /** The height of the toolbar and axis, which cover the top of the viewport. */
 const HEAD_HEIGHT = 80;
 const TICK_SPACING_PX = 72;
-const LEGEND = { ran: "Attempt", failed: "Failed", queued: "Queued", held: "Waiting" };
+const GAP_LABEL_PX = 42;
+const LEGEND = { ran: "Step", model: "Model", failed: "Failed", queued: "Queued", held: "Waiting" };
 
 interface WaterfallProps {
   trace: LiveTrace;
@@ -45,8 +48,9 @@ export function Waterfall(props: WaterfallProps) {
   const [from, to] = zoomed ?? [origin, Math.max(now, origin + 1)];
   const gaps = useMemo(() => idlePeriods([from, to], busyIn(all, now)), [all, from, to, now]);
   const scale = new Scale([from, to], isLinear ? [] : gaps);
-  const first = Math.max(Math.min(top, rows.length - 1) - OVERSCAN, 0);
   const count = rows.length;
+  const overscan = count <= RENDERED_WHOLE_MAX ? count : OVERSCAN;
+  const first = Math.max(Math.min(top, count - 1) - overscan, 0);
   return (
     <section class="trace surface" aria-label="Trace" aria-busy={trace.isLoading}>
       <div class="trace-head">
@@ -76,7 +80,7 @@ export function Waterfall(props: WaterfallProps) {
         style={{ height: `${count * ROW_HEIGHT}px` }}
         onKeyDown={onKeyDown}
       >
-        {rows.slice(first, bottom + OVERSCAN).map((row, offset) => (
+        {rows.slice(first, bottom + overscan).map((row, offset) => (
           <WaterfallRow
             key={row.key}
             {...{ row, index: first + offset, count, scale, now, expansion, linkTo, onExpand }}
@@ -127,7 +131,11 @@ function Axis({ scale, origin }: { scale: Scale; origin: number }) {
             style={{ left: percent(scale.at(from)), right: percent(1 - scale.at(to)) }}
             title={`Idle for ${duration(to - from)}`}
           >
-            ⋯
+            {(scale.at(to) - scale.at(from)) * width > GAP_LABEL_PX
+              ? span(to - from)
+                  .split(" ", 2)
+                  .join(" ")
+              : "⋯"}
           </span>
         ))}
       </div>

@@ -5,6 +5,7 @@ import { client, entriesOf, type Schemas, unwrap } from "../api";
 import { useUpdated } from "../live";
 import { POLL_MS } from "./follow";
 import { readTask, type Trace, TraceCache } from "./reader";
+import { useReload } from "./reload";
 
 /** Each child task costs a request for its times. */
 const CHILDREN_AT_ONCE = 25;
@@ -98,7 +99,7 @@ export function useTree(root: Trace, expansion: Expansion, selected: string | un
     affectedBy: ({ id }, tree) => tasksIn(tree).some((task) => task.id === id),
     gapMs: 500,
   });
-  useEffect(reload, [root.steps, expansion, selected]);
+  useReload(reload, [root.steps, expansion, selected]);
   useEffect(() => {
     // A claim causes no update.
     if (!tasksIn(value).some((task) => task.steps.ready)) return;

@@ -1,8 +1,13 @@
 // Matches the steps of a fork with those of its source.
 
+import { json } from "../text";
 import { isSettled, type Step } from "./history";
-import type { Trace } from "./reader";
+import { fieldsOf, isModelCall, replyOf } from "./messages";
+import { readStep, type Trace } from "./reader";
 import { orderedSteps } from "./rows";
+
+/** Comparing the content of a pair costs two requests. Later pairs are compared by digest. */
+const CONTENTS_MAX = 30;
 
 export type Verdict =
   | "inherited"
@@ -58,4 +63,40 @@ function verdictOf(source: Trace, left: Step, fork: Trace, right: Step): Verdict
   if (copy?.isInherited && (original?.settledAt ?? 0) <= checkpoint) return "inherited";
   const isSame = left.state === right.state && original?.outputDigest === copy?.outputDigest;
   return isSame ? "same result" : "different result";
+}
+
+/** Returns an output without the IDs, times and usage that differ between any two runs. */
+export function contentOf(step: Step): string {
+  const { results } = fieldsOf(step.output);
+  if (step.uses === "task" && Array.isArray(results)) {
+    return json(results.map((result) => ({ ...result, task: undefined })));
+  }
+  const reply = isModelCall(step) ? replyOf(step.output) : [];
+  return json(reply.length > 0 ? reply : step.output);
+}
+
+/** Finds the pairs whose digests differ although their content is the same. */
+export class ContentComparer {
+  private readonly known = new Map<string, boolean>();
+
+  async refine(source: Trace, fork: Trace, pairs: Pair[]): Promise<Pair[]> {
+    const isCandidate = ({ verdict, source, fork }: Pair) =>
+      verdict === "different result" &&
+      source?.state === "succeeded" &&
+      fork?.state === "succeeded";
+    const check = async (pair: Pair) => {
+      const key = [pair.id, pair.source?.ended_at, pair.fork?.ended_at].join();
+      if (!this.known.has(key)) {
+        const steps = await Promise.all(
+          [source, fork].map(({ task }) => readStep(task.id, pair.id)),
+        );
+        this.known.set(key, new Set(steps.map(contentOf)).size === 1);
+      }
+      return this.known.get(key) ? pair : undefined;
+    };
+    const same = new Set(
+      await Promise.all(pairs.filter(isCandidate).slice(0, CONTENTS_MAX).map(check)),
+    );
+    return pairs.map((pair) => (same.has(pair) ? { ...pair, verdict: "same result" } : pair));
+  }
 }

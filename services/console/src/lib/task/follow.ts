@@ -6,6 +6,7 @@ import { follow, sleep, useLive } from "../live";
 import { onUpdate } from "../updates";
 import type { Event, Step } from "./history";
 import { readTask, TaskReader, type Trace } from "./reader";
+import { useRead } from "./reload";
 
 const WAIT_MS = 30_000;
 /** How long events are batched between renders. */
@@ -94,8 +95,7 @@ export function useTrace(task: Schemas["TaskView"], onNews: () => void): LiveTra
   const history = useEvents(reader, task.ended_at ? task.changed_at : "open", onNews);
   const read = (): ReturnType<TaskReader["readSteps"]> =>
     reader.readSteps(value ? PAGES_AT_ONCE : 1);
-  const { value, error, reload } = useLive(`${task.id} steps`, read, POLL_MS, () => undefined);
-  useEffect(reload, [task]);
+  const { value, error, reload } = useRead(`${task.id} steps`, read, [task]);
   useEffect(() => {
     if (value?.more) reload();
   }, [value]);

@@ -38,7 +38,8 @@ function layOutAlong(
   const isAcross = axis === "x";
   graph.setGraph({ rankdir: isAcross ? "LR" : "TB", nodesep: 18, ranksep: isAcross ? 48 : 30 });
   for (const id of ids) graph.setNode(id, { ...node });
-  for (const [from, to] of edges) graph.setEdge(from, to, {});
+  // dagre places siblings in the reverse order of their edges.
+  for (const [from, to] of edges.toReversed()) graph.setEdge(from, to, {});
   layout(graph);
   const nodes = new Map<string, Point>(ids.map((id) => [id, graph.node(id)]));
   const half = (isAcross ? node.width : node.height) / 2;

@@ -48,7 +48,9 @@ export function replyOf(output: unknown): Part[] {
   const fields = fieldsOf(output);
   const content = fields.parts ?? fields.output;
   if (Array.isArray(content)) return partsOf(content);
-  if ("content" in fields || "tool_calls" in fields) return messageOf(fields).parts;
+  if ("content" in fields || "tool_calls" in fields) {
+    return [...partsOf(fields.content), ...partsOf(fields.tool_calls)];
+  }
   const inner = Array.isArray(fields.choices)
     ? fields.choices[0]
     : (fields.message ?? fields.response);
