@@ -1,6 +1,5 @@
 // The application shell: navigation, session and routing.
 
-import "./style.css";
 import "./styles/shell.css";
 import "./styles/lists.css";
 import "./styles/inbox.css";

@@ -1,57 +1,13 @@
-// What people do in the console, in a real browser against a real server.
+// The inbox's answers, and the pages for workers, schedules, reports and submission.
 
-import { readFile } from "node:fs/promises";
-import { resolve } from "node:path";
-import {
-  type Browser,
-  type BrowserContext,
-  chromium,
-  type Locator,
-  type Page,
-} from "playwright-core";
-import { afterAll, afterEach, beforeAll, beforeEach, expect, test } from "vitest";
-import { Server } from "./server";
+import type { Locator } from "playwright-core";
+import { expect, test } from "vitest";
+import { button, errors, expectAccessible, page, server, useBrowser } from "./browser";
 
 const MARKUP = '<img src=x onerror="alert(1)"><script>alert(2)</script> **bold** {{ 1 }}';
 const FIRST_VIEW_MAX = 150 * 1024;
 
-let server: Server;
-let browser: Browser;
-let context: BrowserContext;
-let page: Page;
-/** Whatever the browser complains about; each test leaves it empty. */
-let complaints: string[];
-
-beforeAll(async () => {
-  server = await Server.start();
-  const executablePath = process.env.STANDFAST_TEST_CHROMIUM ?? "/usr/bin/chromium";
-  // In containers the tests run as root, where Chromium has no sandbox of its own.
-  browser = await chromium.launch({ executablePath, args: ["--no-sandbox"] });
-});
-
-afterAll(async () => {
-  await browser?.close();
-  await server?.stop();
-});
-
-beforeEach(async () => {
-  context = await browser.newContext({ baseURL: server.url });
-  context.setDefaultTimeout(10_000);
-  page = await context.newPage();
-  complaints = [];
-  page.on("console", (message) => {
-    // What a step asks can be answered before the page has read it, which the browser reports.
-    if (message.location().url.endsWith("/question")) return;
-    if (["error", "warning"].includes(message.type())) complaints.push(message.text());
-  });
-  page.on("pageerror", (error) => complaints.push(error.message));
-  page.on("dialog", (dialog) => complaints.push(`a script ran: ${dialog.message()}`));
-});
-
-afterEach(async () => {
-  await context.close();
-  expect(complaints).toEqual([]);
-});
+useBrowser();
 
 const asks = (text: string) => ({
   kind: "publish",
@@ -68,7 +24,8 @@ const asks = (text: string) => ({
   ],
 });
 
-const button = (name: string) => page.getByRole("button", { name, exact: true });
+const queueCard = () =>
+  page.getByRole("listitem").filter({ has: page.getByRole("heading", { name: "default" }) });
 
 async function confirm(within: Locator, name: string): Promise<void> {
   await within.getByRole("button", { name }).click();
@@ -83,12 +40,12 @@ test("a faulty plan keeps its text and names each fault", async () => {
   await button("Submit").click();
   await page.getByRole("alert").getByText("/steps/0/wth").waitFor();
   expect(await page.getByLabel("Plan (YAML or JSON)").inputValue()).toContain("wth");
-  expect(complaints.splice(0)).toEqual([expect.stringContaining("422")]);
+  expect(errors.splice(0)).toEqual([expect.stringContaining("422")]);
 });
 
 test("text from tasks stays text, and an approval from the inbox lets the step run", async () => {
   const id = await server.submit(asks(MARKUP));
-  await page.goto("/inbox");
+  await page.goto(`/inbox?text=${id}`);
   const item = page.getByRole("article").filter({ has: page.getByText(id) });
   await item.getByText(MARKUP).first().waitFor();
   await item.getByRole("button", { name: "Approve", exact: true }).click();
@@ -98,24 +55,7 @@ test("text from tasks stays text, and an approval from the inbox lets the step r
   await page.goto(`/tasks/${id}?step=publish`);
   await page.locator("header .state", { hasText: "completed" }).waitFor();
   await page.locator(".log", { hasText: MARKUP }).waitFor();
-  expect(await page.locator("img, main script").count()).toBe(0);
-});
-
-const exec = (id: string, script: string) => {
-  return { id, uses: "exec", with: { command: ["sh", "-c", script] } };
-};
-
-test("failures of many tasks run again", async () => {
-  const broken = { ...exec("only", "exit 1"), retry: { max_attempts: 1 } };
-  for (const _ of [1, 2]) await server.submit({ kind: "broken", steps: [broken] });
-  await page.goto("/?kind=broken&state=blocked");
-  await expect.poll(() => page.locator(".tasks li").count()).toBe(2);
-  await button("Retry failed steps").click();
-  const dialog = page.getByRole("dialog");
-  await dialog.getByText("2 steps in 2 tasks").waitFor();
-  await dialog.getByRole("button", { name: "Retry" }).click();
-  await dialog.getByText("Retried 2 of 2 tasks").waitFor();
-  await dialog.getByRole("button", { name: "Close" }).click();
+  expect(await page.locator("main :is(img, script)").count()).toBe(0);
 });
 
 /** A step that says what it has cost. */
@@ -130,7 +70,7 @@ test("a task at a limit goes on when somebody grants more in the inbox", async (
   const lease = { limits: { calls: { limit: 3 } } };
   const estimated = steps.map((step) => ({ ...step, cost: { estimate: { calls: 1 } } }));
   const id = await server.submit({ kind: "calls", lease, steps: estimated });
-  await page.goto("/inbox");
+  await page.goto(`/inbox?text=${id}`);
   const item = page.getByRole("article").filter({ has: page.getByText(id) });
   await item.getByText("`grant` raises the limit to 6").waitFor();
   await item.getByRole("button", { name: "Grant" }).click();
@@ -160,27 +100,6 @@ test("the report sums up what tasks of a kind have come to, over a chosen time",
   expect(page.url()).toContain("to=2001-02-03");
 });
 
-test("the list is filtered by its address", async () => {
-  const id = await server.submit(asks("one that waits"));
-  const timer = await server.submit({
-    kind: "timer",
-    steps: [{ id: "wait", uses: "timer", with: { for: "1h" } }],
-  });
-  await page.goto("/?waiting=approval");
-  await page.getByRole("link", { name: id }).waitFor();
-  expect(await page.getByRole("link", { name: timer }).count()).toBe(0);
-  await page.getByLabel("Hold reason").selectOption("timer");
-  await page.waitForURL("**/?waiting=timer");
-  await page.getByRole("link", { name: timer }).waitFor();
-  expect(await page.getByRole("link", { name: id }).count()).toBe(0);
-  await page.goto("/");
-  await page.getByLabel("Search ID").fill("ONE that");
-  await page.getByLabel("Search ID").press("Enter");
-  await page.waitForURL("**/?text=ONE+that");
-  await page.getByRole("link", { name: timer }).waitFor({ state: "detached" });
-  await page.getByRole("link", { name: id }).waitFor();
-});
-
 test("a queue shows what waits in it, and how its attempts have ended", async () => {
   const fails = { id: "fails", uses: "exec", with: { command: ["false"] } };
   await server.submit({ kind: "fails", steps: [{ ...fails, retry: { max_attempts: 1 } }] });
@@ -192,8 +111,8 @@ test("a queue shows what waits in it, and how its attempts have ended", async ()
   }));
   const busy = await server.submit({ kind: "busy", steps });
   await page.goto("/workers");
-  const queue = page.locator(".queues li", { has: page.getByRole("heading", { name: "default" }) });
-  await queue.getByText(/[1-9]\d* ready, longest wait/).waitFor();
+  const queue = queueCard();
+  await queue.getByText(/^Ready[1-9]\d*Longest wait\d/).waitFor();
   await queue.getByText(/[1-9]\d* attempts? failed in the last hour/).waitFor();
   await queue.locator(".failed rect").first().waitFor({ state: "attached" });
   await server.post(`/v1/tasks/${busy}/stop`, {});
@@ -216,8 +135,8 @@ test("a limit shows its holder, and a queue can be paused", async () => {
     .getByRole("row", { name: /^db concurrency 1 at a time 1 1/ })
     .getByRole("link", { name: id })
     .waitFor();
-  const queue = page.locator(".queues li", { has: page.getByRole("heading", { name: "default" }) });
-  await queue.getByText("1 throttled, maximum depth 100000").waitFor();
+  const queue = queueCard();
+  await queue.getByText(/of 100000.*Throttled1/).waitFor();
   await confirm(queue, "Pause");
   await queue.locator(".state-paused").waitFor();
   await confirm(queue, "Resume");
@@ -243,19 +162,12 @@ test("a schedule is paused, resumed and run", async () => {
 });
 
 test("no page has a serious fault of accessibility", async () => {
-  const id = await server.submit({ ...asks("look at me"), lease: { limits: { usd: 2 } } });
-  const axe = await readFile(resolve("node_modules/axe-core/axe.min.js"), "utf8");
-  for (const colorScheme of ["light", "dark"] as const) {
-    await page.emulateMedia({ colorScheme });
-    const others = ["/inbox", "/workers", "/tasks/report", "/tasks/schedules", "/submit"];
-    for (const path of ["/", `/tasks/${id}?step=publish`, ...others]) {
-      await page.goto(path);
-      await page.getByRole("heading", { level: 1 }).waitFor();
-      await page.getByText(/^(Loading)?…$/).waitFor({ state: "detached" });
-      const faults = await page.evaluate(`${axe}; axe.run({ runOnly: ["wcag2a", "wcag2aa"] }).then(
-        ({ violations }) => violations.map(({ id, nodes }) => id + " " + nodes[0].html))`);
-      expect(faults, `${path}, ${colorScheme}`).toEqual([]);
-    }
+  await server.submit(asks("look at me"));
+  for (const path of ["/", "/inbox", "/workers", "/tasks/report", "/tasks/schedules", "/submit"]) {
+    await page.goto(path);
+    await page.getByRole("heading", { level: 1 }).waitFor();
+    await page.getByText("Loading…").waitFor({ state: "detached" });
+    await expectAccessible();
   }
 });
 
@@ -266,28 +178,16 @@ test("the first view is small, however many tasks there are", async () => {
   const id = await server.submit({ kind: "many", steps });
   await page.goto(`/tasks/${id}`);
   await page.locator("header .state", { hasText: "completed" }).waitFor();
-  let bytes = 0;
-  page.on("requestfinished", async (request) => {
-    const { responseBodySize, responseHeadersSize } = await request.sizes();
-    bytes += responseBodySize + responseHeadersSize;
+  await (await page.context().newCDPSession(page)).send("Network.clearBrowserCache");
+  await page.goto("/");
+  await page.getByRole("link", { name: /^All \d/ }).waitFor();
+  await page.getByRole("table").waitFor();
+  const bytes = await page.evaluate(() => {
+    const entries = performance.getEntriesByType("resource") as PerformanceResourceTiming[];
+    // A view may already have been read again after an update.
+    const sizes = new Map(entries.reverse().map((entry) => [entry.name, entry.transferSize]));
+    return [...sizes.values()].reduce((sum, size) => sum + size, 0);
   });
-  await page.goto("/", { waitUntil: "networkidle" });
-  expect(bytes).toBeGreaterThan(1024);
+  expect(bytes).toBeGreaterThan(20 * 1024);
   expect(bytes).toBeLessThan(FIRST_VIEW_MAX);
-});
-
-test("once there are tokens, people sign in with one that no script can read", async () => {
-  const closed = await server.restartWithToken();
-  server = closed.server;
-  await page.goto(server.url);
-  await page.getByLabel("Token").fill(closed.token);
-  await button("Sign in").click();
-  await page.getByText("user:ana").waitFor();
-  expect(await page.evaluate("document.cookie")).toBe("");
-  expect((await context.cookies()).map(({ httpOnly, sameSite }) => [httpOnly, sameSite])).toEqual([
-    [true, "Strict"],
-  ]);
-  await button("Sign out").click();
-  await page.getByLabel("Token").waitFor();
-  complaints = complaints.filter((text) => !text.includes("401"));
 });

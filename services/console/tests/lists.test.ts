@@ -4,8 +4,9 @@ import { once } from "node:events";
 import { readFile } from "node:fs/promises";
 import { createServer, request } from "node:http";
 import type { AddressInfo } from "node:net";
-import { type Browser, type BrowserContext, chromium, type Page } from "playwright-core";
+import type { Browser, BrowserContext, Page } from "playwright-core";
 import { afterAll, afterEach, beforeAll, beforeEach, expect, onTestFinished, test } from "vitest";
+import { launchChromium, VIEWPORT } from "./chromium";
 import { Server } from "./server";
 
 let server: Server;
@@ -16,11 +17,8 @@ let page: Page;
 let errors: string[];
 
 beforeAll(async () => {
-  const executablePath = process.env.STANDFAST_TEST_CHROMIUM ?? "/usr/bin/chromium";
-  // In containers the tests run as root, where Chromium has no sandbox of its own.
-  const launching = chromium.launch({ executablePath, args: ["--no-sandbox"] });
-  [server, browser] = await Promise.all([Server.start(), launching]);
-  context = await browser.newContext({ baseURL: server.url });
+  [server, browser] = await Promise.all([Server.start(), launchChromium()]);
+  context = await browser.newContext({ baseURL: server.url, viewport: VIEWPORT });
   context.setDefaultTimeout(20_000);
 });
 
@@ -236,7 +234,9 @@ test("under a path prefix, sign-in, links, reloads and updates stay within it", 
   await page.getByLabel("Token").fill(restarted.token);
   await button("Sign in").click();
   await row("Second").waitFor();
-  expect((await context.cookies()).map(({ path }) => path)).toEqual(["/sf/v1"]);
+  await page.getByText("user:ana").first().waitFor();
+  const cookie = { path: "/sf/v1", httpOnly: true, sameSite: "Strict" };
+  expect(await context.cookies()).toMatchObject([cookie]);
   const headers = { Authorization: `Bearer ${restarted.token}` };
   const data = asks("proxied", "Behind a proxy");
   const { id } = await (await context.request.post(`${base}/v1/tasks`, { headers, data })).json();

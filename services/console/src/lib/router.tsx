@@ -8,6 +8,10 @@ import { BASE, withBase } from "./base";
 /** Links that the router handles. The others lead to the API or to another application. */
 const PAGES = new RegExp(`^${BASE.replace(/[^\w/]/g, "\\$&")}/(?!v1/)`);
 
+// Browsers resolve the icon's relative URL again after each navigation, so make it absolute.
+const icon = document.querySelector<HTMLLinkElement>("link[rel=icon]");
+icon?.setAttribute("href", icon.href);
+
 if (BASE) {
   // Prefixing elements here means that no component can forget to.
   const next = options.vnode;
