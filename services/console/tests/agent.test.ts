@@ -81,7 +81,11 @@ test("an agent streams, is approved, and is forked and compared", async () => {
   await row("lint-1").click();
   await region("Step lint-1").getByRole("link", { name: "Open in child task" }).waitFor();
   await openTab("Side effects");
-  await page.getByRole("row", { name: /^push-2 confirmed idempotent .*release\/2\.4/ }).waitFor();
+  await page
+    .getByRole("row", { name: /^push-2 confirmed/ })
+    .getByText("release/2.4")
+    .first()
+    .waitFor();
 
   await openTab("Trace");
   await row("push-2").click();

@@ -109,8 +109,8 @@ function Canvas({ steps, edges, isLoading, selected, linkTo }: CanvasProps) {
         <button type="button" aria-label="Zoom out" onClick={() => zoomBy(1 / ZOOM_STEP)}>
           <Icon name="minus" />
         </button>
-        <button type="button" onClick={fit}>
-          <Icon name="fit" /> Fit
+        <button type="button" aria-label="Fit" title="Fit" onClick={fit}>
+          <Icon name="fit" />
         </button>
       </div>
     </section>

@@ -119,7 +119,7 @@ function Axis({ scale, origin }: { scale: Scale; origin: number }) {
       <span class="figure">Duration</span>
       <span class="figure cost">Cost</span>
       <div class="axis" ref={element}>
-        {scale.ticks(origin, TICK_SPACING_PX / width).map(({ at, label }) => (
+        {scale.ticks(origin, Math.min(TICK_SPACING_PX / width, 0.34)).map(({ at, label }) => (
           <span key={label} class="tick" style={{ left: percent(at) }}>
             {label}
           </span>
