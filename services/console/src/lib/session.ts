@@ -1,12 +1,10 @@
 // The signed-in user.
 
 import { client, type Schemas, unwrap } from "./api";
-import { useLive } from "./live";
+import { useUpdated } from "./live";
 
-const RETRY_MS = 3000;
-
-/** Reads the session once. It cannot change without a new sign-in. */
+/** Reads the session, and again on a resync, because another tab can replace it. */
 export function useSession(): Schemas["SessionView"] | undefined {
   const read = () => unwrap(client.GET("/v1/session"));
-  return useLive("session", read, RETRY_MS, () => undefined).value;
+  return useUpdated("session", read, { affectedBy: () => false, gapMs: 15_000 }).value;
 }

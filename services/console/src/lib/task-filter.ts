@@ -61,7 +61,7 @@ export function bulkFilterOf(filter: ListFilter): Schemas["StopFilter"] | undefi
   return { ...query, ...(label && { labels: { [name]: value } }) };
 }
 
-/** Returns the local midnight `days` after a date. An invalid date is left for the API to reject. */
+/** Returns the local midnight `days` after a date. The API rejects an invalid date. */
 function midnight(date: string, days: number): string {
   const time = new Date(`${date}T00:00`);
   time.setDate(time.getDate() + days);

@@ -97,23 +97,14 @@ function useCurrent(items: InboxItem[], requested: string | undefined): number {
   return at;
 }
 
-interface ItemsProps {
-  items: InboxItem[];
-  filter: Record<string, string>;
-  onAnswered: () => void;
-  onMore: (() => void) | undefined;
-}
-
-function Items({ items, filter, onAnswered, onMore }: ItemsProps) {
-  const { query, route } = useLocation();
-  const now = useNow(10_000);
-  const at = useCurrent(items, query.item);
+/** Moves through the items and answers them from the keyboard. */
+function useInboxKeys(items: InboxItem[], at: number, hrefOf: (item: InboxItem) => string) {
+  const { route } = useLocation();
   const current = items[at] as InboxItem;
   const list = useRef<HTMLOListElement>(null);
   const detail = useRef<HTMLElement>(null);
   // Incremented to discard an open answer form.
   const [resets, setResets] = useState(0);
-  const hrefOf = (item: InboxItem) => linkTo("/inbox", { ...filter, item: idOf(item) });
   const focusRow = (index: number) => list.current?.querySelectorAll("a")[index]?.focus();
   const move = (by: number) => () => {
     const next = items[at + by];
@@ -140,6 +131,23 @@ function Items({ items, filter, onAnswered, onMore }: ItemsProps) {
     if (!isFirstRender.current && document.activeElement === document.body) focusRow(at);
     isFirstRender.current = false;
   }, [idOf(current)]);
+  return { list, detail, resets, answers };
+}
+
+interface ItemsProps {
+  items: InboxItem[];
+  filter: Record<string, string>;
+  onAnswered: () => void;
+  onMore: (() => void) | undefined;
+}
+
+function Items({ items, filter, onAnswered, onMore }: ItemsProps) {
+  const { query } = useLocation();
+  const now = useNow(10_000);
+  const at = useCurrent(items, query.item);
+  const current = items[at] as InboxItem;
+  const hrefOf = (item: InboxItem) => linkTo("/inbox", { ...filter, item: idOf(item) });
+  const { list, detail, resets, answers } = useInboxKeys(items, at, hrefOf);
   // A phone shows either the list or the requested item.
   const isOpen = query.item === idOf(current);
   useLayoutEffect(() => void (isOpen && scrollTo(0, 0)), [isOpen]);
