@@ -769,8 +769,8 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Counts the tasks that the caller may see, by state. It accepts the filters of the task list,
-         *     except `state`.
+         * Counts the tasks that the caller may see, by state.
+         * @description It accepts the filters of the task list, except `state`.
          */
         get: operations["tasks_counts"];
         put?: never;
