@@ -1,6 +1,10 @@
 """The durable function whose trace benchmark.ts opens."""
 
+import asyncio
+
 from standfast import App, current_attempt
+
+PARALLEL = 50
 
 app = App()
 
@@ -13,8 +17,8 @@ async def think(turn: int) -> str:
 
 @app.task
 async def long_run(calls: int) -> int:
-    for turn in range(calls):
-        await think(turn)
+    for first in range(0, calls, PARALLEL):
+        await asyncio.gather(*(think(turn) for turn in range(first, first + PARALLEL)))
     return calls
 
 

@@ -1,4 +1,5 @@
 // Measures how fast the console opens and scrolls a function with 5,000 calls: `npm run bench`.
+// `npm run bench -- URL` measures the page of an existing task instead.
 
 import type { Browser } from "playwright-core";
 import { launchChromium, VIEWPORT } from "./chromium";
@@ -72,9 +73,18 @@ async function measure(browser: Browser, url: string) {
   };
 }
 
-const server = await Server.start();
-const browser = await launchChromium();
-try {
+async function report(url: string): Promise<void> {
+  const browser = await launchChromium();
+  try {
+    const runs = [];
+    for (let run = 0; run < RUNS; run++) runs.push(await measure(browser, url));
+    console.table(runs);
+  } finally {
+    await browser.close();
+  }
+}
+
+async function runTask(server: Server): Promise<string> {
   const stopWorker = await startWorker(server, "benchmark.py");
   const id = await server.submit({ function: "long_run", input: { calls: CALLS } });
   let result = { status: "pending", state: "" };
@@ -83,13 +93,18 @@ try {
   }
   await stopWorker();
   if (result.state !== "completed") throw new Error(`the task is ${result.state}`);
-  const runs = [];
-  for (let run = 0; run < RUNS; run++)
-    runs.push(await measure(browser, `${server.url}/tasks/${id}`));
-  console.table(runs);
-} finally {
-  await browser.close();
-  await server.stop();
+  return id;
+}
+
+const [, pageUrl] = process.argv;
+if (pageUrl) await report(pageUrl);
+else {
+  const server = await Server.start();
+  try {
+    await report(`${server.url}/tasks/${await runTask(server)}`);
+  } finally {
+    await server.stop();
+  }
 }
 // With STANDFAST_TEST_DIST, Vite's preview server would keep the process alive.
 process.exit();

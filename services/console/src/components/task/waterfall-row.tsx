@@ -93,9 +93,6 @@ function Cells(props: RowProps & { row: Exclude<Row, { kind: "more" }> }) {
       <span class="figure">{ms !== undefined && duration(ms)}</span>
       <span class="figure cost">{cost ? alignedDollars(cost) : ""}</span>
       <span class="lane">
-        {scale.gaps.map(([from, to]) => (
-          <i key={from} class="gap" style={placeOf(scale, from, to)} />
-        ))}
         {row.spans.slice(-BARS_MAX).map((span, index) => (
           <Bar key={index} {...{ span, scale, now }} />
         ))}
@@ -134,7 +131,7 @@ function noteOf({ step, history, spans, isFunction }: StepRow): string {
   return step.id.includes(step.uses) || step.children ? "" : step.uses;
 }
 
-function placeOf(scale: Scale, from: number, to: number) {
+export function placeOf(scale: Scale, from: number, to: number) {
   return { left: percent(scale.at(from)), width: percent(scale.at(to) - scale.at(from)) };
 }
 

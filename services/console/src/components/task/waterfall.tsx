@@ -8,7 +8,7 @@ import type { LiveTrace } from "../../lib/task/follow";
 import { matching, type Row, rowsOf } from "../../lib/task/rows";
 import { type Interval, idlePeriods, Scale } from "../../lib/task/scale";
 import { duration, span } from "../../lib/text";
-import { percent, ROW_HEIGHT, WaterfallRow } from "./waterfall-row";
+import { percent, placeOf, ROW_HEIGHT, WaterfallRow } from "./waterfall-row";
 import "../../styles/trace.css";
 
 /** The rows that are rendered beyond each edge of the viewport. */
@@ -18,6 +18,8 @@ const RENDERED_WHOLE_MAX = 100;
 /** The height of the toolbar and axis, which cover the top of the viewport. */
 const HEAD_HEIGHT = 80;
 const TICK_SPACING_PX = 72;
+/** As a share of the axis, so that a narrow one still has ticks. */
+const TICK_SPACING_MAX = 0.34;
 const GAP_LABEL_PX = 42;
 const LEGEND = { ran: "Step", model: "Model", failed: "Failed", queued: "Queued", held: "Waiting" };
 
@@ -37,6 +39,7 @@ export function Waterfall(props: WaterfallProps) {
   const [filter, setFilter] = useState("");
   const [isZoomed, setZoomed] = useState(false);
   const [isLinear, setLinear] = useState(false);
+  const [width, setWidth] = useState(600);
   const all = useMemo(() => rowsOf(trace, tree, expansion), [trace, tree, expansion]);
   const rows = useMemo(() => matching(all, filter), [all, filter]);
   const list = useRef<HTMLOListElement>(null);
@@ -48,6 +51,7 @@ export function Waterfall(props: WaterfallProps) {
   const [from, to] = zoomed ?? [origin, Math.max(now, origin + 1)];
   const gaps = useMemo(() => idlePeriods([from, to], busyIn(all, now)), [all, from, to, now]);
   const scale = new Scale([from, to], isLinear ? [] : gaps);
+  const ticks = scale.ticks(origin, Math.min(TICK_SPACING_PX / width, TICK_SPACING_MAX));
   const count = rows.length;
   const overscan = count <= RENDERED_WHOLE_MAX ? count : OVERSCAN;
   const first = Math.max(Math.min(top, count - 1) - overscan, 0);
@@ -58,7 +62,8 @@ export function Waterfall(props: WaterfallProps) {
           <input
             type="search"
             aria-label="Filter steps"
-            placeholder="Filter by name, state or error"
+            placeholder="Filter steps"
+            title="Matches the name, handler, state and error"
             value={filter}
             onInput={(event) => setFilter(event.currentTarget.value)}
           />
@@ -72,8 +77,9 @@ export function Waterfall(props: WaterfallProps) {
             Zoom to visible
           </button>
         </div>
-        <Axis scale={scale} origin={origin} />
+        <Axis {...{ scale, ticks, width }} onResize={setWidth} />
       </div>
+      <Grid scale={scale} ticks={ticks} />
       <ol
         class="rows"
         ref={list}
@@ -105,11 +111,32 @@ function Legend() {
   );
 }
 
-function Axis({ scale, origin }: { scale: Scale; origin: number }) {
+interface GridProps {
+  scale: Scale;
+  ticks: ReturnType<Scale["ticks"]>;
+}
+
+/** The lines and collapsed periods behind the bars. */
+function Grid({ scale, ticks }: GridProps) {
+  return (
+    <div class="grid">
+      <div class="lane">
+        {ticks.map(({ at, label }) => (
+          <i key={label} class="tick" style={{ left: percent(at) }} />
+        ))}
+        {scale.gaps.map(([from, to]) => (
+          <i key={from} class="gap" style={placeOf(scale, from, to)} />
+        ))}
+      </div>
+    </div>
+  );
+}
+
+function Axis(props: GridProps & { width: number; onResize: (width: number) => void }) {
+  const { scale, ticks, width, onResize } = props;
   const element = useRef<HTMLDivElement>(null);
-  const [width, setWidth] = useState(600);
   useLayoutEffect(() => {
-    const observer = new ResizeObserver(([entry]) => setWidth(entry?.contentRect.width || 600));
+    const observer = new ResizeObserver(([entry]) => onResize(entry?.contentRect.width || 600));
     if (element.current) observer.observe(element.current);
     return () => observer.disconnect();
   }, []);
@@ -119,7 +146,7 @@ function Axis({ scale, origin }: { scale: Scale; origin: number }) {
       <span class="figure">Duration</span>
       <span class="figure cost">Cost</span>
       <div class="axis" ref={element}>
-        {scale.ticks(origin, Math.min(TICK_SPACING_PX / width, 0.34)).map(({ at, label }) => (
+        {ticks.map(({ at, label }) => (
           <span key={label} class="tick" style={{ left: percent(at) }}>
             {label}
           </span>
@@ -128,7 +155,7 @@ function Axis({ scale, origin }: { scale: Scale; origin: number }) {
           <span
             key={from}
             class="gap"
-            style={{ left: percent(scale.at(from)), right: percent(1 - scale.at(to)) }}
+            style={placeOf(scale, from, to)}
             title={`Idle for ${duration(to - from)}`}
           >
             {(scale.at(to) - scale.at(from)) * width > GAP_LABEL_PX
