@@ -30,7 +30,7 @@ interface LoadedProps {
 function LoadedTask({ summary, error, onChange }: LoadedProps) {
   const { task, explain, lease } = summary;
   const { query } = useLocation();
-  const trace = useTrace(task, onChange);
+  const trace = useTrace(summary, onChange);
   const serverTime = useNow(1000) + summary.clockOffset;
   const now = task.ended_at ? Date.parse(task.ended_at) : serverTime;
   const tabs = tabsOf(summary, trace);

@@ -128,13 +128,16 @@ function Activity({ summary: { task, explain }, trace }: TaskProps) {
     return last && ("text" in last ? last.text.slice(-TAIL_CHARS) : `Calling ${last.name}`);
   };
   const { at } = explain.next;
+  const finished = trace.steps.filter(({ state }) => state === "succeeded");
+  const room = ACTIVE_MAX - Math.max(active.length, 1);
+  const shown = [...(room > 0 ? finished.slice(-room) : []), ...active.slice(0, ACTIVE_MAX)];
   return (
     <section class="box surface activity" aria-label="Activity">
       <h2>
         {task.stop ? `Cancelling in ${task.stop.mode} mode` : "In progress"}
         {active.length > ACTIVE_MAX && <small>{plural(active.length, "active step")}</small>}
       </h2>
-      {active.slice(0, ACTIVE_MAX).map((step) => (
+      {shown.map((step) => (
         <p key={step.id}>
           <StateIcon name={stateOf(step)} />
           <a href={taskLink(task.id, { step: step.id })}>{step.id}</a>

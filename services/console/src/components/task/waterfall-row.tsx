@@ -1,5 +1,6 @@
 // One row of the trace view.
 
+import { Component } from "preact";
 import type { Expansion } from "../../lib/task/children";
 import { durationOf, type Span, stateOf } from "../../lib/task/history";
 import { taskLink } from "../../lib/task/links";
@@ -39,7 +40,18 @@ export function percent(share: number): string {
   return `${(share * 100).toFixed(3)}%`;
 }
 
-export function WaterfallRow(props: RowProps) {
+/** Scrolling renders only the rows that enter the viewport. */
+export class WaterfallRow extends Component<RowProps> {
+  override shouldComponentUpdate(next: RowProps): boolean {
+    return (Object.keys(next) as (keyof RowProps)[]).some((key) => next[key] !== this.props[key]);
+  }
+
+  override render(props: RowProps) {
+    return <Item {...props} />;
+  }
+}
+
+function Item(props: RowProps) {
   const { row, index, count, expansion, onExpand } = props;
   const style = { top: `${index * ROW_HEIGHT}px`, height: `${ROW_HEIGHT}px`, "--depth": row.depth };
   return (

@@ -50,7 +50,7 @@ export function Waterfall(props: WaterfallProps) {
   const zoomed = isZoomed ? extentOf(rows.slice(top, bottom), now) : undefined;
   const [from, to] = zoomed ?? [origin, Math.max(now, origin + 1)];
   const gaps = useMemo(() => idlePeriods([from, to], busyIn(all, now)), [all, from, to, now]);
-  const scale = new Scale([from, to], isLinear ? [] : gaps);
+  const scale = useMemo(() => new Scale([from, to], isLinear ? [] : gaps), [gaps, isLinear]);
   const ticks = scale.ticks(origin, Math.min(TICK_SPACING_PX / width, TICK_SPACING_MAX));
   const count = rows.length;
   const overscan = count <= RENDERED_WHOLE_MAX ? count : OVERSCAN;

@@ -22,7 +22,14 @@ export type Summary = Awaited<ReturnType<typeof readSummary>>;
 
 /** Returns everything that the page shows above the trace. `useTrace` reloads it on events. */
 export function useSummary(id: string) {
-  const live = useLive(id, () => readSummary(id), POLL_MS, pauseAfter);
+  const readerOf = useMemo(() => {
+    let reader: TaskReader | undefined;
+    return (task: Schemas["TaskView"]) => {
+      reader ??= new TaskReader(task);
+      return reader;
+    };
+  }, [id]);
+  const live = useLive(id, () => readSummary(id, readerOf), POLL_MS, pauseAfter);
   const hasEnded = Boolean(live.value?.task.ended_at);
   // A finished task's events cannot be awaited, but it can still be rewound or forked.
   useEffect(() => {
@@ -34,22 +41,27 @@ export function useSummary(id: string) {
   return live;
 }
 
-async function readSummary(id: string) {
+/** `readerOf` is called as soon as the task has been read. */
+async function readSummary(id: string, readerOf: (task: Schemas["TaskView"]) => TaskReader) {
   const path = { params: { path: { id } } };
-  const [task, explain, lease] = await Promise.all([
-    readTask(id),
-    unwrap(client.GET("/v1/tasks/{id}/explain", path)),
-    unwrap(client.GET("/v1/tasks/{id}/lease", path)),
-  ]);
-  const clockOffset = Date.parse(explain.task.at) - Date.now();
-  const holds = (explain.why.holds ?? []).filter(needsOperator).slice(0, HOLDS_MAX);
-  const asking = holds.filter(({ reason }) => /^(approval|input)$/.test(reason));
-  const hasResult = task.ended_at || task.state === "blocked";
-  const [questions, result] = await Promise.all([
-    Promise.all(asking.map(({ step }) => questionOf(id, step ?? ""))),
-    hasResult ? unwrap(client.GET("/v1/tasks/{id}/result", path)) : undefined,
-  ]);
-  return { task, explain, lease, holds, result, clockOffset, questions: new Map(questions) };
+  const readOutcome = async () => {
+    const task = await readTask(id);
+    const reader = readerOf(task);
+    const hasResult = task.ended_at || task.state === "blocked";
+    const result = hasResult ? await unwrap(client.GET("/v1/tasks/{id}/result", path)) : undefined;
+    return { task, reader, result };
+  };
+  const readHolds = async () => {
+    const explain = await unwrap(client.GET("/v1/tasks/{id}/explain", path));
+    const clockOffset = Date.parse(explain.task.at) - Date.now();
+    const holds = (explain.why.holds ?? []).filter(needsOperator).slice(0, HOLDS_MAX);
+    const asking = holds.filter(({ reason }) => /^(approval|input)$/.test(reason));
+    const questions = await Promise.all(asking.map(({ step }) => questionOf(id, step ?? "")));
+    return { explain, clockOffset, holds, questions: new Map(questions) };
+  };
+  const readLease = () => unwrap(client.GET("/v1/tasks/{id}/lease", path));
+  const [outcome, holds, lease] = await Promise.all([readOutcome(), readHolds(), readLease()]);
+  return { ...outcome, ...holds, lease };
 }
 
 /** Returns false for the holds that end by themselves. */
@@ -90,8 +102,7 @@ const NO_STEPS: Step[] = [];
  * Loads a task's steps and events in the background, and calls `onNews` for new events. The steps
  * are refreshed whenever `task` is replaced. The task's ID must not change.
  */
-export function useTrace(task: Schemas["TaskView"], onNews: () => void): LiveTrace {
-  const [reader] = useState(() => new TaskReader(task));
+export function useTrace({ task, reader }: Summary, onNews: () => void): LiveTrace {
   const history = useEvents(reader, task.ended_at ? task.changed_at : "open", onNews);
   const read = (): ReturnType<TaskReader["readSteps"]> =>
     reader.readSteps(value ? PAGES_AT_ONCE : 1);

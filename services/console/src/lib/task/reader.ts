@@ -42,9 +42,13 @@ export class TaskReader {
   /** Events before this time are already reflected in the first read of the steps. */
   private readonly since: string;
 
+  /** Requested at once, so that it arrives while the rest of the page loads. */
+  private firstPage: Promise<StepPage | undefined> | undefined;
+
   constructor(task: Schemas["TaskView"]) {
     this.id = task.id;
     this.since = task.changed_at;
+    this.firstPage = this.readPage(undefined).catch(() => undefined);
   }
 
   /** Reads the next page of events. */
@@ -71,6 +75,12 @@ export class TaskReader {
 
   /** Reads the pages that may have changed, and up to `newPagesMax` further ones. */
   async readSteps(newPagesMax = Infinity): Promise<{ steps: Step[]; more: boolean }> {
+    const first = await this.firstPage;
+    this.firstPage = undefined;
+    if (first) {
+      this.pages = [first];
+      if (newPagesMax === 1) return { steps: first.steps, more: first.next !== undefined };
+    }
     const { changes } = this;
     this.changes = { steps: new Set(), hasStopped: false };
     try {
