@@ -1,5 +1,6 @@
 // One row of the trace view.
 
+import { Component } from "preact";
 import type { Expansion } from "../../lib/task/children";
 import { durationOf, type Span, stateOf } from "../../lib/task/history";
 import { taskLink } from "../../lib/task/links";
@@ -39,7 +40,18 @@ export function percent(share: number): string {
   return `${(share * 100).toFixed(3)}%`;
 }
 
-export function WaterfallRow(props: RowProps) {
+/** Scrolling renders only the rows that enter the viewport. */
+export class WaterfallRow extends Component<RowProps> {
+  override shouldComponentUpdate(next: RowProps): boolean {
+    return (Object.keys(next) as (keyof RowProps)[]).some((key) => next[key] !== this.props[key]);
+  }
+
+  override render(props: RowProps) {
+    return <Item {...props} />;
+  }
+}
+
+function Item(props: RowProps) {
   const { row, index, count, expansion, onExpand } = props;
   const style = { top: `${index * ROW_HEIGHT}px`, height: `${ROW_HEIGHT}px`, "--depth": row.depth };
   return (
@@ -93,9 +105,6 @@ function Cells(props: RowProps & { row: Exclude<Row, { kind: "more" }> }) {
       <span class="figure">{ms !== undefined && duration(ms)}</span>
       <span class="figure cost">{cost ? alignedDollars(cost) : ""}</span>
       <span class="lane">
-        {scale.gaps.map(([from, to]) => (
-          <i key={from} class="gap" style={placeOf(scale, from, to)} />
-        ))}
         {row.spans.slice(-BARS_MAX).map((span, index) => (
           <Bar key={index} {...{ span, scale, now }} />
         ))}
@@ -134,7 +143,7 @@ function noteOf({ step, history, spans, isFunction }: StepRow): string {
   return step.id.includes(step.uses) || step.children ? "" : step.uses;
 }
 
-function placeOf(scale: Scale, from: number, to: number) {
+export function placeOf(scale: Scale, from: number, to: number) {
   return { left: percent(scale.at(from)), width: percent(scale.at(to) - scale.at(from)) };
 }
 
