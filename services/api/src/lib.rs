@@ -29,6 +29,7 @@ use standfast_engine::dispatch::Dispatcher;
 use standfast_engine::dispatch::claims::ClaimService;
 use standfast_engine::dispatch::registry::WorkerRegistry;
 use standfast_engine::installation::tokens::TokenService;
+use standfast_engine::queries::listing::updates::UpdateFeed;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, broadcast};
 use tokio_util::sync::CancellationToken;
@@ -105,6 +106,7 @@ pub struct Api {
     waits: Arc<Semaphore>,
     control_waits: Arc<Semaphore>,
     result_waits: Arc<Semaphore>,
+    updates: Arc<UpdateFeed>,
     dispatcher: Arc<Dispatcher>,
     /// Workers' connections, which outlive their HTTP request.
     connections: TaskTracker,
@@ -123,6 +125,7 @@ impl Api {
             waits: Arc::new(Semaphore::new(WAITS_MAX)),
             control_waits: Arc::new(Semaphore::new(routes::workers::control::WAITING_MAX)),
             result_waits: Arc::new(Semaphore::new(RESULT_WAITS_MAX)),
+            updates: Arc::default(),
             dispatcher: Arc::new(dispatcher),
             connections: TaskTracker::new(),
             left_workers: broadcast::Sender::new(LEFT_WORKERS_MAX),

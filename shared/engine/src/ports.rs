@@ -219,11 +219,16 @@ pub enum Topic {
     Referrals,
     /// Tasks that may have a result.
     Results,
+    /// API processes that want to be notified of changed tasks.
+    Watchers,
+    /// Tasks that have changed, while there are watchers.
+    Updates,
 }
 
 impl Topic {
     /// All topics, in the order of their discriminants.
-    pub const ALL: [Self; 3] = [Self::Cancellations, Self::Referrals, Self::Results];
+    pub const ALL: [Self; 5] =
+        [Self::Cancellations, Self::Referrals, Self::Results, Self::Watchers, Self::Updates];
 }
 
 /// A message that arrived.

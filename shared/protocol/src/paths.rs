@@ -8,6 +8,10 @@ pub use crate::deprecated::paths::*;
 pub const TASKS: &str = "/v1/tasks";
 /// Submits several tasks.
 pub const TASK_BATCH: &str = "/v1/tasks/batch";
+/// The number of tasks in each state.
+pub const TASK_COUNTS: &str = "/v1/tasks/counts";
+/// Notifications that tasks have changed, as server-sent events.
+pub const UPDATES: &str = "/v1/updates/stream";
 /// The result of a task.
 pub const RESULT: &str = "/v1/tasks/{id}/result";
 /// The results of several tasks.

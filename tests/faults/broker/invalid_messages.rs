@@ -231,7 +231,8 @@ async fn the_topology_is_one_that_every_broker_takes(fleet: &ProcessCluster) {
     let mut count = 0;
     for line in ours {
         let fields: Vec<&str> = line.split('\t').collect();
-        match [".control.", ".referrals.", ".results."].iter().any(|it| fields[0].contains(it)) {
+        let broadcasts = [".control.", ".referrals.", ".results.", ".watchers.", ".updates."];
+        match broadcasts.iter().any(|it| fields[0].contains(it)) {
             // A process hears by it for as long as its connection lives, and nobody else does.
             true => assert!(matches!(fields[1..4], ["false", "true", "true"]), "{fields:?}"),
             false => {

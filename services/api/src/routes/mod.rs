@@ -16,6 +16,7 @@ use standfast_protocol::paths;
 use standfast_protocol::problem::{Problem, ProblemKind};
 use standfast_protocol::results::ResultLine;
 use standfast_protocol::streams::StreamEvent;
+use standfast_protocol::updates::TaskUpdates;
 use utoipa::OpenApi;
 
 use crate::Api;
@@ -30,7 +31,7 @@ use crate::routes::tasks::commands::{
 };
 use crate::routes::tasks::queries::{
     artifacts, checkpoints, children, events, explain, journal, list, logs, questions, results,
-    steps, stream, task_effects,
+    steps, stream, task_effects, updates,
 };
 use crate::routes::workers::{
     claims, connection, control, effects, functions, polls, progress, registration, uploads,
@@ -49,7 +50,7 @@ macro_rules! routes {
         #[openapi(
             info(title = "Standfast", license(name = "MIT OR Apache-2.0")),
             paths($($($handler)::+),*),
-            components(schemas(Problem, ResultLine, StreamEvent)),
+            components(schemas(Problem, ResultLine, StreamEvent, TaskUpdates)),
         )]
         struct ApiDescription;
     };
@@ -60,6 +61,8 @@ routes! {
     paths::TASKS => get list::list,
     paths::TASKS => post tasks::submit,
     paths::TASK_BATCH => post batches::submit_batch,
+    paths::TASK_COUNTS => get list::counts,
+    paths::UPDATES => get updates::updates,
     paths::RESULT => get results::get,
     paths::RESULTS => post results::stream,
     paths::TASK => get tasks::get,

@@ -89,6 +89,8 @@ async fn every_documented_route_is_served() {
             let task = "t00-0000000000000";
             let path = path.replace("{id}", task).replace("{task}", task);
             let path = path.replace("{step}", "a").replace("{name}", "x");
+            // A stream never ends, unless its query is invalid.
+            let path = path.replace("/stream", "/stream?after=x");
             let answer = world.send(request(&method.to_uppercase(), &path, &[JSON], "{}")).await;
             let text = answer.json()["detail"].as_str().unwrap_or_default().to_owned();
             assert!(answer.status != 405 && !text.starts_with("unknown path"), "{method} {path}");

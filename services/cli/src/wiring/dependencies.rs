@@ -64,6 +64,7 @@ impl ServiceDependencies {
         let clock = Arc::new(SystemClock::default());
         let engine = Engine::start(store, broker, clock, Arc::new(SystemRandom));
         engine.start_statistics();
+        standfast_engine::runtime::update_notices::start(&engine);
         let installation = Installation::open(&engine).await.map_err(stores::failure)?;
         let blobs = BlobStore::open(blobs, &installation.id).await.map_err(blobs_error)?;
         let handlers = handlers::built_in(&installation.id, allow_private_addresses)?;

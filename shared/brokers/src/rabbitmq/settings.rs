@@ -183,6 +183,8 @@ impl BrokerNames {
             Topic::Cancellations => self.control_exchange(),
             Topic::Referrals => format!("{}.referrals", self.prefix),
             Topic::Results => format!("{}.results", self.prefix),
+            Topic::Watchers => format!("{}.watchers", self.prefix),
+            Topic::Updates => format!("{}.updates", self.prefix),
         }
     }
 

@@ -17,4 +17,5 @@ pub mod result_notices;
 pub mod statistics;
 pub(crate) mod store_monitor;
 pub mod time;
+pub mod update_notices;
 pub(crate) mod versioned;
