@@ -66,6 +66,7 @@ impl ServiceDependencies {
         let engine = Engine::start(store, broker, clock, Arc::new(SystemRandom));
         engine.start_statistics();
         super::monitoring::traces::start(&engine);
+        standfast_engine::runtime::update_notices::start(&engine);
         let installation = Installation::open(&engine).await.map_err(stores::failure)?;
         let blobs = match deployment {
             DeploymentMode::Folder { .. } => BlobStore::open(blobs, &installation.id).await,

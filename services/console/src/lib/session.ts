@@ -1,0 +1,10 @@
+// The signed-in user.
+
+import { client, type Schemas, unwrap } from "./api";
+import { useUpdated } from "./live";
+
+/** Reads the session, and again on a resync, because another tab can replace it. */
+export function useSession(): Schemas["SessionView"] | undefined {
+  const read = () => unwrap(client.GET("/v1/session"));
+  return useUpdated("session", read, { affectedBy: () => false, gapMs: 15_000 }).value;
+}
