@@ -31,6 +31,8 @@ pub struct SchedulerSettings {
     pub artifacts: Option<PathBuf>,
     /// Whether webhooks at loopback and private addresses are told.
     pub allow_private_addresses: bool,
+    /// How long after its end a task moves to the blob store. `None` disables archiving.
+    pub archive_after: Option<Span>,
 }
 
 impl SchedulerSettings {
@@ -43,6 +45,7 @@ impl SchedulerSettings {
             sweeps_every: Duration::from_secs(5),
             artifacts: None,
             allow_private_addresses: false,
+            archive_after: None,
         }
     }
 }
@@ -68,6 +71,8 @@ pub struct SchedulerGauges {
     pub intake: Arc<IntakeGauges>,
     /// Tasks removed after their retention.
     pub removed: AtomicU64,
+    /// Tasks moved to the blob store, including child tasks.
+    pub archived: AtomicU64,
     /// Runs of schedules, by outcome.
     pub schedule_runs: LabeledCounter,
 }

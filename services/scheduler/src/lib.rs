@@ -5,6 +5,7 @@
 //! An entry is a hint: one that leads to nothing any more is removed. Partitions are shared
 //! out among living schedulers to save work, never for correctness.
 
+mod archive;
 mod context;
 mod dead_steps;
 mod index_scan;

@@ -1,26 +1,19 @@
-//! Removes ended tasks after their retention: blobs, files for people, index entries, records,
-//! events; and what submissions that were given up have left.
-//!
-//! A task ceases to exist in one commit that guards and removes its header, so a rewind either wins
-//! or finds no task. Its events go last. Until then the store rejects a new task with the same ID.
-
-mod children;
+//! Deletes finished tasks after their retention, and the remains of interrupted purges and
+//! abandoned submissions.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use standfast_domain::commit::{CommitId, IndexChange, Scope};
+use standfast_domain::commit::{IndexChange, Scope};
 use standfast_domain::ids::TaskId;
 use standfast_domain::rules::TimerKind;
-use standfast_domain::state::index::{TIMERS, TimerEntry, entries, time_key};
-use standfast_domain::state::record::{Header, Key, Record};
+use standfast_domain::state::index::{TIMERS, TimerEntry, time_key};
 use standfast_domain::time::Span;
 use standfast_engine::EngineError;
-use standfast_engine::blobs::BlobError;
 use standfast_engine::commands::children::is_displaced;
-use standfast_engine::ports::{BATCH_MAX, StoreError};
+use standfast_engine::commands::removal::TaskRemover;
+use standfast_engine::ports::BATCH_MAX;
 
 use crate::context::{PeriodicTask, SchedulerContext};
 use crate::index_scan;
@@ -86,10 +79,10 @@ async fn remove(
     timer: &TimerEntry,
     member: &str,
 ) -> Result<(), EngineError> {
-    let task = &timer.task;
+    let (task, remover) = (&timer.task, remover(shared));
     // Without a header, an earlier removal was interrupted.
     let (mut may_have_children, mut due) = (true, timer.due);
-    if let Some((header, version)) = read_header(shared, task).await? {
+    if let Some((header, version)) = remover.read_header(task).await? {
         due = match header.remove_at {
             Some(at) if at == timer.due || is_displaced(&shared.engine, timer).await? => at,
             // Rewound, or a new task with this ID.
@@ -99,55 +92,22 @@ async fn remove(
             return Ok(()); // the work sweep clears it first
         }
         may_have_children = header.children > 0;
-        let listed = [Key::Meta, Key::Listing, Key::Owner];
-        if !remove_header(shared, task, (header, version), &listed).await? {
+        if !remover.remove_header(task, (header, version), Vec::new()).await? {
             return Ok(());
         }
     }
     if may_have_children {
-        children::remove_children(shared, task, due).await?;
+        remover.remove_children(task, due).await?;
     }
-    erase_remains(shared, task).await?;
+    remover.erase_remains(task).await?;
     remove_timer(shared, task, member).await?;
     shared.gauges.removed.fetch_add(1, Ordering::Relaxed);
     Ok(())
 }
 
-async fn read_header(
-    shared: &SchedulerContext,
-    task: &TaskId,
-) -> Result<Option<(Header, CommitId)>, EngineError> {
-    let scope = Scope::Task(task.clone());
-    let [Some(stored)] = shared.engine.load_stored(scope, [Key::Header.field()]).await? else {
-        return Ok(None);
-    };
-    let decoded = Record::decode(&Key::Header, &stored.bytes);
-    Ok(match decoded.map_err(|error| StoreError::Corrupt(error.to_string()))? {
-        Record::Header(header) => Some((header, stored.version)),
-        _ => None,
-    })
-}
-
-/// Removes a header, its index entries except the timer, and those of the `listed` records.
-/// Returns false if the task has changed. It only deletes, so it also works on a full store.
-async fn remove_header(
-    shared: &SchedulerContext,
-    task: &TaskId,
-    (header, version): (Header, CommitId),
-    listed: &[Key],
-) -> Result<bool, EngineError> {
-    let mut stale =
-        entries(task, &Key::Header, &Record::Header(Header { remove_at: None, ..header }));
-    for (key, record) in shared.engine.read(task, listed).await? {
-        stale.extend(record.iter().flat_map(|record| entries(task, &key, record)));
-    }
-    let commit = shared
-        .engine
-        .new_commit(Scope::Task(task.clone()))
-        .guard(Key::Header.field(), Some(version))
-        .remove(Key::Header.field())
-        .change_indexes(stale.into_iter().map(IndexChange::remove));
-    shared.engine.commit_raw(commit).await
+fn remover(shared: &SchedulerContext) -> TaskRemover<'_> {
+    let artifacts = shared.settings.artifacts.as_deref();
+    TaskRemover { engine: &shared.engine, blobs: &shared.blobs, artifacts }
 }
 
 /// Removes what a submission wrote ahead if its task was never born.
@@ -156,17 +116,8 @@ async fn remove_failed_creation(
     task: &TaskId,
     member: &str,
 ) -> Result<(), EngineError> {
-    erase_remains(shared, task).await?;
+    remover(shared).erase_remains(task).await?;
     remove_timer(shared, task, member).await
-}
-
-/// Removes the folder of artifacts that people were given, if there is one.
-async fn remove_files(shared: &SchedulerContext, task: &TaskId) -> io::Result<()> {
-    let Some(artifacts) = &shared.settings.artifacts else { return Ok(()) };
-    match tokio::fs::remove_dir_all(artifacts.join(task.as_str())).await {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        Ok(()) | Err(_) => Ok(()),
-    }
 }
 
 async fn remove_timer(
@@ -176,16 +127,4 @@ async fn remove_timer(
 ) -> Result<(), EngineError> {
     let gone = IndexChange::remove((TIMERS, member));
     shared.engine.change_indexes(Scope::Task(task.clone()), vec![gone]).await
-}
-
-/// Removes blobs, files for people, records and events, unless a task exists under this ID.
-async fn erase_remains(shared: &SchedulerContext, task: &TaskId) -> Result<(), EngineError> {
-    if read_header(shared, task).await?.is_some() {
-        return Ok(());
-    }
-    let unavailable =
-        |error: BlobError| EngineError::Store(StoreError::Unavailable(error.to_string()));
-    shared.blobs.remove_task(task).await.map_err(unavailable)?;
-    remove_files(shared, task).await.map_err(|error| unavailable(error.into()))?;
-    Ok(shared.engine.store().erase_remains(task).await?)
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use standfast_engine::Engine;
 use standfast_engine::EngineError;
 use standfast_engine::blobs::BlobStore;
@@ -10,6 +11,7 @@ use standfast_engine::dispatch::registry::WorkerRegistry;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use crate::archive::Archiver;
 use crate::context::{PeriodicTask, SchedulerContext, SchedulerGauges, SchedulerSettings};
 use crate::dead_steps;
 use crate::limits::Limits;
@@ -79,6 +81,11 @@ impl Scheduler {
         duties.spawn(run_periodically(OutboxSweep, sweeps_every, given()));
         duties.spawn(run_periodically(Retention::default(), timers_every * 5, given()));
         duties.spawn(run_periodically(Limits, timers_every * 5, given()));
+        if let Some(after) = shared.settings.archive_after {
+            // A backlog can take hours, and archiving is safe to interrupt.
+            let job = run_periodically(Archiver::new(after), timers_every * 5, given());
+            duties.spawn(shutdown.clone().run_until_cancelled_owned(job).map(drop));
+        }
         if let Some(schedules) = self.schedules {
             duties.spawn(run_periodically(schedules, timers_every, given()));
         }

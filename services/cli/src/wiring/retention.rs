@@ -1,4 +1,4 @@
-//! The retention option for finished tasks.
+//! The retention and archiving options for finished tasks.
 
 use clap::Args;
 use standfast_domain::time::Span;
@@ -12,6 +12,14 @@ pub struct RetainArgs {
     #[arg(long, env = "STANDFAST_RETAIN", value_name = "DURATION", hide_env_values = true)]
     #[arg(value_parser = values::duration, default_value = "30d")]
     pub retain: Span,
+}
+
+/// Parses `--archive-after`. Zero is rejected because it could be meant as "never".
+pub fn archive_delay(text: &str) -> Result<Span, &'static str> {
+    match values::duration(text)? {
+        delay if delay >= Span::from_secs(1) => Ok(delay),
+        _ => Err("expected at least 1s; omit the option to disable archiving"),
+    }
 }
 
 #[cfg(test)]

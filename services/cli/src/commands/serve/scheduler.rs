@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use clap::Args;
 use standfast_domain::state::ceiling::Ceiling;
+use standfast_domain::time::Span;
 use standfast_scheduler::{Intake, Scheduler, SchedulerSettings};
 
 use crate::commands::admin::ceiling;
@@ -13,7 +14,7 @@ use crate::failure::CliError;
 use crate::wiring::claims::ClaimArgs;
 use crate::wiring::embedded::process_id;
 use crate::wiring::processes::{InstallationArgs, InstallationProcess, START_WAIT};
-use crate::wiring::retention::RetainArgs;
+use crate::wiring::retention::{RetainArgs, archive_delay};
 
 /// The arguments of `standfast scheduler`.
 #[derive(Args, Debug)]
@@ -26,6 +27,11 @@ You can run several schedulers; they divide the work automatically.")]
 pub struct SchedulerArgs {
     #[command(flatten)]
     retain: RetainArgs,
+    /// Move tasks from Redis to the blob store this long after they finish. Upgrade all processes
+    /// first: versions without this option cannot read archived tasks
+    #[arg(long, env = "STANDFAST_ARCHIVE_AFTER", value_name = "DURATION", hide_env_values = true)]
+    #[arg(value_parser = archive_delay)]
+    archive_after: Option<Span>,
     #[command(flatten)]
     claim: ClaimArgs,
     /// Accept messages only from RabbitMQ users registered with `token create --amqp-user`. By
@@ -58,6 +64,7 @@ pub async fn execute(args: SchedulerArgs) -> Result<Exit, CliError> {
     let settings = SchedulerSettings {
         claim_length: args.claim.length,
         allow_private_addresses: args.allow_private_addresses,
+        archive_after: args.archive_after,
         ..SchedulerSettings::new(process_id("s"))
     };
     let scheduler = Scheduler::new(parts.engine.clone(), parts.blobs.clone(), settings)

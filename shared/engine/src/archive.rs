@@ -1,0 +1,53 @@
+//! Moves finished tasks to the blob store, invisibly to the code that reads and writes them.
+//!
+//! ```text
+//!           freeze              upload, replace
+//!   live ───────────▶ frozen ───────────────────▶ archived (a stub and a blob)
+//!    ▲ ▲   any write     │                            │
+//!    │ └─────────────────┘           any write        │
+//!    └────────────────────────────────────────────────┘
+//! ```
+//!
+//! The `archive` record marks the last two states, and commits require it to be absent. Each
+//! transition is one guarded write, so a task is always complete in the store or in its blob.
+
+mod cache;
+mod format;
+mod reads;
+mod store;
+mod summary;
+mod transfer;
+mod writes;
+
+use standfast_domain::commit::Scope;
+use standfast_domain::ids::TaskId;
+use standfast_domain::state::record::Key;
+
+pub use self::format::FORMAT;
+pub(crate) use self::format::MARKER;
+pub(crate) use self::store::ArchivingStore;
+pub use self::transfer::{ArchiveOutcome, FinishedTask, QUEUE, TaskLocation};
+use crate::{Engine, EngineError};
+
+impl Engine {
+    /// Returns where each task is stored. It reads no blobs.
+    pub async fn locate_tasks(&self, tasks: &[TaskId]) -> Result<Vec<TaskLocation>, EngineError> {
+        Ok(self.core.archives.locate(tasks).await?)
+    }
+
+    /// Moves one task to the blob store, without its child tasks.
+    pub async fn archive_task(&self, found: &FinishedTask) -> Result<ArchiveOutcome, EngineError> {
+        // Commits that hold a claim skip the marker, so a task with a claim must not be frozen.
+        if !self.claimed_steps(&found.task).await?.is_empty() {
+            return Ok(ArchiveOutcome::Busy);
+        }
+        Ok(self.core.archives.archive(found).await?)
+    }
+
+    /// Returns whether a task is an archived one whose deletion has begun, or `None` if it exists.
+    pub(crate) async fn is_deleted_stub(&self, task: &TaskId) -> Result<Option<bool>, EngineError> {
+        let fields = [Key::Header.field(), MARKER.to_owned()];
+        let [header, marker] = self.load_stored(Scope::Task(task.clone()), fields).await?;
+        Ok(header.is_none().then_some(marker.is_some()))
+    }
+}

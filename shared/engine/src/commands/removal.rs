@@ -1,0 +1,145 @@
+//! Deletes a task: its header, child tasks, blobs, records and events, in that order.
+//!
+//! A task ceases to exist in one commit that guards and removes its header, so a rewind either wins
+//! or finds no task. Until the rest is gone, the store rejects a new task with the same ID. Every
+//! step can be repeated, and none needs memory in the store.
+
+use std::io;
+use std::path::Path;
+
+use futures::{StreamExt, TryStreamExt};
+use standfast_domain::commit::{Commit, CommitId, IndexChange, Scope};
+use standfast_domain::ids::TaskId;
+use standfast_domain::state::index::entries;
+use standfast_domain::state::record::{Header, Key, Record};
+use standfast_domain::time::Time;
+
+use crate::blobs::{BlobError, BlobStore};
+use crate::ports::{BATCH_MAX, StoreError};
+use crate::{Engine, EngineError};
+
+/// Child tasks that are deleted concurrently: each takes several round trips.
+const CONCURRENCY: usize = 64;
+
+/// Deletes tasks.
+#[derive(Clone, Copy)]
+pub struct TaskRemover<'a> {
+    /// Reads and commits.
+    pub engine: &'a Engine,
+    /// Holds the tasks' blobs.
+    pub blobs: &'a BlobStore,
+    /// The directory with a folder of exported artifacts for each task, if there is one.
+    pub artifacts: Option<&'a Path>,
+}
+
+impl TaskRemover<'_> {
+    /// Reads a task's header and its version.
+    pub async fn read_header(
+        &self,
+        task: &TaskId,
+    ) -> Result<Option<(Header, CommitId)>, EngineError> {
+        let scope = Scope::Task(task.clone());
+        let [Some(stored)] = self.engine.load_stored(scope, [Key::Header.field()]).await? else {
+            return Ok(None);
+        };
+        let decoded = Record::decode(&Key::Header, &stored.bytes);
+        Ok(match decoded.map_err(|error| StoreError::Corrupt(error.to_string()))? {
+            Record::Header(header) => Some((header, stored.version)),
+            _ => None,
+        })
+    }
+
+    /// Removes a header and the task's index entries except its removal timer, and applies
+    /// `timers`. Returns false if the task has changed.
+    pub async fn remove_header(
+        &self,
+        task: &TaskId,
+        (header, version): (Header, CommitId),
+        timers: Vec<IndexChange>,
+    ) -> Result<bool, EngineError> {
+        let indexed: &[Key] = match header.is_child {
+            true => &[Key::Owner, Key::Notice],
+            false => &[Key::Meta, Key::Listing, Key::Owner],
+        };
+        let mut stale =
+            entries(task, &Key::Header, &Record::Header(Header { remove_at: None, ..header }));
+        let records = self.engine.read_summaries(std::slice::from_ref(task), indexed).await?;
+        for (key, record) in records.iter().flatten() {
+            stale.extend(entries(task, key, record));
+        }
+        let commit = self.engine.new_commit(Scope::Task(task.clone()));
+        let commit = Commit { may_exceed_limit: true, ..commit }
+            .guard(Key::Header.field(), Some(version))
+            .remove(Key::Header.field())
+            .change_indexes(stale.into_iter().map(IndexChange::remove).chain(timers));
+        self.engine.commit_raw(commit).await
+    }
+
+    /// Deletes the descendants of a task that was deleted at `deleted_at`, deepest first.
+    pub async fn remove_children(
+        &self,
+        task: &TaskId,
+        deleted_at: Time,
+    ) -> Result<(), EngineError> {
+        let children = self.engine.all_child_tasks(task).await?;
+        let removals = children.into_iter().map(|child| self.remove_child(child, deleted_at));
+        futures::stream::iter(removals).buffer_unordered(CONCURRENCY).try_collect().await
+    }
+
+    async fn remove_child(&self, task: TaskId, deleted_at: Time) -> Result<(), EngineError> {
+        while let Some((header, version)) = self.read_header(&task).await? {
+            if !header.is_child || header.created_at > deleted_at {
+                return Ok(()); // detached, or the child of a new task with its parent's ID
+            }
+            if header.children > 0 {
+                Box::pin(self.remove_children(&task, deleted_at)).await?;
+            }
+            if self.remove_header(&task, (header, version), Vec::new()).await? {
+                break;
+            }
+        }
+        self.erase_remains(&task).await
+    }
+
+    /// Deletes blobs, exported artifacts, records and events, unless a task exists under this ID.
+    pub async fn erase_remains(&self, task: &TaskId) -> Result<(), EngineError> {
+        let Some(is_archived) = self.engine.is_deleted_stub(task).await? else { return Ok(()) };
+        if is_archived {
+            // A failover must not bring back a stub whose archive is gone.
+            self.engine.store().confirm(Scope::Task(task.clone()).index_scope(), None).await?;
+        }
+        self.blobs.remove_task(task).await.map_err(StoreError::from)?;
+        self.remove_files(task).await.map_err(|error| StoreError::from(BlobError::from(error)))?;
+        Ok(self.engine.store().erase_remains(task).await?)
+    }
+
+    async fn remove_files(&self, task: &TaskId) -> io::Result<()> {
+        let Some(artifacts) = self.artifacts else { return Ok(()) };
+        match tokio::fs::remove_dir_all(artifacts.join(task.as_str())).await {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+}
+
+impl Engine {
+    /// Lists every task that a task's steps have started, in any round, including detached ones.
+    /// The task's header may already be deleted.
+    pub async fn all_child_tasks(&self, task: &TaskId) -> Result<Vec<TaskId>, EngineError> {
+        let mut tasks = Vec::new();
+        for chunk in 0.. {
+            let order = self.read(task, &[Key::Order(chunk)]).await?;
+            let Some(Record::Names(names)) = order.into_values().flatten().next() else { break };
+            let keys: Vec<Key> = names.into_iter().map(Key::Step).collect();
+            for (key, record) in self.read(task, &keys).await? {
+                let (Key::Step(step), Some(Record::Step(state))) = (key, record) else { continue };
+                let total = state.children.map_or(0, |children| children.places());
+                for from in (0..total).step_by(BATCH_MAX) {
+                    let places = from..total.min(from + BATCH_MAX as u32);
+                    tasks.extend(self.tasks_ever_started(task, &step, places).await?);
+                }
+            }
+        }
+        Ok(tasks)
+    }
+}
