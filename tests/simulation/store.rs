@@ -225,8 +225,16 @@ impl Store for SimulatedStore {
         contents: &ScopeContents,
     ) -> Result<bool, StoreError> {
         let (scope, guard, contents) = (scope.clone(), guard.clone(), contents.clone());
-        let work = move |_: &SimulatedProcess, store: &MemoryStore, _| {
-            store.replace_now(&scope, &guard, &contents)
+        let work = move |process: &SimulatedProcess, store: &MemoryStore, _| {
+            let events = store.contents().events.get(&scope).cloned().unwrap_or_default();
+            let (records, events) = (store.records_now(&scope), events.into_values().collect());
+            let is_replaced = store.replace_now(&scope, &guard, &contents);
+            if let (true, Some(workload), Scope::Task(task)) =
+                (is_replaced, &process.world.workload, &scope)
+            {
+                workload.replaced(process, task, ScopeContents { records, events }, &contents);
+            }
+            is_replaced
         };
         Ok(self.call(StoreCallKind::Write, work).await?.1)
     }

@@ -109,6 +109,7 @@ impl SimulatedProcessParts {
         let settings = standfast_scheduler::SchedulerSettings {
             claim_length: world.claim_length,
             timers_every: world.random_duration(500, 2_000),
+            archive_after: world.workload.as_ref().and_then(|workload| workload.archive_after()),
             ..standfast_scheduler::SchedulerSettings::new(self.id())
         };
         Scheduler::new(self.engine.clone(), world.blobs.clone(), settings)

@@ -4,7 +4,9 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use standfast_domain::commit::Commit;
 use standfast_domain::ids::TaskId;
+use standfast_domain::time::Span;
 use standfast_engine::dispatch::claims::ClaimService;
+use standfast_engine::ports::ScopeContents;
 use standfast_worker::BuiltinHandlers;
 
 use crate::process::SimulatedProcess;
@@ -22,6 +24,18 @@ pub trait Workload: Send + Sync {
 
     /// Called right after the store has written a commit.
     fn committed(&self, process: &SimulatedProcess, commit: &Commit);
+
+    /// Returns the schedulers' archive delay, if they archive.
+    fn archive_after(&self) -> Option<Span>;
+
+    /// Called right after the store has replaced all of a task.
+    fn replaced(
+        &self,
+        process: &SimulatedProcess,
+        task: &TaskId,
+        before: ScopeContents,
+        after: &ScopeContents,
+    );
 
     /// Called right after the store has erased all or part of a task.
     fn erased(&self, process: &SimulatedProcess, task: &TaskId);

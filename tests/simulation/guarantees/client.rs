@@ -130,8 +130,13 @@ impl Client {
         self.request_by(if body.is_null() { "GET" } else { "POST" }, user, (path, key), body).await
     }
 
-    pub async fn delete(&self, user: &str, path: &str) {
-        self.request_by("DELETE", user, (path, ""), &Value::Null).await;
+    pub async fn delete(&self, user: &str, path: &str) -> (u16, Value) {
+        self.request_by("DELETE", user, (path, ""), &Value::Null).await
+    }
+
+    /// Returns true if schedulers archive finished tasks in this run.
+    pub fn has_archives(&self) -> bool {
+        self.installation.has_archives
     }
 
     async fn request_by(

@@ -122,6 +122,9 @@ const COMBINATIONS: &[&str] = &[
     "hold lease_data",
     "source accepted",
     "standing used",
+    "child restored",
+    "unfrozen",
+    "purge rejected",
     "shape LongChain",
     "shape LargeData",
 ];
@@ -129,7 +132,8 @@ const COMBINATIONS: &[&str] = &[
 /// Returns the counters that every run must have.
 pub fn commands_and_step_types() -> impl Iterator<Item = String> {
     let commands = COMMANDS.iter().map(|row| row.evidence);
-    commands.chain(STEP_TYPES.iter().map(|row| row.evidence)).map(str::to_owned)
+    let archives = ["task archived", "child archived", "task restored", "task purged"];
+    commands.chain(STEP_TYPES.iter().map(|row| row.evidence)).chain(archives).map(str::to_owned)
 }
 
 /// Returns the counters that a long run must have, including one for each check of the oracle.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use standfast_domain::commit::{Commit, Scope};
+use standfast_engine::ports::ScopeContents;
 
 use super::plans::{Job, block, role};
 use crate::external_system::ReceivedRequest;
@@ -45,6 +46,10 @@ pub struct Task {
     /// When it became independent of its parent.
     pub detached: Option<u64>,
     pub erased: Option<u64>,
+    /// Whether a scheduler is copying it to the blob store.
+    pub is_frozen: bool,
+    /// While it is archived: what its stub replaced.
+    pub archived: Option<ScopeContents>,
     /// Its history, with an extra `claimed` entry for each attempt.
     pub events: Vec<Event>,
     /// The step and moment of each removal of a claim.

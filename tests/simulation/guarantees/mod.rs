@@ -6,6 +6,7 @@
 mod actions;
 mod agents;
 mod answers;
+mod archives;
 mod client;
 pub mod coverage;
 mod function;
@@ -21,6 +22,7 @@ use std::time::Duration;
 use standfast_domain::commit::Commit;
 use standfast_domain::ids::TaskId;
 use standfast_domain::time::Span;
+use standfast_engine::ports::ScopeContents;
 use standfast_worker::BuiltinHandlers;
 
 use self::client::{Client, Endpoint};
@@ -45,6 +47,7 @@ const RUN_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 struct Installation {
     journal: Arc<Mutex<Journal>>,
     endpoints: Mutex<Vec<Endpoint>>,
+    has_archives: bool,
 }
 
 impl Workload for Installation {
@@ -57,7 +60,23 @@ impl Workload for Installation {
     }
 
     fn committed(&self, process: &SimulatedProcess, commit: &Commit) {
-        self.journal.lock().unwrap().record_commit(process, commit);
+        let mut journal = self.journal.lock().unwrap();
+        journal.check_archived_commit(process, commit);
+        journal.record_commit(process, commit);
+    }
+
+    fn archive_after(&self) -> Option<Span> {
+        self.has_archives.then_some(Span::from_secs(1))
+    }
+
+    fn replaced(
+        &self,
+        process: &SimulatedProcess,
+        task: &TaskId,
+        before: ScopeContents,
+        after: &ScopeContents,
+    ) {
+        self.journal.lock().unwrap().record_replacement(process, task.as_str(), before, after);
     }
 
     fn erased(&self, process: &SimulatedProcess, task: &TaskId) {
@@ -72,7 +91,8 @@ pub fn run_seed(seed: u64) -> SimulationResult {
 }
 
 async fn run(seed: u64) -> SimulationResult {
-    let installation = Arc::new(Installation::default());
+    let has_archives = archives::applies_to(seed);
+    let installation = Arc::new(Installation { has_archives, ..Installation::default() });
     installation.journal.lock().unwrap().has_agents = agents::applies_to(seed);
     let world = new_simulation(seed, installation.clone());
     let data = plans::sample_data(seed);

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::actions;
 use super::client::{Client, UNAVAILABLE};
 use super::journal::{Journal, Task};
 use super::plans::{self, OWNER, Shape};
+use super::{actions, archives};
 use crate::trace::pause;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -20,9 +20,13 @@ pub async fn run(client: &Client, seed: u64) {
         _ => Shape::Mixed,
     };
     let reuses_key = shape == Shape::Mixed && client.world.chance(300);
-    let first = run_job(client, "first", shape, reuses_key);
+    let purges = reuses_key && client.has_archives() && client.world.chance(700);
+    let first = run_job(client, "first", shape, reuses_key && !purges);
     if reuses_key {
         let Some(task) = first.await else { return };
+        if purges {
+            archives::purge(client, task).await;
+        }
         wait_until(client, |journal| journal.tasks[task].erased.is_some()).await;
         run_job(client, "first", Shape::Mixed, false).await;
         client.world.trace.count("key reused");
@@ -61,6 +65,13 @@ async fn run_job(client: &Client, key: &str, shape: Shape, expires_soon: bool) -
             }
             actions::perform_any(client, job).await;
         }
+        if client.has_archives() {
+            for _ in 0..world.random_between(1, 3) {
+                wait_until(client, has_ended).await;
+                archives::wait_for_archive(client, root).await;
+                actions::perform_any(client, job).await;
+            }
+        }
     } else if shape == Shape::Wide {
         wait_until(client, has_ended).await;
         world.faults_ended.cancelled().await;
@@ -68,6 +79,9 @@ async fn run_job(client: &Client, key: &str, shape: Shape, expires_soon: bool) -
         actions::rewind(client, client.begin(root, "rewind", body)).await;
     }
     wait_until(client, has_ended).await;
+    if client.has_archives() && world.chance(500) {
+        archives::wait_for_archive(client, root).await;
+    }
     world.trace.count(&format!("shape {shape:?}"));
     let count = client.journal().tasks.len();
     for task in (0..count).filter(|task| client.journal().tasks[*task].job == job) {
