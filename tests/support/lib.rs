@@ -13,9 +13,11 @@ pub mod namespace;
 pub mod ports;
 pub mod private_rabbit;
 pub mod private_redis;
+pub mod private_s3;
 pub mod processes;
 pub mod redis_monitor;
 pub mod sdk_workers;
+pub mod tools;
 pub mod wait;
 
 /// Makes an HTTP client of a person or program outside of the product.
