@@ -31,6 +31,9 @@ pub trait StoreHook: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Runs before a scope is replaced.
+    async fn before_replace(&self) {}
+
     /// Comes after indexes were read, and may change what is answered.
     async fn after_ranges(&self, _: &[IndexRange], _: &mut Vec<Vec<String>>) {}
 }
@@ -100,6 +103,7 @@ impl<H: StoreHook> Store for HookedStore<H> {
         guard: &Guard,
         contents: &ScopeContents,
     ) -> Result<bool, StoreError> {
+        self.hook.before_replace().await;
         self.store.replace(scope, guard, contents).await
     }
 

@@ -11,7 +11,7 @@ use standfast_domain::commit::{
 use standfast_domain::ids::TaskId;
 use standfast_domain::time::Time;
 use standfast_engine::ports::{
-    BATCH_MAX, IndexRange, LoadRequest, ScopeContents, Store, StoreError, StoreHealth,
+    BATCH_MAX, IndexRange, LoadRequest, MARKERS_MAX, ScopeContents, Store, StoreError, StoreHealth,
 };
 
 /// The record that makes a task exist for its claims; it is removed first.
@@ -64,7 +64,10 @@ impl MemoryStore {
     pub fn load_now(&self, loads: &[LoadRequest]) -> Vec<Vec<Option<StoredRecord>>> {
         let contents = self.contents();
         let one = |load: &LoadRequest| {
-            assert!(load.fields.len() <= BATCH_MAX, "a load names at most {BATCH_MAX} records");
+            assert!(
+                load.fields.len() <= BATCH_MAX + MARKERS_MAX,
+                "a load names at most {BATCH_MAX} records"
+            );
             load.fields.iter().map(|field| contents.record(&load.scope, field).cloned()).collect()
         };
         loads.iter().map(one).collect()
@@ -243,7 +246,8 @@ fn starts_with(event: &[u8], id: CommitId) -> bool {
 
 /// A breach is a bug of the caller, as it is for the stores of the product.
 fn check(commit: &Commit) {
-    let most = [commit.guards.len(), commit.writes.len(), commit.events.len()];
+    let most =
+        [commit.guards.len().saturating_sub(MARKERS_MAX), commit.writes.len(), commit.events.len()];
     let most = most.into_iter().chain([commit.indexes.len(), commit.returns.len()]).max();
     assert!(most <= Some(BATCH_MAX), "a commit changes at most {BATCH_MAX} of each");
     let fields: BTreeSet<&str> = commit.writes.iter().map(|(field, _)| field.as_str()).collect();

@@ -6,7 +6,7 @@ mod reference;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::commands::admin::{
-    bench, completions, dead, doctor, health, limit, queue, token, verify, webhook,
+    bench, completions, dead, doctor, health, limit, purge, queue, token, verify, webhook,
 };
 use crate::commands::automate::{schedule, trigger};
 use crate::commands::control::{
@@ -116,6 +116,8 @@ pub enum CliCommand {
     HandOver(hand_over::HandOverArgs),
     /// Check a task's stored state against its event history, or repair it
     Verify(verify::VerifyArgs),
+    /// Permanently delete a finished task, or all that match a filter
+    Purge(purge::PurgeArgs),
     /// Start tasks on a cron schedule or at an interval
     Schedule(schedule::ScheduleArgs),
     /// Start tasks from the messages of a RabbitMQ exchange
@@ -205,6 +207,7 @@ const GROUPS: &[(&str, &[&str])] = &[
             "doctor",
             "health",
             "verify",
+            "purge",
             "limit",
             "queue",
             "token",

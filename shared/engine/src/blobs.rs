@@ -3,6 +3,7 @@
 //! Blobs are named by task and SHA-256, so writes are idempotent. They live in a directory or an
 //! S3 bucket, and marker files tie that location to one installation.
 
+mod archives;
 mod copy;
 mod folder;
 mod markers;

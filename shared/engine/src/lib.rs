@@ -2,6 +2,7 @@
 //!
 //! [`commands`] and [`queries`] hold the use cases. Stores and brokers are [`ports`].
 
+pub mod archive;
 mod attempt_log;
 pub mod blobs;
 pub mod commands;

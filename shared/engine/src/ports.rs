@@ -17,6 +17,9 @@ use standfast_domain::time::Time;
 /// The most records, index entries or events that one call may name: a longer script
 /// would keep every other client of the store waiting.
 pub const BATCH_MAX: usize = 500;
+/// Guards per commit, and records per load, that a store accepts beyond [`BATCH_MAX`]. They are for
+/// the archive markers of a task and its ancestors.
+pub const MARKERS_MAX: usize = 16;
 /// The percentage of the store's memory limit at which new tasks are rejected. The rest lets
 /// existing tasks finish.
 pub const MEMORY_PERCENT_MAX: u8 = 85;

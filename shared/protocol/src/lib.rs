@@ -39,6 +39,7 @@ pub mod functions;
 pub mod health;
 pub mod holds;
 pub mod logs;
+pub mod purges;
 pub mod questions;
 pub mod queues;
 pub mod reports;

@@ -74,6 +74,10 @@ pub const STOP_PLAN: &str = "/v1/tasks/{id}/stop-plan";
 pub const SETTLEMENT: &str = "/v1/tasks/{id}/settlement";
 /// Cancels one attempt, so that the step is retried.
 pub const ATTEMPT_STOP: &str = "/v1/tasks/{id}/steps/{step}/attempts/{attempt}/stop";
+/// Deletes the finished tasks that match a filter.
+pub const PURGES: &str = "/v1/purges";
+/// Previews a bulk purge.
+pub const PURGES_COUNT: &str = "/v1/purges/count";
 /// Cancels the tasks that match a filter.
 pub const STOPS: &str = "/v1/stops";
 /// Previews a bulk cancellation.

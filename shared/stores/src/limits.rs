@@ -4,12 +4,12 @@
 use std::collections::BTreeSet;
 
 use standfast_domain::commit::{Commit, CommitId};
-use standfast_engine::ports::{BATCH_MAX, IndexRange, LoadRequest};
+use standfast_engine::ports::{BATCH_MAX, IndexRange, LoadRequest, MARKERS_MAX};
 
 /// Checks sizes, that no record is written twice, and that each event starts with the id.
 pub(crate) fn check_commits(commits: &[Commit]) {
     for commit in commits {
-        check_size("guards per commit", commit.guards.len());
+        check_size("guards per commit", commit.guards.len().saturating_sub(MARKERS_MAX));
         check_size("records written per commit", commit.writes.len());
         check_size("events per commit", commit.events.len());
         check_size("index changes per commit", commit.indexes.len());
@@ -35,7 +35,7 @@ pub(crate) fn check_commits(commits: &[Commit]) {
 /// Checks the sizes of loads.
 pub(crate) fn check_loads(loads: &[LoadRequest]) {
     for load in loads {
-        check_size("records read per scope", load.fields.len());
+        check_size("records read per scope", load.fields.len().saturating_sub(MARKERS_MAX));
     }
 }
 

@@ -82,12 +82,13 @@ class Servers(ExitStack):
         self._env["STANDFAST_AMQP"] = f"amqp://guest:guest@127.0.0.1:{broker}/{self._vhost}"
         self._wait_for(port)
 
-    def start_standfast(self, binary: Path) -> None:
+    def start_standfast(self, binary: Path, scheduler: bool = True) -> None:
         port = free_port()
         self._env["STANDFAST_BLOBS"] = (self._data / "blobs").as_uri()
         token = self._create_tokens(binary)
         self.start("api", binary, "api", "--listen", f"127.0.0.1:{port}")
-        self.start("scheduler", binary, "scheduler")
+        if scheduler:
+            self.start("scheduler", binary, "scheduler")
         self._env |= {"STANDFAST_TOKEN": token, "STANDFAST_URL": f"http://127.0.0.1:{port}"}
         self._wait_for(port)
 

@@ -465,3 +465,31 @@ async fn tasks_continue_from_redis_in_format_11() {
     let results = check_redis("format-11", |run| vec![accept_stale_data(run)]).await;
     assert_eq!(results[0]["stdout"], "1999");
 }
+
+/// Reads an archived task and its child, and rewinds its last step. A second task was frozen by a
+/// scheduler that then crashed. Returns both.
+fn rewind_archived(run: &dyn Fn(&[&str]) -> String) -> Vec<String> {
+    let json = |arguments: &[&str]| serde_json::from_str::<Value>(&run(arguments)).unwrap();
+    let page = json(&["list", "--json"]);
+    let tasks = page["tasks"].as_array().unwrap().iter();
+    let ids: Vec<String> = tasks.map(|task| task["id"].as_str().unwrap().to_owned()).collect();
+    assert_eq!(ids.len(), 2);
+    for id in &ids {
+        let children = json(&["children", id, "--json"]);
+        for task in [id.as_str(), children["children"][0]["id"].as_str().unwrap()] {
+            assert!(run(&["verify", task]).contains("the hash chain is intact"));
+        }
+        assert!(run(&["result", id]).contains("naïve"));
+        let step = format!("{id}/report");
+        let preview = json(&["rewind", &step, "--preview", "--json"]);
+        run(&["rewind", &step, "--digest", preview["digest"].as_str().unwrap()]);
+    }
+    ids
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tasks_continue_from_redis_in_format_12() {
+    for result in check_redis("format-12", rewind_archived).await {
+        assert!(result["stdout"].as_str().unwrap().starts_with("naïve"), "{result}");
+    }
+}

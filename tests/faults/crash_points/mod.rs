@@ -1,6 +1,7 @@
 //! Crashes at the named points in `standfast_engine::runtime::crash`. After each crash the task
 //! continues, and committed work is not repeated.
 
+mod archive;
 mod crashing_process;
 mod effects;
 mod leases;

@@ -27,7 +27,7 @@ fn sent(folder: &Path) -> Vec<String> {
     lines
 }
 
-async fn rewind(world: &TestInstallation, task: &TaskId, step: &str) {
+pub async fn rewind(world: &TestInstallation, task: &TaskId, step: &str) {
     let to = RewindTarget::Step(StepId::new(step).unwrap());
     let ask = async |digest| {
         let wanted = RewindRequest { to: to.clone(), digest, ..RewindRequest::default() };

@@ -1,5 +1,6 @@
 //! Task behaviour on redb and the in-process broker.
 
+mod archive;
 mod attempts;
 mod cancellation;
 mod child_reruns;

@@ -26,7 +26,7 @@ use crate::routes::admin::{console, health, limits, queues, repairs, reports, se
 use crate::routes::automation::{schedules, sources, triggers};
 use crate::routes::tasks::commands::{
     amend, answers, assignment, attempts, batches, bulk_rewinds, bulk_stops, forks, hand_over,
-    leases, rewind, signals, standing, stops,
+    leases, purges, rewind, signals, standing, stops,
 };
 use crate::routes::tasks::queries::{
     artifacts, checkpoints, children, events, explain, journal, list, logs, questions, results,
@@ -107,6 +107,9 @@ routes! {
     paths::HAND_OVER => post hand_over::hand_over,
     paths::VERIFY => get repairs::verify,
     paths::REPAIR => post repairs::repair,
+    paths::TASK => delete purges::purge_task,
+    paths::PURGES => post purges::purge_many,
+    paths::PURGES_COUNT => post purges::count_purges,
     paths::WEBHOOKS => get webhooks::list,
     paths::WEBHOOKS => post webhooks::add,
     paths::WEBHOOK => delete webhooks::remove,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::args::{self, CliCommand};
 use crate::commands::admin::{
-    bench, completions, dead, doctor, health, limit, queue, token, verify, webhook,
+    bench, completions, dead, doctor, health, limit, purge, queue, token, verify, webhook,
 };
 use crate::commands::automate::{schedule, trigger};
 use crate::commands::control::{
@@ -94,6 +94,7 @@ async fn dispatch(command: CliCommand) -> Result<Exit, CliError> {
         }
         CliCommand::HandOver(args) => interruptible(hand_over::execute(args)).await,
         CliCommand::Verify(args) => interruptible(verify::execute(args)).await,
+        CliCommand::Purge(args) => interruptible(purge::execute(args)).await,
         CliCommand::Token(args) => interruptible(token::execute(args)).await,
         CliCommand::Webhook(args) => interruptible(webhook::execute(args)).await,
         CliCommand::Schedule(args) => interruptible(schedule::execute(args)).await,

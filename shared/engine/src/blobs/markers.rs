@@ -14,7 +14,7 @@ use standfast_domain::state::index;
 use super::{BlobError, BlobStore, environment, folder};
 use crate::{Engine, EngineError};
 
-const INSTALLATION_MARKER: &str = "standfast-installation";
+pub(super) const INSTALLATION_MARKER: &str = "standfast-installation";
 const LOCATION_MARKER: &str = "standfast-location";
 /// The installation's record of the location ID.
 const FIELD: &str = "blob-location";

@@ -9,6 +9,8 @@ pub mod fork;
 pub mod limits;
 pub mod overrides;
 pub mod plan_analysis;
+pub mod purge;
+pub mod removal;
 pub mod repair;
 pub mod rewind;
 pub mod signals;

@@ -164,6 +164,7 @@ impl ClaimService {
         registry: Arc<WorkerRegistry>,
     ) -> Self {
         engine.core.large_records.attach(&blobs);
+        engine.core.archives.attach(&blobs);
         Self { engine, blobs, handlers, registry }
     }
 

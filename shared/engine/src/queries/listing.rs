@@ -18,7 +18,6 @@ use standfast_domain::rules::permissions::Identity;
 use standfast_domain::state::index::{
     TASKS, owner_index, parse_task_member, time_key, viewer_index,
 };
-use standfast_domain::state::record::Key;
 use standfast_domain::time::Time;
 
 use crate::dispatch::registry::WorkerRegistry;
@@ -28,7 +27,7 @@ use crate::queries::listing::filter::{
     CANDIDATES_MAX, CANDIDATES_PER_READ, STEPS_MAX, TaskFilter, first_round_size,
 };
 use crate::queries::listing::holds::held_page;
-use crate::queries::records::{TASK_RECORD_KEYS, TaskRecords, read_records, take_task_records};
+use crate::queries::records::{TASK_RECORD_KEYS, TaskRecords, take_task_records};
 use crate::queries::summary::{TaskSummary, find_wait_reasons, summarize_tasks};
 use crate::{Engine, RequestError};
 
@@ -254,12 +253,8 @@ async fn candidates(
 ) -> Result<Vec<Option<TaskRecords>>, RequestError> {
     let parsed: Vec<Option<(Time, TaskId)>> =
         members.iter().map(|member| parse_task_member(member)).collect();
-    let wants: Vec<(TaskId, Vec<Key>)> = parsed
-        .iter()
-        .flatten()
-        .map(|(_, task)| (task.clone(), TASK_RECORD_KEYS.to_vec()))
-        .collect();
-    let mut found = read_records(engine, &wants).await?.into_iter();
+    let tasks: Vec<TaskId> = parsed.iter().flatten().map(|(_, task)| task.clone()).collect();
+    let mut found = engine.read_summaries(&tasks, &TASK_RECORD_KEYS).await?.into_iter();
     Ok(parsed
         .into_iter()
         .map(|parsed| {

@@ -14,6 +14,7 @@ pub(crate) use self::log_fold::LogFold;
 pub use self::log_fold::TaskFault;
 pub(crate) use self::stored::FoundRecord;
 pub(crate) use self::task_check::TaskCheck;
+use crate::ports::StoreError;
 use crate::{Engine, EngineError};
 
 /// What a check came to.
@@ -27,7 +28,14 @@ pub struct TaskVerification {
 
 /// Checks a task, be it that it goes on meanwhile.
 pub async fn verify(engine: &Engine, task: &TaskId) -> Result<TaskVerification, EngineError> {
-    let check = check(engine, task).await?;
+    let check = match check(engine, task).await {
+        // Such as a damaged archive.
+        Err(EngineError::Store(StoreError::Corrupt(message))) => {
+            let fault = TaskFault { sequence: None, record: None, message, is_repairable: false };
+            return Ok(TaskVerification { events: 0, faults: vec![fault] });
+        }
+        check => check?,
+    };
     Ok(TaskVerification { events: check.log.next, faults: check.faults() })
 }
 

@@ -20,6 +20,7 @@ use standfast_domain::time::Time;
 use tokio::sync::{broadcast, mpsc, watch};
 
 use self::limiter::Limiter;
+use crate::archive::ArchivingStore;
 use crate::blobs::BlobBackedStore;
 use crate::commands::children::ActiveDrivers;
 use crate::dispatch::claims::effects::DurabilityCache;
@@ -118,6 +119,7 @@ impl EngineCounters {
 pub(crate) struct EngineCore {
     pub store: Arc<dyn Store>,
     pub large_records: Arc<BlobBackedStore>,
+    pub archives: Arc<ArchivingStore>,
     pub store_monitor: Arc<StoreMonitor>,
     pub broker: Arc<dyn Broker>,
     pub clock: Arc<dyn Clock>,
@@ -157,10 +159,12 @@ impl EngineCore {
         let standing = Arc::new(StoreMonitor::default());
         let noted = MonitoredStore { store, clock: clock.clone(), monitor: standing.clone() };
         // Outside the monitor, so that a blob outage is not reported as one of the store.
-        let large_records = Arc::new(BlobBackedStore::new(Arc::new(noted)));
+        let archives = Arc::new(ArchivingStore::new(Arc::new(noted), clock.clone(), ids.clone()));
+        let large_records = Arc::new(BlobBackedStore::new(archives.clone()));
         let core = Self {
             store: large_records.clone(),
             large_records,
+            archives,
             store_monitor: standing,
             result_notices: ResultNotices::start(broker.clone(), ids.clone()),
             broker,

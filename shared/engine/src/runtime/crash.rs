@@ -12,7 +12,7 @@ pub const COMPILED: bool = cfg!(debug_assertions);
 /// that and before the answer. Of `send`, `before` is before anything leaves, `sent` when it has
 /// left and its answer is not there or not read, `answered` before anybody is told of the answer.
 #[cfg(debug_assertions)]
-pub const POINTS: [&str; 27] = [
+pub const POINTS: [&str; 33] = [
     "schedule.submitted",
     "submit.before",
     "submit.stored",
@@ -40,6 +40,12 @@ pub const POINTS: [&str; 27] = [
     "publish.confirmed",
     "ack.before",
     "ack.after",
+    "archive.frozen",
+    "archive.uploaded",
+    "archive.stored",
+    "restore.before",
+    "restore.stored",
+    "purge.stored",
 ];
 
 /// Passes a point; ends the process if that is what a test asked for.

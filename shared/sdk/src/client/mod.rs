@@ -6,6 +6,7 @@ mod batches;
 mod flow;
 mod handle;
 mod journal;
+mod purges;
 mod result_streams;
 mod start;
 

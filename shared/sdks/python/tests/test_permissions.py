@@ -121,6 +121,21 @@ class Permissions(FunctionTest):
         with self.assertRaisesRegex(sf.Permanent, "source crm was not awaited"):
             run_handler(forgets)
 
+    def test_a_purge_deletes_a_finished_task_only(self) -> None:
+        @self.app.task
+        async def waits() -> None:
+            await sf.wait_for_signal("go")
+
+        self.serve()
+        handle = waits.start()
+        with self.assertRaisesRegex(sf.ApiError, "cancel it first"):
+            self.client.purge(handle.id)
+        handle.signal("go")
+        self.finish(handle)
+        self.assertEqual(self.client.purge(handle.id)["purged"], 1)
+        with self.assertRaisesRegex(sf.ApiError, "find task"):
+            self.client.purge(handle.id)
+
     def test_a_standing_approval_covers_later_calls_until_it_is_revoked(self) -> None:
         guarded = self.echo.options(approval=True)
 

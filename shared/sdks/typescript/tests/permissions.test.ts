@@ -62,3 +62,15 @@ test("a standing approval covers later calls until it is revoked", async () => {
   await rig.answer(task.id, "refund-3", "approve");
   expect(await rig.result(task)).toEqual([1, 2, 3]);
 });
+
+test("a purge deletes a finished task only", async () => {
+  const app = rig.app();
+  const waits = app.task("waits", () => waitForSignal("go"));
+  rig.serve(app);
+  const task = await waits.start();
+  await expect(rig.client.purge(task.id)).rejects.toThrow("cancel it first");
+  await task.signal("go");
+  await rig.result(task);
+  expect(await rig.client.purge(task.id)).toMatchObject({ purged: 1, pending: 0 });
+  await expect(rig.client.purge(task.id)).rejects.toThrow("find task");
+});

@@ -7,6 +7,7 @@ pub mod dead;
 pub mod doctor;
 pub mod health;
 pub mod limit;
+pub mod purge;
 pub mod queue;
 pub mod token;
 pub mod verify;

@@ -28,6 +28,7 @@ import { type Call, Http, LONG_POLL_MS } from "../transport/http.js";
 import { PATIENCE_MS } from "../transport/retry.js";
 import type { Schemas } from "../types.js";
 import { type SignalOptions, StartingTask, TaskHandle } from "./handle.js";
+import { sum } from "./reports.js";
 import { Results } from "./results.js";
 import { readStream, type StreamEvent, type StreamOptions } from "./stream.js";
 import { Submissions } from "./submissions.js";
@@ -433,6 +434,11 @@ export class Client {
     return (await this.send<Approvals>({ method: "DELETE", path })).items;
   }
 
+  /** Permanently deletes a finished task, which frees its idempotency key. Needs an admin token. */
+  purge(task: string): Promise<{ purged: number; pending: number }> {
+    return this.send({ method: "DELETE", path: ["tasks", task], idempotent: false });
+  }
+
   /** Announces a version. Tasks that have read another are blocked before their next side effect. */
   announceSource(name: string, version: string): Promise<Schemas["AnnouncedSource"]> {
     return this.send({ method: "POST", path: ["sources"], body: { name, version } });
@@ -585,14 +591,4 @@ export class Client {
     if (call.body) call.body = new Snapshot(call.body, "request");
     return this.http.send<T>(call, this.patienceMs);
   }
-}
-
-/** Adds up two parts of a report on one kind. */
-function sum(one: Schemas["KindReport"], other?: Schemas["KindReport"]): Schemas["KindReport"] {
-  if (!other) return one;
-  const added = { ...one };
-  for (const [name, number] of Object.entries(other)) {
-    if (typeof number === "number") added[name as "open"] += number;
-  }
-  return added;
 }

@@ -11,6 +11,7 @@ pub(crate) mod bulk_stops;
 pub(crate) mod forks;
 pub(crate) mod hand_over;
 pub(crate) mod leases;
+pub(crate) mod purges;
 pub(crate) mod rewind;
 pub(crate) mod rewind_request;
 pub(crate) mod signals;

@@ -96,6 +96,7 @@ class BlockingOperations:
     change_lease = _method(Operations.change_lease)
     answer = _method(Operations.answer)
     standing_approvals = _method(Operations.standing_approvals)
+    purge = _method(Operations.purge)
     revoke_standing_approval = _method(Operations.revoke_standing_approval)
     announce_source = _method(Operations.announce_source)
     signal = _method(Operations.signal)

@@ -398,6 +398,15 @@ class Operations:
         call = Call("DELETE", path("tasks", task, "standing-approvals", tool))
         return list((await self._send(Json, call))["items"])
 
+    async def purge(self, task: str) -> types.Purged:
+        """Permanently deletes a finished task and its child tasks. Requires an admin token.
+
+        Its idempotency key becomes free.
+        """
+        call = Call("DELETE", path("tasks", task))
+        call.idempotent = False
+        return await self._send(types.Purged, call)
+
     async def announce_source(self, name: str, version: str) -> types.Source:
         """Announces the current version of a data source.
 

@@ -126,6 +126,13 @@ class StandingApproval(TypedDict):
     at: str
 
 
+class Purged(TypedDict):
+    """The result of a purge. If `pending` is 1, a scheduler deletes the task's remaining data."""
+
+    purged: int
+    pending: int
+
+
 class Source(TypedDict):
     """The announced version of a data source."""
 
