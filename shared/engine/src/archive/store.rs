@@ -151,6 +151,10 @@ impl Store for ArchivingStore {
         self.store.confirm(home, mark).await
     }
 
+    fn generation(&self) -> u64 {
+        self.store.generation()
+    }
+
     async fn memory_used_percent(&self) -> Option<u8> {
         self.store.memory_used_percent().await
     }

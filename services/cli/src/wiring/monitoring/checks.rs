@@ -92,7 +92,10 @@ async fn check_settings(engine: &Engine, last: &Mutex<StoreHealth>) {
         false => tracing::warn!(faults = health.faults.join("; "), "the store may lose data"),
     }
     if health.replicas_missing > last.replicas_missing {
-        tracing::warn!(missing = health.replicas_missing, "side effects are waiting for Redis replicas");
+        tracing::warn!(
+            missing = health.replicas_missing,
+            "side effects are waiting for Redis replicas"
+        );
     }
     *last = health;
 }

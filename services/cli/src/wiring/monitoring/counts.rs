@@ -10,8 +10,8 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use standfast_brokers::rabbitmq::RabbitBroker;
 use standfast_engine::StoreMonitor;
-use standfast_engine::runtime::labeled_counter::LabeledCounter;
 use standfast_engine::ports::StoreHealth;
+use standfast_engine::runtime::labeled_counter::LabeledCounter;
 use standfast_worker::QueueGauges;
 
 use super::MetricSources;
@@ -74,7 +74,11 @@ impl Collector for MetricsCollector {
     }
 }
 
-fn of_store(page: &mut MetricsEncoder<'_>, standing: &StoreMonitor, health: &StoreHealth) -> fmt::Result {
+fn of_store(
+    page: &mut MetricsEncoder<'_>,
+    standing: &StoreMonitor,
+    health: &StoreHealth,
+) -> fmt::Result {
     let help = "1 if the store is available and writable, otherwise 0";
     page.gauge("standfast_store_up", help, &[], u64::from(standing.is_healthy()))?;
     let help = "Times the store became unavailable or rejected writes";
@@ -87,7 +91,8 @@ fn of_store(page: &mut MetricsEncoder<'_>, standing: &StoreMonitor, health: &Sto
     page.gauge("standfast_store_replicas_missing", help, &[], health.replicas_missing.into())?;
     let Some(percent) = health.memory_used_percent else { return Ok(()) };
     let help = "The share of maxmemory that the fullest Redis primary uses";
-    let metric = page.0.encode_descriptor("standfast_store_memory_ratio", help, None, MetricType::Gauge)?;
+    let metric =
+        page.0.encode_descriptor("standfast_store_memory_ratio", help, None, MetricType::Gauge)?;
     ConstGauge::new(f64::from(percent) / 100.0).encode(metric)
 }
 
