@@ -13,6 +13,7 @@ pub mod namespace;
 pub mod ports;
 pub mod private_rabbit;
 pub mod private_redis;
+pub mod private_s3;
 pub mod processes;
 pub mod redis_monitor;
 pub mod sdk_workers;

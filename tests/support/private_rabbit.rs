@@ -2,7 +2,9 @@
 //!
 //! A watcher process stops the node when the test exits, even if the test is killed.
 
+use std::fs::File;
 use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
@@ -12,10 +14,14 @@ use lapin::{Connection, ConnectionProperties};
 use tempfile::TempDir;
 
 use crate::ports::free_port;
-use crate::wait;
+use crate::{tools, wait};
 
 /// A node starts in about five seconds, but takes over ten times as long on a saturated machine.
 const START_BOUND: Duration = Duration::from_secs(150);
+
+/// One Erlang scheduler that does not spin, and cluster traffic on loopback only.
+const CLUSTER_NODE_ARGUMENTS: &str = "+S 1:1 +sbwt none +sbwtdcpu none +sbwtdio none \
+                                      -kernel inet_dist_use_interface {127,0,0,1}";
 
 /// Where packages put the scripts that take their settings from the environment.
 const FOLDERS: [&str; 4] = [
@@ -31,6 +37,8 @@ pub struct PrivateRabbit {
     port: u16,
     dist_port: u16,
     scripts: PathBuf,
+    /// The directory of `erl`, if the node does not use the one in `PATH`.
+    erlang: Option<PathBuf>,
     folder: TempDir,
     /// The script that was started last: it runs as long as its node.
     started: Mutex<Option<Child>>,
@@ -46,8 +54,46 @@ impl PrivateRabbit {
         node
     }
 
+    /// Starts a cluster of RabbitMQ 4 nodes.
+    pub async fn start_cluster(size: usize) -> Vec<Self> {
+        let server = tools::program("rabbitmq-server=4.2", "rabbitmq-server");
+        // In a conda package, this is a wrapper that overrides the node's home directory.
+        let scripts = server.canonicalize().unwrap().parent().unwrap().to_owned();
+        let scripts = if scripts.join("rabbitmq-env").exists() { scripts } else { self::scripts() };
+        let create =
+            |_| Self::create_with(scripts.clone(), server.parent().map(Path::to_owned), &[]);
+        let nodes: Vec<Self> = (0..size).map(create).collect();
+        let mut discovery =
+            "cluster_formation.peer_discovery_backend = classic_config\n".to_owned();
+        for (number, node) in nodes.iter().enumerate() {
+            discovery +=
+                &format!("cluster_formation.classic_config.nodes.{number} = {}\n", node.name);
+        }
+        let cookie = uuid::Uuid::new_v4().simple().to_string();
+        for node in &nodes {
+            let path = node.folder.path();
+            let config = File::options().append(true).open(path.join("rabbitmq.conf"));
+            config.unwrap().write_all(discovery.as_bytes()).unwrap();
+            let file = File::options()
+                .create_new(true)
+                .write(true)
+                .mode(0o600)
+                .open(path.join(".erlang.cookie"));
+            file.unwrap().write_all(cookie.as_bytes()).unwrap();
+            node.spawn_node();
+        }
+        for node in &nodes {
+            node.start_and_wait().await;
+        }
+        nodes
+    }
+
     /// Configures a node without starting it. It checks consumer timeouts every second.
     pub fn create(settings: &[&str]) -> Self {
+        Self::create_with(scripts(), None, settings)
+    }
+
+    fn create_with(scripts: PathBuf, erlang: Option<PathBuf>, settings: &[&str]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let (port, dist_port) = (free_port(), free_port());
         let path = folder.path();
@@ -65,7 +111,8 @@ impl PrivateRabbit {
             name: format!("standfast-test-{port}@localhost"),
             port,
             dist_port,
-            scripts: scripts(),
+            scripts,
+            erlang,
             started: Mutex::default(),
             watcher: spawn_watcher(path),
             folder,
@@ -104,6 +151,12 @@ impl PrivateRabbit {
             .env("ERL_EPMD_ADDRESS", "127.0.0.1")
             .env("ERL_CRASH_DUMP", path.join("crash.dump"))
             .stdin(Stdio::null());
+        if let Some(erlang) = &self.erlang {
+            let path = std::env::var_os("PATH").unwrap_or_default();
+            let path = [erlang.clone()].into_iter().chain(std::env::split_paths(&path));
+            command.env("PATH", std::env::join_paths(path).unwrap());
+            command.env("RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS", CLUSTER_NODE_ARGUMENTS);
+        }
         command
     }
 
@@ -131,7 +184,7 @@ impl PrivateRabbit {
         if started.as_mut().is_some_and(|script| script.try_wait().unwrap().is_none()) {
             return;
         }
-        let output = std::fs::File::create(self.folder.path().join("output")).unwrap();
+        let output = File::create(self.folder.path().join("output")).unwrap();
         let mut command = self.command("rabbitmq-server");
         command.stdout(output.try_clone().unwrap()).stderr(output);
         *started = Some(command.spawn().expect("rabbitmq-server is started"));
