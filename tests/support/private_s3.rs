@@ -22,8 +22,16 @@ pub struct PrivateS3 {
 }
 
 impl PrivateS3 {
-    /// Starts the service and creates [`BUCKET`].
+    /// Starts the service, creates [`BUCKET`] and waits until writes are fast.
     pub async fn start() -> Self {
+        let s3 = Self::start_cold().await;
+        s3.write().await;
+        s3
+    }
+
+    /// Like [`Self::start`], but returns while SeaweedFS still delays writes, as it does with all
+    /// but one for its first 15 seconds.
+    pub async fn start_cold() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let user = |name: &str, actions: &[&str]| {
             let keys = json!({ "accessKey": name, "secretKey": format!("{name}-secret") });
@@ -57,14 +65,16 @@ impl PrivateS3 {
         let status = format!("{}/status", self.endpoint());
         wait::until("SeaweedFS to start", async || http_client().get(&status).send().await.ok())
             .await;
-        // The first write creates the bucket. SeaweedFS delays later ones for its first 15 seconds.
+        self.write().await;
+    }
+
+    /// Writes an object, which also creates the bucket.
+    async fn write(&self) {
         let url = self.filer_url("ready");
-        for _ in 0..2 {
-            wait::until_ok("SeaweedFS to accept a write", async || {
-                http_client().put(&url).body("ready").send().await?.error_for_status()
-            })
-            .await;
-        }
+        wait::until_ok("SeaweedFS to accept a write", async || {
+            http_client().put(&url).body("ready").send().await?.error_for_status()
+        })
+        .await;
     }
 
     /// Kills the service with -9.

@@ -6,10 +6,10 @@ use standfast_engine::blobs::{BlobError, BlobStore, CopyCounts};
 use standfast_protocol::forks::ForkRequest;
 use standfast_protocol::tasks::TaskState;
 use standfast_tests::private_s3::{BUCKET, PrivateS3};
+use standfast_tests::processes::output_text;
 use standfast_tests::wait;
 
-use super::installation::{PREFIX, S3Installation, shell_step};
-use super::s3_start_up;
+use super::installation::{PREFIX, S3Installation, s3_variables, shell_step};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn processes_that_share_only_a_bucket_run_fork_and_delete_tasks() {
@@ -20,7 +20,7 @@ async fn processes_that_share_only_a_bucket_run_fork_and_delete_tasks() {
         retention_deletes_the_objects_of_a_task(&installation),
         one_of_several_installations_gets_a_prefix(&installation.s3),
         blobs_are_copied_in_both_directions(&installation.s3),
-        s3_start_up::a_wrong_setting_is_named(&installation),
+        a_worker_with_another_prefix_is_rejected(&installation),
     );
     assert!(!installation.own.path().join("blobs").exists());
     assert_eq!(installation.s3.open_uploads().await, 0);
@@ -72,6 +72,15 @@ async fn retention_deletes_the_objects_of_a_task(installation: &S3Installation) 
     assert_ne!(installation.own.client().get(&task).await.unwrap().state, TaskState::Failed);
     std::fs::write(gate, "").unwrap();
     wait::until("its deletion", async || (objects().await == 0).then_some(())).await;
+}
+
+async fn a_worker_with_another_prefix_is_rejected(installation: &S3Installation) {
+    let mut worker =
+        installation.own.command(&["worker", "--blobs", &format!("s3://{BUCKET}/other")]);
+    worker.envs(s3_variables(&installation.s3));
+    let output = tokio::process::Command::from(worker).kill_on_drop(true).output().await.unwrap();
+    assert!(output_text(&output).contains("keeps its blobs elsewhere"), "{output:?}");
+    assert_eq!(installation.s3.keys("other/").await, [""; 0], "a rejected process leaves nothing");
 }
 
 async fn one_of_several_installations_gets_a_prefix(s3: &PrivateS3) {

@@ -2,20 +2,22 @@
 //!
 //! Every case keeps a loopback endpoint. Those without keys also name a loopback metadata service.
 
-use standfast_tests::length;
 use standfast_tests::mock_http::{MockHttpResponse, MockHttpServer};
 use standfast_tests::ports::free_port;
-use standfast_tests::private_s3::BUCKET;
-use standfast_tests::processes::output_text;
+use standfast_tests::private_s3::PrivateS3;
+use standfast_tests::processes::{ServiceInstallation, output_text};
+use standfast_tests::{length, wait};
 
-use super::installation::{S3Installation, s3_variables};
+use super::installation::s3_variables;
 
-pub async fn a_wrong_setting_is_named(installation: &S3Installation) {
+#[tokio::test(flavor = "multi_thread")]
+async fn a_worker_with_a_wrong_setting_exits_and_names_it() {
+    let (s3, own) = tokio::join!(PrivateS3::start_cold(), ServiceInstallation::start("30s"));
     let check = async |changes: &[(&str, &str)], expected: &str| {
-        let mut command = installation.own.command(&["worker"]);
-        command.envs(s3_variables(&installation.s3)).envs(changes.iter().copied());
+        let mut command = own.command(&["worker"]);
+        command.envs(s3_variables(&s3)).envs(changes.iter().copied());
         let output = tokio::process::Command::from(command).kill_on_drop(true).output();
-        let output = tokio::time::timeout(standfast_tests::wait::WAIT_MAX, output).await;
+        let output = tokio::time::timeout(wait::WAIT_MAX, output).await;
         let output = output.unwrap_or_else(|_| panic!("{changes:?} was accepted")).unwrap();
         let text = output_text(&output);
         assert_eq!(output.status.code(), Some(1), "{changes:?}: {text}");
@@ -29,12 +31,8 @@ pub async fn a_wrong_setting_is_named(installation: &S3Installation) {
     check(&[(key, "reader"), (secret, "reader-secret")], "s3:PutObject").await;
     check(&[(endpoint, &format!("http://127.0.0.1:{}", free_port()))], "refused").await;
     check(&[(endpoint, "127.0.0.1:1")], "expected a URL").await;
-    let tls = installation.s3.endpoint().replace("http:", "https:");
+    let tls = s3.endpoint().replace("http:", "https:");
     check(&[(endpoint, &tls)], "does not use TLS").await;
-
-    let other = format!("s3://{BUCKET}/other");
-    check(&[("STANDFAST_BLOBS", &other)], "keeps its blobs elsewhere").await;
-    assert_eq!(installation.s3.keys("other/").await, [""; 0], "a rejected process leaves nothing");
 
     let not_found = MockHttpServer::start(|_, _| Some(404)).await;
     check(&[(endpoint, &not_found.url)], "HTTP 404 Not Found; check AWS_ENDPOINT_URL").await;
