@@ -5,8 +5,10 @@
 mod broken_queues;
 mod cancelled_consumers;
 mod cancelled_tasks;
+mod cluster;
 mod consumer_timeout;
 mod invalid_messages;
+mod node_list;
 mod restarts;
 mod sdk_workers;
 mod unresponsive;
