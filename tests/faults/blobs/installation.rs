@@ -55,7 +55,7 @@ impl S3Installation {
             workers.contains("research").then_some(())
         })
         .await;
-        let step = json!({ "id": "research", "uses": "research", "args": { "gate": gate } });
+        let step = json!({ "id": "main", "uses": "research", "args": { "gate": gate } });
         self.submit(json!({ "kind": "research", "steps": [step] })).await
     }
 

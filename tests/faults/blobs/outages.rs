@@ -8,6 +8,8 @@ use standfast_engine::blobs::BlobStore;
 use standfast_protocol::tasks::{StopMode, StopRequest, TaskState};
 use standfast_tests::private_s3::{BUCKET, PrivateS3};
 use standfast_tests::wait;
+use tokio::io::AsyncReadExt;
+use tokio::net::{TcpListener, TcpStream};
 
 use super::installation::{S3Installation, shell_step};
 
@@ -134,8 +136,10 @@ fn plans_that_need_blobs(wait: &str) -> Vec<serde_json::Value> {
 async fn an_interrupted_upload_is_aborted() {
     let mut s3 = PrivateS3::start().await;
     let url = format!("s3://{BUCKET}");
-    let blobs = BlobStore::open_with(&url, "one", s3.variables()).await.unwrap();
-    let (task, content) = (TaskId::random([1; 16]), bytes::Bytes::from(vec![7; 100 << 20]));
+    let mut variables = s3.variables();
+    variables.push(("AWS_ENDPOINT_URL_S3".to_owned(), start_stalling_proxy(&s3).await));
+    let blobs = BlobStore::open_with(&url, "one", variables).await.unwrap();
+    let (task, content) = (TaskId::random([1; 16]), bytes::Bytes::from(vec![7; 9 << 20]));
     let uploads = async |s3: &PrivateS3, count: usize| {
         let what = format!("{count} open uploads");
         wait::until(&what, async || (s3.open_uploads().await == count).then_some(())).await;
@@ -156,4 +160,30 @@ async fn an_interrupted_upload_is_aborted() {
     s3.start_again().await;
     uploads(&s3, 0).await;
     assert_eq!(s3.keys(&format!("{task}/")).await, [""; 0]);
+}
+
+/// Starts a proxy that forwards only the first 100 kB of each connection, and returns its URL.
+async fn start_stalling_proxy(s3: &PrivateS3) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let address = s3.endpoint().replace("http://", "");
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            let Ok(server) = TcpStream::connect(&address).await else { continue };
+            tokio::spawn(async move {
+                let (from_client, mut to_client) = client.into_split();
+                let mut from_client = from_client.take(100_000);
+                let (mut from_server, mut to_server) = server.into_split();
+                let requests = async {
+                    let _ = tokio::io::copy(&mut from_client, &mut to_server).await;
+                    std::future::pending().await
+                };
+                tokio::select! {
+                    () = requests => {}
+                    _ = tokio::io::copy(&mut from_server, &mut to_client) => {}
+                }
+            });
+        }
+    });
+    url
 }

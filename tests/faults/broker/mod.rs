@@ -8,6 +8,7 @@ mod cancelled_tasks;
 mod cluster;
 mod consumer_timeout;
 mod invalid_messages;
+mod node_list;
 mod restarts;
 mod sdk_workers;
 mod unresponsive;

@@ -271,7 +271,7 @@ async fn blobs_marker(engine: &Engine, url: &str) -> DoctorCheck {
     };
     match BlobStore::check_shared(engine, url, &installation.id).await {
         Ok(()) => {
-            passed_check("blobs", format!("{url} belongs to installation {}", installation.id))
+            passed_check("blobs", format!("{url} is usable by installation {}", installation.id))
         }
         Err(error) => fault("blobs", blobs_error(error)),
     }

@@ -16,6 +16,8 @@ use crate::text;
 
 /// The AMQP library's name in a filter.
 const LIBRARY: &str = "lapin";
+/// The S3 library logs every retry, and the blob store already logs each outage once.
+const S3_RETRIES_OFF: &str = "object_store=warn";
 
 /// Logging options.
 #[derive(Args, Clone, Debug)]
@@ -48,7 +50,7 @@ fn filter(asked: &str) -> String {
 
 /// Starts logging.
 pub fn start(args: &LogArgs) -> Result<(), CliError> {
-    let filter = EnvFilter::try_new(filter(&args.log))
+    let filter = EnvFilter::try_new(format!("{S3_RETRIES_OFF},{}", filter(&args.log)))
         .map_err(|error| CliError::usage(format!("`--log {}`: {error}", args.log)))?;
     let subscriber = tracing_subscriber::fmt().with_env_filter(filter);
     let subscriber = subscriber.with_writer(std::io::stderr);

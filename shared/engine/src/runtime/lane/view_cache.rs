@@ -107,7 +107,7 @@ mod tests {
             keep(&mut views, number, LARGE_BYTES_MAX / 8);
         }
         let first = views.take(&task(0)).expect("there is room for all eight");
-        views.insert(first.view, first.contention, first.large_bytes);
+        views.insert(first.view, first.contention, first.large_bytes, 0);
         keep(&mut views, 8, 1);
         let left: Vec<u8> = (0..9).filter(|number| views.take(&task(*number)).is_some()).collect();
         assert_eq!(left, [0, 6, 7, 8]);
