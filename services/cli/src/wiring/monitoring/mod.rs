@@ -97,7 +97,15 @@ mod tests {
         blobs: &Path,
     ) -> ServiceDependencies {
         let blobs = blobs.display().to_string();
-        ServiceDependencies::start(store.clone(), broker.clone(), &blobs, false, standfast_api::DeploymentMode::Processes).await.unwrap()
+        ServiceDependencies::start(
+            store.clone(),
+            broker.clone(),
+            &blobs,
+            standfast_api::DeploymentMode::Processes,
+            false,
+        )
+        .await
+        .unwrap()
     }
 
     fn in_process() -> Arc<dyn Broker> {
