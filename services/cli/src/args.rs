@@ -314,6 +314,7 @@ mod tests {
                     "cancel" => "stop",
                     "resume" => "pause",
                     "settle" => "take",
+                    "export" | "import" => "transfer",
                     other => other,
                 };
                 let file = format!("{}/{}.rs", group.to_lowercase(), module.replace('-', "_"));

@@ -386,6 +386,40 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/purges": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Deletes a page of the finished tasks that match a filter, at most `expected` over all pages. */
+        post: operations["tasks_purge_many"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/purges/count": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Previews a bulk purge. */
+        post: operations["tasks_count_purges"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/queues": {
         parameters: {
             query?: never;
@@ -792,7 +826,8 @@ export interface paths {
         get: operations["tasks_get"];
         put?: never;
         post?: never;
-        delete?: never;
+        /** Permanently deletes a finished task and its child tasks, which frees its idempotency key. */
+        delete: operations["tasks_purge_task"];
         options?: never;
         head?: never;
         patch?: never;
@@ -1564,6 +1599,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/webhooks/{name}/rotate": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Replaces a webhook's signing key. During the overlap, requests carry a signature for each key. */
+        post: operations["webhooks_rotate"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/workers": {
         parameters: {
             query?: never;
@@ -1618,7 +1670,7 @@ export interface components {
              */
             url: string;
         };
-        /** @description A new webhook. */
+        /** @description A webhook with its new signing secret. */
         AddWebhookResponse: {
             /** @description The signing secret, in Standard Webhooks format (`whsec_…`). It is returned only once. */
             secret: string;
@@ -2152,6 +2204,32 @@ export interface components {
             step: string;
             /** @description The new output. */
             value: unknown;
+        };
+        /** @description A request to preview a bulk purge. */
+        CountPurgesRequest: {
+            /** @description The `next_cursor` of the previous page. Keep the other parameters unchanged. */
+            cursor?: string | null;
+            /** @description Only tasks that finished at or before this time (RFC 3339). */
+            ended_by?: string | null;
+            /** @description The tasks to delete. It may be empty only if `ended_by` is set. */
+            filter?: components["schemas"]["StopFilter"];
+        };
+        /** @description One page of a bulk purge preview. */
+        CountPurgesResponse: {
+            /** @description The cursor for the next page. Absent on the last page. */
+            next_cursor?: string | null;
+            /** @description The server time. Pass it as `ended_by` to exclude tasks that finish later. */
+            now: string;
+            /**
+             * Format: int64
+             * @description The number of tasks on this page that would be deleted, without their child tasks.
+             */
+            tasks: number;
+            /**
+             * Format: int64
+             * @description The number of tasks on this page that match the filter but have not finished.
+             */
+            unfinished: number;
         };
         /** @description A request to preview a bulk rewind. */
         CountRewindsRequest: {
@@ -3184,6 +3262,43 @@ export interface components {
             /** @description A stable URI that identifies the kind of error. */
             type: string;
         };
+        /**
+         * @description A request to delete many finished tasks.
+         *
+         *     Each call processes one page; repeat it with `next_cursor` until none is returned. An
+         *     interrupted operation can be restarted.
+         */
+        PurgeManyRequest: {
+            /** @description The `next_cursor` of the previous page. Keep the other parameters unchanged. */
+            cursor?: string | null;
+            /** @description Only tasks that finished at or before this time (RFC 3339). */
+            ended_by?: string | null;
+            /**
+             * Format: int64
+             * @description The task count from the preview. At most this many tasks are deleted across all pages.
+             */
+            expected: number;
+            /** @description The tasks to delete. It may be empty only if `ended_by` is set. */
+            filter?: components["schemas"]["StopFilter"];
+        };
+        /** @description The result of purging one task, or one page of tasks. */
+        PurgeResponse: {
+            /** @description The cursor for the next page. Absent on the last page. */
+            next_cursor?: string | null;
+            /**
+             * Format: int64
+             * @description How many of them still have data, because a store was unavailable. A scheduler deletes it,
+             *     and their idempotency keys become free then.
+             */
+            pending: number;
+            /**
+             * Format: int64
+             * @description The number of tasks that this call deleted, without their child tasks.
+             */
+            purged: number;
+            /** @description Matching tasks that were not deleted. */
+            refused?: components["schemas"]["StopRefused"][];
+        };
         /** @description A step's request for approval or input. */
         Question: {
             /** @description The principals that have approved so far. */
@@ -3552,6 +3667,15 @@ export interface components {
              * @description The number of child tasks.
              */
             total: number;
+        };
+        /** @description A request to replace a webhook's signing secret. */
+        RotateWebhookRequest: {
+            /**
+             * Format: int64
+             * @description How long earlier secrets keep signing too, in milliseconds. Defaults to a day, and can be
+             *     at most 30 days. With 0, they are revoked immediately.
+             */
+            overlap_ms?: number | null;
         };
         /** @description The caller's schedules, or all of them for an admin. */
         ScheduleList: {
@@ -4299,7 +4423,6 @@ export interface components {
          *     and `missing`.
          */
         SyncRequest: {
-            recorded?: number;
             /**
              * Format: int32
              * @description The function's attempt number.
@@ -4323,6 +4446,12 @@ export interface components {
             from?: number;
             /** @description The ID of a recorded call that the code did not make. */
             missing?: string | null;
+            /**
+             * Format: int32
+             * @description The most calls, open or settled, that a response has reported in this run. If the store has
+             *     fewer after a failover, the attempt is handed back and the function replays.
+             */
+            recorded?: number;
             /** @description The IDs of calls to claim for this worker. */
             start?: string[];
             /** @description Ends the attempt until a call settles, unless the function has something to do. */
@@ -4607,6 +4736,8 @@ export interface components {
             failing_since?: string | null;
             /** @description The webhook's name. */
             name: string;
+            /** @description After a rotation, when earlier secrets stop signing. */
+            old_secret_expires_at?: string | null;
             /** @description The HTTP or HTTPS URL that receives events. */
             url: string;
         };
@@ -4617,6 +4748,11 @@ export interface components {
             /** @description This section as lines of text. */
             text: string[];
             unattended?: components["schemas"]["Unattended"] | null;
+            /**
+             * @description Why the store's replicas have not confirmed a side effect's intent. It is not sent until
+             *     they do.
+             */
+            unreplicated?: string | null;
             /** @description Ready or retrying steps that cannot start yet. */
             waiting?: components["schemas"]["NotStarting"][];
         };
@@ -5579,6 +5715,72 @@ export interface operations {
                 };
                 content: {
                     "application/json": unknown;
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    tasks_purge_many: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["PurgeManyRequest"];
+            };
+        };
+        responses: {
+            /** @description The result for this page */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["PurgeResponse"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    tasks_count_purges: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["CountPurgesRequest"];
+            };
+        };
+        responses: {
+            /** @description The counts for one page */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["CountPurgesResponse"];
                 };
             };
             /** @description An error */
@@ -6560,6 +6762,38 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["TaskView"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    tasks_purge_task: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The task ID */
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The task is deleted */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["PurgeResponse"];
                 };
             };
             /** @description An error */
@@ -8277,6 +8511,42 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["WebhookView"];
+                };
+            };
+            /** @description An error */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    webhooks_rotate: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The webhook name */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["RotateWebhookRequest"];
+            };
+        };
+        responses: {
+            /** @description The webhook and its new key */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["AddWebhookResponse"];
                 };
             };
             /** @description An error */
