@@ -12,7 +12,6 @@ use standfast_domain::time::Time;
 use super::format::{FROZEN, MARKER, Stub, decode_archive, find};
 use super::store::ArchivingStore;
 use super::summary::META_SUMMARY;
-use crate::blobs::BlobError;
 use crate::ports::{LoadRequest, ScopeContents, StoreError};
 
 /// Archives that one load downloads concurrently.
@@ -156,14 +155,7 @@ impl ArchivingStore {
                 "the archive of task {task} is {what}; restore blob `{name}` from a backup"
             ))
         };
-        let blobs = self.blobs()?;
-        let bytes = match blobs.get(name).await {
-            Err(BlobError::Missing(_)) => {
-                blobs.check_present().await?;
-                return Err(damaged("missing"));
-            }
-            bytes => bytes?,
-        };
+        let bytes = self.blobs()?.get_archive(name).await?.ok_or_else(|| damaged("missing"))?;
         if !name.ends_with(&hex::encode(Sha256::digest(&bytes))) {
             return Err(damaged("damaged"));
         }

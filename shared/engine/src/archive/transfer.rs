@@ -97,12 +97,11 @@ impl ArchivingStore {
             Ok(contents) => contents,
             Err(outcome) => return self.unfreeze(task, freeze).await.map(|()| outcome),
         };
-        let blobs = self.blobs()?;
-        let blob = blobs.put(task, encode_archive(task, freeze, &contents).await.into()).await?;
-        blobs.check_present().await?;
+        let archive = encode_archive(task, freeze, &contents).await;
+        let blob = self.blobs()?.put_archive(task, archive.into()).await?;
         crash::point("archive.uploaded");
         let kept = kept_records(&found.header, &contents);
-        let stub = Stub { version: self.new_version(), blob: blob.name, kept };
+        let stub = Stub { version: self.new_version(), blob, kept };
         let stored = |bytes: Vec<u8>| StoredRecord { version: stub.version, bytes };
         let mut records = vec![
             (MARKER.to_owned(), stored(stub.encode().await)),
@@ -171,7 +170,7 @@ impl ArchivingStore {
             return Ok(());
         }
         self.store.confirm(Scope::Task(task.clone()).index_scope(), None).await?;
-        Ok(self.blobs()?.remove(blob).await?)
+        Ok(self.blobs()?.remove_archive(blob).await?)
     }
 
     /// Puts a task back with its original versions. The blob stays until the task is deleted.
