@@ -224,6 +224,9 @@ impl Store for SimulatedStore {
         guard: &Guard,
         contents: &ScopeContents,
     ) -> Result<bool, StoreError> {
+        // Simulated blobs take no time, so this stands for the upload or download.
+        pause(self.0.world.random_duration(0, 400)).await;
+        self.0.checkpoint_at("before replace").await;
         let (scope, guard, contents) = (scope.clone(), guard.clone(), contents.clone());
         let work = move |process: &SimulatedProcess, store: &MemoryStore, _| {
             let events = store.contents().events.get(&scope).cloned().unwrap_or_default();

@@ -14,7 +14,7 @@ use crate::trace::pause;
 
 /// Covers two rounds of the slowest scheduler's archiving job.
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(25);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns true if a seed archives and purges.
 pub fn applies_to(seed: u64) -> bool {
@@ -30,7 +30,7 @@ pub async fn wait_for_archive(client: &Client, task: usize) {
     };
     let wait = async {
         while !is_reached() {
-            pause(if accepts_frozen { Duration::from_millis(3) } else { POLL_INTERVAL }).await;
+            pause(POLL_INTERVAL).await;
         }
     };
     let _ = tokio::time::timeout(ARCHIVE_TIMEOUT, wait).await;
