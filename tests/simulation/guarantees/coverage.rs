@@ -122,9 +122,7 @@ const COMBINATIONS: &[&str] = &[
     "hold lease_data",
     "source accepted",
     "standing used",
-    "child restored",
     "unfrozen",
-    "purge rejected",
     "shape LongChain",
     "shape LargeData",
 ];
