@@ -17,7 +17,7 @@ const OVERSCAN = 10;
 const RENDERED_WHOLE_MAX = 100;
 /** The height of the toolbar and axis, which cover the top of the viewport. */
 const HEAD_HEIGHT = 80;
-const TICK_SPACING_PX = 72;
+const TICK_SPACING_PX = 64;
 /** As a share of the axis, so that a narrow one still has ticks. */
 const TICK_SPACING_MAX = 0.34;
 const GAP_LABEL_PX = 42;
