@@ -76,9 +76,7 @@ async function measure(browser: Browser, url: string) {
 async function report(url: string): Promise<void> {
   const browser = await launchChromium();
   try {
-    const runs = [];
-    for (let run = 0; run < RUNS; run++) runs.push(await measure(browser, url));
-    console.table(runs);
+    for (let run = 0; run < RUNS; run++) console.log(JSON.stringify(await measure(browser, url)));
   } finally {
     await browser.close();
   }
