@@ -99,6 +99,7 @@ count_tests() {
 stage_node() {
     [ -d shared/sdks/typescript/dist ] || build_typescript_sdk
     require_chromium
+    use_python
     local package folders="shared/sdks/typescript services/console"
     npm_install services/console
     for package in $folders; do npm --prefix "$package" run check; done
