@@ -16,6 +16,7 @@ const MAIN_LINES_MAX: usize = 30;
 
 /// Test files that may sleep, and why. Tests must not sleep for synchronisation.
 const SLEEP_ALLOWED: &[(&str, &str)] = &[
+    ("services/api/src/tests/listing/updates.rs", "lets intervals pass, in virtual time"),
     ("services/cli/src/wiring/embedded.rs", "polls for a folder to be removed, bounded"),
     (
         "services/worker/src/handlers/exec/tests.rs",

@@ -119,7 +119,7 @@ impl<'i> Shop<'i> {
     }
 }
 
-/// Starts a purchase in Python or TypeScript. Returns its task and the prefix of its ledger entries.
+/// Starts a purchase in Python or TypeScript. Returns its task and its prefix in the ledger.
 async fn start_order(client: &Client, number: usize) -> (String, String) {
     let order = format!("order-{number}");
     if number.is_multiple_of(2) {

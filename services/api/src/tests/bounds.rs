@@ -16,6 +16,8 @@ use super::{TestApi, chain, request};
 const ENTRIES: usize = 20_000;
 /// Tasks that a page looks at.
 const CANDIDATES: usize = 2_000;
+/// The records that a list reads of each candidate, including its archive marker.
+const RECORDS_PER_TASK: usize = 5;
 
 fn some_task(number: usize) -> TaskId {
     TaskId::random((number as u128).to_be_bytes())
@@ -62,7 +64,10 @@ async fn walk(world: &TestApi, token: &str, query: &str) -> (Vec<String>, usize)
         let answer = world.send(request("GET", &path, &headers, "")).await.json();
         let records = world.store.records() - before.0;
         let ranges = world.store.ranges_read() - before.1;
-        assert!(records <= CANDIDATES * 4 + 100, "{query}: page {page} reads {records} records");
+        assert!(
+            records <= CANDIDATES * RECORDS_PER_TASK + 100,
+            "{query}: page {page} reads {records} records"
+        );
         assert!(ranges <= 64 * 14 * 16, "{query}: page {page} reads {ranges} ranges");
         let tasks = answer["tasks"].as_array().unwrap_or_else(|| panic!("{answer}"));
         found.extend(tasks.iter().map(|task| task["id"].as_str().unwrap().to_owned()));
@@ -103,6 +108,9 @@ async fn a_page_reads_so_much_and_no_more_and_the_list_goes_on_to_its_end() {
             world.send(request("POST", "/v1/stops/count", &headers, body.to_string())).await.json();
         assert!(counted["next_cursor"].is_string(), "{counted}");
         let records = world.store.records() - before;
-        assert!(records <= CANDIDATES * 4 + 100, "a count's page reads {records} records");
+        assert!(
+            records <= CANDIDATES * RECORDS_PER_TASK + 100,
+            "a count's page reads {records} records"
+        );
     }
 }

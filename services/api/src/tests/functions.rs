@@ -51,7 +51,8 @@ async fn a_retried_request_returns_the_same_claim() {
 #[tokio::test]
 async fn code_that_knows_lost_calls_or_results_must_replay() {
     let (task, mut main) = start().await;
-    task.make(&main, call("a", 0, json!(1))).await;
+    let timer = json!({ "step": { "id": "a", "uses": "timer", "with": { "for": "1h" } } });
+    task.make(&main, with(call("a", 0, Value::Null), timer)).await;
     for lost in [json!({ "from": 1 }), json!({ "recorded": 2 })] {
         assert_eq!(task.sync(&main, lost.clone()).await["status"], "running");
         for action in [json!({ "suspend": true }), json!({ "calls": [call("b", 0, json!(2))] })] {

@@ -2,8 +2,8 @@
 //!
 //! `WAIT` and `WAITAOF` block their connection and cover only its writes. Each primary therefore
 //! has a task with a connection of its own, which serves all waiting callers in one round: a write,
-//! then one wait. The round also checks that the server has what each caller saw, because a failover
-//! may have happened since the caller's commit.
+//! then one wait. The round also checks that the server has what each caller saw, because a
+//! failover may have happened since the caller's commit.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};

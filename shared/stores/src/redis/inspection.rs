@@ -7,8 +7,7 @@ use std::time::Duration;
 use ::redis::{RedisResult, Value};
 use futures::future::try_join_all;
 use standfast_domain::commit::IndexScope;
-use standfast_domain::time::Time;
-use standfast_engine::ports::{StoreError, StoreHealth};
+use standfast_engine::ports::{Store, StoreError, StoreHealth};
 use tokio::time::Instant;
 
 use super::health::{self, RedisHealthInput};
@@ -31,20 +30,16 @@ struct ServerReport {
 
 impl RedisStore {
     /// Returns the health of all primaries. In a cluster, each finding names its server.
-    pub(super) async fn inspect(&self, latest: Time) -> Result<StoreHealth, StoreError> {
+    pub(super) async fn inspect(&self) -> Result<StoreHealth, StoreError> {
         let primaries = self.primaries.all(&self.shared).await?;
-        let each = try_join_all(primaries.iter().map(|it| self.inspect_one(it, latest))).await?;
+        let each = try_join_all(primaries.iter().map(|it| self.inspect_one(it))).await?;
         if !self.is_cluster() {
             return Ok(each.into_iter().next().unwrap_or_default());
         }
         Ok(health::of_cluster(primaries.iter().map(|it| it.address.as_str()).zip(each)))
     }
 
-    async fn inspect_one(
-        &self,
-        primary: &Primary,
-        latest: Time,
-    ) -> Result<StoreHealth, StoreError> {
+    async fn inspect_one(&self, primary: &Primary) -> Result<StoreHealth, StoreError> {
         let replicas = self.confirmations.as_ref().map(|it| it.replicas());
         let report = read_report(primary, replicas.is_some()).await.map_err(store_error)?;
         if !health::is_primary(&report.info) {
@@ -54,7 +49,8 @@ impl RedisStore {
             info: &report.info,
             settings: report.settings,
             clock: reply_parser::time(report.time)?,
-            latest,
+            // Read after the report, so that the engine's calls are the ones to meet an outage.
+            latest: self.now().await?,
             replica_marker: self.replica_marker(&report.info).await?,
             replicas,
             has_waitaof: report.has_waitaof,

@@ -9,8 +9,8 @@
 //! (one key, written at most once a script) and each read looks at it; every process also keeps
 //! the latest it has seen and hands it to its commits. So whatever is stored at a time is
 //! followed only by that time or later ones, for all processes and after a restart. If a clock
-//! was wrong and ahead, time stands still until Redis's has caught up, and health says so. A cluster
-//! stores the latest time in each partition, and advances it by `cluster_clock`.
+//! was wrong and ahead, time stands still until Redis's has caught up, and health says so.
+//! A cluster stores the latest time in each partition, and advances it by `cluster_clock`.
 
 mod cluster_clock;
 mod confirmation;
@@ -239,8 +239,8 @@ impl RedisStore {
         verdict.error
     }
 
-    /// Applies commits in order. In a cluster, they must all belong to `home`. A Redis that does not
-    /// know the script (restarted, failed over, flushed) has done nothing, so its source is sent.
+    /// Applies commits in order. In a cluster, they must all belong to `home`. A Redis that does
+    /// not know the script (restarted or flushed) has done nothing, so its source is sent.
     async fn commit_in_order(
         &self,
         home: IndexScope,
@@ -460,6 +460,6 @@ impl Store for RedisStore {
     }
 
     async fn health(&self) -> Result<StoreHealth, StoreError> {
-        self.inspect(self.now().await?).await
+        self.inspect().await
     }
 }

@@ -216,8 +216,8 @@ fn write_run(cmd: &mut Cmd, run: &[IndexChange]) {
     }
 }
 
-/// Parses the script's time and results. A connection that resends requests by itself hides from the
-/// caller that a repeated commit may return newer records, so those are dropped.
+/// Parses the script's time and results. A connection that resends requests by itself hides from
+/// the caller that a repeated commit may return newer records, so those are dropped.
 pub(super) fn answers(
     value: Value,
     unit: &[&Commit],
