@@ -50,7 +50,8 @@ pub enum BlobError {
     },
     /// The place belongs to another installation.
     #[error(
-        "open the blob store: it belongs to installation {found}, not {wanted}; check `--blobs`"
+        "open the blob store: it belongs to installation {found}, not {wanted}; check `--blobs`, \
+         `--redis` and `--redis-prefix`"
     )]
     OtherInstallation {
         /// The installation that the store belongs to.

@@ -9,10 +9,11 @@ pub mod transfer;
 pub mod webhooks;
 
 use serde::{Deserialize, Serialize};
+use standfast_domain::commit::{Scope, StoredRecord};
 use standfast_domain::ids::PARTITIONS;
 use standfast_domain::state::record::{FIRST_FORMAT, FORMAT};
 
-use crate::ports::StoreError;
+use crate::ports::{LoadRequest, Store, StoreError};
 use crate::{Engine, EngineError};
 
 const FIELD: &str = "installation";
@@ -42,6 +43,20 @@ impl Installation {
         };
         check(&engine.load_or_create(FIELD, fresh).await?)
     }
+
+    /// Fails if the store holds an interrupted export or import, which a repeat would overwrite.
+    /// An outage is left for the caller's next request to report.
+    pub async fn require_complete(engine: &Engine) -> Result<(), EngineError> {
+        match identity(engine.store()).await {
+            Ok(Some(record)) if record.bytes == INCOMPLETE_COPY => check(&record.bytes).map(drop),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+}
+
+async fn identity(store: &dyn Store) -> Result<Option<StoredRecord>, StoreError> {
+    let load = LoadRequest { scope: Scope::Installation, fields: vec![FIELD.to_owned()] };
+    Ok(store.load(&[load]).await?.1.into_iter().flatten().flatten().next())
 }
 
 fn check(bytes: &[u8]) -> Result<Installation, EngineError> {

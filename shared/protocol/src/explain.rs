@@ -162,8 +162,8 @@ pub struct TaskBlockers {
     /// A process that the task needs but that is not running.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unattended: Option<MissingProcess>,
-    /// Why the store's replicas have not confirmed a side effect's intent. It is not sent until
-    /// they do.
+    /// Why the store's replicas cannot confirm the task's history. Until they do, no side effect is
+    /// sent, and a failover can lose a recent approval or cancellation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unreplicated: Option<String>,
     /// This section as lines of text.

@@ -45,6 +45,9 @@ async fn failovers_repeat_no_payment_and_lose_no_cancellation_or_approval() {
         if round % 2 == 0 {
             group.cut_replication().await;
             assert_nothing_is_acknowledged(&shop, &installation, &unconfirmed, round).await;
+            let (_, repeated) =
+                shop.command(&["approve", &approved[round as usize], "--yes"]).await;
+            assert!(repeated.contains("failed to replicate"), "{repeated}");
         }
         group.fail_over().await;
     }
@@ -72,7 +75,8 @@ async fn assert_nothing_is_acknowledged(
     let purchase = shop.start("purchase", &order).await;
     let delivery = shop.client.task::<Value>(delivery);
     let explained = wait::until("an explanation", async || {
-        shop.client.explain(&purchase).await.ok()?.why.unreplicated
+        let explanation = shop.client.explain(&purchase).await.ok()?;
+        explanation.why.unreplicated.filter(|_| !explanation.open.in_flight.is_empty())
     });
     let (reason, cancelled) = tokio::join!(explained, delivery.cancel());
     assert!(reason.contains("0 of 1 replicas"), "{reason}");

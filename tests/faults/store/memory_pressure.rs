@@ -38,6 +38,11 @@ async fn a_full_redis_rejects_new_tasks_and_still_ends_existing_ones() {
     .await;
 
     installation.redis.command(&["CONFIG", "SET", "maxmemory", "50mb"]).await;
+    wait::until("an explanation", async || {
+        let why = shop.client.explain(&stuck).await.ok()?.why;
+        why.text.first()?.contains("at its memory limit").then_some(())
+    })
+    .await;
     let (is_cancelled, output) = shop.command(&["cancel", &stuck, "--yes"]).await;
     assert!(is_cancelled, "{output}");
     assert_eq!(installation.wait_for_end(&stuck).await.state, TaskState::Cancelled);

@@ -28,17 +28,19 @@ async fn open_tasks_survive_a_move_to_redis_and_to_a_cluster() {
 
     assert!(installation.run(&["import", "local"], 1).contains("already contains"));
     installation.redis.command(&["FLUSHALL"]).await;
+    assert!(installation.run(&["import", "local", "--blobs", "/dev/null/x"], 1).contains("blob"));
+    let token = installation.run(&["token", "create", "--role", "admin", "--name", "user:a"], 1);
+    assert!(token.contains("has not finished"), "{token}");
     assert!(installation.run(&["import", "local"], 0).contains("Imported 1 task"));
     installation.token = installation.make_token("admin", "user:operator");
     let shop = Shop::open(&installation).await;
     let function = shop.start("reviewed", "moved").await;
-    assert!(installation.run(&["export", "moved"], 1).contains("stop all"));
     drop(shop);
-
-    standfast_tests::wait::until("the scheduler's lease to end", async || {
-        installation.command(&["export", "moved"]).output().ok()?.status.success().then_some(())
-    })
-    .await;
+    let api = installation.start_api().await;
+    assert!(installation.run(&["export", "moved"], 1).contains("the installation is running"));
+    drop(api);
+    assert!(installation.run(&["export", "."], 1).contains("is not empty"));
+    installation.run(&["export", "moved"], 0);
     std::fs::remove_dir_all(folder.join("blobs")).unwrap();
     let cluster = RedisCluster::start(Path::new(SYSTEM_REDIS)).await;
     installation.use_redis(cluster.url(), 0);

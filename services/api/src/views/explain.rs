@@ -107,9 +107,15 @@ pub(crate) fn view(
         stop: &facts.stop,
         flow: &facts.flow,
     });
+    if facts.is_store_full && !base.header.state.is_final() {
+        // Heartbeats cannot be stored either, so the other lines would blame healthy processes.
+        let line = "Redis is at its memory limit; run `standfast purge` or raise maxmemory";
+        (explanation.why.text, explanation.why.unattended) = (vec![line.to_owned()], None);
+    }
     if let Some(reason) = facts.unreplicated {
-        let line =
-            format!("side effects are not sent until the store's replicas confirm them: {reason}");
+        let line = format!(
+            "Redis replicas, without which no side effect is sent and no decision is safe: {reason}"
+        );
         explanation.why.text.insert(0, line);
         explanation.why.unreplicated = Some(reason);
     }

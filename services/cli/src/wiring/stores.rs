@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use clap::Args;
 use standfast_brokers::in_process::InProcessBroker;
+use standfast_engine::installation::Installation;
 use standfast_engine::ports::{ListableStore, Store};
 use standfast_engine::runtime::time::{SystemClock, SystemRandom};
 use standfast_engine::{Engine, EngineError};
@@ -115,8 +116,10 @@ fn make_folder(data: &std::path::Path) -> std::io::Result<()> {
 
 /// Starts an engine for admin commands, which need no external broker.
 pub async fn engine(args: &StoreArgs) -> Result<Engine, CliError> {
-    let store = open(args).await?;
-    Ok(start(store))
+    let engine = start(open(args).await?);
+    let complete = Installation::require_complete(&engine).await;
+    complete.map_err(|error| CliError::new(format!("failed to {error}")))?;
+    Ok(engine)
 }
 
 /// Starts such an engine over a store.

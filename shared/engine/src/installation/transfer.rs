@@ -10,10 +10,10 @@ use standfast_domain::commit::{
 use standfast_domain::ids::Partition;
 use standfast_domain::time::Span;
 
-use super::{FIELD, INCOMPLETE_COPY, Installation, check};
+use super::{FIELD, INCOMPLETE_COPY, Installation, check, identity};
 use crate::EngineError;
 use crate::ports::{
-    BATCH_MAX, IndexRange, Inventory, ListableStore, LoadRequest, ScopeContents, Store, StoreError,
+    BATCH_MAX, IndexRange, Inventory, ListableStore, ScopeContents, Store, StoreError,
 };
 
 /// Scopes or indexes that are copied at once.
@@ -132,11 +132,6 @@ async fn for_each<T, F: Future<Output = Result<(), TransferError>>>(
     work: impl FnMut(T) -> F,
 ) -> Result<(), TransferError> {
     stream::iter(items).map(work).buffer_unordered(CONCURRENCY).try_collect().await
-}
-
-async fn identity(store: &dyn Store) -> Result<Option<StoredRecord>, StoreError> {
-    let load = LoadRequest { scope: Scope::Installation, fields: vec![FIELD.to_owned()] };
-    Ok(store.load(&[load]).await?.1.into_iter().flatten().flatten().next())
 }
 
 async fn read_scope(store: &dyn Store, scope: &Scope) -> Result<ScopeContents, StoreError> {

@@ -10,7 +10,7 @@ use standfast_domain::queries::stop_plan::Settlement;
 use standfast_domain::rules::permissions::Identity;
 use standfast_domain::state::outcome::Artifact;
 use standfast_domain::state::record::{
-    Definition, EffectClass, EffectStatus, Fork, Key, LIST_CHUNK, Record, StopMode,
+    Definition, EffectClass, Fork, Key, LIST_CHUNK, Record, StopMode,
 };
 
 use crate::commands::children::TasksBelow;
@@ -73,8 +73,10 @@ pub struct Explanation {
     pub flow: FlowStatus,
     /// The result or error of a finished task, unless its records are damaged.
     pub result: Option<ResultStatus>,
-    /// Why the intents of its in-flight side effects are not replicated, if they are not.
+    /// Why the store's replicas cannot confirm its history, if they cannot.
     pub unreplicated: Option<String>,
+    /// Whether the store is at its memory limit, so that no task makes progress.
+    pub is_store_full: bool,
 }
 
 /// The limits and queue settings that delay a task's steps.
@@ -137,7 +139,8 @@ pub async fn explain_task(
         stop: stop_status(engine, &summary).await?,
         descendants: descendant_totals(engine, base).await?,
         result: final_result(engine, base).await?,
-        unreplicated: unreplicated(engine, base, &pending_effects).await?,
+        unreplicated: unreplicated(engine, base).await,
+        is_store_full: engine.store().memory_used_percent().await == Some(100),
         definitions,
         pending_effects,
         confirmed_effects,
@@ -146,21 +149,11 @@ pub async fn explain_task(
     })
 }
 
-/// Runs the check that a worker's side effect waits for.
-async fn unreplicated(
-    engine: &Engine,
-    base: &TaskRecords,
-    pending: &[RecordedEffect],
-) -> Result<Option<String>, EngineError> {
-    let waits = |it: &RecordedEffect| {
-        it.effect.status == EffectStatus::InFlight && it.effect.class.needs_durable_store()
-    };
-    if !pending.iter().any(waits) {
-        return Ok(None);
-    }
+/// Runs the check that side effects and decisions wait for.
+async fn unreplicated(engine: &Engine, base: &TaskRecords) -> Option<String> {
     match engine.confirm_task(&base.task).await {
-        Err(EngineError::Store(StoreError::Unreplicated(reason))) => Ok(Some(reason)),
-        other => other.map(|()| None),
+        Err(EngineError::Store(StoreError::Unreplicated(reason))) => Some(reason),
+        Ok(()) | Err(_) => None,
     }
 }
 

@@ -189,7 +189,12 @@ fn classify_server_error(code: &str, details: Option<&str>) -> ClassifiedRedisEr
             reconnect: ReconnectPolicy::IfOld,
         };
     }
-    if is(&["OOM", "MISCONF", "NOREPLICAS"]) {
+    if is(&["OOM"]) {
+        let advice = "Redis is at its memory limit (OOM); run `standfast purge` or raise maxmemory";
+        let error = StoreError::ReadOnly(advice.to_owned());
+        return ClassifiedRedisError { error, reconnect: ReconnectPolicy::No };
+    }
+    if is(&["MISCONF", "NOREPLICAS"]) {
         return ClassifiedRedisError {
             error: StoreError::ReadOnly(said),
             reconnect: ReconnectPolicy::No,

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use clap::Args;
 use standfast_engine::blobs::BlobStore;
-use standfast_engine::installation::schedulers;
 use standfast_engine::installation::transfer::{Transfer, TransferError};
 use standfast_engine::ports::ListableStore;
 
@@ -16,8 +15,8 @@ use crate::failure::CliError;
 use crate::output;
 use crate::show::quantities::count;
 use crate::wiring::dependencies::blobs_error;
-use crate::wiring::embedded;
 use crate::wiring::stores::{self, StoreArgs};
+use crate::wiring::{embedded, monitoring};
 
 const STOP_FIRST: &str = "stop all API, scheduler and worker processes, then try again";
 
@@ -80,13 +79,18 @@ pub async fn export(args: ExportArgs) -> Result<Exit, CliError> {
     if args.store.redis.is_none() {
         require_data(&args.store.data)?;
     }
+    let has_files = std::fs::read_dir(&args.directory).is_ok_and(|mut it| it.next().is_some());
+    if has_files && !args.directory.join("standfast.lock").exists() {
+        let directory = args.directory.display();
+        return Err(CliError::new(format!("failed to export: {directory} is not empty")));
+    }
     stores::check_configuration(&args.store).await?;
     let source = stores::open(&args.store).await?;
     let engine = stores::start(source.clone());
     if args.store.redis.is_some()
-        && schedulers::count_live(&engine).await.map_err(stores::failure)? > 0
+        && monitoring::any_process_runs(&engine).await.map_err(stores::failure)?
     {
-        return Err(CliError::new("failed to export: a scheduler is online").and(STOP_FIRST));
+        return Err(CliError::new("failed to export: the installation is running").and(STOP_FIRST));
     }
     let target = stores::folder(args.directory.clone()).await?;
     let transfer = Transfer::begin(&*source, &target).await.map_err(failure)?;

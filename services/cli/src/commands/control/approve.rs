@@ -143,6 +143,27 @@ pub(crate) async fn find_question(
     server: &ServerArgs,
     answer: &str,
 ) -> Result<Question, CliError> {
+    let found = find_pending(client, target, server, answer).await;
+    // "No pending approval" must not acknowledge an earlier decision that a failover could lose.
+    if found.is_err()
+        && let Ok(explanation) = client.explain(split(target).0).await
+        && let Some(reason) = explanation.why.unreplicated
+    {
+        let error =
+            CliError::new(format!("failed to replicate the task's latest changes: {reason}"));
+        return Err(
+            error.and("a failover could lose an earlier decision; repeat this command later")
+        );
+    }
+    found
+}
+
+async fn find_pending(
+    client: &Client,
+    target: &str,
+    server: &ServerArgs,
+    answer: &str,
+) -> Result<Question, CliError> {
     let (task, step) = split(target);
     let step = step.filter(|step| !step.is_empty());
     let mut roots = vec![task.to_owned()];

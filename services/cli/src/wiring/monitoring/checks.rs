@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use standfast_api::admin::ReadinessCheck;
 use standfast_domain::commit::Scope;
-use standfast_engine::Engine;
-use standfast_engine::ports::StoreHealth;
+use standfast_engine::ports::{LoadRequest, StoreHealth};
+use standfast_engine::{Engine, EngineError};
 use tokio_util::task::AbortOnDropHandle;
 
 /// Interval between probe writes.
@@ -70,6 +70,17 @@ impl WriteProbe {
         });
         Self { last, _writing: AbortOnDropHandle::new(writing) }
     }
+}
+
+/// Returns whether any service process is running, by watching for the write of its probe.
+pub async fn any_process_runs(engine: &Engine) -> Result<bool, EngineError> {
+    let pulse = async || {
+        let load = LoadRequest { scope: Scope::Installation, fields: vec![FIELD.to_owned()] };
+        engine.store().load(&[load]).await.map(|(_, records)| records)
+    };
+    let before = pulse().await?;
+    tokio::time::sleep(WRITE_INTERVAL + WRITE_RETRY_DELAY).await;
+    Ok(pulse().await? != before)
 }
 
 async fn write(engine: &Engine, last: &Mutex<LastWrite>) {

@@ -14,6 +14,7 @@ use standfast_brokers::rabbitmq::RabbitBroker;
 use standfast_engine::Engine;
 use standfast_engine::installation::tokens::TokenService;
 
+pub use self::checks::any_process_runs;
 use self::checks::{
     BrokerCheck, LastHealth, SchedulerCheck, StoreCheck, WorkerCheck, WriteCheck, WriteProbe,
 };

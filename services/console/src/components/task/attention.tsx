@@ -26,13 +26,22 @@ const ARGUMENTS_MAX = 20;
 const TAIL_CHARS = 160;
 
 export function Attention(props: TaskProps) {
-  const { task, holds, result } = props.summary;
+  const { task, explain, holds, result } = props.summary;
   const error = result?.error;
   // A step's failure is displayed in its hold, together with the ways to resolve it.
   const isInHold = (error?.task ?? task.id) === task.id && holds.length > 0;
   return (
     <div class="attention">
       <div>
+        {explain.why.unreplicated && (
+          <section class="hold is-blocked" aria-label="Replication">
+            <h3>Waiting for Redis replicas</h3>
+            <p>
+              No side effect is sent, and a failover can lose a recent approval or cancellation.{" "}
+              {explain.why.unreplicated}.
+            </p>
+          </section>
+        )}
         <Holds {...props} />
         {task.state === "completed" && result && <Result output={result.output} />}
         {error && !isInHold && <TaskError task={task} error={error} />}
