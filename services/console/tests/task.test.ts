@@ -130,6 +130,33 @@ test("a worker shows its host and PID, and a failure its type, cause and stack",
   await server.post(`/v1/tasks/${id}/stop`, {});
 });
 
+test("an uncertain effect shows its request, and can be resolved after a stop", async () => {
+  const holder = { worker: "py-2", attempt: 1, epoch: 1 };
+  const { worker } = holder;
+  await server.post("/v1/workers", { worker, queues: ["pay"], handlers: [{ name: "pay" }] });
+  const id = await server.submit({ kind: "pay", steps: [{ id: "a", uses: "pay", queue: "pay" }] });
+  await server.post("/v1/claims", { worker, queue: "pay", handlers: ["pay"], wait_ms: 10_000 });
+  const intent = {
+    class: "irreversible",
+    request: { cents: 1999 },
+    window_ms: 100,
+    request_timeout_ms: 100,
+  };
+  await server.post(`/v1/claims/${id}/a/effects/charge`, { ...holder, ...intent });
+  const outcome = { status: "failed", class: "retryable", message: "connection lost" };
+  await server.post(`/v1/claims/${id}/a/complete`, { ...holder, outcome });
+  await page.goto(`/tasks/${id}`);
+  const hold = region("a: uncertain effect");
+  await hold.getByText('"cents": 1999').waitFor();
+  await hold.getByRole("button", { name: "Stop" }).click();
+  await button("Confirm: stop").click();
+  await taskIs("cancelled");
+  await hold.getByText("may have happened").waitFor();
+  await hold.getByRole("button", { name: "Happened", exact: true }).click();
+  await button("Confirm: happened").click();
+  await hold.waitFor({ state: "detached" });
+});
+
 test("the goal, limits and a pending step's input can be changed", async () => {
   const id = await server.submit(asks("the old goal"));
   await page.goto(`/tasks/${id}?step=after`);

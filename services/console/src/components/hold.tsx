@@ -5,6 +5,7 @@ import { escalate, renew } from "../lib/actions";
 import { client, type Schemas, unwrap } from "../lib/api";
 import { json, minute, option, parseJson, sentence, words } from "../lib/text";
 import { Diffs, StandingOption, standingCommand } from "./approval";
+import { HeldEffect } from "./effect";
 import { Exception } from "./exception";
 import { fieldsOf, SchemaForm } from "./form";
 import { LeaseButton } from "./lease";
@@ -14,6 +15,9 @@ import "../styles/hold.css";
 
 /** Hold reasons that renewing the lease also resolves. */
 const RENEWED = new Set(["limit", "lease_expired"]);
+
+/** The answers that name a side effect. */
+const OUTCOMES = new Set(["happened", "not_happened"]);
 
 const TITLES: Record<string, string> = {
   approval: "Approval needed",
@@ -65,6 +69,7 @@ export function Hold({ task, hold, question, error, onAnswered }: HoldProps) {
       )}
       {!question && error && <Exception message={hold.message} details={error} />}
       {!question && !error && <p class="text">{hold.message}</p>}
+      {hold.effect && <HeldEffect task={task} step={hold.step} name={hold.effect.name} />}
       <div class="buttons">
         {hold.answers?.map((answer) => (
           <button
@@ -124,6 +129,7 @@ function Card({ question }: { question: Schemas["Question"] }) {
     ["Artifacts", artifacts.length > 0 ? artifacts : undefined],
     ["Reapproval reason", card.reason],
     ["Modified by", card.modified_by],
+    ["Already sent", sentNote(question)],
   ];
   const quorum = `${question.quorum} required; received: ${question.approved_by?.join(", ") || "none"}`;
   return (
@@ -140,6 +146,11 @@ function Card({ question }: { question: Schemas["Question"] }) {
       {question.quorum > 1 && <Row name="Approvals" value={quorum} />}
     </dl>
   );
+}
+
+function sentNote({ confirmed_effects: sent = [] }: Schemas["Question"]): string | undefined {
+  if (sent.length === 0) return undefined;
+  return `${sent.join(", ")}. Approving does not resend it: the same request reuses the receipt, and a different one waits for an operator.`;
 }
 
 function Row({ name, value }: { name: string; value: unknown }) {
@@ -168,7 +179,11 @@ function record(value: unknown): Record<string, unknown> {
 const DATA: Record<string, { name: "input" | "receipt"; label: string; required: boolean }> = {
   modify: { name: "input", label: "Input (JSON)", required: true },
   respond: { name: "input", label: "Step output (JSON)", required: true },
-  happened: { name: "receipt", label: "Receipt (JSON, optional)", required: false },
+  happened: {
+    name: "receipt",
+    label: "Receipt (JSON). The step receives it as the result, or null if this is empty",
+    required: false,
+  },
 };
 
 interface AnswerProps extends HoldProps {
@@ -192,7 +207,7 @@ function Answer({ task, hold, question, answer, onAnswered, onCancel }: AnswerPr
       if (note !== "") body.note = note;
       if (always) body.always = true;
       if (question) body.digest = question.digest;
-      if (hold.effect) body.effect = hold.effect.name;
+      if (hold.effect && OUTCOMES.has(answer.answer)) body.effect = hold.effect.name;
       if (data && text.trim() !== "") body[data.name] = parseJson(text);
       await send(task, hold.step, body);
       onAnswered();

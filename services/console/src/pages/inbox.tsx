@@ -19,7 +19,9 @@ import { answerKeys, openAnswer, useKeys } from "../lib/inbox-keys";
 import { useNow } from "../lib/live";
 import { linkTo } from "../lib/router";
 import { ANSWERABLE_REASONS } from "../lib/task-filter";
-import { sentence } from "../lib/text";
+import { json, sentence } from "../lib/text";
+
+const SUMMARY_CHARS_MAX = 200;
 
 const PAGE = 100;
 const REASONS: [string, string][] = [
@@ -176,20 +178,26 @@ function Items({ items, filter, onAnswered, onMore }: ItemsProps) {
 }
 
 function Row({ item, href, is, now }: { item: InboxItem; href: string; is: boolean; now: number }) {
-  const { hold, question } = item;
-  const says = (question?.asked.card as { says?: unknown } | undefined)?.says;
+  const { hold } = item;
   return (
     <li>
       <a href={href} aria-current={is} tabIndex={is ? 0 : -1}>
         <span class="inbox-title">{item.goal || item.kind}</span>
         <Age at={hold.since} now={now} />
         <span class="inbox-summary">
-          <b class={`state-${hold.class}`}>{sentence(hold.reason)}</b>{" "}
-          {typeof says === "string" && says ? says : hold.message}
+          <b class={`state-${hold.class}`}>{sentence(hold.reason)}</b> {summaryOf(item)}
         </span>
       </a>
     </li>
   );
+}
+
+/** Returns the line that tells an item from the others of its kind. */
+function summaryOf({ hold, question }: InboxItem): string {
+  const says = (question?.asked.card as { says?: unknown } | undefined)?.says;
+  if (typeof says === "string" && says) return says;
+  if (question?.reason !== "approval") return hold.message;
+  return `${question.asked.handler} ${json(question.asked.input).slice(0, SUMMARY_CHARS_MAX)}`;
 }
 
 interface DetailProps {

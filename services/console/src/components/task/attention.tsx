@@ -11,6 +11,7 @@ import { taskLink } from "../../lib/task/links";
 import { fieldsOf } from "../../lib/task/messages";
 import { useRead } from "../../lib/task/reload";
 import { json, plural, second, words } from "../../lib/text";
+import { useEffects } from "../effect";
 import { Exception } from "../exception";
 import { Hold } from "../hold";
 import { StateIcon } from "../icon";
@@ -43,6 +44,9 @@ export function Attention(props: TaskProps) {
           </section>
         )}
         <Holds {...props} />
+        {task.ended_at && Boolean(explain.open.uncertain?.length) && (
+          <UncertainEffects {...props} />
+        )}
         {task.state === "completed" && result && <Result output={result.output} />}
         {error && !isInHold && <TaskError task={task} error={error} />}
         {!task.ended_at && holds.length === 0 && !error && <Activity {...props} />}
@@ -79,6 +83,32 @@ function Holds({ summary, trace, onChange }: TaskProps) {
           )}
         </p>
       )}
+    </>
+  );
+}
+
+/** An ended task has no holds, but its uncertain side effects still need an answer. */
+function UncertainEffects({ summary, onChange }: TaskProps) {
+  const { task } = summary;
+  const uncertain = useEffects(task.id, [summary]).filter((it) => it.standing === "uncertain");
+  const holdOf = ({
+    step,
+    name,
+    key,
+    since,
+    answers,
+  }: Schemas["EffectView"]): Schemas["HoldView"] => ({
+    ...{ step, since, effect: { name, key }, answers: answers ?? [], ends_by: [] },
+    reason: "uncertain_effect",
+    class: "blocked",
+    message:
+      "This side effect may have happened. Check the external system, and record the outcome.",
+  });
+  return (
+    <>
+      {uncertain.map((effect) => (
+        <Hold key={effect.key} task={task.id} hold={holdOf(effect)} onAnswered={onChange} />
+      ))}
     </>
   );
 }

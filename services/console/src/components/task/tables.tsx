@@ -68,13 +68,13 @@ export function Effects({ task, planned }: { task: Task; planned: string[] }) {
       <Failure error={error} />
       <Table
         label="Side effects"
-        columns={["Step", "Status", "Class", "Request", "Receipt", "Time"]}
+        columns={["Step", "Status", "Class", "Request", "Receipt", "Attempted at"]}
       >
         {value?.entries.map((effect) => (
           <tr key={effect.key}>
             <th scope="row">
               <StepLink task={task} step={effect.step} />
-              {effect.name !== "main" && ` ${effect.name}`}
+              {!/^main(\.handler)?$/.test(effect.name) && ` ${effect.name}`}
               {effect.sent_by && <div class="quiet">Sent by {effect.sent_by}</div>}
             </th>
             <td>
@@ -88,7 +88,7 @@ export function Effects({ task, planned }: { task: Task; planned: string[] }) {
             <td>
               <Folded value={contentOf(effect.receipt)} />
             </td>
-            <td class="time">{second(effect.undone_at ?? effect.since)}</td>
+            <td class="time">{second(effect.intended_at)}</td>
           </tr>
         ))}
         {planned.map((step) => (
