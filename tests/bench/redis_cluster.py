@@ -65,10 +65,10 @@ def main() -> None:
             setups["before"] = args.before, single
         setups["cluster"] = args.binary, f"redis+cluster://127.0.0.1:{nodes[0]}"
         runs: dict[str, list[dict[str, float]]] = {name: [] for name in setups}
-        for _ in range(args.rounds):
+        for number in range(args.rounds):
             # Each run has a new key prefix, which assigns the partitions to other primaries.
             before = [work(servers, port) for port in nodes]
-            for name, (binary, url) in setups.items():
+            for name, (binary, url) in list(setups.items())[:: -1 if number % 2 else 1]:
                 runs[name].append(rates(servers, binary, url))
             after = [work(servers, port) for port in nodes]
             for column, what in enumerate(["CPU", "commands"]):

@@ -84,6 +84,7 @@ prefetch() {
     npm_install services/console
     require_chromium
     require_shellcheck
+    require_programs prometheus promtool
     compose version
     cargo fetch --locked # cargo-deny also reads the crates of other platforms
     use_prebuilt cargo-deny
