@@ -14,6 +14,7 @@ from pathlib import Path
 
 from peers.packages import ROOT
 from peers.servers import JOB_SECONDS, Servers
+
 from standfast import AsyncClient
 
 HERE = Path(__file__).resolve().parent
