@@ -4749,8 +4749,8 @@ export interface components {
             text: string[];
             unattended?: components["schemas"]["Unattended"] | null;
             /**
-             * @description Why the store's replicas have not confirmed a side effect's intent. It is not sent until
-             *     they do.
+             * @description Why the store's replicas cannot confirm the task's history. Until they do, no side effect is
+             *     sent, and a failover can lose a recent approval or cancellation.
              */
             unreplicated?: string | null;
             /** @description Ready or retrying steps that cannot start yet. */
