@@ -106,7 +106,14 @@ stage_node() {
     npm --prefix services/console run build -- --outDir "$TARGET/console" --emptyOutDir
     diff -r services/console/dist "$TARGET/console" ||
         fail "services/console/dist is out of date; run 'npm run build' in services/console"
-    for package in $folders; do npm --prefix "$package" test; done
+    # The SDK's tests mostly wait for the server, so they run beside the console's.
+    local sdk_tests status=0
+    npm --prefix shared/sdks/typescript test >"$TARGET/typescript-tests.log" 2>&1 &
+    sdk_tests=$!
+    npm --prefix services/console test || status=$?
+    wait "$sdk_tests" || status=$?
+    cat "$TARGET/typescript-tests.log"
+    [ "$status" -eq 0 ] || exit "$status"
 }
 
 stage_doctests() {
