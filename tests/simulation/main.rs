@@ -11,7 +11,7 @@
 //!                             ▼
 //!              one store in memory, one trace ──▶ oracle
 //! ```
-#![allow(missing_docs, clippy::unwrap_used, clippy::print_stdout)]
+#![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 mod broker;
 mod client_commands;

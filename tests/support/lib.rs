@@ -1,5 +1,5 @@
 //! Shared test infrastructure: installations, private servers, mocks and polling.
-#![allow(missing_docs, clippy::unwrap_used, clippy::print_stdout)]
+#![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 pub mod binary;
 pub mod certificates;

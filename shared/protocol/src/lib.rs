@@ -17,6 +17,8 @@
 //! [`paths`] lists every endpoint. The API serves its OpenAPI document at [`paths::OPENAPI`], and
 //! `docs/reference/http-api.md` lists the required permissions.
 
+#![warn(missing_docs)]
+
 pub mod artifacts;
 pub mod batches;
 pub mod bulk;

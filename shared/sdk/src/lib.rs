@@ -1,5 +1,7 @@
 //! The Rust SDK for Standfast. Start with [`functions`], [`Worker`] and [`Client`].
 //!
+
+#![warn(missing_docs)]
 #![doc = include_str!("../README.md")]
 
 mod client;
