@@ -17,24 +17,24 @@ use crate::ports::{LoadRequest, Store, StoreError};
 use crate::{Engine, EngineError};
 
 const FIELD: &str = "installation";
-/// The record while an export or import writes the store. No version can start on it.
+/// The record's content while an export or import writes the store. No release can start on it.
 const INCOMPLETE_COPY: &[u8] = b"incomplete copy";
 
 /// An installation's identity; written once, at its first start.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Installation {
-    /// The format that a program must know to take part. Records say for themselves if they need
-    /// a higher one.
+    /// The storage format that a process must support to join. Individual records may declare a
+    /// higher one.
     pub format: u32,
-    /// Partitions that tasks hash to.
+    /// The number of partitions that tasks hash to.
     pub partitions: u8,
-    /// Its random name.
+    /// A random ID, in hex.
     pub id: String,
 }
 
 impl Installation {
-    /// Reads the installation's identity; writes it at the first start. Two processes that
-    /// start at once agree on one.
+    /// Reads the installation's identity, creating it at the first start. Processes that start
+    /// concurrently get the same one.
     pub async fn open(engine: &Engine) -> Result<Self, EngineError> {
         let fresh = || {
             let id = hex::encode(engine.random());

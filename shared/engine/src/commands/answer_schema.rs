@@ -4,11 +4,11 @@ use jsonschema::{PatternOptions, Validator};
 use serde_json::Value;
 use standfast_domain::plan::Fault;
 
-/// Faults of an answer that are told; more would be a wall of text.
+/// The maximum number of errors reported for one answer, to keep the response readable.
 const FAULTS_SHOWN: usize = 20;
 
 fn validator(schema: &Value) -> Result<Validator, String> {
-    // Patterns that backtrack could take for ever.
+    // Use the linear-time regex engine, because a backtracking pattern could run indefinitely.
     let options = jsonschema::options().with_pattern_options(PatternOptions::regex());
     options.build(schema).map_err(|error| {
         let place = error.instance_path().as_str();
@@ -17,12 +17,12 @@ fn validator(schema: &Value) -> Result<Validator, String> {
     })
 }
 
-/// Says what is wrong with a schema itself, if anything is.
+/// Returns an error message if the schema itself is invalid.
 pub fn schema_fault(schema: &Value) -> Option<String> {
     validator(schema).err()
 }
 
-/// Says where an answer does not follow its schema.
+/// Returns the errors from validating an answer against its schema.
 pub fn answer_faults(schema: &Value, answer: &Value) -> Vec<Fault> {
     let validator = match validator(schema) {
         Ok(validator) => validator,
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_is_held_to_its_schema() {
+    fn an_answer_is_validated_against_its_schema() {
         let schema = json!({ "type": "object", "required": ["region"],
                              "properties": { "region": { "enum": ["eu", "us"] } } });
         assert!(answer_faults(&schema, &json!({ "region": "eu" })).is_empty());
@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn a_schema_refers_to_nothing_outside() {
+    fn invalid_schemas_and_external_references_are_rejected() {
         assert_eq!(schema_fault(&json!({ "type": "string" })), None);
         assert!(schema_fault(&json!({ "type": 5 })).is_some());
         for place in ["https://example.com/schema.json", "file:///etc/passwd"] {

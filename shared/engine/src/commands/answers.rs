@@ -24,12 +24,11 @@ use crate::queries::step_status::{StepSnapshot, open_hold};
 use crate::queries::summary::{ChildQuestion, summarize_task};
 use crate::{Engine, RequestError};
 
-/// Candidates that the error for an ambiguous answer lists.
+/// The maximum number of candidates listed in the error for an ambiguous answer.
 const CANDIDATES_LISTED_MAX: usize = 8;
 
 /// An answer to a hold.
 pub struct HoldAnswer {
-    /// The decision.
     pub answer: Answer,
     /// A note for the task's history.
     pub note: Option<String>,
@@ -147,8 +146,9 @@ pub fn is_approver_answer(answer: Answer) -> bool {
     matches!(answer, Answer::Approve | Answer::Modify | Answer::Reject | Answer::Respond)
 }
 
-/// Finds the descendant's question that an answer to a task, or to a step with child tasks, means.
-/// An ambiguous answer is rejected, so that repeating a request cannot approve a second task.
+/// Finds the descendant's approval or input request that an answer refers to, if the answer is sent
+/// to a task or to a step with child tasks. An ambiguous answer is rejected, so that repeating it
+/// cannot approve a second task.
 async fn question_below(
     engine: &Engine,
     caller: &Identity,
@@ -215,7 +215,7 @@ async fn find_only_hold(
     }
 }
 
-/// Validates the answer to a request for approval or input.
+/// Validates the answer to an approval or input request.
 async fn answer_to_question(
     engine: &Engine,
     handlers: &dyn HandlerCatalog,

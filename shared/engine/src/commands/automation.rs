@@ -22,13 +22,12 @@ use crate::{Engine, RequestError};
 /// The use cases of schedules and triggers.
 #[derive(Clone, Copy)]
 pub struct Automation<'a> {
-    /// Stores the tasks.
     pub engine: &'a Engine,
-    /// Knows the functions that workers have announced.
+    /// Provides the functions that workers have announced.
     pub registry: &'a WorkerRegistry,
     /// Validates the input of built-in handlers.
     pub handlers: &'a dyn HandlerCatalog,
-    /// Knows the creators' current permissions.
+    /// Provides the creators' current permissions.
     pub tokens: &'a TokenService,
     /// The default retention of finished tasks.
     pub retention: Span,

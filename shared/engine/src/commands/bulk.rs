@@ -21,13 +21,11 @@ use crate::{Engine, EngineError, RequestError};
 
 /// One page of a bulk operation.
 pub struct BulkPage<'a> {
-    /// Executes the commands.
     pub engine: &'a Engine,
     /// The caller, whose permissions are checked for each task.
     pub caller: &'a Identity,
-    /// Selects the tasks.
     pub filter: &'a TaskFilter,
-    /// Where the page starts.
+    /// The cursor at which the page starts.
     pub from: Option<String>,
     /// The maximum number of tasks.
     pub limit: usize,
@@ -51,7 +49,7 @@ pub struct BulkOutcome {
     pub already: u64,
     /// Tasks that were skipped, with the reason.
     pub rejected: Vec<(TaskId, String)>,
-    /// The position of the next page.
+    /// The cursor of the next page.
     pub next: Option<String>,
 }
 

@@ -32,12 +32,12 @@ use crate::commands::children::parting::part_with_children;
 use crate::ports::{BATCH_MAX, IndexRange};
 use crate::{Engine, EngineError};
 
-/// What changes of a step whose children are moved on.
+/// The mutable state needed to advance a step's child tasks.
 struct ChildrenStep {
     header: Header,
     gate: Gate,
     children: ChildrenState,
-    /// The round that planned them.
+    /// The round in which the child tasks were planned.
     round: u32,
 }
 
@@ -49,7 +49,8 @@ impl ChildrenStep {
 }
 
 impl Engine {
-    /// Does what a step's children call for. Gives false if there is nothing to be done.
+    /// Creates, joins, stops or detaches a step's child tasks, as its state requires. Returns false
+    /// if there was nothing to do.
     pub(crate) async fn move_children(
         &self,
         task: &TaskId,
@@ -77,13 +78,14 @@ impl Engine {
                 (Phase::Main, JoinStatus::Left | JoinStatus::Stopping | JoinStatus::Detaching)
                     if own.children.started < own.children.total =>
                 {
-                    // Whoever was creating some may still be at it: they must exist to be stopped.
+                    // Another process may still be creating child tasks. They must exist before
+                    // they can be stopped.
                     self.command_children(task, step, ChildrenCommand::Cut).await?
                         || start_children(self, task, definition, &own, &mut family).await?
                 }
                 (_, JoinStatus::Stopping | JoinStatus::Finishing | JoinStatus::Detaching) => {
                     part_with_children(self, task, step, &own).await?;
-                    return Ok(true); // they end by themselves; the sweep looks again
+                    return Ok(true); // they end asynchronously; the sweep checks again
                 }
                 _ => self.command_children(task, step, ChildrenCommand::Leave).await?,
             };
@@ -142,7 +144,7 @@ impl Engine {
         Ok(state.children.map(own))
     }
 
-    /// Writes the output of a step of which enough children have completed.
+    /// Writes a step's output once enough of its child tasks have completed.
     async fn join_children(
         &self,
         task: &TaskId,
@@ -153,7 +155,7 @@ impl Engine {
         self.command_children(task, step, own.fence(ChildrenCommand::Join(output))).await
     }
 
-    /// Lists the steps of a task of which a child is open.
+    /// Lists the steps of a task that have an unfinished child task.
     pub async fn steps_with_children(&self, task: &TaskId) -> Result<Vec<StepId>, EngineError> {
         let (mut after, before) = task_range(task);
         let mut steps = Vec::new();
@@ -173,7 +175,8 @@ impl Engine {
         }
     }
 
-    /// Lets the steps of a task that is ending leave their children, which are stopped then.
+    /// Makes the steps of an ending task stop waiting for their child tasks, which are then
+    /// stopped, awaited or detached according to `on_stop`.
     pub(crate) async fn leave_children(&self, task: &TaskId) -> Result<(), EngineError> {
         for step in self.steps_with_children(task).await? {
             self.command_children(task, &step, ChildrenCommand::Leave).await?;
@@ -181,7 +184,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Moves on the children of all steps of a task.
+    /// Advances the child tasks of all steps of a task.
     pub(crate) async fn move_all_children(&self, task: &TaskId) -> Result<(), EngineError> {
         for step in self.steps_with_children(task).await? {
             self.move_children(task, &step).await?;
@@ -190,7 +193,7 @@ impl Engine {
     }
 }
 
-/// Awaits all of `futures`, at most some at a time.
+/// Awaits all of `futures`, at most `at_once` at a time. Outputs are in completion order.
 async fn buffered<F: Future>(futures: impl Iterator<Item = F>, at_once: usize) -> Vec<F::Output> {
     use futures::StreamExt;
     futures::stream::iter(futures).buffer_unordered(at_once).collect().await

@@ -18,7 +18,7 @@ use standfast_domain::state::view::View;
 use crate::queries::verify::LogFold;
 use crate::{Engine, EngineError};
 
-/// A task as it stood at a checkpoint.
+/// A task's state at a checkpoint.
 pub struct ForkPoint<'e> {
     engine: &'e Engine,
     origin: ForkOrigin,
@@ -26,11 +26,11 @@ pub struct ForkPoint<'e> {
 }
 
 impl<'e> ForkPoint<'e> {
-    /// Reads the log of a task up to the event of its checkpoint.
+    /// Replays a task's log up to the checkpoint's event.
     pub async fn read(engine: &'e Engine, origin: ForkOrigin) -> Result<Self, EngineError> {
         engine.query(&origin.task, |view| Ok(require_root(view.meta()?)?)).await?;
         let mut then = LogFold::new(engine, &origin.task);
-        // The first event is the submission: before it, there is nothing to fork.
+        // Always replay the first event, the submission: there is nothing to fork before it.
         then.advance(Some(origin.checkpoint.max(1))).await?;
         let point = Self { engine, origin, then };
         match point.then.faults.is_empty() {
@@ -45,12 +45,12 @@ impl<'e> ForkPoint<'e> {
         CommandRejection::ForkRefused(why).into()
     }
 
-    /// Gives the plan that the task had, without what outcomes have added to it.
+    /// Returns the task's plan, without dynamically added steps.
     pub async fn plan(&mut self) -> Result<PlanOfTask, EngineError> {
         self.then.ask(plan_of).await?.ok_or_else(|| self.damaged())
     }
 
-    /// Gives what a new task with this plan takes over.
+    /// Returns the results, side effects and artifacts that a new task with this plan inherits.
     pub async fn inheritance(
         &mut self,
         new: &TaskId,
@@ -83,7 +83,8 @@ impl<'e> ForkPoint<'e> {
         Ok(all)
     }
 
-    /// Finds an artifact by its content. `known` are those that its step has left last.
+    /// Builds an artifact from its summary, locating the blob by its digest. `known` holds the
+    /// step's latest artifacts.
     fn artifact(&self, summary: ArtifactSummary, known: &[Artifact]) -> Artifact {
         let ArtifactSummary { name, bytes, sha256, directory } = summary;
         let same_name = known.iter().find(|artifact| artifact.name == name);
@@ -93,7 +94,7 @@ impl<'e> ForkPoint<'e> {
     }
 }
 
-/// Adds what the steps of a task have changed outside, as it stands now.
+/// Adds a task's side effects, in their current state, to an inheritance.
 pub(crate) async fn with_effects_of(
     engine: &Engine,
     task: &TaskId,

@@ -21,24 +21,24 @@ use crate::runtime::resolve::{
     EACH_FIELDS, EFFECT_FIELDS, FAILURE_FIELDS, SECRET_HANDLERS, STATUS_WORDS, secret_names,
 };
 
-/// What the analysis of a plan has found, sorted by place.
+/// The findings of a plan analysis, sorted by JSON pointer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PlanAnalysis {
-    /// What fails in every run and keeps the task from completing.
+    /// Errors that occur in every run and prevent the task from completing.
     pub faults: Vec<Fault>,
-    /// What looks wrong, but may be right, may never be reached or may be tolerated.
+    /// Likely mistakes that may be intended, unreachable or tolerated.
     pub warnings: Vec<Fault>,
 }
 
-/// Analyzes a plan. Another `input` may be submitted with it, so what is wrong with the present
-/// values alone is a warning.
+/// Analyzes a plan. It may be submitted with a different `input`, so an error that depends on the
+/// current input values is only a warning.
 pub fn analyze_plan(plan: &Plan, handlers: &dyn HandlerCatalog, now: Time) -> PlanAnalysis {
     let present = analyze(plan, &plan.input, handlers, (false, ""));
     let PlanAnalysis { mut faults, mut warnings } =
         analyze(plan, &plan.input, handlers, (true, ""));
     warnings.extend(present.warnings);
     warnings.extend(plan.typo_warnings());
-    // What a task that a step runs cannot do, that step may tolerate.
+    // Errors in a child task's plan are warnings, because the parent step may tolerate its failure.
     for (at, child) in plan.with_nested().into_iter().skip(1) {
         let found = analyze(child, &Value::Object(Map::new()), handlers, (true, &at));
         warnings.extend(found.faults.into_iter().chain(found.warnings));
@@ -61,7 +61,8 @@ pub fn analyze_plan(plan: &Plan, handlers: &dyn HandlerCatalog, now: Time) -> Pl
     PlanAnalysis { faults, warnings }
 }
 
-/// Analyzes a plan that stands at `base`, with an input that may get other values or not.
+/// Analyzes the plan at the JSON pointer `base`. `input_may_change` is true if the task may run
+/// with other input values.
 fn analyze(
     plan: &Plan,
     input: &Value,
@@ -83,7 +84,7 @@ fn analyze(
         analysis.step(step, &format!("{base}/steps/{n}"), is_decisive);
     }
     for (n, step) in plan.finally.iter().enumerate() {
-        // The task's end is decided before.
+        // The task's outcome is decided before `finally` steps run.
         analysis.step(step, &format!("{base}/finally/{n}"), false);
     }
     if let Some(text) = &plan.complete_when {
@@ -118,7 +119,7 @@ struct StepAnalyzer<'a> {
 }
 
 impl StepAnalyzer<'_> {
-    /// Analyzes a step; `is_decisive` if the task cannot complete when it fails.
+    /// Analyzes a step. `is_decisive` is true if its failure prevents the task from completing.
     fn step(&mut self, step: &StepPlan, place: &str, is_decisive: bool) {
         if let Some(Ok(condition)) = step.condition.as_deref().map(Expression::parse) {
             let ConditionAnalysis { fault, warnings, .. } = self.analyzer.condition(&condition);
@@ -153,7 +154,7 @@ impl StepAnalyzer<'_> {
         }
     }
 
-    /// True for the input of a built-in handler that has no effect unless the step declares one.
+    /// Returns true if a built-in handler has no side effect by default for this input.
     fn changes_nothing(&self, handler: &str, with: &Value) -> bool {
         let is_built_in = self.handlers.check(handler, with).is_some();
         is_built_in && self.handlers.effect_class(handler, with) == Ok(EffectClass::None)
@@ -171,7 +172,7 @@ impl StepAnalyzer<'_> {
         analysis.examples
     }
 
-    /// Analyzes an input, and has its handler check it with what is known of its templates.
+    /// Analyzes an input, and has its handler validate it with example values for the templates.
     fn input(
         &mut self,
         handler: &str,

@@ -20,9 +20,9 @@ use crate::queries::listing::matching_tasks;
 use crate::runtime::crash;
 use crate::{Engine, EngineError, RequestError};
 
-/// How long a scheduler leaves a deletion to the request that began it.
+/// How long a scheduler waits before it takes over a deletion from the request that began it.
 const TAKEOVER_DELAY: Span = Span::from_secs(30);
-/// Attempts to remove a header that keeps changing.
+/// The maximum number of attempts to remove a header that keeps changing.
 const ATTEMPTS_MAX: usize = 16;
 /// Tasks of one page that are deleted concurrently.
 const CONCURRENCY: usize = 32;
@@ -38,9 +38,7 @@ pub enum Purged {
 
 /// A request to purge tasks.
 pub struct Purge<'a> {
-    /// Executes it.
     pub engine: &'a Engine,
-    /// Holds the tasks' blobs.
     pub blobs: &'a BlobStore,
     /// The caller, for the log.
     pub by: &'a Principal,
@@ -55,7 +53,7 @@ pub struct PurgePreview {
     pub tasks: Vec<TaskId>,
     /// The number of matching tasks that have not finished.
     pub unfinished: u64,
-    /// The position of the next page.
+    /// The cursor of the next page.
     pub next: Option<String>,
 }
 

@@ -24,9 +24,7 @@ const CONCURRENCY: usize = 64;
 /// Deletes tasks.
 #[derive(Clone, Copy)]
 pub struct TaskRemover<'a> {
-    /// Reads and commits.
     pub engine: &'a Engine,
-    /// Holds the tasks' blobs.
     pub blobs: &'a BlobStore,
     /// The directory with a folder of exported artifacts for each task, if there is one.
     pub artifacts: Option<&'a Path>,

@@ -26,47 +26,45 @@ use crate::queries::verify::{self, FoundRecord, TaskCheck, TaskVerification};
 use crate::runtime::core::DeferredWork;
 use crate::{Engine, EngineError};
 
-/// Records that one commit looks after: each step has a claim and a handful of index entries.
+/// Records per commit. Each step also has a claim and several index entries.
 const RECORDS_AT_A_TIME: usize = 50;
-/// How often a commit is tried anew because the task has moved on.
+/// The maximum number of tries for a commit that conflicts with changes to the task.
 const TRIES_MAX: u32 = 64;
-/// The worker of a claim that takes the place of a damaged one: there is none of this name.
+/// The placeholder worker ID in a claim that replaces a damaged one.
 const UNKNOWN_WORKER: &str = "unknown";
 
-/// Who wants a task repaired, and how.
+/// A request to repair a task.
 #[derive(Clone, Debug)]
 pub struct RepairRequest {
-    /// The task.
     pub task: TaskId,
-    /// Who asks.
     pub by: Principal,
     /// How long a claim lasts unless renewed.
     pub claim_length: Span,
 }
 
-/// What a repair has done.
+/// The result of a repair.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskRepair {
-    /// The names of the records that were put right.
+    /// The names of the restored records.
     pub restored: Vec<String>,
-    /// The blobs that hold what stood there before.
+    /// The names of the blobs that back up the previous contents.
     pub copies: Vec<String>,
-    /// What a check has found afterwards.
+    /// The result of verifying the task after the repair.
     pub verification: TaskVerification,
 }
 
-/// Why a repair broke off. What it has written stands; another one goes on with the rest.
+/// Why a repair was aborted. Its commits remain, and another repair continues with the rest.
 #[derive(Debug, thiserror::Error)]
 pub enum RepairError {
-    /// There is no such task, or the store did not answer.
+    /// The task does not exist, or the store failed.
     #[error(transparent)]
     Engine(#[from] EngineError),
-    /// What stands there could not be kept, and so was not replaced.
+    /// The existing records could not be backed up, so they were not replaced.
     #[error(transparent)]
     Blobs(#[from] BlobError),
 }
 
-/// Repairs a task as far as its log allows, and lets it go on.
+/// Repairs a task as far as its log allows, and resumes it.
 pub async fn repair(
     engine: &Engine,
     blobs: &BlobStore,
@@ -88,7 +86,7 @@ pub async fn repair(
     Ok(TaskRepair { restored, copies, verification })
 }
 
-/// A repair under way.
+/// A repair in progress.
 struct Repair<'e> {
     engine: &'e Engine,
     blobs: &'e BlobStore,
@@ -100,8 +98,8 @@ struct Repair<'e> {
 }
 
 impl Repair<'_> {
-    /// Puts all records and index entries right. The header comes first, with the records that
-    /// share index entries; then the claims, on which the entries of steps depend.
+    /// Restores all records and index entries. The header comes first, with the records that share
+    /// index entries. Claims come next, because the index entries of steps depend on them.
     async fn restore_all(&mut self) -> Result<(), RepairError> {
         let mut keys = vec![Key::Meta, Key::Owner, Key::Listing];
         self.restore(&keys).await?;
@@ -131,8 +129,8 @@ impl Repair<'_> {
         Err(EngineError::from(StoreError::Unavailable(text)).into())
     }
 
-    /// Puts some records and their index entries right, and the header with them. Gives false if
-    /// the task has moved on.
+    /// Restores the header, the given records and their index entries. Returns false if the task
+    /// has changed.
     async fn try_restore(&mut self, keys: &[Key]) -> Result<bool, RepairError> {
         let claims = keys.iter().filter_map(|key| match key {
             Key::Step(step) => Some(Key::Claim(step.clone())),
@@ -141,7 +139,7 @@ impl Repair<'_> {
         let keys: Vec<Key> = keys.iter().cloned().chain(claims).collect();
         let found = self.check.read(&keys).await?;
         if self.check.is_log_unusable() {
-            return Ok(true); // the check afterwards says why
+            return Ok(true); // the final verification reports the reason
         }
         let unclaimed: BTreeSet<&Key> = keys
             .iter()
@@ -161,11 +159,12 @@ impl Repair<'_> {
         self.commit(changes).await
     }
 
-    /// Gives what is to stand under a key.
+    /// Returns the record that should be stored under a key.
     async fn wanted(&self, key: &Key, found: &FoundRecord) -> Result<Option<Record>, EngineError> {
         let expected = self.check.expected(key, found);
         Ok(match (key, expected) {
-            // Who starts or ends an attempt meanwhile changes the lease or the header too.
+            // A concurrent start or end of an attempt also changes the lease or the header, so this
+            // commit would conflict.
             (Key::Lease, Some(Record::Lease(mut lease))) => {
                 lease.reserved = self.check.reserved().await?;
                 Some(Record::Lease(lease))
@@ -179,7 +178,7 @@ impl Repair<'_> {
         })
     }
 
-    /// Makes the claim that takes the place of a damaged one. None if its attempt has ended.
+    /// Builds the replacement for a damaged claim. Returns `None` if its attempt has ended.
     fn replacement(&self, step: &StepId) -> Option<Claim> {
         let view = &self.check.log.view;
         let state = view.step(step).ok()?;
@@ -187,7 +186,7 @@ impl Repair<'_> {
         let length = self.request.claim_length;
         let expires_at = self.now.after(length);
         Some(Claim {
-            worker: WorkerId::new(UNKNOWN_WORKER).expect("a name"),
+            worker: WorkerId::new(UNKNOWN_WORKER).expect("the placeholder is a valid worker ID"),
             principal: self.request.by.clone(),
             attempt: state.attempt,
             epoch: view.gate().ok()?.epoch,
@@ -208,7 +207,7 @@ impl Repair<'_> {
         })
     }
 
-    /// Gives the index entries of a record. Those of steps go with the end of their task.
+    /// Returns the index entries of a record. Steps have none once their task has ended.
     fn entries(&self, key: &Key, record: &Record, is_claimed: bool) -> Vec<IndexEntry> {
         let has_ended = self.check.log.view.header().is_ok_and(|header| header.state.is_final());
         match key {
@@ -217,7 +216,7 @@ impl Repair<'_> {
         }
     }
 
-    /// Writes changes, once what stood there is kept. Gives false if the task has moved on.
+    /// Backs up the old records and commits the changes. Returns false if the task has changed.
     async fn commit(&mut self, changes: RecordChanges) -> Result<bool, RepairError> {
         let RepairRequest { task, by, .. } = self.request;
         let (at, scope) = (self.now.rfc3339(), Scope::Task(task.clone()));
@@ -240,8 +239,8 @@ impl Repair<'_> {
         Ok(true)
     }
 
-    /// Does what may have been left since the damage: wakes workers, goes on with the task and its
-    /// children, and tells its parent.
+    /// Resumes work that the damage may have stalled: wakes workers, advances the task and its
+    /// child tasks, and notifies its parent.
     async fn go_on(&self) -> Result<(), EngineError> {
         let (core, task) = (self.engine.core(), &self.request.task);
         self.engine.return_notices(task).await?;

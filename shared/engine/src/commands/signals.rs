@@ -18,24 +18,23 @@ use crate::{Engine, EngineError};
 /// Tasks that are signalled concurrently, so that their commits share round trips.
 const CONCURRENT_SIGNALS_MAX: usize = 256;
 
-/// Bytes of what a signal is about, and of its id.
+/// The maximum size of a signal's name, key and ID, each.
 const KEY_BYTES_MAX: usize = 255;
-/// Bytes of what a signal says.
+/// The maximum size of a signal's payload, as JSON.
 const PAYLOAD_BYTES_MAX: usize = 64 * 1024;
 
-/// A signal as it came.
+/// An incoming signal.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NewSignal {
-    /// What it is matched by.
+    /// The name and key that waiting steps are matched by.
     pub signal: SignalName,
-    /// Tells a repeat from another one.
+    /// The deduplication ID.
     pub id: Option<String>,
-    /// What it says.
     pub payload: Value,
 }
 
 impl NewSignal {
-    /// Names the field that is longer than it may be, if one is.
+    /// Returns an error for the first field that exceeds its size limit.
     pub fn fault(&self) -> Option<Fault> {
         let bytes = |text: &Option<String>| text.as_ref().map_or(0, String::len);
         let sizes = [
@@ -50,19 +49,19 @@ impl NewSignal {
     }
 }
 
-/// What became of a signal to one task.
+/// The result of sending a signal to one task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SignalResult {
-    /// A step had waited for it.
+    /// A waiting step received it.
     Taken,
-    /// The task keeps it until a step waits for it.
+    /// The task buffers it until a step waits for it.
     Kept,
-    /// It has come before.
+    /// It is a duplicate.
     Known,
 }
 
 impl Engine {
-    /// Sends a signal to a task. To those who may not see the task, it does not exist.
+    /// Sends a signal to a task. A caller who may not see the task gets `TaskNotFound`.
     pub async fn send_signal(
         &self,
         by: &Identity,
@@ -105,8 +104,8 @@ impl Engine {
         })
     }
 
-    /// Sends a signal to all tasks that wait for it and that its sender may see; gives those that
-    /// have taken it.
+    /// Sends a signal to all tasks that wait for it and that the sender may see. Returns the tasks
+    /// that received it.
     pub async fn broadcast_signal(
         &self,
         by: &Identity,
@@ -119,7 +118,7 @@ impl Engine {
         while let Some((result, task)) = sent.next().await {
             match result {
                 Ok(SignalResult::Taken) => taken.push(task),
-                // It has moved on, or is not the sender's to signal.
+                // The task is no longer waiting, or the sender may not signal it.
                 Ok(SignalResult::Kept | SignalResult::Known) | Err(EngineError::Refused(_)) => {}
                 Err(error) => return Err(error),
             }

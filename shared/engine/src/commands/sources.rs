@@ -36,7 +36,8 @@ pub async fn declare_source(
     Ok(!is_refused && view.step(&at.step).map_err(view_error)?.sources.contains_key(&name))
 }
 
-/// Makes a version the current one. Tasks that used another find that before their next effect.
+/// Sets a source's current version. Tasks that used another version detect the change before their
+/// next side effect.
 pub async fn announce_source(
     engine: &Engine,
     name: &str,

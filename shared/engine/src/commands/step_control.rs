@@ -41,7 +41,7 @@ pub async fn stop_attempt(
     change_step(engine, caller, base, step, command).await
 }
 
-/// Adds an approver to a step's pending request.
+/// Adds an approver to a step's pending approval or input request.
 pub async fn add_approver(
     engine: &Engine,
     caller: &Identity,

@@ -15,51 +15,49 @@ use crate::ports::{BATCH_MAX, LoadRequest, READ_RETRY_TIMEOUT, StoreError};
 use crate::runtime::lane::ExecutionResult;
 use crate::{Engine, EngineError};
 
-/// How often a reading begins anew because the task has moved.
+/// The maximum number of times that a read restarts because the task changed.
 const RESTARTS_MAX: u32 = 8;
-/// Loads of one reading: a task of the largest size, with all its effects, takes far fewer.
+/// The maximum number of loads per read. The largest task, with all its effects, needs far fewer.
 const LOADS_MAX: u32 = 2_000;
-/// How often a stop by a plan is tried anew because something moved that is no item of it.
+/// The maximum number of retries of a planned stop after changes that do not affect its plan.
 const TRIES_MAX: u32 = 16;
 
-/// A stop plan as it was read.
+/// A stop plan and the state that it was computed from.
 #[derive(Clone, Debug)]
 pub struct StopPlanSnapshot {
-    /// The plan.
     pub plan: StopPlan,
-    /// What it was made on; none: the task moved while it was read, so nothing is of one moment.
+    /// `None` if the task kept changing during the read, so the plan may be inconsistent.
     pub basis: Option<StopPlanBasis>,
 }
 
 impl StopPlanSnapshot {
-    /// Gives the digest that a stop may demand.
+    /// Returns the digest that confirms this plan, if it comes from a consistent snapshot.
     pub fn digest(&self) -> Option<&str> {
         self.basis.as_ref().map(|_| self.plan.digest.as_str())
     }
 }
 
-/// What a stop by a plan came to.
+/// The result of a planned stop.
 #[derive(Debug)]
 pub enum PlannedStopResult {
-    /// It was stopped, or had been before.
+    /// The task was stopped, now or earlier.
     Stopped(Box<ExecutionResult>),
-    /// Its state has moved; this is the plan now.
+    /// The task has changed. Holds the current plan.
     PlanChanged(Box<StopPlanSnapshot>),
 }
 
-/// A stop that is asked for by a plan.
+/// A request to stop a task only if its stop plan is unchanged.
 #[derive(Clone, Debug)]
 pub struct PlannedStop {
-    /// What it does to attempts that run and to confirmed effects.
+    /// How running attempts and confirmed side effects are handled.
     pub mode: StopMode,
-    /// In the asker's words.
     pub reason: Option<String>,
-    /// How the plan's digest begins.
+    /// The plan's digest, or a prefix of it.
     pub digest: String,
 }
 
 impl Engine {
-    /// Says what a stop of each of these modes would do, as of one moment.
+    /// Previews a stop in each of these modes, all from the same snapshot.
     pub async fn stop_plans(
         &self,
         task: &TaskId,
@@ -81,7 +79,7 @@ impl Engine {
         Ok(plans)
     }
 
-    /// Says what a stop came to, so far.
+    /// Returns the outcome of a stop so far.
     pub async fn settlement(&self, task: &TaskId) -> Result<Settlement, EngineError> {
         let read = |view: &View| Ok((stop_plan::settlement(view)?, view.header()?.clone()));
         let ((mut settlement, header), _) = self.read_consistent(task, read).await?;
@@ -89,9 +87,9 @@ impl Engine {
         Ok(settlement)
     }
 
-    /// Stops a task, or strengthens its stop, if its plan is still the one with this digest. What
-    /// moves meanwhile and is no item of the plan does not stand against it. One that was stopped
-    /// as hard already is answered like the first, whatever the digest.
+    /// Stops a task, or strengthens its stop, if its stop plan still has the given digest.
+    /// Concurrent changes that do not affect the plan are tolerated. If the task was already
+    /// stopped in this mode or a stronger one, the call succeeds regardless of the digest.
     pub async fn stop_by_plan(
         &self,
         task: &TaskId,
@@ -110,7 +108,7 @@ impl Engine {
                 }
                 Err(error) => return Err(error),
             };
-            let planned = Box::new(plans.pop().expect("one mode gives one plan"));
+            let planned = Box::new(plans.pop().expect("one plan per mode"));
             let same = planned.digest().is_some_and(|digest| digest.starts_with(&by.digest));
             let (true, Some(basis)) = (same, planned.basis.clone()) else {
                 return Ok(PlannedStopResult::PlanChanged(planned));
@@ -132,7 +130,8 @@ impl Engine {
         }
     }
 
-    /// Computes over all records that are asked for; says whether they are of one moment.
+    /// Runs `compute`, loading records on demand. Also returns whether the records form a
+    /// consistent snapshot.
     pub(crate) async fn read_consistent<T>(
         &self,
         task: &TaskId,
@@ -149,15 +148,15 @@ impl Engine {
             for keys in missing.chunks(BATCH_MAX - 1) {
                 if self.read_part(&mut view, keys, moves < RESTARTS_MAX).await? {
                     moves += 1;
-                    break; // what was asked for may be another by now
+                    break; // the required keys may have changed
                 }
             }
         }
         Err(StoreError::Corrupt("the task has too many records to read".to_owned()).into())
     }
 
-    /// Reads records behind the header. Gives true if the task has moved since the last reading;
-    /// unless it is to go on all the same, the view then forgets what may have changed.
+    /// Loads records together with the header. If `strict` is set and the task has changed since
+    /// the last load, drops the view's mutable records and returns true.
     async fn read_part(
         &self,
         view: &mut View,
@@ -178,7 +177,7 @@ impl Engine {
                 if moved && strict {
                     view.forget_mutable();
                 } else if moved {
-                    continue; // the first header stays, so that it names what was read by it
+                    continue; // keep the first header, which the earlier reads were based on
                 }
             }
             let record = stored

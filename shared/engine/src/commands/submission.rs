@@ -28,43 +28,43 @@ use self::upstream::UpstreamIndex;
 use crate::commands::answer_schema::schema_fault;
 use crate::commands::trace_context;
 
-/// How long an ended task is kept unless the plan or the operator says otherwise.
+/// How long a finished task is retained, unless the plan or the operator overrides it.
 pub const RETENTION_DEFAULT: Span = Span::from_secs(30 * 24 * 60 * 60);
 
-/// What is known of handlers when a plan is checked.
+/// Describes the built-in handlers for plan validation.
 pub trait HandlerCatalog: Send + Sync {
-    /// Checks a step's `with` against a built-in handler; `None`: it is not a built-in one.
-    /// Values that hold templates are left alone. Gives pointers within `with`.
+    /// Validates a step's `with` against a built-in handler, skipping values that contain
+    /// templates. Returns errors with pointers relative to `with`, or `None` if the handler is not
+    /// built in.
     fn check(&self, handler: &str, with: &Value) -> Option<Vec<(String, String)>>;
 
-    /// Gives the class of what a step of this handler changes outside unless its plan says
-    /// otherwise; an error where the plan must say it. Handlers that are not built in declare
-    /// their effects themselves, so theirs is `none`.
+    /// Returns the handler's default side effect class, or an error if the plan must declare one.
+    /// Custom handlers declare their own side effects, so their class is `none`.
     fn effect_class(&self, handler: &str, with: &Value) -> Result<EffectClass, String>;
 
-    /// Checks what a person gives as the receipt of a step's effect, since later steps read it
-    /// as the step's output; says what was expected. Other handlers' receipts are theirs to know.
+    /// Validates a receipt that an operator supplies for a side effect, because later steps read it
+    /// as the step's output. The error says what was expected. Receipts of custom handlers are not
+    /// checked.
     fn check_receipt(&self, _handler: &str, _receipt: &Value) -> Result<(), String> {
         Ok(())
     }
 }
 
-/// What comes with a submitted body.
+/// A submitted plan and its request metadata.
 #[derive(Clone, Debug)]
 pub struct SubmissionInput {
-    /// The plan as it came.
+    /// The unvalidated plan.
     pub body: Value,
-    /// The plan file's folder, where the submitter may name it.
+    /// The plan file's directory, if the submitter may specify one.
     pub plan_dir: Option<String>,
-    /// Who submits.
     pub by: Principal,
-    /// The key from a header or message id; must agree with the plan's own.
+    /// The idempotency key from a header or message ID. It must match the plan's own key, if any.
     pub key: Option<String>,
-    /// W3C trace context; one that is malformed is left out, as its standard asks.
+    /// The W3C trace context. A malformed one is ignored, as the standard requires.
     pub traceparent: Option<String>,
 }
 
-/// Reads and checks a body; all faults at once.
+/// Parses and validates a plan, and reports all errors at once.
 pub fn prepare_submission(
     submitted: SubmissionInput,
     retention: Span,
@@ -112,16 +112,17 @@ pub fn prepare_submission(
     })
 }
 
-/// Why a body is not accepted.
+/// Why a plan was rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlanRejection {
-    /// All that is wrong with it, sorted by place.
+    /// All errors, sorted by JSON pointer.
     pub faults: Vec<Fault>,
-    /// True if it is a good plan, and only beyond what its submitter may.
+    /// True if the plan is valid, but exceeds the submitter's permissions.
     pub forbidden: bool,
 }
 
-/// Reads and checks a body, and holds it to what its submitter may; all faults at once.
+/// Parses and validates a plan, and checks it against the submitter's permissions. Reports all
+/// errors at once.
 pub fn prepare_authorized(
     who: &Identity,
     submitted: SubmissionInput,
@@ -196,7 +197,8 @@ pub fn checkable_input<'a>(input: &'a Value, literal: &LiteralInput) -> Cow<'a, 
     Cow::Owned(literal.merge(&plain, literal.templates(input).into_owned()))
 }
 
-/// Lets people approve the steps whose effects the plan has approved, whatever the steps say.
+/// Requires approval for every step whose side effect class is in the plan's `approve`, regardless
+/// of the step's own settings.
 fn add_approvals(steps: &mut [StepPlan], approve: &BTreeSet<EffectClass>) {
     for step in steps {
         if let Uses::Task(children) = &mut step.uses {
@@ -211,14 +213,14 @@ struct PlanChecker<'a> {
     handlers: &'a dyn HandlerCatalog,
     announced: &'a dyn Announced,
     plan_dir: bool,
-    /// True in the plan of tasks that run for the items of a list.
+    /// True in the plan of child tasks that are created from a list.
     has_each: bool,
     added_by: Option<StepId>,
     is_call: bool,
     wait_for_handlers: bool,
 }
 
-/// What the expressions of a plan are, step by step.
+/// Which steps have templates, and which steps each condition refers to.
 #[derive(Default)]
 struct PlanExpressions {
     templated: BTreeSet<StepId>,
@@ -226,7 +228,7 @@ struct PlanExpressions {
 }
 
 impl PlanChecker<'_> {
-    /// Checks a plan and those that its steps run; `base` is where it stands.
+    /// Validates a plan and its nested child task plans. `base` is its JSON pointer.
     fn plan(&self, plan: &mut Plan, base: &str, faults: &mut Vec<Fault>) -> PlanExpressions {
         let lists = [format!("{base}/steps"), format!("{base}/finally")];
         let steps = self.steps(&plan.steps, &lists[0], faults);
@@ -251,7 +253,7 @@ impl PlanChecker<'_> {
         found
     }
 
-    /// Checks the plans that steps run, and notes in each what its expressions are.
+    /// Validates the plans of child tasks, and stores each one's [`PlanExpressions`] with it.
     fn children(&self, steps: &mut [StepPlan], base: &str, faults: &mut Vec<Fault>) {
         for (n, step) in steps.iter_mut().enumerate() {
             let has_each = step.with.get("each").is_some();
@@ -384,7 +386,7 @@ impl PlanChecker<'_> {
         addition
     }
 
-    /// Checks the templates of an input, and what they name; gives that.
+    /// Validates the templates of an input and their references, and returns the references.
     fn input(
         &self,
         input: &Value,
@@ -398,7 +400,7 @@ impl PlanChecker<'_> {
         references
     }
 
-    /// Checks an undo: it runs after its step, so its input may name that too.
+    /// Validates an undo. It runs after its step, so its input may also refer to that step.
     fn undo(
         &self,
         step: &StepPlan,
@@ -421,7 +423,7 @@ impl PlanChecker<'_> {
         self.handler(undo.uses.as_str(), &undo.with, &LiteralInput::None, place, faults);
     }
 
-    /// Fills in what each step changes outside, and checks what its author says of that.
+    /// Fills in each step's default side effect class, and validates declared side effects.
     fn effects(&self, steps: &mut [StepPlan], base: &str, faults: &mut Vec<Fault>) {
         for (n, step) in steps.iter_mut().enumerate() {
             let place = format!("{base}/{n}/effect");
@@ -456,8 +458,8 @@ impl PlanChecker<'_> {
         }
     }
 
-    /// The check of an effect: of a step whose handler cannot check by itself, by a handler
-    /// that is built in too and changes nothing.
+    /// Validates an effect's `check`. Only built-in handlers take one, because they cannot check
+    /// their own side effects. It must use a built-in handler too, and have no side effect.
     fn check_plan(
         &self,
         effect: &EffectPlan,

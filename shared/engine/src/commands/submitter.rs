@@ -12,9 +12,8 @@ use crate::{Engine, ExecutionResult, RequestError};
 
 /// Submits plans with one caller's permissions.
 pub struct Submitter<'a> {
-    /// Stores the tasks.
     pub engine: &'a Engine,
-    /// Knows the handlers that workers have registered.
+    /// Provides the handlers that workers have registered.
     pub registry: &'a WorkerRegistry,
     /// Validates the input of built-in handlers.
     pub handlers: &'a dyn HandlerCatalog,
@@ -22,17 +21,14 @@ pub struct Submitter<'a> {
     pub retention: Span,
     /// Whether clients share a file system with the workers.
     pub allows_plan_dir: bool,
-    /// The caller.
     pub caller: &'a Identity,
 }
 
 /// An accepted task.
 pub struct SubmittedTask {
-    /// Its ID.
     pub id: TaskId,
     /// False if its idempotency key matched an existing task.
     pub created: bool,
-    /// Its current state.
     pub state: TaskState,
 }
 

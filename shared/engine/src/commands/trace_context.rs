@@ -1,15 +1,15 @@
-//! The `traceparent` that a submission comes with, read as W3C Trace Context asks
+//! Parses a submission's `traceparent` according to W3C Trace Context
 //! (<https://www.w3.org/TR/trace-context/#traceparent-header>).
 
-/// The one version that this program and what it hands the text to know.
+/// The only version that Standfast and the consumers of the header support.
 const VERSION: &str = "00";
-/// Is never a version.
+/// The version that the standard forbids.
 const VERSION_INVALID: &str = "ff";
 
-/// Reads a `traceparent`; none where it is malformed, so that the trace begins anew.
+/// Parses a `traceparent`. Returns `None` if it is malformed, so that a new trace starts.
 ///
-/// A later version may have more fields. Only its first four are read, and they are handed on
-/// as the known version, with the one flag that is sure to mean the same there: `sampled`.
+/// A later version may have more fields. Only the first four are read. They are propagated as
+/// version `00`, with the only flag that is sure to keep its meaning: `sampled`.
 pub(crate) fn read(text: &str) -> Option<String> {
     let mut fields = text.splitn(5, '-');
     let version = digits(fields.next()?, 2).filter(|version| *version != VERSION_INVALID)?;
@@ -23,13 +23,13 @@ pub(crate) fn read(text: &str) -> Option<String> {
     Some(format!("{VERSION}-{trace}-{parent}-{sampled:02x}"))
 }
 
-/// Gives the text if it is as many small hexadecimal digits.
+/// Returns `text` if it consists of exactly `count` lowercase hex digits.
 fn digits(text: &str, count: usize) -> Option<&str> {
     let right = text.len() == count && text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
     right.then_some(text)
 }
 
-/// Gives the text if it is an id: one of zeros alone says that there is none.
+/// Returns `text` if it is a valid ID. An all-zero ID is invalid.
 fn id(text: &str, count: usize) -> Option<&str> {
     digits(text, count).filter(|digits| digits.bytes().any(|digit| digit != b'0'))
 }
@@ -42,7 +42,7 @@ mod tests {
     const PARENT: &str = "b7ad6b7169203331";
 
     #[test]
-    fn the_known_version_is_taken_as_it_is() {
+    fn the_supported_version_is_unchanged() {
         for flags in ["00", "01", "03"] {
             let text = format!("00-{TRACE}-{PARENT}-{flags}");
             assert_eq!(read(&text), Some(text));
@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_version_is_read_by_its_first_four_fields() {
+    fn a_later_version_keeps_its_first_four_fields() {
         let known = format!("00-{TRACE}-{PARENT}-01");
         for (version, end) in [("01", "01"), ("cc", "01-what-COMES-later"), ("fe", "ff-")] {
             let text = format!("{version}-{TRACE}-{PARENT}-{end}");
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_malformed_is_left_out() {
+    fn a_malformed_traceparent_is_ignored() {
         let (zeros, right) = ("0".repeat(32), format!("00-{TRACE}-{PARENT}-01"));
         for wrong in [
             "",

@@ -85,7 +85,7 @@ pub async fn upload(
     Ok(applied)
 }
 
-/// Notes an attempt's snapshot, provided that it still has its claim.
+/// Records an attempt's snapshot, provided that the attempt still has its claim.
 pub async fn record_upload(
     engine: &Engine,
     task: &TaskId,

@@ -8,29 +8,29 @@ use standfast_domain::state::outcome::truncate;
 
 use crate::runtime::labeled_counter::LabeledCounter;
 
-/// Lines that one principal gets within [`WINDOW`]; of more it is said how many there were.
+/// Log lines per principal within [`WINDOW`]. The next line reports how many were suppressed.
 const LINES_MAX: u32 = 10;
-/// How long lines are counted together.
+/// The rate limit's window.
 const WINDOW: Duration = Duration::from_secs(60);
-/// Principals told apart; beyond that the oldest counts are given up.
+/// The maximum number of principals tracked. One more resets the budgets of all.
 const PRINCIPALS_MAX: usize = 1_024;
-/// Bytes of a command in the log: paths come from outside.
+/// The maximum logged length of a command, because paths are untrusted input.
 const COMMAND_BYTES_MAX: usize = 200;
 
-/// A command that was refused.
+/// A command that was denied for lack of a permission.
 #[derive(Clone, Copy, Debug)]
 pub struct RefusedCommand<'a> {
-    /// Who asked; `nobody` if that is not known.
+    /// The caller, or `nobody` if unknown.
     pub principal: &'a str,
-    /// The right that was missing.
+    /// The missing permission.
     pub right: &'static str,
-    /// The task that it was about, if it was about one.
+    /// The target task, if any.
     pub task: Option<&'a str>,
-    /// What was asked for: method and path, or a routing key.
+    /// The HTTP method and path, or the routing key.
     pub command: &'a str,
 }
 
-/// What one principal was told of lately.
+/// One principal's logged and suppressed lines in the current window.
 #[derive(Clone, Copy, Debug, Default)]
 struct RefusalLogBudget {
     since: Duration,
@@ -38,7 +38,7 @@ struct RefusalLogBudget {
     suppressed: u64,
 }
 
-/// Counts and logs refusals.
+/// Counts and logs permission errors.
 #[derive(Debug, Default)]
 pub struct RefusalLog {
     counts: LabeledCounter,
@@ -46,7 +46,8 @@ pub struct RefusalLog {
 }
 
 impl RefusalLog {
-    /// Counts one, and logs it unless its principal has had its lines; `now` is monotonic.
+    /// Counts a permission error, and logs it unless its principal has reached the rate limit.
+    /// `now` is monotonic time.
     pub fn record(&self, now: Duration, refused: &RefusedCommand<'_>) {
         self.counts.add(refused.right);
         let Some(held_back) = self.take_line(now, refused.principal) else { return };
@@ -55,12 +56,13 @@ impl RefusalLog {
         tracing::warn!(principal, right, task, command, held_back, "permission denied");
     }
 
-    /// Gives the counts by right.
+    /// Returns the counts by permission.
     pub fn counts(&self) -> &LabeledCounter {
         &self.counts
     }
 
-    /// Takes a line if there is one left; gives how many were held back before it.
+    /// Takes a line from the principal's budget, and returns how many were suppressed before it.
+    /// Returns `None` if the budget is used up.
     fn take_line(&self, now: Duration, principal: &str) -> Option<u64> {
         let mut all = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
         if all.len() >= PRINCIPALS_MAX && !all.contains_key(principal) {
@@ -85,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flood_of_one_is_counted_and_does_not_silence_others() {
+    fn logging_is_rate_limited_per_principal() {
         let refusals = RefusalLog::default();
         let at = Duration::from_secs;
         for _ in 0..LINES_MAX {
@@ -95,16 +97,12 @@ mod tests {
             assert_eq!(refusals.take_line(at(59), "user:eve"), None);
         }
         assert_eq!(refusals.take_line(at(59), "user:ana"), Some(0));
-        assert_eq!(
-            refusals.take_line(at(60), "user:eve"),
-            Some(3),
-            "it is said how many there were"
-        );
+        assert_eq!(refusals.take_line(at(60), "user:eve"), Some(3), "suppressed lines");
         assert_eq!(refusals.take_line(at(60), "user:eve"), Some(0));
     }
 
     #[test]
-    fn every_refusal_is_counted_by_its_right() {
+    fn every_denial_is_counted_by_permission() {
         let refusals = RefusalLog::default();
         let refused =
             RefusedCommand { principal: "user:eve", right: "stop", task: None, command: "x" };
@@ -113,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_of_principals_is_bounded() {
+    fn the_number_of_tracked_principals_is_bounded() {
         let refusals = RefusalLog::default();
         for n in 0..3 * PRINCIPALS_MAX {
             refusals.take_line(Duration::ZERO, &format!("user:{n}"));

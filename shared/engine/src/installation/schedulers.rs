@@ -8,24 +8,24 @@ use crate::{Engine, EngineError};
 
 const INDEX: &str = "schedulers";
 
-/// Makes a scheduler's entry, `ID|UNTIL`.
+/// Formats a scheduler's index entry: `ID|UNTIL`.
 pub fn entry(id: &str, until: Time) -> String {
     format!("{id}|{:015}", until.0)
 }
 
-/// Reads an entry: whose it is, and until when that one counts as living.
+/// Parses an entry into the scheduler's ID and the time until which it counts as online.
 pub fn parse(entry: &str) -> Option<(&str, Time)> {
     let (name, until) = entry.rsplit_once('|')?;
     Some((name, Time(until.parse().ok()?)))
 }
 
-/// Makes the change that adds an entry to the list or takes it out.
+/// Returns the index change that adds or removes an entry.
 pub fn change(member: String, add: bool) -> IndexChange {
     let entry = (INDEX, member);
     if add { IndexChange::add(entry) } else { IndexChange::remove(entry) }
 }
 
-/// Reads the list, those that are past their time included.
+/// Reads the entries, including expired ones.
 pub async fn entries(engine: &Engine) -> Result<Vec<String>, EngineError> {
     let range = IndexRange {
         index_scope: IndexScope::Installation,
@@ -38,7 +38,7 @@ pub async fn entries(engine: &Engine) -> Result<Vec<String>, EngineError> {
     Ok(engine.store().read_ranges(&[range]).await?.pop().unwrap_or_default())
 }
 
-/// Counts the schedulers that live.
+/// Counts the online schedulers.
 pub async fn count_live(engine: &Engine) -> Result<usize, EngineError> {
     let now = engine.now().await?;
     let entries = entries(engine).await?;

@@ -13,12 +13,12 @@ use crate::{Engine, EngineError};
 
 const KEY_FIELD: &str = "seal-key";
 
-/// By what a sender was known.
+/// How a message's sender was authenticated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MessageSender {
-    /// A token, by its id.
+    /// A token, by its ID.
     Token(String),
-    /// A user of the broker.
+    /// A broker user, by name.
     User(String),
 }
 
@@ -39,23 +39,20 @@ impl MessageSender {
     }
 }
 
-/// What a seal is for.
+/// The parts of a message that a signature covers.
 #[derive(Clone, Copy, Debug)]
 pub struct SignedMessage<'a> {
-    /// The message's id.
     pub message_id: &'a str,
-    /// Where it was sent.
     pub routing_key: &'a str,
-    /// What it says.
     pub body: &'a [u8],
 }
 
-/// Makes and checks seals.
+/// Creates and verifies signatures, and caches the signing key.
 #[derive(Debug, Default)]
 pub(crate) struct SenderSignatures(Mutex<Option<Vec<u8>>>);
 
 impl SenderSignatures {
-    /// Seals a message as sent by somebody.
+    /// Signs a message with its sender. The signature has the form `HMAC_HEX SENDER`.
     pub async fn sign(
         &self,
         engine: &Engine,
@@ -66,8 +63,8 @@ impl SenderSignatures {
         Ok(format!("{} {name}", hex::encode(hmac(&key, &name, of))))
     }
 
-    /// Says who sent a message by its seal; nothing if it is not one of this installation for
-    /// this message.
+    /// Returns the sender in a signature, or `None` unless this installation issued the signature
+    /// for this message.
     pub async fn verify(
         &self,
         engine: &Engine,
@@ -80,7 +77,8 @@ impl SenderSignatures {
         Ok(MessageSender::parse(name).filter(|_| same))
     }
 
-    /// Reads the installation's key; of processes that make one at once, one does.
+    /// Reads the installation's signing key, creating it on first use. Processes that create it
+    /// concurrently get the same key.
     async fn key(&self, engine: &Engine) -> Result<Vec<u8>, EngineError> {
         if let Some(key) = &*self.0.lock().unwrap_or_else(PoisonError::into_inner) {
             return Ok(key.clone());
@@ -92,7 +90,7 @@ impl SenderSignatures {
     }
 }
 
-/// Authenticates a sender's name and a message, each part behind its length.
+/// Computes the HMAC of a sender's name and a message, with each part prefixed by its length.
 fn hmac(key: &[u8], name: &str, of: &SignedMessage<'_>) -> [u8; 32] {
     let mut data = Vec::with_capacity(of.body.len() + 512);
     for part in [name.as_bytes(), of.message_id.as_bytes(), of.routing_key.as_bytes(), of.body] {
@@ -107,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_authentication_is_that_of_the_standard() {
+    fn hmac_matches_the_rfc_4231_test_vectors() {
         for (key, data, right) in [
             // RFC 4231, cases 1 and 2.
             (
@@ -126,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seal_is_of_every_part_and_of_none_shifted() {
+    fn a_signature_covers_every_part_and_its_boundaries() {
         let of = |message_id, routing_key, body| SignedMessage { message_id, routing_key, body };
         let one = hmac(b"k", "user:a", &of("m", "submit", b"{}"));
         for other in [
@@ -142,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn senders_read_back() {
+    fn senders_round_trip() {
         for sender in [MessageSender::Token("k1".into()), MessageSender::User("a:b".into())] {
             assert_eq!(MessageSender::parse(&sender.to_text()), Some(sender));
         }

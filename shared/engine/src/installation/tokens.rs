@@ -31,32 +31,31 @@ pub use self::storage::AccessToken;
 pub use standfast_domain::rules::permissions::Identity;
 pub use standfast_domain::rules::permissions::Role;
 
-/// What every secret begins with, so that scanners of source code find one that leaked.
+/// The prefix of every secret, so that secret scanners can detect a leaked one.
 pub const SECRET_PREFIX: &str = "sf_";
-/// Bytes of a label.
+/// The maximum size of a label.
 pub const LABEL_BYTES_MAX: usize = 255;
-/// Groups of a token: a list of what one may see looks into an index for each.
+/// The maximum number of groups per token. Listing visible tasks scans indexes for each group.
 pub const GROUPS_MAX: usize = 32;
-/// Tokens alive at a time: far more than people and services have names for.
+/// The maximum number of active tokens, far above the expected number of users and services.
 pub const TOKENS_MAX: u64 = 10_000;
 
-/// A token that was just made.
+/// A newly created token.
 #[derive(Clone, PartialEq, Eq)]
 pub struct IssuedToken {
-    /// Names the token.
     pub id: String,
-    /// What is sent with requests; shown only here.
+    /// The secret that clients send with requests. It cannot be retrieved later.
     pub secret: String,
 }
 
-/// Hides the secret, so that it reaches no log by accident.
+/// Omits the secret, so that it is never logged by accident.
 impl std::fmt::Debug for IssuedToken {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Issued").field("id", &self.id).finish_non_exhaustive()
     }
 }
 
-/// Makes, finds and revokes an installation's tokens.
+/// Creates, looks up and revokes an installation's tokens.
 pub struct TokenService {
     engine: Engine,
     credential_cache: Mutex<HashMap<String, (Duration, Credential)>>,
@@ -66,7 +65,6 @@ pub struct TokenService {
 }
 
 impl TokenService {
-    /// Makes the tokens' side of an engine.
     pub fn new(engine: Engine) -> Self {
         let (refusals, signatures) = (RefusalLog::default(), SenderSignatures::default());
         Self {
@@ -78,17 +76,17 @@ impl TokenService {
         }
     }
 
-    /// Gives the refusals of this process.
+    /// Returns this process's log of permission errors.
     pub fn refusals(&self) -> &RefusalLog {
         &self.refusals
     }
 
-    /// Counts and logs that a command was refused for want of a right.
+    /// Counts and logs a command that was denied for lack of a permission.
     pub fn record_refusal(&self, refused: &RefusedCommand<'_>) {
         self.refusals.record(self.engine.clock().monotonic(), refused);
     }
 
-    /// Seals a message as sent by somebody; see [`crate::installation::signatures`].
+    /// Signs a message with its sender. See [`crate::installation::signatures`].
     pub async fn sign_message(
         &self,
         sender: &MessageSender,
@@ -97,7 +95,7 @@ impl TokenService {
         self.signatures.sign(&self.engine, sender, of).await
     }
 
-    /// Says who sent a message by its seal; nothing if the seal is not of this message.
+    /// Returns the sender in a signature, or `None` if the signature is invalid for this message.
     pub async fn verify_signature(
         &self,
         seal: &str,
@@ -106,7 +104,7 @@ impl TokenService {
         self.signatures.verify(&self.engine, seal, of).await
     }
 
-    /// Makes a token of one role.
+    /// Creates a token with a single role.
     pub async fn create(
         &self,
         role: Role,
@@ -120,7 +118,7 @@ impl TokenService {
         .await
     }
 
-    /// Makes a token; the grant has no faults.
+    /// Creates a token. The caller must have validated the grant.
     pub async fn issue(&self, grant: TokenGrant) -> Result<IssuedToken, EngineError> {
         let secret = self.secret();
         let token = self.token(grant, sha256_hex(&secret)).await?;
@@ -128,8 +126,8 @@ impl TokenService {
         Ok(IssuedToken { id: token.id, secret })
     }
 
-    /// Says what a user of the broker may do; nothing if that is said already. The grant has
-    /// no faults, and the user is the name of a principal.
+    /// Grants permissions to a broker user, and returns the token ID, or `None` if the user is
+    /// already registered. The grant must be valid, and `user` must be a valid principal name.
     pub async fn register_amqp_user(
         &self,
         user: &str,
@@ -143,7 +141,8 @@ impl TokenService {
         Ok(self.write_token(&token, |_| true).await?.then_some(token.id))
     }
 
-    /// Makes a token unless one is alive; of two callers at once, one gets it.
+    /// Creates a token unless an unrevoked one exists. Only one of several concurrent callers
+    /// succeeds.
     pub async fn create_first(
         &self,
         role: Role,
@@ -153,7 +152,7 @@ impl TokenService {
         self.issue_first(TokenGrant { label, ..TokenGrant::new(principal.clone(), role) }).await
     }
 
-    /// Makes a token unless one is alive, as [`TokenService::create_first`].
+    /// Like [`TokenService::create_first`], with a full grant.
     pub async fn issue_first(&self, grant: TokenGrant) -> Result<Option<IssuedToken>, EngineError> {
         let secret = self.secret();
         let token = self.token(grant, sha256_hex(&secret)).await?;
@@ -180,7 +179,8 @@ impl TokenService {
         })
     }
 
-    /// Writes a token if it is wanted; of changes at once, each is made on the count before it.
+    /// Stores a token if `wanted` accepts the current count. The guard on the count serialises
+    /// concurrent changes.
     async fn write_token(
         &self,
         token: &AccessToken,
@@ -208,7 +208,7 @@ impl TokenService {
         .await
     }
 
-    /// Makes room by removing tokens that have expired; false if there are none.
+    /// Frees capacity by removing expired tokens. Returns false if there are none.
     async fn revoke_expired(&self) -> Result<bool, EngineError> {
         let now = self.engine.now().await?;
         let mut any = false;
@@ -220,15 +220,15 @@ impl TokenService {
         Ok(any)
     }
 
-    /// Lists the tokens that were not revoked, oldest first; those that have expired too.
+    /// Lists all unrevoked tokens, including expired ones, oldest first.
     pub async fn list(&self) -> Result<Vec<AccessToken>, EngineError> {
         let mut tokens = self.read_tokens("").await?;
         tokens.sort_by(|a, b| (a.created_at, &a.id).cmp(&(b.created_at, &b.id)));
         Ok(tokens)
     }
 
-    /// Ends a token; false if there is none of that id. Other processes may honour it for
-    /// another five seconds.
+    /// Revokes a token. Returns false if no token has that ID. Other processes may accept it for up
+    /// to five more seconds.
     pub async fn revoke(&self, id: &str) -> Result<bool, EngineError> {
         retry_on_conflict(|| async {
             let tokens = self.read_tokens(&format!("{id}|")).await?;
@@ -249,8 +249,8 @@ impl TokenService {
         .await
     }
 
-    /// Makes a secret of 256 random bits: the operating system's ids hold some fixed bits, so
-    /// three of them are condensed into one.
+    /// Generates a secret of 256 random bits. The engine's random IDs contain some fixed bits, so
+    /// three of them are hashed together.
     fn secret(&self) -> String {
         let mut hash = Sha256::new();
         for _ in 0..3 {
@@ -264,7 +264,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Gives the SHA-256 of a secret, in hex: what is kept of it.
+/// Returns the SHA-256 of a secret in hex, which is stored instead of the secret.
 pub fn sha256_hex(secret: &str) -> String {
     hex::encode(Sha256::digest(secret.as_bytes()))
 }

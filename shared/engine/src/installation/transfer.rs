@@ -35,7 +35,7 @@ pub enum TransferError {
     /// The two stores differ after the copy.
     #[error("complete the copy: the source or the target changed meanwhile")]
     Changed,
-    /// Stored times would lie in the target's future.
+    /// Stored timestamps would be in the future by the target's clock.
     #[error("write the target: its clock is {0} behind the source's")]
     ClockBehind(Span),
     /// A store failed.
@@ -53,7 +53,6 @@ impl From<StoreError> for TransferError {
 pub struct Transfer<'a> {
     source: &'a dyn ListableStore,
     target: &'a dyn ListableStore,
-    /// The identity of the installation.
     pub installation: Installation,
 }
 

@@ -22,13 +22,14 @@ use standfast_domain::time::{Span, Time};
 use crate::installation::hmac::hmac_sha256;
 use crate::ports::StoreError;
 
-/// The webhooks of an installation. Each notification is stored once per subscriber.
+/// The maximum number of webhooks per installation. Each notification is stored once per
+/// subscriber.
 pub const WEBHOOKS_MAX: usize = 50;
-/// How long the old key keeps signing after a rotation, unless the operator chooses.
+/// How long the old key keeps signing after a rotation, unless the operator overrides it.
 pub const OVERLAP_DEFAULT: Span = Span::from_secs(24 * 60 * 60);
 /// The longest overlap. A key that signs for longer is not being retired.
 pub const OVERLAP_MAX: Span = Span::from_secs(30 * 24 * 60 * 60);
-/// The old keys of one webhook. Each adds a signature to every request.
+/// The maximum number of old keys per webhook. Each adds a signature to every request.
 pub const OLD_KEYS_MAX: usize = 4;
 /// The record that holds all webhooks.
 pub(crate) const FIELD: &str = "webhooks";
@@ -39,16 +40,12 @@ pub(crate) const OLD_KEYS_FIELD: &str = "webhook-keys";
 /// An HTTP endpoint that receives events.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Webhook {
-    /// Its name.
     pub name: String,
-    /// The URL that receives events.
     pub url: String,
     /// The subscribed events. Empty means all.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub events: BTreeSet<Occurrence>,
-    /// Who created it.
     pub created_by: Principal,
-    /// When it was created.
     pub created_at: Time,
     /// The current signing key. Signing needs the key itself, so it is not hashed.
     pub secret: Vec<u8>,
@@ -66,7 +63,6 @@ pub struct Webhook {
 /// A replaced signing key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OldKey {
-    /// The key.
     pub secret: Vec<u8>,
     /// When it stops signing.
     pub expires_at: Time,

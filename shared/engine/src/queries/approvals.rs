@@ -29,14 +29,14 @@ pub struct Reapprovals {
 }
 
 impl Reapprovals {
-    /// Returns the steps that ask again after an answer to a step, or without one.
+    /// Returns the steps that need approval again after an answer to a step, or without one.
     pub fn after(&self, answer: Option<(&StepId, Answer)>) -> &[StepId] {
         let special = answer.and_then(|(step, answer)| self.after.get(&(step.clone(), answer)));
         special.unwrap_or(&self.usual)
     }
 }
 
-/// Predicts which of the steps in `definitions` will ask again.
+/// Predicts which of the steps in `definitions` will need approval again.
 pub(crate) async fn reapprovals(
     engine: &Engine,
     summary: &TaskSummary,

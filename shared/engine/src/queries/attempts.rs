@@ -16,7 +16,8 @@ use crate::{Engine, EngineError, RequestError};
 
 /// Rejects a caller if another principal holds a claim for which `applies` is true.
 ///
-/// A missing claim is left to the domain, which tells a repeated completion from a late one.
+/// A missing claim is left to the domain, which distinguishes a repeated completion from a late
+/// one.
 pub async fn require_claimant(
     engine: &Engine,
     caller: &Identity,

@@ -32,7 +32,6 @@ pub struct Checkpoint {
     pub position: LogPosition,
     /// When the step finished.
     pub at: Time,
-    /// The step's ID.
     pub step: StepId,
     /// How the step finished.
     pub state: SettledState,

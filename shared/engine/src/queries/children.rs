@@ -18,8 +18,8 @@ use crate::queries::summary::{
 };
 use crate::{Engine, EngineError, RequestError};
 
-/// Descendants that are read at a time. The search goes beyond that only while all are waiting for
-/// a person, so polling a large fan-out that makes progress stays cheap.
+/// Descendants that are read at a time. The search continues beyond that only while all are waiting
+/// for an approver or operator, so polling a large fan-out that makes progress stays cheap.
 const SEARCH_PAGE: usize = 200;
 
 /// Returns a page of a step's child tasks with their states, and the index of the next page.
@@ -84,7 +84,7 @@ pub(crate) async fn find_blocked_children(
     Ok(())
 }
 
-/// Searches the open descendants of a step for those that need a person.
+/// Searches the open descendants of a step for those that need an approver or operator.
 pub(crate) async fn blocked_descendants(
     engine: &Engine,
     task: &TaskId,

@@ -83,7 +83,6 @@ impl EffectPosition {
 /// A step with its recorded side effects.
 #[derive(Clone, Debug)]
 pub struct StepEffects {
-    /// The step's ID.
     pub step: StepId,
     /// Its side effects, by name.
     pub effects: Effects,
@@ -108,7 +107,6 @@ pub struct RecordedEffect {
     pub source: Arc<StepEffects>,
     /// Its name within the step.
     pub name: String,
-    /// Its record.
     pub effect: Effect,
     /// When a stop undid it.
     pub undone_at: Option<Time>,

@@ -33,7 +33,7 @@ const DEFINITIONS_MAX: usize = 200;
 /// Unfinished steps that are checked for a declared side effect.
 const STAGED_AMONG_MAX: usize = 200;
 
-/// Pending requests that are read in full.
+/// The maximum number of pending approval or input requests that are read in full.
 const QUESTIONS_MAX: usize = 8;
 
 /// Levels of dependents that are read beyond the active steps.
@@ -57,7 +57,7 @@ pub struct Explanation {
     pub pending_effects: Vec<RecordedEffect>,
     /// Confirmed side effects, oldest first.
     pub confirmed_effects: Vec<RecordedEffect>,
-    /// Pending requests, each with the step of this task that waits for it.
+    /// Pending approval and input requests, each with the step of this task that waits for it.
     pub questions: Vec<(StepId, PendingQuestion)>,
     /// Unfinished steps that declare a side effect.
     pub staged: Vec<StepId>,
@@ -69,7 +69,6 @@ pub struct Explanation {
     pub stop: StopStatus,
     /// Totals of the descendants, if any.
     pub descendants: Option<TasksBelow>,
-    /// What flow control delays.
     pub flow: FlowStatus,
     /// The result or error of a finished task, unless its records are damaged.
     pub result: Option<ResultStatus>,

@@ -10,7 +10,7 @@ use crate::blobs::BlobStore;
 use crate::ports::StoreError;
 use crate::{Engine, EngineError};
 
-/// No further entry is added to a page whose outputs have this many bytes.
+/// A page ends once its outputs reach this size.
 const PAGE_FULL_BYTES: usize = 4 << 20;
 
 /// A function's input and a page of its journal.

@@ -12,9 +12,7 @@ use crate::{Engine, RequestError};
 
 /// A part of an attempt's log.
 pub struct LogChunk {
-    /// The attempt's number.
     pub attempt: u32,
-    /// The log text.
     pub text: String,
     /// The byte offset of `text`. Exceeds the requested offset if bytes were dropped.
     pub offset: u64,

@@ -1,4 +1,4 @@
-//! Reads pending requests for approval or input, and a caller's inbox.
+//! Reads pending approval and input requests, and a caller's inbox.
 
 use serde_json::Value;
 use standfast_domain::ids::StepId;
@@ -19,13 +19,11 @@ use crate::queries::step_status::open_hold;
 use crate::queries::summary::{BlockedChildren, TaskSummary};
 use crate::{Engine, RequestError};
 
-/// A step's pending request for approval or input.
+/// A step's pending approval or input request.
 pub struct PendingQuestion {
-    /// The task that asks, which may be a descendant of the one that was queried.
+    /// The task with the request, which may be a descendant of the one that was queried.
     pub records: TaskRecords,
-    /// The step's definition.
     pub definition: Definition,
-    /// The step's hold.
     pub hold: Hold,
     /// The digest, quorum and votes.
     pub ask: AskState,
@@ -39,9 +37,8 @@ pub struct PendingQuestion {
 pub struct InboxEntry {
     /// The step, unless the whole task is on hold.
     pub step: Option<StepId>,
-    /// The hold.
     pub hold: Hold,
-    /// The request, if the hold asks for approval or input.
+    /// The approval or input request, if the hold has one.
     pub question: Option<PendingQuestion>,
 }
 
@@ -87,7 +84,7 @@ pub async fn evidence_diffs(
     if question.ask.artifacts.is_empty() {
         return Ok(evidence);
     }
-    // The question's header was read before its step, and may lack the last change.
+    // The request's task header was read before its step, and may lack the last change.
     let Some(Record::Header(header)) = read_record(engine, task, Key::Header).await? else {
         return Ok(evidence);
     };
@@ -153,7 +150,7 @@ async fn inbox_entries(
     Ok(items)
 }
 
-/// Reads the first question of a step's descendants that the caller may see.
+/// Reads the first request among a step's descendants that the caller may see.
 pub(crate) async fn descendant_question(
     engine: &Engine,
     caller: &Identity,

@@ -10,13 +10,11 @@ use crate::{Engine, EngineError, QueueOptions};
 
 /// The current load of a queue.
 pub struct QueueStatus {
-    /// The queue's name.
     pub queue: Queue,
     /// The number of ready steps.
     pub ready: u64,
     /// The number of steps that are waiting for a limit.
     pub throttled: u64,
-    /// Its settings.
     pub options: QueueOptions,
     /// How long the oldest ready step has waited.
     pub oldest_ready: Option<Span>,

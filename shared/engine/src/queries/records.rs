@@ -23,7 +23,6 @@ pub(crate) const TASK_RECORD_KEYS: [Key; 4] = [Key::Header, Key::Gate, Key::Meta
 /// The records that every request about a task needs.
 #[derive(Clone, Debug)]
 pub struct TaskRecords {
-    /// The task's ID.
     pub task: TaskId,
     /// Its phase and counters.
     pub header: Header,

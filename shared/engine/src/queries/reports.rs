@@ -15,11 +15,8 @@ const TASKS_PER_PAGE: usize = 1_000;
 /// Outcomes and costs of a set of tasks.
 #[derive(Clone, Debug, Default)]
 pub struct Totals {
-    /// Completed tasks.
     pub completed: u64,
-    /// Failed tasks.
     pub failed: u64,
-    /// Cancelled tasks.
     pub cancelled: u64,
     /// Unfinished tasks.
     pub open: u64,

@@ -18,7 +18,6 @@ const SINGLE_STEP: &str = "main";
 /// A task's result, or the reason why it has none.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TaskResult {
-    /// The task's state.
     pub state: TaskState,
     /// The result or error.
     pub status: ResultStatus,
@@ -26,7 +25,7 @@ pub struct TaskResult {
 
 /// Returns the keys of all records that the result of a single handler call depends on.
 pub fn result_keys() -> [Key; 6] {
-    let step = StepId::new(SINGLE_STEP).expect("letters make a name");
+    let step = StepId::new(SINGLE_STEP).expect("`main` is a valid step ID");
     [
         Key::Header,
         Key::Gate,
@@ -95,7 +94,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Runs a function of the domain, loading the records that it asks for.
+    /// Runs a function of the domain, loading records on demand.
     async fn query_consistent<T>(
         &self,
         view: &mut View,

@@ -12,11 +12,9 @@ use crate::dispatch::registry::{WaitReason, WorkerInfo, WorkerRegistry, wait_rea
 /// The records that determine a step's reported state.
 #[derive(Clone, Debug)]
 pub struct StepSnapshot {
-    /// The header of its task.
     pub header: Header,
     /// Whether it is a main, undo or `finally` step.
     pub group: StepGroup,
-    /// Its stored state.
     pub state: StepState,
     /// Whether an attempt is running.
     pub is_claimed: bool,

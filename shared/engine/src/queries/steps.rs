@@ -52,19 +52,15 @@ impl StepPosition {
 
 /// The records of one step.
 pub struct StepDetails<'a> {
-    /// The step's task.
     pub records: &'a TaskRecords,
     /// The store's time at the read.
     pub now: Time,
-    /// Its definition.
     pub definition: Box<Definition>,
-    /// Its stored state.
     pub state: StepState,
     /// The claim of the running attempt.
     pub claim: Option<Claim>,
     /// Its dependencies.
     pub needs: Vec<StepId>,
-    /// Its artifacts.
     pub artifacts: Vec<Artifact>,
     /// Why no worker can start it.
     pub waiting_for: Option<WaitReason>,
@@ -72,7 +68,6 @@ pub struct StepDetails<'a> {
 
 /// A step with its input and output.
 pub struct StepWithData<'a> {
-    /// The step's records.
     pub details: StepDetails<'a>,
     /// The input, once it is resolved.
     pub input: Option<Value>,
@@ -184,7 +179,7 @@ async fn read_steps<'a>(
     Ok(steps)
 }
 
-/// Reads the live workers if a step waits for one.
+/// Reads the online workers if any step is ready.
 async fn workers_if_ready(
     registry: Option<&WorkerRegistry>,
     records: &RecordMap,
@@ -256,7 +251,7 @@ async fn input(
         Ok(match state.input_key(step).map(|key| view.get(&key)).transpose()? {
             Some(Some(Record::Value(input))) => Some(input.clone()),
             Some(_) => None,
-            // The call that a withdrawn one shares its arguments with may have been replaced.
+            // A withdrawn call may share its arguments with a call that has since been replaced.
             None if state.is_withdrawn()
                 && view.definition(step)?.call.as_ref().is_some_and(|it| it.deltas > 0) =>
             {

@@ -20,7 +20,6 @@ use crate::{Engine, EngineError, RequestError};
 /// A task with its active steps.
 #[derive(Clone, Debug)]
 pub struct TaskSummary {
-    /// The task.
     pub records: TaskRecords,
     /// The store's time at the read.
     pub now: Time,
@@ -47,9 +46,7 @@ pub struct TaskSummary {
 pub struct ActiveStep {
     /// Its position in the plan, from 1.
     pub number: u64,
-    /// Its ID.
     pub step: StepId,
-    /// Its stored state.
     pub state: StepState,
     /// The claim of the running attempt.
     pub claim: Option<Claim>,
@@ -60,11 +57,10 @@ pub struct ActiveStep {
 /// The descendants of a step that wait for an approver or operator.
 #[derive(Clone, Debug, Default)]
 pub struct BlockedChildren {
-    /// Their IDs.
     pub tasks: Vec<TaskId>,
     /// Whether no other descendant is making progress.
     pub is_stuck: bool,
-    /// Their first pending requests for approval or input.
+    /// Their first pending approval or input requests.
     pub questions: Vec<ChildQuestion>,
 }
 
@@ -73,11 +69,8 @@ pub struct BlockedChildren {
 pub struct ChildQuestion {
     /// The descendant task.
     pub records: TaskRecords,
-    /// The step's ID.
     pub step: StepId,
-    /// The step's state.
     pub state: StepState,
-    /// The step's hold.
     pub hold: Hold,
 }
 

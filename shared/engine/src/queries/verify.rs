@@ -17,19 +17,19 @@ pub(crate) use self::task_check::TaskCheck;
 use crate::ports::StoreError;
 use crate::{Engine, EngineError};
 
-/// What a check came to.
+/// The result of verifying a task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskVerification {
-    /// Events that were checked and found whole.
+    /// The number of events that passed verification.
     pub events: u64,
-    /// All that is wrong, events first.
+    /// All problems found, with those in events first.
     pub faults: Vec<TaskFault>,
 }
 
-/// Checks a task, be it that it goes on meanwhile.
+/// Verifies a task, which may keep running during the check.
 pub async fn verify(engine: &Engine, task: &TaskId) -> Result<TaskVerification, EngineError> {
     let check = match check(engine, task).await {
-        // Such as a damaged archive.
+        // For example, a damaged archive.
         Err(EngineError::Store(StoreError::Corrupt(message))) => {
             let fault = TaskFault { sequence: None, record: None, message, is_repairable: false };
             return Ok(TaskVerification { events: 0, faults: vec![fault] });
@@ -39,7 +39,7 @@ pub async fn verify(engine: &Engine, task: &TaskId) -> Result<TaskVerification, 
     Ok(TaskVerification { events: check.log.next, faults: check.faults() })
 }
 
-/// Checks a task; gives its log, folded, with what is wrong.
+/// Checks a task, and returns its replayed log with the problems found.
 pub(crate) async fn check<'e>(
     engine: &'e Engine,
     task: &TaskId,

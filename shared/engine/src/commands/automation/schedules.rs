@@ -25,12 +25,12 @@ use crate::{EngineError, RequestError, retry_on_conflict};
 const NAMES: &str = "schedules";
 /// The index of active schedules, by the time of their next run: `DUE|NAME`.
 const DUE: &str = "schedules-due";
-/// Schedules of an installation. They are listed in one response.
+/// The maximum number of schedules per installation. They are listed in one response.
 const SCHEDULES_MAX: u64 = 10_000;
-/// Runs of one backfill.
+/// The maximum number of runs per backfill.
 const BACKFILL_MAX: usize = 1_000;
 
-/// A schedule as it was read.
+/// A stored schedule and its record version.
 type Stored = (Option<Schedule>, Option<CommitId>);
 
 impl Automation<'_> {
@@ -190,7 +190,7 @@ impl Automation<'_> {
         }
     }
 
-    /// Handles a schedule's next due slot, and returns what became of it.
+    /// Handles a schedule's next due slot, and returns the outcome of the run.
     pub async fn run_schedule(&self, name: &str) -> Result<Option<RunOutcome>, RequestError> {
         let stored = self.read_schedule(name).await?;
         let Some(mut schedule) = stored.0.clone() else { return Ok(None) };
@@ -215,7 +215,7 @@ impl Automation<'_> {
         Ok(schedule.last.filter(|_| is_new).map(|(_, outcome)| outcome))
     }
 
-    /// Submits a run. An error means that it can be tried again.
+    /// Submits a run. An error means that the run can be retried.
     async fn start_run(
         &self,
         schedule: &Schedule,
@@ -246,7 +246,8 @@ impl Automation<'_> {
         }
     }
 
-    /// Validates a run. Doing so for a caller keeps a restricted token from using its creator's.
+    /// Validates a run with the permissions of `caller`. Validating for the requester keeps a
+    /// restricted token from using the permissions of the schedule's creator.
     async fn prepare_run(
         &self,
         caller: &Identity,

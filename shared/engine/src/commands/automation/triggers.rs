@@ -25,7 +25,8 @@ use crate::{EngineError, RequestError, retry_on_conflict};
 
 /// The record that holds all triggers.
 const FIELD: &str = "triggers";
-/// Triggers of an installation. Each has a quorum queue, and a consumer in every scheduler.
+/// The maximum number of triggers per installation. Each has a quorum queue, and a consumer in
+/// every scheduler.
 const TRIGGERS_MAX: usize = 100;
 /// The keys of a task, which can only be evaluated once a message supplies its input.
 const KEY_POINTERS: [&str; 3] = ["/fairness", "/singleton/key", "/debounce/key"];
@@ -33,14 +34,14 @@ const KEY_POINTERS: [&str; 3] = ["/fairness", "/singleton/key", "/debounce/key"]
 /// An event trigger.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Trigger {
-    /// Its definition.
     pub spec: TriggerSpec,
-    /// Who last applied it.
+    /// The principal that last applied the trigger. Its tasks run with that principal's
+    /// permissions.
     pub creator: Creator,
 }
 
 impl Trigger {
-    /// Returns the messages that it receives.
+    /// Returns the exchange and routing key that the trigger is bound to.
     pub fn binding(&self) -> Binding<'_> {
         Binding { exchange: &self.spec.exchange, routing_key: &self.spec.routing_key }
     }
@@ -49,13 +50,9 @@ impl Trigger {
 /// A message for a trigger. Its expressions read it as `event`.
 #[derive(Clone, Debug, Serialize)]
 pub struct TriggerMessage {
-    /// The message ID.
     pub id: Option<String>,
-    /// The key with which it was published.
     pub routing_key: String,
-    /// Its headers, as strings.
     pub headers: BTreeMap<String, String>,
-    /// Its JSON body.
     pub body: Value,
 }
 
@@ -97,7 +94,7 @@ impl Automation<'_> {
         }
         let broker = self.engine.broker();
         broker.bind_trigger(name, trigger.binding()).await.map_err(broker_error)?;
-        // Before the record changes, so that a retry still knows the old binding.
+        // Unbind before the record changes, so that a retry can still find the old binding.
         if let Some(old) = all.get(name).filter(|old| old.binding() != trigger.binding()) {
             broker.unbind_trigger(name, old.binding()).await.map_err(broker_error)?;
         }

@@ -12,18 +12,17 @@ use standfast_domain::time::Time;
 use crate::ports::{BATCH_MAX, IndexRange};
 use crate::{Engine, EngineError};
 
-/// What the tasks below one do, and have done outside.
+/// Totals of the activity and side effects of a task's descendants.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TasksBelow {
-    /// Tasks, those included that another one has followed in their place.
+    /// The number of descendants, including replaced ones.
     pub tasks: u64,
-    /// Those that have not ended.
+    /// Descendants that have not ended.
     pub open: u64,
-    /// Attempts that run.
+    /// Running attempts.
     pub attempts: u64,
-    /// Effects that have happened.
     pub effects_confirmed: u64,
-    /// Effects in flight, or of which nobody knows.
+    /// Side effects that are in flight or uncertain.
     pub effects_unresolved: u64,
 }
 
@@ -36,7 +35,7 @@ pub(super) struct ParentStep {
 }
 
 impl Engine {
-    /// Sums up the tasks below one. It reads the header of each.
+    /// Aggregates a task's descendants. Reads the header of each one.
     pub async fn sum_up_below(
         &self,
         root: &TaskId,
@@ -92,7 +91,7 @@ impl Engine {
         Ok(children)
     }
 
-    /// Counts the attempts that run in tasks below one: among all that run in its partition.
+    /// Counts the running attempts of a task's descendants by scanning all claims in its partition.
     pub async fn attempts_below(&self, root: &TaskId) -> Result<u64, EngineError> {
         let mut running: BTreeMap<TaskId, u64> = BTreeMap::new();
         let mut after = String::new();
@@ -136,7 +135,7 @@ impl Engine {
         Ok(attempts)
     }
 
-    /// Lists the steps of a task that have run tasks, each with the number of places for them.
+    /// Lists the steps that have run child tasks, each with its number of child indexes.
     pub async fn steps_that_ran_tasks(
         &self,
         task: &TaskId,

@@ -1,4 +1,4 @@
-//! Carries a pause, resume or hand-over to all descendants of a task.
+//! Propagates a pause, resume or ownership transfer to all descendants of a task.
 //!
 //! The request stays in the task's header, and so in the `work` index, until all have been updated.
 

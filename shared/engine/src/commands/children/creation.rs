@@ -27,31 +27,31 @@ use crate::ports::StoreError;
 use crate::runtime::observation::trace::SpanKey;
 use crate::{Engine, EngineError};
 
-/// Bytes of input in the children that are being created at one time. Each has its own copy.
+/// The maximum total input of the child tasks being created concurrently. Each has its own copy.
 const COPIED_INPUT_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// What all children of a step have in common.
+/// The data shared by all child tasks of a step.
 pub(super) struct Family {
     meta: Meta,
     owner: Principal,
     former_owners: Vec<Principal>,
     guards: Vec<ApprovalGuard>,
     ancestors: Vec<TaskId>,
-    /// The first of `ancestors` whose stop reaches their parent.
+    /// The index of the first of `ancestors` whose stop propagates to the children's parent.
     stops_from: u32,
     plan: ChildrenPlan,
-    /// What each may do.
+    /// The budget and permissions of each child task.
     lease: Lease,
-    /// The first of `ancestors` whose lease applies to them.
+    /// The index of the first of `ancestors` whose lease applies to the child tasks.
     leases_from: Option<u32>,
     sha256: String,
     input: ChildrenInput,
-    /// Those of an earlier course, whose places they take.
+    /// The earlier child tasks that these replace.
     earlier: Option<EarlierTasks>,
 }
 
-/// Creates the next children of a step and notes that they exist. False if there is nothing to
-/// go on with: another process is ahead, a task above forbids it, or an ID is not free yet.
+/// Creates and records the next batch of a step's child tasks. Returns false if it cannot continue:
+/// another process is ahead, an ancestor forbids it, or an ID is not free yet.
 pub(super) async fn start_children(
     engine: &Engine,
     task: &TaskId,
@@ -94,7 +94,7 @@ pub(super) async fn start_children(
             Err(error) => return Err(error),
         }
     }
-    // A hand-over in the meantime may have missed these tasks.
+    // A concurrent ownership transfer may have missed these tasks.
     let created = TreeCommand::FinishCascade { number: None, owner: family.owner.clone() };
     if engine.command_tree(task, created).await?.changed {
         *cached = None;
@@ -139,7 +139,7 @@ async fn read_family(
         StoreError::Corrupt(format!("{place}: {}", fault.message))
     };
     let input = ChildrenInput::read(&with).map_err(unreadable)?;
-    // One that has become a task of its own has nothing above it.
+    // A detached task has no ancestors.
     let parent = meta.parent.as_ref().filter(|_| own.header.is_child);
     let (mut ancestors, stops_from) = match parent {
         Some(parent) if parent.outlives_parent => {
@@ -188,7 +188,8 @@ impl Family {
         }
     }
 
-    /// Makes the submission of one child. What its plan does not say of people is its parent's.
+    /// Builds the submission of one child task. The owner, viewers, operators and approvers are
+    /// inherited from the parent unless the child's plan sets them.
     fn submission(&self, position: ChildPosition) -> Submission {
         let (meta, plan) = (&self.meta, &self.plan.plan);
         let mut input = plan.input.clone();

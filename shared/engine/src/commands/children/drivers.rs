@@ -15,11 +15,11 @@ pub(super) enum Job {
 
 type Work = (TaskId, Job);
 
-/// What is being worked at; true if somebody has asked for it again meanwhile.
+/// The running jobs. The value is true if the job was requested again while it was running.
 #[derive(Clone, Default)]
 pub(crate) struct ActiveDrivers(Arc<Mutex<BTreeMap<Work, bool>>>);
 
-/// Ends the work when it is dropped.
+/// Marks a job as running until it is dropped.
 pub(super) struct Driver {
     drivers: ActiveDrivers,
     work: Work,
@@ -30,7 +30,8 @@ impl ActiveDrivers {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Begins a work; `None` if somebody is at it, who then looks once more.
+    /// Starts the job for a step's child tasks or, without a step, for the task's inbox. If the job
+    /// is already running, flags it to run again and returns `None`.
     pub(super) fn start(&self, task: &TaskId, step: Option<&StepId>) -> Option<Driver> {
         self.start_job(task, step.cloned().map_or(Job::Inbox, Job::Children))
     }
@@ -49,7 +50,7 @@ impl ActiveDrivers {
 }
 
 impl Driver {
-    /// True if the work was asked for again since it began, or since this was last asked.
+    /// Returns and clears the flag that is set when the job is requested again.
     pub(super) fn is_wanted_again(&self) -> bool {
         self.drivers.lock().get_mut(&self.work).is_some_and(std::mem::take)
     }

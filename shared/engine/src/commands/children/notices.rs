@@ -16,7 +16,7 @@ use crate::ports::{BATCH_MAX, IndexRange};
 use crate::{Engine, EngineError};
 
 impl Engine {
-    /// Takes in all that stands in a parent's inbox.
+    /// Applies all notices in a parent's inbox.
     pub async fn take_notices(&self, parent: &TaskId) -> Result<(), EngineError> {
         let Some(driver) = self.core.drivers.start(parent, None) else { return Ok(()) };
         loop {
@@ -27,8 +27,8 @@ impl Engine {
         }
     }
 
-    /// Puts what open children of a task have told back into its inbox: while its records were
-    /// damaged, it may have been taken out for nothing.
+    /// Puts the notices of a task's open children back into its inbox. They may have been removed
+    /// without being applied while the task's records were damaged.
     pub(crate) async fn return_notices(&self, parent: &TaskId) -> Result<(), EngineError> {
         for step in self.steps_with_children(parent).await? {
             let mut from = 0;
@@ -48,7 +48,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Marks the child tasks whose approvals no longer vouch for their output.
+    /// Marks the child tasks whose approvals no longer cover their output.
     async fn mark_steered(
         &self,
         parent: &TaskId,
@@ -72,7 +72,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Takes in one page of notices; true if there may be more.
+    /// Applies one page of notices. Returns true if there may be more.
     async fn take_some_notices(&self, parent: &TaskId) -> Result<bool, EngineError> {
         let (after, before) = task_range(parent);
         let range = IndexRange {

@@ -12,21 +12,21 @@ use super::{ChildrenStep, buffered};
 use crate::ports::BATCH_MAX;
 use crate::{Engine, EngineError};
 
-/// Children that are told at the same time.
+/// The maximum number of child tasks that are processed concurrently.
 pub(super) const TOLD_AT_ONCE: usize = 64;
 
-/// How a child has taken what it was told.
+/// The result of sending a command to a child task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Told {
     Done,
-    /// It has ended before, and its notice will say so.
+    /// The child task had already ended, which its notice will report.
     HasEnded,
-    /// It was never created.
+    /// The child task has not been created.
     Absent,
 }
 
-/// Does with the open children of a step what its parting from them says. Where the parent is
-/// ending, those that were never created never will be: its gate is closed.
+/// Stops, awaits or detaches a step's open child tasks, according to its join status. If the parent
+/// is ending, its gate is closed, so children that do not exist yet will never be created.
 pub(super) async fn part_with_children(
     engine: &Engine,
     task: &TaskId,
@@ -44,7 +44,7 @@ pub(super) async fn part_with_children(
             Some(stop(task, own))
         }
     };
-    // Those that only had to be started tell nothing, and those that exist may end.
+    // Skip the started children if they are detached, and so send no notice, or are left to finish.
     let (mut from, mut have_ended) = (0, false);
     if command.is_none() || own.children.detached > 0 {
         from = own.children.started;
@@ -88,7 +88,7 @@ pub(super) async fn part_with_children(
     Ok(())
 }
 
-/// Tells a child something, or only finds out whether it exists.
+/// Sends a command to a child task or, without a command, only checks that it exists.
 async fn tell_child(
     engine: &Engine,
     child: &TaskId,
@@ -108,7 +108,7 @@ async fn tell_child(
     }
 }
 
-/// Makes the stop that a child gets from its parent, as hard as that of the parent.
+/// Builds the stop command for a child task, with the same mode as the parent's stop, if any.
 fn stop(task: &TaskId, own: &ChildrenStep) -> Command {
     let (mode, reason) = match &own.gate.stop {
         Some(stop) => {

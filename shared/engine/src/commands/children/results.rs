@@ -16,30 +16,28 @@ use standfast_expressions::json_bytes;
 use crate::ports::StoreError;
 use crate::{Engine, EngineError};
 
-/// Children whose results are read at a time.
+/// The maximum number of child results read at a time.
 const PAGE: u32 = 100;
-/// Bytes of results that a page should have. Pages grow towards [`PAGE`] while they are smaller.
+/// The target size of a page of results. Pages grow towards [`PAGE`] while they are smaller.
 const PAGE_BYTES: usize = 4 * 1024 * 1024;
-/// Bytes of all results in a step's output: as much as any other output may have.
+/// The maximum total size of the results in a step's output, the same as for any other output.
 const RESULTS_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// One child as its parent knows it.
+/// A child task as seen by its parent.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ChildResult {
-    /// Its id, whether or not it exists yet.
+    /// The child's ID. The task may not exist yet.
     pub task: TaskId,
-    /// Which it is.
     pub position: ChildPosition,
-    /// How it ended, if its parent has noted that.
+    /// The outcome, once the parent has recorded it.
     pub outcome: Option<TaskOutcome>,
-    /// What it told with its end.
+    /// The notice that the child wrote when it ended.
     pub notice: Option<ChildNotice>,
-    /// Its result.
     pub output: Option<Payload>,
 }
 
 impl Engine {
-    /// Gives the places from an index on whose children are open, in order, up to `limit`.
+    /// Returns the positions of up to `limit` open child tasks, in order, starting at index `from`.
     pub async fn open_children(
         &self,
         task: &TaskId,
@@ -63,7 +61,7 @@ impl Engine {
         Ok(open)
     }
 
-    /// Names the last task that was started in a place, whether or not it exists.
+    /// Returns the position of the latest child task at an index, whether or not it exists.
     pub(super) async fn child_place(
         &self,
         task: &TaskId,
@@ -86,7 +84,7 @@ impl Engine {
         })
     }
 
-    /// Names the children of a step in some places, whether or not they exist.
+    /// Returns the IDs of a step's child tasks in an index range, whether or not they exist.
     pub async fn child_tasks(
         &self,
         task: &TaskId,
@@ -97,8 +95,8 @@ impl Engine {
         Ok(named.into_iter().map(|child| child.task).collect())
     }
 
-    /// Names all tasks that were ever started in some places: an answer may have started another
-    /// one where the first did not complete.
+    /// Returns the IDs of all child tasks ever started in an index range. An answer to a hold may
+    /// have started a replacement for one that did not complete.
     pub async fn tasks_ever_started(
         &self,
         task: &TaskId,
@@ -113,7 +111,7 @@ impl Engine {
         Ok(named.into_iter().flat_map(starts).map(|position| position.task(task)).collect())
     }
 
-    /// Reads children of a step in order, from a place on; those that may not exist yet included.
+    /// Reads a step's child tasks in an index range, in order, including any not yet created.
     pub async fn children_page(
         &self,
         task: &TaskId,
@@ -240,7 +238,7 @@ fn position(step: &StepId, index: u32, outcomes: &ChildOutcomes) -> ChildPositio
     ChildPosition { step: step.clone(), index, start: outcomes.start(index % CHILDREN_CHUNK) }
 }
 
-/// Shows a child as templates of its parent read it.
+/// Renders a child task's result as the parent's templates see it.
 fn result(child: ChildResult, output: Option<Value>, is_detached: bool) -> Value {
     let unended = if is_detached { "started" } else { "open" };
     let status = child.outcome.map_or(unended.to_owned(), |outcome| outcome.to_string());

@@ -18,7 +18,7 @@ use crate::dispatch::claims::view_error;
 use crate::{Engine, EngineError};
 
 impl Engine {
-    /// Starts the undo of the child tasks whose turn has come, and records those that are finished.
+    /// Starts the undo of the child tasks that are next in order, and records the finished ones.
     pub(crate) async fn undo_children(&self, task: &TaskId) -> Result<(), EngineError> {
         let Some(driver) = self.core.drivers.start_job(task, Job::Undo) else { return Ok(()) };
         loop {

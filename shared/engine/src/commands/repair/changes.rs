@@ -9,25 +9,26 @@ use standfast_domain::state::record::{Key, Record};
 use super::copies::RecordCopy;
 use crate::queries::verify::FoundRecord;
 
-/// What is to be done to some records that were read at one moment.
+/// The changes to a set of records that were read from one snapshot.
 #[derive(Default)]
 pub(super) struct RecordChanges {
-    /// That each of them still is as it was read.
+    /// Require that each record is unchanged since it was read.
     pub guards: Vec<Guard>,
     pub writes: Vec<(String, Option<Vec<u8>>)>,
-    /// What stood there.
+    /// Backups of the previous contents.
     pub copies: Vec<RecordCopy>,
-    /// The names of those that were not right.
+    /// The names of the records that were wrong or missing.
     pub restored: Vec<String>,
     stale: BTreeSet<IndexEntry>,
     entries: BTreeSet<IndexEntry>,
 }
 
 impl RecordChanges {
-    /// Adds a record: what was found, what is to stand there, and the index entries of either.
+    /// Adds a record, given its stored content, its correct content and a function that returns the
+    /// index entries of either.
     ///
-    /// The header is written again in any case. So is what was submitted, which stands in for a
-    /// header whose version cannot be read: of two repairs at a time, one is refused.
+    /// The header is always rewritten. So is `meta`, which serves as the guard if the header's
+    /// version is unreadable, so that one of two concurrent repairs conflicts.
     pub fn add(
         &mut self,
         key: &Key,
@@ -36,7 +37,7 @@ impl RecordChanges {
         entries: impl Fn(&Record) -> Vec<IndexEntry>,
     ) {
         if found.content.as_ref().is_err_and(|damage| !damage.is_replaceable) {
-            return; // it may be sound
+            return; // the record may be intact
         }
         let field = key.field();
         if !found.is_unversioned() {
@@ -57,7 +58,7 @@ impl RecordChanges {
         }
     }
 
-    /// Gives the changes of index entries. All that should stand are added, as some may be lost.
+    /// Returns the index changes. All expected entries are added, because some may be missing.
     pub fn index_changes(&self) -> Vec<IndexChange> {
         let stale = self.stale.difference(&self.entries).cloned().map(IndexChange::remove);
         stale.chain(self.entries.iter().cloned().map(IndexChange::add)).collect()

@@ -6,28 +6,28 @@ use standfast_domain::ids::{Principal, TaskId};
 
 use crate::blobs::{BlobError, BlobStore};
 
-/// Records as they were before a repair: what the blob holds, as JSON.
+/// The JSON content of a backup blob: records as they were before a repair.
 #[derive(Debug, Serialize)]
 pub(super) struct RecordCopies<'a> {
     pub task: &'a TaskId,
     pub at: String,
-    /// Who has asked for the repair.
+    /// The principal that requested the repair.
     pub by: &'a Principal,
     pub records: Vec<RecordCopy>,
 }
 
-/// One record as it was.
+/// The backup of one record.
 #[derive(Debug, Serialize)]
 pub(super) struct RecordCopy {
-    /// Its name.
+    /// The record's name.
     pub record: String,
-    /// The commit that had written it, if that could be told.
+    /// The ID of the commit that wrote the record, if it was readable.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
-    /// Its bytes, if they are text.
+    /// The content, if it is valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     text: Option<String>,
-    /// Its bytes in hex, if they are not.
+    /// The content in hex, if it is not valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     hex: Option<String>,
 }
@@ -41,7 +41,7 @@ impl RecordCopy {
 }
 
 impl RecordCopies<'_> {
-    /// Keeps the copies; gives the name of their blob. They are on disk when this returns.
+    /// Stores the backup and returns the name of its blob. It is durable when this returns.
     pub async fn keep(&self, blobs: &BlobStore) -> Result<String, BlobError> {
         let bytes = serde_json::to_vec(self).expect("copies are plain data");
         Ok(blobs.put(self.task, Bytes::from(bytes)).await?.name)
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_that_are_no_text_are_kept_in_hex() {
+    fn invalid_utf8_is_backed_up_as_hex() {
         for (bytes, written) in [
             (&b"1 {}"[..], r#"{"record":"gate","version":"0a","text":"1 {}"}"#),
             (&b"1 {\xff"[..], r#"{"record":"gate","version":"0a","hex":"31207bff"}"#),

@@ -12,24 +12,24 @@ use standfast_domain::state::record::{EffectClass, Meta};
 
 use super::{Announced, HandlerCatalog, PlanChecker, add_approvals, fault_at};
 
-/// What is known of the task whose plan grows.
+/// The properties of the task that steps are added to.
 #[derive(Clone, Debug)]
 pub struct AddedStepsContext {
     /// The step whose outcome adds others.
     pub by: StepId,
     /// Whether the steps are calls of a function. Their prompts are literal and may name anyone.
     pub is_call: bool,
-    /// True if the task has a plan file's folder.
+    /// True if the task was submitted with a plan directory.
     pub plan_dir: bool,
-    /// True if it runs for an item of a list.
+    /// True if the task is a child task for an item of a list.
     pub has_each: bool,
     /// Whether its plan accepts handlers that no worker has announced.
     pub wait_for_handlers: bool,
-    /// What its submitter may not go beyond.
+    /// The ceiling of the task's submitter.
     pub ceiling: Ceiling,
-    /// Classes of effects that a person must approve.
+    /// The side effect classes that require approval.
     pub approve: BTreeSet<EffectClass>,
-    /// Who can see the task: nobody else can be asked.
+    /// The principals that can see the task. Only they can be approvers.
     pub people: BTreeSet<Principal>,
 }
 

@@ -18,7 +18,7 @@ pub(super) fn check_limits(step: &StepPlan, base: &str, errors: &mut Vec<Fault>)
     }
 }
 
-/// Checks a template that may read `local`, and nothing of a task's steps.
+/// Checks a template that may read `local`, but no data of a task's steps.
 pub(crate) fn check_template(
     template: &Value,
     at: &str,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use standfast_domain::ids::StepId;
 use standfast_domain::plan::StepPlan;
 
-/// Answers whether a step is upstream of another, fast for the usual case of a direct need.
+/// Checks whether a step is upstream of another. Fast in the usual case of a direct dependency.
 pub(super) struct UpstreamIndex<'a> {
     pub needs: BTreeMap<&'a str, &'a [StepId]>,
 }

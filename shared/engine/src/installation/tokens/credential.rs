@@ -10,37 +10,33 @@ use super::storage::{AMQP_PREFIX, AccessToken, field};
 use super::{TokenService, lock, sha256_hex};
 use crate::EngineError;
 
-/// How long a token that was found valid is believed; so long a revoked one may still work.
+/// How long a valid token is cached, and so how long a revoked one may still work.
 const CACHE_TTL: Duration = Duration::from_secs(5);
-/// Tokens kept in the cache; it is emptied when it is full.
+/// The cache's capacity. The cache is cleared when it is full.
 const CACHE_ENTRIES_MAX: usize = 4_096;
 
-/// What a secret turned out to be.
+/// The result of looking up a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TokenStatus {
-    /// It speaks for somebody.
     Valid(Credential),
-    /// It did, until it expired.
     Expired,
-    /// Nobody knows it, or it was revoked.
+    /// The token never existed, or was revoked.
     Unknown,
 }
 
-/// Who speaks, and by which token.
+/// An authenticated identity and its token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Credential {
-    /// The token's id.
+    /// The token's ID.
     pub token: String,
-    /// Who speaks.
     pub identity: Identity,
-    /// Until when.
     expires_at: Option<Time>,
-    /// Where its record stands: a digest, or a user of the broker.
+    /// Identifies the token's record: the secret's digest, or `amqp/USER` for a broker user.
     record_name: String,
 }
 
 impl TokenService {
-    /// Says who a secret speaks for; nothing if it is unknown, revoked or expired.
+    /// Returns the identity for a secret, or `None` if it is unknown, revoked or expired.
     pub async fn authenticate(&self, secret: &str) -> Result<Option<Identity>, EngineError> {
         Ok(match self.token_status(secret).await? {
             TokenStatus::Valid(credential) => Some(credential.identity),
@@ -48,17 +44,17 @@ impl TokenService {
         })
     }
 
-    /// Says what a secret is.
+    /// Looks up a token by its secret.
     pub async fn token_status(&self, secret: &str) -> Result<TokenStatus, EngineError> {
         self.read_status(&sha256_hex(secret)).await
     }
 
-    /// Says what a user of the broker may do, if that was said.
+    /// Looks up the grant of a broker user.
     pub async fn amqp_user_status(&self, user: &str) -> Result<TokenStatus, EngineError> {
         self.read_status(&format!("{AMQP_PREFIX}{user}")).await
     }
 
-    /// Says what a token, named by its id, is now.
+    /// Looks up a token by its ID.
     pub async fn status_by_id(&self, id: &str) -> Result<TokenStatus, EngineError> {
         let tokens = self.read_tokens(&format!("{id}|")).await?;
         match tokens.into_iter().find(|token| token.id == id) {
@@ -67,7 +63,7 @@ impl TokenService {
         }
     }
 
-    /// Says what a credential is now; nothing if it holds no more.
+    /// Revalidates a credential. Returns `None` if its token has expired or was revoked.
     pub async fn refresh(
         &self,
         credential: &Credential,
@@ -113,8 +109,8 @@ impl TokenService {
         known.insert(sha256.to_owned(), (monotonic, credential));
     }
 
-    /// Says whether a token was ever made here. Once true it stays so: revoking the last token
-    /// must not open the installation to everyone.
+    /// Returns whether the installation has ever issued a token. Once true it stays true: revoking
+    /// the last token must not open the installation to everyone.
     pub async fn any_issued(&self) -> Result<bool, EngineError> {
         let now = self.engine.clock().monotonic();
         let cached = *lock(&self.any_issued_cache);

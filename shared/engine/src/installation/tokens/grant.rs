@@ -10,25 +10,24 @@ use standfast_domain::time::Span;
 
 use super::GROUPS_MAX;
 
-/// What a token is to say.
+/// The identity and permissions of a new token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TokenGrant {
-    /// Whom it names.
     pub principal: Principal,
-    /// What it allows; at least one.
+    /// Must not be empty.
     pub roles: BTreeSet<Role>,
-    /// The groups that it stands for besides its principal.
+    /// The groups that the token acts as, in addition to its principal.
     pub groups: BTreeSet<Principal>,
-    /// What its principal may not go beyond with it.
+    /// The limits on what the principal can do with this token.
     pub ceiling: Ceiling,
-    /// How long it is valid; none: until it is revoked.
+    /// The token's lifetime. `None` means valid until revoked.
     pub expires: Option<Span>,
-    /// What it is for, in the words of who makes it.
+    /// The creator's description of the token's purpose.
     pub label: String,
 }
 
 impl TokenGrant {
-    /// Makes a grant of one role for good, without groups and ceiling.
+    /// Creates a grant with one role and no expiry, groups or ceiling.
     pub fn new(principal: Principal, role: Role) -> Self {
         Self {
             principal,
@@ -40,7 +39,7 @@ impl TokenGrant {
         }
     }
 
-    /// Says what of it is not acceptable, with the part that it is about.
+    /// Returns the validation errors, each with the JSON pointer of its field.
     pub fn faults(&self) -> Vec<Fault> {
         let fault = |pointer: &str, message: String| Fault { pointer: pointer.to_owned(), message };
         let mut faults = Vec::new();
@@ -80,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_grant_that_cannot_be_is_told_by_its_parts() {
+    fn an_invalid_grant_reports_the_invalid_field() {
         let who = |text: &str| Principal::new(text).unwrap();
         let good = TokenGrant::new(who("user:ana"), Role::Publisher);
         assert_eq!(good.faults(), []);

@@ -15,41 +15,40 @@ use super::{TokenService, lock};
 use crate::EngineError;
 use crate::ports::{BATCH_MAX, IndexRange, LoadRequest, StoreError};
 
-/// What stands in the place of a digest for a user of the broker.
+/// The prefix of the name that a broker user has instead of a digest.
 pub(super) const AMQP_PREFIX: &str = "amqp/";
 const INDEX: &str = "tokens";
 const COUNT: &str = "tokens";
 
-/// A token as it is kept.
+/// A stored token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessToken {
-    /// Names the token without giving it away.
+    /// A public ID that does not reveal the secret.
     pub id: String,
-    /// Whom it names.
     pub principal: Principal,
-    /// What it allows. Tokens of the first kind have one, as `role`.
+    /// Older records store a single role as `role`.
     #[serde(deserialize_with = "one_or_more", alias = "role")]
     pub roles: BTreeSet<Role>,
-    /// The groups that it stands for.
+    /// The groups that the token acts as.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub groups: BTreeSet<Principal>,
-    /// What its principal may not go beyond with it.
+    /// The limits on what the principal can do with this token.
     #[serde(default, skip_serializing_if = "Ceiling::is_unlimited")]
     pub ceiling: Ceiling,
-    /// When it ends by itself, by the store's clock.
+    /// The expiry time, by the store's clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<Time>,
-    /// What it is for, in the words of who made it.
+    /// The creator's description of the token's purpose.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub label: String,
-    /// When it was made, by the store's clock.
+    /// The creation time, by the store's clock.
     pub created_at: Time,
-    /// SHA-256 of the secret, in hex; `amqp/USER` for a user of the broker, who has none here.
+    /// The SHA-256 of the secret in hex, or `amqp/USER` for a broker user, who has no secret here.
     pub(super) sha256: String,
 }
 
 impl AccessToken {
-    /// Gives the broker's user that it is for, if it is for one.
+    /// Returns the broker user that the token belongs to, if any.
     pub fn amqp_user(&self) -> Option<&str> {
         self.sha256.strip_prefix(AMQP_PREFIX)
     }
@@ -68,7 +67,7 @@ impl AccessToken {
     }
 }
 
-/// Reads one role, as the first tokens had it, or several.
+/// Deserialises a set of roles, or the single role of an older record.
 fn one_or_more<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeSet<Role>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]
@@ -82,7 +81,7 @@ fn one_or_more<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeSet<Role>, D::
     })
 }
 
-/// How many tokens there are; guarded by every change.
+/// The numbers of tokens ever created and not yet revoked. Every change guards this record.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct TokenCount {
     pub made: u64,
@@ -97,7 +96,7 @@ impl TokenService {
         })
     }
 
-    /// Writes or removes a token, with the count that follows, if nobody was faster.
+    /// Commits a token's creation or removal with the new count. Returns false on a conflict.
     pub(super) async fn change(
         &self,
         token: Commit,
@@ -171,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_of_the_first_kind_are_read_and_new_ones_read_back() {
+    fn old_tokens_decode_and_new_ones_round_trip() {
         let old = json!({
             "id": "k1", "principal": "user:ana", "role": "publisher", "label": "x",
             "created_at": 5, "sha256": "ab",

@@ -1,6 +1,6 @@
 //! Counts tasks by state, with bounded work.
 //!
-//! The sizes of the state indexes are the answer for an admin without a filter. Otherwise the
+//! For an admin without a filter, the counts are the sizes of the state indexes. Otherwise the
 //! newest matches are counted. If there are more, the rarest states are counted separately, because
 //! those, such as `blocked`, tend to matter most.
 
@@ -18,9 +18,7 @@ const RARE_TASKS_MAX: u64 = 1_000;
 
 /// The number of matching tasks in one state.
 pub struct StateTotal {
-    /// The state.
     pub state: TaskState,
-    /// The number of tasks.
     pub count: u64,
     /// False if `count` is a lower bound.
     pub is_exact: bool,

@@ -21,9 +21,7 @@ pub(crate) const STEPS_MAX: usize = 5_000;
 /// Selects tasks. All conditions must hold.
 #[derive(Clone, Debug, Default)]
 pub struct TaskFilter {
-    /// The task's state.
     pub state: Option<TaskState>,
-    /// The task's kind.
     pub kind: Option<String>,
     /// The current owner.
     pub owner: Option<Principal>,

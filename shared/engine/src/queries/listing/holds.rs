@@ -30,7 +30,7 @@ const RANGES_MAX: usize = 64;
 /// Selects the holds to list.
 struct HoldMatcher<'a> {
     reasons: &'a [HoldReason],
-    /// Holds that began later are too young.
+    /// Holds that began after this time are excluded.
     since_max: Option<Time>,
     /// If set, only holds that this caller can answer.
     addressee: Option<&'a Identity>,

@@ -29,7 +29,6 @@ pub struct UpdateBatch(Option<Arc<[TaskRecords]>>);
 
 /// A changed task.
 pub struct UpdatedTask {
-    /// The task's ID.
     pub task: TaskId,
     /// Whether the task or one of its steps is on hold.
     pub has_holds: bool,

@@ -77,7 +77,7 @@ fn body(task: &TaskId, result: TaskResult) -> Option<Value> {
     Some(json!({ "task": task, "result": result }))
 }
 
-/// A problem, because a result without `output` would be read as `null`.
+/// Builds a problem response, because a result without `output` would be read as `null`.
 fn too_large(task: &TaskId, bytes: u64) -> Value {
     let detail = format!(
         "the task completed, but its result of {bytes} bytes is too large for a message; read it \

@@ -15,8 +15,8 @@ use super::task_check::TaskCheck;
 use crate::EngineError;
 use crate::ports::{BATCH_MAX, IndexRange};
 
-/// Comes before all that names are made of: between a member and itself with this behind it, there
-/// is no other.
+/// Sorts before every character of a name, so that no other member lies between a member and that
+/// member with this suffix.
 const BEFORE_NAMES: &str = " ";
 
 /// A claim that is missing or cannot be read.
@@ -29,7 +29,7 @@ struct DamagedClaim {
 }
 
 impl TaskCheck<'_> {
-    /// Looks for claims that are missing or cannot be read.
+    /// Checks for claims that are missing or unreadable.
     pub(super) async fn check_claims(&mut self) -> Result<(), EngineError> {
         let mut damaged = self.find_damaged_claims().await?;
         if !damaged.is_empty() {
@@ -66,7 +66,7 @@ impl TaskCheck<'_> {
         Ok(damaged)
     }
 
-    /// Gives the steps that a worker may have or take now, by the log.
+    /// Returns the steps that, according to the log, are claimed or claimable now.
     fn startable_steps(&self) -> Vec<(StepId, StepState)> {
         let view = &self.log.view;
         let Ok(header) = view.header() else { return Vec::new() };
@@ -83,8 +83,8 @@ impl TaskCheck<'_> {
         startable.collect()
     }
 
-    /// Gives those of some steps without a claim that do not stand in their queue. Where the header
-    /// or the step is damaged, a sweep may have taken it out.
+    /// Returns those of the given unclaimed steps that are missing from their queue's index. Skips
+    /// a step if it or the header is damaged, because a sweep may then have removed its entry.
     async fn not_queued(
         &self,
         steps: impl Iterator<Item = &(StepId, StepState)>,
@@ -121,7 +121,7 @@ impl TaskCheck<'_> {
         Ok(absent.map(|((step, _, _), _)| (*step).clone()).collect())
     }
 
-    /// Compares what the lease says that attempts have reserved with their claims.
+    /// Compares the lease's reserved amounts with the reservations in the claims.
     pub(super) async fn check_reserved(&mut self) -> Result<(), EngineError> {
         let first = self.wrongly_reserved().await?;
         if first.is_some() && self.wrongly_reserved().await? == first {
@@ -131,8 +131,8 @@ impl TaskCheck<'_> {
         Ok(())
     }
 
-    /// Gives what the lease says and what the claims do, if that differs. It reads all of them at
-    /// one moment, and so nothing if they are too many for that.
+    /// Returns the reserved amounts of the lease and of the claims, if they differ. They must be
+    /// read atomically, so this returns `None` if there are too many claims for one load.
     async fn wrongly_reserved(&mut self) -> Result<Option<[Amounts; 2]>, EngineError> {
         let steps = self.engine.claimed_steps(&self.task).await?;
         let is_leased = self.folded_keys().contains(&Key::Lease);
@@ -147,7 +147,7 @@ impl TaskCheck<'_> {
         Ok((lease.reserved != claimed).then(|| [lease.reserved.clone(), claimed]))
     }
 
-    /// Sums up what the claims of the task have reserved of its lease.
+    /// Returns the total that the task's claims have reserved from its lease.
     pub async fn reserved(&self) -> Result<Amounts, EngineError> {
         let steps = self.engine.claimed_steps(&self.task).await?;
         let keys: Vec<Key> = steps.into_iter().map(Key::Claim).collect();

@@ -15,21 +15,20 @@ use super::stored::{FoundRecord, read_found, read_one};
 use crate::ports::StoreError;
 use crate::{Engine, EngineError};
 
-/// Definitions that are read at a time: what comes with each is read behind them.
+/// Definitions read at a time. Their needs and dependents are read afterwards.
 const DEFINITIONS_AT_A_TIME: usize = 100;
 
-/// A record that is not what an event says of it.
+/// A record that does not match the digest in an event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Mismatch {
-    /// Which one, if that can be told.
+    /// The record's key, if it can be identified.
     pub record: Option<Key>,
-    /// What is wrong, in a sentence.
     pub message: String,
-    /// True if what follows from the log cannot be known without it.
+    /// True if the log cannot be replayed without this record.
     pub is_plan: bool,
 }
 
-/// Gives the records that are not what an event says of them.
+/// Returns the records that do not match the digests in an event.
 pub(super) async fn mismatches(
     engine: &Engine,
     task: &TaskId,
@@ -131,7 +130,7 @@ async fn plan_mismatches(
     }
 }
 
-/// Compares what a step takes over from another task with what was recorded of it.
+/// Compares the data that a step inherited from another task with its recorded digests.
 async fn inherited(
     engine: &Engine,
     task: &TaskId,
@@ -176,7 +175,7 @@ async fn inherited(
     Ok(found)
 }
 
-/// Compares the inputs that a person has given with what was recorded of them.
+/// Compares the inputs that an operator supplied with their recorded digests.
 async fn amended(
     engine: &Engine,
     task: &TaskId,
@@ -227,8 +226,8 @@ struct PlanDigest {
 }
 
 impl PlanDigest {
-    /// Compares it with what was recorded. Which record differs shows only if one is missing or
-    /// cannot be read.
+    /// Compares the digest with the recorded one. A mismatch identifies a record only if that
+    /// record is missing or unreadable.
     fn compare(self, what: &str, said: &str) -> Vec<Mismatch> {
         if self.digest.finish() == said {
             return Vec::new();
@@ -240,7 +239,7 @@ impl PlanDigest {
         vec![Mismatch { record: None, message, is_plan: true }]
     }
 
-    /// Takes a record in; gives it if it is there and can be read.
+    /// Adds a record to the digest, and returns it if it exists and is readable.
     fn add<'f>(&mut self, key: &Key, found: &'f FoundRecord) -> Option<&'f Record> {
         let message = match &found.content {
             Ok(Some(record)) => {
@@ -308,7 +307,7 @@ async fn original_version(
     }
 }
 
-/// Digests what was kept of a submission: the meta, then each step in plan order.
+/// Computes the digest of the stored submission: `meta`, then each step in plan order.
 async fn submitted_plan(engine: &Engine, task: &TaskId) -> Result<PlanDigest, EngineError> {
     let mut plan = PlanDigest::default();
     plan.add(&Key::Meta, &read_one(engine, task, &Key::Meta).await?);
@@ -320,7 +319,7 @@ async fn submitted_plan(engine: &Engine, task: &TaskId) -> Result<PlanDigest, En
         let key = Key::Order(chunk);
         let found = read_one(engine, task, &key).await?;
         if chunks.is_none() && matches!(found.content, Ok(None)) {
-            break; // without a header, the last one is known by there being no next
+            break; // without a header, the first missing chunk marks the end
         }
         if let Some(Record::Names(names)) = plan.add(&key, &found) {
             let names = submitted_steps(engine, task, names).await?;
@@ -333,7 +332,7 @@ async fn submitted_plan(engine: &Engine, task: &TaskId) -> Result<PlanDigest, En
     Ok(plan)
 }
 
-/// Leaves out the steps that outcomes have added since, and runs of an undo.
+/// Filters out dynamically added steps and undo steps.
 async fn submitted_steps(
     engine: &Engine,
     task: &TaskId,

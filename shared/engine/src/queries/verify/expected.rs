@@ -5,7 +5,7 @@ use standfast_domain::state::record::{EffectStatus, Effects, Header, Key, Record
 
 use super::log_fold::LogFold;
 
-/// True for records that the log gives whole.
+/// Returns true for records that can be rebuilt from the log.
 pub(super) fn is_folded(key: &Key) -> bool {
     matches!(
         key,
@@ -30,8 +30,8 @@ pub(super) fn is_folded(key: &Key) -> bool {
     )
 }
 
-/// Gives what should stand under a key, as far as the log was folded. `found` is what does, if it
-/// can be read: it is taken over where the log says nothing.
+/// Returns the expected record for a key at the current replay position. `found` is the stored
+/// record, if readable. It supplies the fields that the log does not determine.
 pub(super) fn expected_record(
     log: &LogFold<'_>,
     key: &Key,
@@ -49,12 +49,11 @@ fn with_envelope(header: Header, log: &LogFold<'_>, found: Option<&Record>) -> H
     let (next_event, hash) = (log.next, log.hash.clone());
     let header = Header { next_event, hash, ..header };
     let Some(Record::Header(found)) = found else { return header };
-    // Not counted in events that are older than these counts.
+    // Events that predate these counters do not update them.
     Header { attempts_lost: found.attempts_lost, people_ms: found.people_ms, ..header }
 }
 
-/// Takes the numbers of confirmations out where the stored record has none: it was written before
-/// effects had them.
+/// Removes the confirmation numbers that the stored record lacks because it predates them.
 fn as_numbered(mut effects: Effects, found: Option<&Record>) -> Effects {
     let Some(Record::Effects(found)) = found else { return effects };
     for (name, effect) in &mut effects {
@@ -68,7 +67,7 @@ fn as_numbered(mut effects: Effects, found: Option<&Record>) -> Effects {
     effects
 }
 
-/// Takes over what follows from claims and descendants, which the log does not have.
+/// Copies the fields that derive from claims and descendants, which are not in the log.
 fn as_claimed(lease: Box<LeaseState>, found: Option<&Record>) -> Box<LeaseState> {
     let Some(Record::Lease(found)) = found else { return lease };
     let (reserved, waiting) = (found.reserved.clone(), found.waiting.clone());

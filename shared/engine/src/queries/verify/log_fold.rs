@@ -18,16 +18,16 @@ use super::stored::{FoundRecord, read_found};
 use crate::ports::BATCH_MAX;
 use crate::{Engine, EngineError};
 
-/// Something that is wrong with a task's history or its records.
+/// A problem in a task's event log or records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskFault {
-    /// The number of the event that it is about, from 1.
+    /// The number of the affected event, from 1.
     pub sequence: Option<u64>,
-    /// The name of the record that it is about.
+    /// The name of the affected record.
     pub record: Option<String>,
-    /// What is wrong, without the place.
+    /// The description, without the event number or record name.
     pub message: String,
-    /// True if a repair puts it right.
+    /// True if a repair can fix it.
     pub is_repairable: bool,
 }
 
@@ -43,22 +43,22 @@ impl fmt::Display for TaskFault {
     }
 }
 
-/// A log, folded as far as it was asked for.
+/// An incremental replay of a task's event log.
 pub(crate) struct LogFold<'e> {
     engine: &'e Engine,
-    /// What the events give; what they do not change is absent, or immutable and as it is stored.
+    /// The replayed state. Records that no event changes are absent or, if immutable, as stored.
     pub view: View,
     /// The number of the next event, from 0.
     pub next: u64,
-    /// The hash of the last one.
+    /// The hash of the last replayed event.
     pub hash: String,
-    /// The commits that have written the events.
+    /// The commits that wrote the replayed events.
     pub commits: BTreeSet<CommitId>,
-    /// What the steps have left, as their last successes tell it.
+    /// The artifacts of each step, according to its latest success that had any.
     pub artifacts: BTreeMap<StepId, Vec<ArtifactSummary>>,
-    /// What is wrong with events, and with records that they vouch for.
+    /// Problems in events, and in records whose digests they contain.
     pub faults: Vec<TaskFault>,
-    /// True if it cannot go on: a link of the chain is broken, or a part of the plan is damaged.
+    /// True if the replay cannot continue: the hash chain is broken, or the plan is damaged.
     pub is_stuck: bool,
 }
 
@@ -76,7 +76,7 @@ impl<'e> LogFold<'e> {
         }
     }
 
-    /// Goes on to the event before `end`, or to the last one there is.
+    /// Replays up to but excluding event `end`, or to the end of the log.
     pub async fn advance(&mut self, end: Option<u64>) -> Result<(), EngineError> {
         let end = end.unwrap_or(u64::MAX);
         if self.next == 0 {
@@ -99,8 +99,8 @@ impl<'e> LogFold<'e> {
         Ok(())
     }
 
-    /// Loads what defines the steps, many at a time: nearly each event needs one. What is damaged
-    /// is left out, and found by the event that needs it.
+    /// Loads step definitions in batches, because nearly every event needs one. A damaged record is
+    /// skipped here, and reported by the event that needs it.
     async fn preload_definitions(&mut self) -> Result<(), EngineError> {
         let task = self.view.task().clone();
         // Each outcome that adds steps starts a chunk, so there may be thousands.
@@ -128,8 +128,8 @@ impl<'e> LogFold<'e> {
         }
     }
 
-    /// Asks the view something, and loads what it must know for that; `None` if a record that it
-    /// needs is damaged.
+    /// Runs a query on the replayed view, loading records on demand. Returns `None` if a required
+    /// record is damaged.
     pub async fn ask<T>(
         &mut self,
         question: impl Fn(&View) -> Result<T, DecideError>,
@@ -146,13 +146,13 @@ impl<'e> LogFold<'e> {
         }
     }
 
-    /// True if there are more events than were folded.
+    /// Returns true if the log has events that have not been replayed.
     pub async fn has_more(&self) -> Result<bool, EngineError> {
         let scope = Scope::Task(self.view.task().clone());
         Ok(!self.engine.store().read_events(&scope, self.next, 1).await?.is_empty())
     }
 
-    /// Checks and folds the next event.
+    /// Verifies and replays the next event.
     async fn take(&mut self, bytes: &[u8]) -> Result<(), EngineError> {
         let checked = verify_event(self.next, bytes, &self.hash)
             .and_then(|hash| Ok((hash, decode_event(self.next, bytes)?)));
@@ -177,7 +177,7 @@ impl<'e> LogFold<'e> {
         Ok(())
     }
 
-    /// Folds one event; gives false if it cannot follow from those before it.
+    /// Applies one event. Returns false if it cannot be applied to the current state.
     async fn fold(&mut self, event: &Event) -> Result<bool, EngineError> {
         loop {
             let savepoint = self.view.savepoint();
@@ -211,7 +211,7 @@ impl<'e> LogFold<'e> {
         }
     }
 
-    /// Loads immutable records as they are; what changes starts out absent and comes from the log.
+    /// Loads immutable records from the store. Mutable ones start absent and come from the log.
     async fn load_immutable(&mut self, keys: Vec<Key>) -> Result<(), EngineError> {
         let (immutable, mutable): (Vec<Key>, Vec<Key>) =
             keys.into_iter().partition(Key::is_immutable);
@@ -229,13 +229,14 @@ impl<'e> LogFold<'e> {
         Ok(())
     }
 
-    /// Notes that the next event is not what it should be.
+    /// Records a problem in the next event, and stops the replay.
     pub fn stop_at_event(&mut self, message: String) {
         self.add_fault(None, message);
         self.is_stuck = true;
     }
 
-    /// Notes a fault that the next event shows. Several events may vouch for one record.
+    /// Records a problem found at the next event. A record is reported only once, although several
+    /// events may contain its digest.
     fn add_fault(&mut self, record: Option<&Key>, message: String) {
         let (sequence, record) = (Some(self.next + 1), record.map(Key::field));
         if record.is_none() || !self.faults.iter().any(|fault| fault.record == record) {
@@ -244,7 +245,7 @@ impl<'e> LogFold<'e> {
     }
 }
 
-/// Gives what is wrong with an event, without the place, which is told beside it.
+/// Returns an event's decoding error without its location, which is reported separately.
 fn reason(error: DecodeError) -> String {
     match error {
         DecodeError::Malformed { reason, .. } => reason,

@@ -7,24 +7,24 @@ use standfast_domain::state::record::{DecodeError, Key, Record};
 use crate::ports::{BATCH_MAX, LoadRequest, READ_RETRY_TIMEOUT, StoreError};
 use crate::{Engine, EngineError};
 
-/// What stands under a record's name.
+/// The result of reading a record that may be missing or damaged.
 #[derive(Clone, Debug)]
 pub(crate) struct FoundRecord {
-    /// The commit that has written it. `None`: it is absent, or does not begin with its version.
+    /// The commit that wrote the record. `None` if it is absent or has no version prefix.
     pub version: Option<CommitId>,
-    /// What stands there, without the version; with what stands in its place if it has none.
+    /// The stored bytes after the version prefix, or all of them if there is no valid prefix.
     pub bytes: Option<Vec<u8>>,
-    /// What it says; `None`: it is absent.
+    /// The decoded record, or `None` if it is absent.
     pub content: Result<Option<Record>, RecordDamage>,
 }
 
 /// Why a record cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RecordDamage {
-    /// In words, without the record's name.
+    /// The description, without the record's name.
     pub reason: String,
-    /// False if writing it anew would be wrong or futile: a newer program may have written it, or
-    /// the store cannot give it at all.
+    /// False if rewriting the record would be wrong or futile: a newer release may have written it,
+    /// or the store cannot load it at all.
     pub is_replaceable: bool,
 }
 
@@ -37,7 +37,7 @@ impl FoundRecord {
         Self { version: Some(version), bytes: Some(bytes), content }
     }
 
-    /// Makes one of what a store says instead of giving a record; other errors are the caller's.
+    /// Converts a store error that indicates a damaged record. Other errors are passed on.
     fn damaged(error: StoreError) -> Result<Self, StoreError> {
         let reason = match &error {
             StoreError::Corrupt(reason) => format!("cannot be loaded: {reason}"),
@@ -54,12 +54,12 @@ impl FoundRecord {
         Ok(Self { version: None, bytes, content: Err(RecordDamage { reason, is_replaceable }) })
     }
 
-    /// Gives the record, if it is there and can be read.
+    /// Returns the record if it exists and is readable.
     pub fn record(&self) -> Option<&Record> {
         self.content.as_ref().ok()?.as_ref()
     }
 
-    /// True if something stands there of which no guard can name the version.
+    /// Returns true if the record exists, but has no version that a guard could use.
     pub fn is_unversioned(&self) -> bool {
         self.version.is_none() && self.content.is_err()
     }
@@ -79,8 +79,8 @@ impl From<DecodeError> for RecordDamage {
     }
 }
 
-/// Reads records of a task, in their order. Up to [`BATCH_MAX`] are read at one moment, unless the
-/// store cannot give one of them: then each is read by itself.
+/// Reads records of a task in the order of `keys`. Up to [`BATCH_MAX`] are read atomically, unless
+/// the store fails to load one of them. Then each is read separately.
 pub(crate) async fn read_found(
     engine: &Engine,
     task: &TaskId,
@@ -114,7 +114,7 @@ pub(crate) async fn read_one(
     key: &Key,
 ) -> Result<FoundRecord, EngineError> {
     let found = read_found(engine, task, std::slice::from_ref(key)).await?.pop();
-    Ok(found.expect("as many as were asked for"))
+    Ok(found.expect("one result per key"))
 }
 
 async fn load(

@@ -16,8 +16,8 @@ use super::stored::{FoundRecord, read_found, read_one};
 use crate::ports::BATCH_MAX;
 use crate::{Engine, EngineError};
 
-/// Characters by which a hash in a damaged header may differ from that of the last event. Hashes of
-/// two events differ in nearly all.
+/// The number of characters by which the hash in a damaged header may differ from that of the last
+/// event. The hashes of two different events differ in nearly all characters.
 const HASH_CHARS_DAMAGED_MAX: usize = 2;
 
 /// A task's log and records.
@@ -25,19 +25,19 @@ pub(crate) struct TaskCheck<'e> {
     pub(super) engine: &'e Engine,
     pub(super) task: TaskId,
     pub log: LogFold<'e>,
-    /// What is wrong with the header, and the version of it that is.
+    /// The version of a damaged header, and its problem.
     damaged_header: Option<(Option<CommitId>, TaskFault)>,
-    /// True if the last events may be missing: there is no header that would name the last one.
+    /// True if the last events may be missing, because no header identifies the last one.
     is_end_unknown: bool,
     faults: Vec<TaskFault>,
     /// Steps whose claims are missing or cannot be read.
     pub damaged_claims: Vec<StepId>,
 }
 
-/// Records of one moment, with the log folded up to then.
+/// A consistent snapshot of records, with the log replayed up to its header.
 pub(crate) struct RecordsAtHeader {
     pub header: FoundRecord,
-    /// Those that were asked for, in their order.
+    /// The requested records, in request order.
     pub records: Vec<FoundRecord>,
 }
 
@@ -54,19 +54,19 @@ impl<'e> TaskCheck<'e> {
         }
     }
 
-    /// Gives all that was found to be wrong: events first.
+    /// Returns all problems found, with those in events first.
     pub fn faults(&self) -> Vec<TaskFault> {
         let header = self.damaged_header.iter().map(|(_, fault)| fault);
         self.log.faults.iter().chain(header).chain(&self.faults).cloned().collect()
     }
 
-    /// True if the log does not say what the records should be.
+    /// Returns true if the expected records cannot be derived from the log.
     pub fn is_log_unusable(&self) -> bool {
         let is_bad_end = |(_, fault): &(_, TaskFault)| !fault.is_repairable;
         self.log.is_stuck || self.damaged_header.as_ref().is_some_and(is_bad_end)
     }
 
-    /// Looks at the header. Gives false if there is neither one nor an event: no such task.
+    /// Checks the header. Returns false if the task does not exist: it has no header and no events.
     pub async fn check_header(&mut self) -> Result<bool, EngineError> {
         let found = self.read(&[]).await?.header;
         if matches!(found.content, Ok(None)) && self.log.next == 0 && !self.log.is_stuck {
@@ -81,7 +81,7 @@ impl<'e> TaskCheck<'e> {
         Ok(true)
     }
 
-    /// Compares all records that follow from the log with it.
+    /// Compares all records that derive from the log with their replayed values.
     pub async fn check_records(&mut self) -> Result<(), EngineError> {
         let mut checked = BTreeSet::from([Key::Header]);
         if self.damaged_header.is_none() {
@@ -89,7 +89,7 @@ impl<'e> TaskCheck<'e> {
         }
         loop {
             let keys = self.folded_keys().into_iter().filter(|key| !checked.contains(key));
-            // The log may advance while records are read, and then names more of them.
+            // The log may advance while records are read, which adds more keys.
             let keys: Vec<Key> = keys.collect();
             if keys.is_empty() {
                 break;
@@ -112,8 +112,8 @@ impl<'e> TaskCheck<'e> {
         Ok(())
     }
 
-    /// Compares the lists of artifacts with what successes have told. Older events do not say which
-    /// of them are archives of directories, so that no list can be written anew.
+    /// Compares the artifact lists with the success events. Older events do not say which artifacts
+    /// are directory archives, so the lists cannot be repaired.
     async fn check_artifacts(&mut self) -> Result<(), EngineError> {
         let told: Vec<StepId> = self.log.artifacts.keys().cloned().collect();
         for steps in told.chunks(BATCH_MAX - 1) {
@@ -142,7 +142,7 @@ impl<'e> TaskCheck<'e> {
         kept.len() == told.len() && kept.iter().zip(told).all(is_told)
     }
 
-    /// Looks, where the log is of no use, for records that cannot be read.
+    /// Checks for unreadable records. Used when the log cannot be replayed.
     pub async fn check_readable(&mut self) -> Result<(), EngineError> {
         let mut keys = vec![Key::Header, Key::Gate, Key::Meta, Key::Owner, Key::Listing];
         keys.extend([Key::Signals, Key::Notice, Key::Lease, Key::ResultQueues, Key::Sources]);
@@ -163,13 +163,13 @@ impl<'e> TaskCheck<'e> {
         Ok(())
     }
 
-    /// Gives the keys of all records that follow from the log so far.
+    /// Returns the keys of all records derived from the log so far.
     pub fn folded_keys(&self) -> BTreeSet<Key> {
         let changed = self.log.view.changes().map(|(key, _, _)| key);
         changed.filter(|key| is_folded(key)).cloned().collect()
     }
 
-    /// Reads records, and folds the log to where the header stands.
+    /// Reads records, and replays the log up to the header's event count.
     pub async fn read(&mut self, keys: &[Key]) -> Result<RecordsAtHeader, EngineError> {
         let all: Vec<Key> = std::iter::once(Key::Header).chain(keys.iter().cloned()).collect();
         loop {
@@ -183,8 +183,8 @@ impl<'e> TaskCheck<'e> {
         }
     }
 
-    /// Folds the log to where a header stands, or to its end if that cannot be told. Gives false if
-    /// the header has changed meanwhile.
+    /// Replays the log up to a header's event count, or to its end if the header is unreadable or
+    /// does not match. Returns false if the header has changed meanwhile.
     async fn follow(&mut self, found: &FoundRecord) -> Result<bool, EngineError> {
         if self.damaged_header.as_ref().is_some_and(|(version, _)| *version == found.version) {
             return Ok(true);
@@ -221,7 +221,7 @@ impl<'e> TaskCheck<'e> {
             (Ok(Some(_)), _) => ("does not match the event log".to_owned(), true),
             (Err(damage), _) => (damage.reason.clone(), damage.is_replaceable),
         };
-        // What claims change is of no logged commit.
+        // Claims change the lease in commits that are not in the log.
         let is_logged = |version| *key == Key::Lease || self.log.commits.contains(&version);
         if self.is_end_unknown && !found.version.is_none_or(is_logged) {
             let message = format!("{message}, and no event in the log created it");
@@ -230,8 +230,8 @@ impl<'e> TaskCheck<'e> {
         Some(record_fault(key, message, is_replaceable))
     }
 
-    /// Gives what should stand under a key, as far as the log was folded; what it does not give
-    /// stays as it is.
+    /// Returns the expected record for a key at the current replay position. A record that does not
+    /// derive from the log is returned as stored.
     pub fn expected(&self, key: &Key, found: &FoundRecord) -> Option<Record> {
         match is_folded(key) {
             true => expected_record(&self.log, key, found.record()),
@@ -239,8 +239,8 @@ impl<'e> TaskCheck<'e> {
         }
     }
 
-    /// Without a header, a record that no event has written may be of one that is missing at the
-    /// end of the log. Then nothing can be put right.
+    /// Without a header, a record that no event wrote may come from an event that is missing at the
+    /// end of the log. In that case nothing is repairable.
     fn refuse_unknown_end(&mut self) {
         let is_beyond = self.is_end_unknown && self.faults.iter().any(|fault| !fault.is_repairable);
         if let Some((_, header)) = self.damaged_header.as_mut().filter(|_| is_beyond) {
@@ -250,7 +250,7 @@ impl<'e> TaskCheck<'e> {
         }
     }
 
-    /// Notes what is wrong with a record of which nothing is known to be wrong.
+    /// Records a problem in a record, unless that record already has one.
     pub(super) fn add_fault(&mut self, key: &Key, message: String, is_repairable: bool) {
         let record = Some(key.field());
         if !self.faults().iter().any(|fault| fault.record == record) {
@@ -267,7 +267,7 @@ fn header_fault(message: String, is_repairable: bool) -> TaskFault {
     record_fault(&Key::Header, message, is_repairable)
 }
 
-/// Says what is wrong with a header that does not name the last event of the whole log.
+/// Describes the problem with a header that does not refer to the log's last event.
 fn damage_of_header(found: &FoundRecord, log: &LogFold<'_>) -> TaskFault {
     let of_event = |number, message: &str| TaskFault {
         sequence: Some(number),
@@ -290,13 +290,13 @@ fn damage_of_header(found: &FoundRecord, log: &LogFold<'_>) -> TaskFault {
     }
 }
 
-/// True if a hash is another one but for some damaged characters.
+/// Returns true if two hashes are equal except for a few damaged characters.
 fn is_nearly(hash: &str, other: &str) -> bool {
     let differing = hash.bytes().zip(other.bytes()).filter(|(one, other)| one != other).count();
     hash.len() == other.len() && differing <= HASH_CHARS_DAMAGED_MAX
 }
 
-/// True if a header names the last event, be it that the rest of it cannot be read.
+/// Returns true if a header contains the last event's hash, even if it cannot be decoded.
 fn names_last_event(found: &FoundRecord, hash: &str) -> bool {
     let bytes = found.bytes.as_deref().unwrap_or_default();
     bytes.windows(hash.len()).any(|part| part == hash.as_bytes())
