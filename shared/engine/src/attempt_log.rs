@@ -91,13 +91,13 @@ mod tests {
     }
 
     #[test]
-    fn a_page_begins_and_ends_between_characters() {
+    fn a_page_starts_at_a_char_boundary() {
         let found = slice(&log("äb", 0, ""), 1);
         assert_eq!((found.text.as_str(), found.offset), ("b", 2));
     }
 
     #[test]
-    fn an_append_may_be_repeated_but_leaves_no_hole() {
+    fn append_is_idempotent_and_rejects_gaps() {
         let first = append(AttemptLog::default(), 0, "one\n").unwrap();
         assert_eq!(append(first.clone(), 0, "one\n").unwrap(), first);
         assert_eq!(append(first.clone(), 2, "e\ntwo\n").unwrap().head, "one\ntwo\n");
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_log_keeps_its_ends_and_its_count() {
+    fn a_long_log_keeps_its_head_tail_and_total_length() {
         let mut long = AttemptLog::default();
         let line = "ä".repeat(500);
         for _ in 0..200 {

@@ -37,32 +37,31 @@ pub use self::workspace::WorkspaceObjects;
 /// Bytes that are read and hashed at a time.
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// Why a blob could not be kept or read.
+/// An error from storing or reading a blob.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BlobError {
     /// The location cannot be used, for a reason that an operator must fix.
     #[error("open the blob store at `{url}`: {reason}")]
     Url {
-        /// What was given.
+        /// The configured location.
         url: String,
         /// The cause and the remedy.
         reason: String,
     },
-    /// The place belongs to another installation.
+    /// The location belongs to another installation.
     #[error(
         "open the blob store: it belongs to installation {found}, not {wanted}; check `--blobs`, \
          `--redis` and `--redis-prefix`"
     )]
     OtherInstallation {
-        /// The installation that the store belongs to.
+        /// The installation of this process's store.
         wanted: String,
-        /// The one that the place belongs to.
+        /// The installation that owns the blob location.
         found: String,
     },
-    /// There is no such blob.
     #[error("find blob `{0}`")]
     Missing(String),
-    /// Reading or writing failed; asking again may help.
+    /// A read or write failed. Retrying may succeed.
     #[error("reach the blob store: {0}")]
     Unavailable(String),
 }
@@ -110,12 +109,10 @@ impl From<std::io::Error> for BlobError {
     }
 }
 
-/// A blob that was kept.
+/// The name, size and digest of a stored blob.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredBlob {
-    /// Its name.
     pub name: String,
-    /// Its size.
     pub bytes: u64,
     /// SHA-256 of its content, in hex.
     pub sha256: String,
@@ -223,7 +220,7 @@ impl BlobStore {
         Ok(kept)
     }
 
-    /// Gives a blob a second name, under another task, so that either can be removed without the
+    /// Links a blob under a second name in another task, so that either can be removed without the
     /// other. A directory uses a hard link if it can, and S3 copies on the server. Idempotent.
     pub async fn link(&self, name: &str, to: &str) -> Result<(), BlobError> {
         let (from, path) = (BlobPath::from(name), BlobPath::from(to));
@@ -253,7 +250,7 @@ impl BlobStore {
         self.run(|| async { Ok(self.store.get(&path).await?.bytes().await?) }).await
     }
 
-    /// Reads up to `length` bytes of a blob. Returns none if `offset` is at or past its end.
+    /// Reads up to `length` bytes of a blob. The result is empty if `offset` is at or past its end.
     pub async fn get_range(
         &self,
         name: &str,
@@ -310,7 +307,7 @@ impl BlobStore {
         })
         .await?;
         let Some(root) = &self.root else { return Ok(()) };
-        // A write that a crash has cut off may have left a file that no list shows.
+        // A write interrupted by a crash may have left a temporary file that listings omit.
         match tokio::fs::remove_dir_all(root.join(task.as_str())).await {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error.into()),
             Ok(()) | Err(_) => Ok(()),
@@ -350,7 +347,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_blob_reads_back_and_goes_with_its_task() {
+    async fn a_blob_round_trips_and_is_removed_with_its_task() {
         let place = tempfile::tempdir().unwrap();
         let url = format!("file://{}", place.path().display());
         let blobs = BlobStore::open(&url, "one").await.unwrap();

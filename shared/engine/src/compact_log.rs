@@ -52,9 +52,9 @@ enum Style {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Part {
-    /// This many further bytes of standard output.
+    /// The length in bytes of the next range of standard output.
     Stdout(usize),
-    /// This many further bytes of standard error.
+    /// The length in bytes of the next range of standard error.
     Stderr(usize),
     /// Text that the output lacks.
     Text(String),

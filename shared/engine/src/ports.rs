@@ -14,8 +14,8 @@ use standfast_domain::ids::{Partition, Queue, TaskId};
 use standfast_domain::state::record::Key;
 use standfast_domain::time::Time;
 
-/// The most records, index entries or events that one call may name: a longer script
-/// would keep every other client of the store waiting.
+/// Maximum records, index entries or events in one call. A longer script would block all other
+/// clients of the store.
 pub const BATCH_MAX: usize = 500;
 /// Guards per commit, and records per load, that a store accepts beyond [`BATCH_MAX`]. They are for
 /// the archive markers of a task and its ancestors.
@@ -26,50 +26,47 @@ pub const MEMORY_PERCENT_MAX: u8 = 85;
 /// How long a read is retried while the store is unavailable.
 pub(crate) const READ_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why a store did not do what it was asked.
+/// An error from a store.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
-    /// Nothing is known about the call's effect: try again, with the same commit id.
+    /// The call may or may not have taken effect. Retry with the same commit ID.
     #[error("reach the store: {0}")]
     Unavailable(String),
-    /// The store refuses writes for want of room or by its role; reads may work.
+    /// The store rejects writes, because it is full or is a replica. Reads may work.
     #[error("write to the store: {0}")]
     ReadOnly(String),
     /// The primary may have applied a change, but a failover could lose it. Repeat the request.
     #[error("replicate the change: {0}")]
     Unreplicated(String),
-    /// What is stored cannot be read; a person must look.
+    /// Stored data cannot be decoded. An operator must inspect it.
     #[error("read stored data: {0}")]
     Corrupt(String),
-    /// The same of a record that does not begin with its version; it holds what stands there.
+    /// A record is corrupt because it lacks its version prefix. Holds the raw bytes.
     #[error("read stored data: a record has no version prefix")]
     Unversioned(Vec<u8>),
 }
 
-/// Records of one scope that are to be read.
+/// A request for records of one scope.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LoadRequest {
-    /// Whose records.
     pub scope: Scope,
-    /// Their field names, at most [`BATCH_MAX`].
+    /// The field names, at most [`BATCH_MAX`].
     pub fields: Vec<String>,
 }
 
-/// One page of an index: the members greater than `after` and less than `before`, in byte
-/// order or against it.
+/// One page of an index: the members greater than `after` and less than `before`, in ascending or
+/// descending byte order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IndexRange {
-    /// Where the index lives.
     pub index_scope: IndexScope,
-    /// The index's name.
     pub index: String,
     /// Exclusive lower bound; empty for the start.
     pub after: String,
     /// Exclusive upper bound; `None` for the end.
     pub before: Option<String>,
-    /// The most members to give, at most [`BATCH_MAX`].
+    /// The maximum number of members to return, at most [`BATCH_MAX`].
     pub limit: usize,
-    /// True walks from the end towards the start.
+    /// True for descending order.
     pub reverse: bool,
 }
 
@@ -99,9 +96,8 @@ pub struct ScopeContents {
 /// A point in a task's history that a caller has read or written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HistoryMark {
-    /// The task.
     pub task: TaskId,
-    /// The version of its header at that point.
+    /// The version of the task's header at that point.
     pub version: CommitId,
     /// The number of its events at that point.
     pub events: u64,
@@ -123,17 +119,17 @@ pub trait ListableStore: Store {
     async fn inventory(&self) -> Result<Inventory, StoreError>;
 }
 
-/// What the store's operator should know; read by health and `doctor`.
+/// The store's status, as health checks and `doctor` report it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoreHealth {
     /// Product and version, such as `redis 7.0.15`.
     pub product: String,
-    /// Why a write that was answered may be lost all the same, each a sentence that says what to
-    /// change. None if each write is on disk before it is answered, and nothing takes its place.
+    /// Reasons why an acknowledged write may be lost, each a sentence that includes the fix. Empty
+    /// if every write is on disk before it is acknowledged, and a failover cannot lose it.
     pub durability_risks: Vec<String>,
-    /// Faults that lose or refuse data, each a sentence that says what to do.
+    /// Problems that lose data or reject writes, each a sentence that includes the fix.
     pub faults: Vec<String>,
-    /// What is allowed but weaker than it could be, each a sentence.
+    /// Settings that are allowed but not recommended, one sentence each.
     pub warnings: Vec<String>,
     /// How many declared replicas are not connected.
     pub replicas_missing: u32,
@@ -141,11 +137,11 @@ pub struct StoreHealth {
     pub memory_used_percent: Option<u8>,
 }
 
-/// Keeps records, events and indexes. Two adapters: Redis, and one file.
+/// Stores records, events and indexes. The adapters are Redis and redb.
 #[async_trait]
 pub trait Store: Send + Sync {
-    /// Reads records of several scopes, and the store's time; the records of one scope are
-    /// read at one moment. A crash changes nothing.
+    /// Reads records of several scopes, and the store's time. The records of each scope are read
+    /// atomically.
     async fn load(
         &self,
         loads: &[LoadRequest],
@@ -156,7 +152,7 @@ pub trait Store: Send + Sync {
     /// its first written record) is reported as applied, possibly without returned records.
     async fn commit(&self, commits: &[Commit]) -> Result<(Time, Vec<CommitResult>), StoreError>;
 
-    /// Reads up to `limit` events of a scope from number `from` on. A crash changes nothing.
+    /// Reads up to `limit` events of a scope, starting at number `from`.
     async fn read_events(
         &self,
         scope: &Scope,
@@ -164,16 +160,16 @@ pub trait Store: Send + Sync {
         limit: usize,
     ) -> Result<Vec<Vec<u8>>, StoreError>;
 
-    /// Reads pages of indexes in one round trip. A crash changes nothing.
+    /// Reads pages of indexes in one round trip.
     async fn read_ranges(&self, ranges: &[IndexRange]) -> Result<Vec<Vec<String>>, StoreError>;
 
-    /// Counts the entries of indexes in one round trip. A crash changes nothing.
+    /// Counts the entries of indexes in one round trip.
     async fn count_entries(&self, indexes: &[(IndexScope, String)])
     -> Result<Vec<u64>, StoreError>;
 
-    /// Removes up to `limit` records and events of a task (claims' guards stay true: its
-    /// header goes first) and says whether anything is left; a crash leaves the rest for the
-    /// next call.
+    /// Removes up to `limit` records and events of a task, and returns whether any remain. The
+    /// header is removed first, which keeps the guards of claims correct. After a crash, the next
+    /// call removes the rest.
     async fn erase(&self, task: &TaskId, limit: usize) -> Result<bool, StoreError>;
 
     /// Removes all records and events under a task's ID, unless it has a header: an ID can be
@@ -200,9 +196,10 @@ pub trait Store: Send + Sync {
         contents: &ScopeContents,
     ) -> Result<bool, StoreError>;
 
-    /// Waits until a failover can no longer lose what `home` holds now. Returns `Unreplicated` if
-    /// the replicas do not confirm, or if a failover has already lost `mark`. A task without events
-    /// counts as containing any mark. A store without declared replicas returns immediately.
+    /// Waits until a failover can no longer lose the current contents of `home`. Returns
+    /// `Unreplicated` if the replicas do not confirm, or if a failover has already lost `mark`. A
+    /// task without events counts as containing any mark. A store without declared replicas returns
+    /// immediately.
     async fn confirm(
         &self,
         _home: IndexScope,
@@ -222,76 +219,76 @@ pub trait Store: Send + Sync {
         None
     }
 
-    /// Reads the store's time with a round trip that also proves that it answers.
+    /// Reads the store's time. It makes a round trip, so it also proves that the store is
+    /// available.
     async fn now(&self) -> Result<Time, StoreError>;
 
-    /// Looks at settings and role. A crash changes nothing.
+    /// Checks the store's configuration and role, without changing anything.
     async fn health(&self) -> Result<StoreHealth, StoreError>;
 }
 
-/// Why a broker did not do what it was asked.
+/// An error from a broker.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BrokerError {
-    /// Not known to be accepted: publish again with the same `message_id`.
+    /// The message may or may not have been accepted. Publish it again with the same `message_id`.
     #[error("reach the broker: {0}")]
     Unavailable(String),
-    /// The broker said no (nack, unroutable); the message is not in any queue.
+    /// The broker rejected the message (nack or unroutable), so it is not in any queue.
     #[error("publish: {0}")]
     Refused(String),
-    /// The topology found is not the one wanted; names queue, argument, wanted and found.
+    /// The existing topology differs from the expected one. The message names the queue, the
+    /// argument, and the expected and actual values.
     #[error("declare topology: {0}")]
     Topology(String),
 }
 
-/// Where a message goes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum MessageDestination {
-    /// The step queue of workers: wakes them.
+    /// A step queue, whose messages wake workers.
     Steps(Queue),
-    /// The queue of what could not be accepted.
+    /// The queue of rejected messages.
     Rejected,
-    /// The queue of submissions that wait for room in a step queue.
+    /// The queue of submissions that are deferred until there is capacity.
     Deferred,
     /// The reply queue that a publisher named in `reply_to`.
     Reply(String),
-    /// Whoever has asked to be told, by this routing key; maybe nobody.
+    /// The event subscribers for this routing key. There may be none.
     Events(String),
 }
 
-/// One message to send; always persistent.
+/// A message to publish. It is always persistent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BrokerMessage {
-    /// Where it goes.
     pub destination: MessageDestination,
-    /// The same on every repeat.
+    /// Stable across retries, so that receivers can deduplicate.
     pub message_id: String,
-    /// Copied from the request that this answers.
+    /// Copied from the request that this message replies to.
     pub correlation_id: Option<String>,
-    /// Text headers; at most 255 bytes a name.
+    /// String headers. A name has at most 255 bytes.
     pub headers: Vec<(String, String)>,
     /// The body, `application/json`.
     pub body: Bytes,
 }
 
-/// What is listened to.
+/// A queue to consume from.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum MessageSource {
-    /// The step queue of workers.
+    /// A step queue.
     Steps(Queue),
-    /// What other services send: `submit`, later `signal` and `stop`.
+    /// Commands from other services, such as `submit`, `signal` and `stop`.
     Intake,
-    /// The queue of step messages that died (delivery limit, length limit): they only woke.
+    /// Step messages that were dead-lettered by a delivery or length limit. They are only hints.
     DeadSteps,
-    /// Submissions that wait for room in a step queue.
+    /// Submissions that are deferred until there is capacity.
     Deferred,
     /// The messages that are bound to the event trigger with this name.
     Trigger(String),
-    /// What [`Broker::notify_listeners`] says, to each that listens, in a queue that goes with it.
-    /// An empty body means that something may have been missed.
+    /// Broadcasts from [`Broker::notify_listeners`]. Each listener has its own queue, which is
+    /// deleted with it. An empty body means that messages may have been missed.
     Control {
         /// Which broadcasts to receive.
         topic: Topic,
-        /// A name that no other listener has; operators see it.
+        /// A unique name for the listener, visible to operators.
         listener: String,
     },
 }
@@ -317,62 +314,60 @@ impl Topic {
         [Self::Cancellations, Self::Referrals, Self::Results, Self::Watchers, Self::Updates];
 }
 
-/// A message that arrived.
+/// A received message.
 pub struct Delivery {
-    /// The body as it came.
     pub body: Bytes,
     /// The routing key it was sent with, such as `submit`.
     pub routing_key: String,
-    /// The sender's message id.
+    /// The sender's message ID.
     pub message_id: Option<String>,
     /// To be copied to the reply.
     pub correlation_id: Option<String>,
-    /// Where the sender wants its answer.
+    /// The sender's reply queue.
     pub reply_to: Option<String>,
     /// The sender's user name, validated by the broker.
     pub user_id: Option<String>,
-    /// Text headers (others are shown in their debug form).
+    /// The headers as strings. Values of other types are in their debug format.
     pub headers: Vec<(String, String)>,
-    /// Ends the delivery.
     pub acker: Box<dyn Acker>,
 }
 
-/// Ends one delivery, once.
+/// Acknowledges or dead-letters one delivery.
 #[async_trait]
 pub trait Acker: Send + Sync {
-    /// Says that the message is done with. False: the channel died, it will come again.
+    /// Acknowledges the message. Returns false if the channel has closed, in which case the message
+    /// is redelivered.
     async fn ack(self: Box<Self>) -> bool;
-    /// Lets the message die (to the dead-letter queue). False: it will come again.
+    /// Dead-letters the message. Returns false if it will be redelivered instead.
     async fn dead_letter(self: Box<Self>) -> bool;
 }
 
-/// Receives from one source for as long as it lives. The adapter reconnects, re-declares and
-/// re-subscribes underneath without end.
+/// Consumes one source until it is dropped. The adapter reconnects, redeclares and resubscribes
+/// automatically, without a retry limit.
 #[async_trait]
 pub trait Subscription: Send {
-    /// Waits for the next message; `None` only after [`Subscription::cancel`],
-    /// [`Subscription::close`] or the end of the process's broker. Cancel safe.
+    /// Waits for the next message. Returns `None` only after [`Subscription::cancel`],
+    /// [`Subscription::close`] or the shutdown of this process's broker adapter. Cancel safe.
     async fn next(&mut self) -> Option<Delivery>;
-    /// True while the broker has this consumer.
+    /// Returns whether the consumer is active on the broker.
     fn is_subscribed(&self) -> bool;
-    /// Cancels the consumer and gives back what [`Subscription::next`] has not given yet, so
-    /// that others have it at once; what it has given can still be ended. Says how many it gave
-    /// back, as far as it knows.
+    /// Cancels the consumer and requeues the messages that [`Subscription::next`] has not returned
+    /// yet, so that other consumers receive them immediately. Returned deliveries can still be
+    /// acknowledged. Returns a best-effort count of the requeued messages.
     async fn cancel(&mut self) -> usize;
-    /// Cancels the consumer; unacknowledged deliveries go back to the queue.
+    /// Cancels the consumer and requeues all unacknowledged deliveries.
     async fn close(&mut self);
 }
 
 /// Selects messages of another service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Binding<'a> {
-    /// Its exchange.
     pub exchange: &'a str,
     /// The binding key.
     pub routing_key: &'a str,
 }
 
-/// What a queue holds now.
+/// The current counts of a queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QueueDepth {
     /// Messages ready for delivery.
@@ -381,7 +376,7 @@ pub struct QueueDepth {
     pub consumers: u64,
 }
 
-/// What the broker's operator should know.
+/// The broker's status, for operators.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BrokerHealth {
     /// Product and version, such as `RabbitMQ 3.10.8`.
@@ -390,31 +385,31 @@ pub struct BrokerHealth {
     pub connected: bool,
     /// Set while the broker blocks publishers (memory or disk alarm), with its reason.
     pub blocked: Option<String>,
-    /// Faults, each a sentence that says what to do.
+    /// Problems, each a sentence that includes the fix.
     pub faults: Vec<String>,
 }
 
-/// Moves messages. Two adapters: RabbitMQ, and queues within the process.
+/// Transports messages. The adapters are RabbitMQ and in-process queues.
 #[async_trait]
 pub trait Broker: Send + Sync {
-    /// Declares what a step queue needs; a queue that exists with other arguments is an error
-    /// that names them. Repeating it changes nothing.
+    /// Declares the topology of a step queue. Idempotent. If the queue exists with different
+    /// arguments, the error names them.
     async fn declare(&self, queue: &Queue) -> Result<(), BrokerError>;
 
-    /// Sends messages and waits, for at most `bound`, until the broker has each; answers in
-    /// order. A lost answer is `Unavailable`: the message may be in the queue.
+    /// Publishes messages and waits at most `bound` for the broker's confirms. Returns one result
+    /// per message, in order. A missing confirm is `Unavailable`: the message may be in the queue.
     async fn publish(
         &self,
         messages: Vec<BrokerMessage>,
         bound: Duration,
     ) -> Vec<Result<(), BrokerError>>;
 
-    /// Says something to all that listen to [`MessageSource::Control`], without waiting and without
-    /// a promise: it is lost with the process or the broker, or in a flood.
+    /// Broadcasts a hint to all [`MessageSource::Control`] listeners of a topic, without waiting.
+    /// Delivery is best effort: it is lost if the process or the broker fails, or under overload.
     fn notify_listeners(&self, topic: Topic, body: Bytes);
 
-    /// Subscribes; at most `prefetch` deliveries are unacknowledged at a time. A crash of the
-    /// process hands them back.
+    /// Subscribes with at most `prefetch` unacknowledged deliveries. If the process crashes, they
+    /// are requeued.
     async fn subscribe(
         &self,
         source: MessageSource,
@@ -437,24 +432,24 @@ pub trait Broker: Send + Sync {
         Ok(())
     }
 
-    /// Counts a queue. A crash changes nothing.
+    /// Counts a queue's messages and consumers.
     async fn depth(&self, queue: &Queue) -> Result<QueueDepth, BrokerError>;
 
-    /// Looks at the connection. A crash changes nothing.
+    /// Checks the connection.
     async fn health(&self) -> BrokerHealth;
 }
 
-/// The local monotonic clock and timers; for waiting only, never for what is stored.
+/// The local monotonic clock and timers. Use it only for waiting, never for stored timestamps.
 #[async_trait]
 pub trait Clock: Send + Sync {
-    /// Gives the span since an arbitrary fixed moment of this process.
+    /// Returns the time elapsed since an arbitrary fixed instant in this process.
     fn monotonic(&self) -> Duration;
-    /// Waits; under simulation, virtually.
+    /// Sleeps, in virtual time under simulation.
     async fn sleep(&self, span: Duration);
 }
 
-/// Gives what may not repeat.
+/// A source of randomness for unique IDs.
 pub trait RandomSource: Send + Sync {
-    /// Gives 16 random bytes.
+    /// Returns 16 random bytes.
     fn random(&self) -> [u8; 16];
 }

@@ -27,7 +27,7 @@ pub(super) const STUB_HEADER: &[u8] = b"12 archived";
 /// Bytes compressed or decompressed between two yields: a few milliseconds of work.
 const CHUNK_BYTES: usize = 64 * 1024;
 
-/// What stays in the store.
+/// The part of an archived task that stays in the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Stub {
     /// The version of its `header` and its marker. No record of the task has it.

@@ -16,7 +16,8 @@ use crate::ports::{LoadRequest, ScopeContents, StoreError};
 
 /// Archives that one load downloads concurrently.
 const DOWNLOADS_MAX: usize = 16;
-/// Reads of events that the header promises. Each repeat needs a concurrent restore or commit.
+/// Maximum reads of events that the header says exist. Each retry needs a concurrent restore or
+/// commit.
 const EVENT_READS_MAX: usize = 3;
 
 /// The part of a load that found a stub.
@@ -99,7 +100,7 @@ impl ArchivingStore {
         Ok(())
     }
 
-    /// A stub has no events, so only an empty page needs a second look.
+    /// A stub has no events, so only an empty page requires checking for an archive.
     pub(super) async fn load_events(
         &self,
         task: &TaskId,

@@ -129,7 +129,7 @@ impl Store for ArchivingStore {
         self.store.erase_remains(task).await
     }
 
-    /// Returns what is stored, which is the stub for an archived task.
+    /// Returns the stored records, which for an archived task are those of its stub.
     async fn read_records(&self, scope: &Scope) -> Result<Vec<(String, StoredRecord)>, StoreError> {
         self.store.read_records(scope).await
     }

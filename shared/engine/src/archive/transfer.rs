@@ -17,13 +17,12 @@ use crate::runtime::crash;
 pub const QUEUE: &str = "unarchived";
 /// Bytes of the largest task that is archived. A restore is one call that blocks the store.
 const TASK_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Records that stand for work in progress, which a task finishes before it is archived.
+/// Prefixes of records that indicate work in progress. A task is not archived while it has any.
 const PENDING_PREFIXES: [&str; 3] = ["claim/", "outgoing/", "delivery/"];
 
 /// Where a task is stored.
 #[derive(Clone, Debug)]
 pub enum TaskLocation {
-    /// It does not exist.
     Missing,
     /// In the blob store.
     Archived,
@@ -31,7 +30,6 @@ pub enum TaskLocation {
     Damaged,
     /// In the store, and it still has work to do.
     Open {
-        /// When it was submitted.
         created_at: Time,
     },
     /// In the store, and it can be archived.
@@ -41,14 +39,11 @@ pub enum TaskLocation {
 /// A finished task as it was read.
 #[derive(Clone, Debug)]
 pub struct FinishedTask {
-    /// Its ID.
     pub task: TaskId,
-    /// Its header.
     pub header: Header,
-    /// When it finished.
     pub ended_at: Time,
     version: CommitId,
-    /// The version of a freeze that another or an earlier attempt has made.
+    /// The version of an existing freeze, left by a concurrent or earlier archiving attempt.
     freeze: Option<CommitId>,
 }
 

@@ -9,7 +9,7 @@ use super::format::{MARKER, Stub};
 use super::store::ArchivingStore;
 use crate::ports::StoreError;
 
-/// Attempts of one commit. Each repeat means that a scheduler froze the task again in between.
+/// Maximum attempts of one commit. Each retry means that a scheduler froze the task again.
 const ATTEMPTS_MAX: usize = 8;
 
 impl ArchivingStore {
@@ -28,7 +28,7 @@ impl ArchivingStore {
         Ok((now, results))
     }
 
-    /// Repeats the rejected commits whose tasks have a marker.
+    /// Retries the rejected commits whose tasks have a marker.
     async fn repeat_blocked(
         &self,
         commits: &[Commit],

@@ -1,7 +1,7 @@
 //! The blob operations that only archives need.
 //!
-//! An unmounted volume looks like an empty directory, in which archives seem lost and new ones
-//! would be. These operations therefore also check that the location still has its marker.
+//! An unmounted volume looks like an empty directory: existing archives would appear lost, and new
+//! ones would really be lost. These operations therefore also check the location's marker.
 
 use bytes::Bytes;
 use object_store::ObjectStoreExt;

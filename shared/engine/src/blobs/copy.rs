@@ -13,7 +13,7 @@ const CONCURRENT_COPIES: usize = 8;
 pub struct CopyCounts {
     /// Blobs that were written.
     pub copied: u64,
-    /// The size of those blobs.
+    /// The total size of the copied blobs.
     pub bytes: u64,
     /// Blobs that the target already had.
     pub skipped: u64,

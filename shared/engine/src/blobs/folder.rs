@@ -12,9 +12,9 @@ pub(super) fn take(root: &Path, name: &str, content: &str) -> io::Result<String>
     take_with(root, name, content, |from, to| fs::hard_link(from, to))
 }
 
-/// A hard link comes to be whole or not at all, and never in the place of another file. Some file
-/// systems have none: there the file is renamed, which two installations that begin at the same
-/// moment could both do, so the last word is what the marker says afterwards.
+/// Creates the marker with a hard link, which is atomic and never overwrites a file. File systems
+/// without hard links fall back to a rename. Two installations that start concurrently could both
+/// rename, so the marker is read back to determine the owner.
 fn take_with(
     root: &Path,
     name: &str,
@@ -53,14 +53,15 @@ fn write_own(root: &Path, name: &str, content: &str) -> io::Result<PathBuf> {
     }
 }
 
-/// Syncs a blob that was renamed to its place, and with it the rename.
+/// Syncs a blob after its rename, and its parent directories so that the rename is durable.
 pub(super) fn sync(root: &Path, name: &str) -> io::Result<()> {
     let blob = root.join(name);
     File::open(&blob)?.sync_all()?;
     folders(root, &blob).try_for_each(sync_folder)
 }
 
-/// Gives the folders that lead to a blob, the innermost first: that of its task may be new too.
+/// Returns a blob's parent directories up to `root`, innermost first. The task's directory may be
+/// new, so `root` must be synced too.
 fn folders<'b>(root: &Path, blob: &'b Path) -> impl Iterator<Item = &'b Path> {
     blob.ancestors().skip(1).take_while(move |folder| folder.starts_with(root))
 }
@@ -73,13 +74,13 @@ mod tests {
 
     fn names(root: &Path) -> Vec<String> {
         let name = |entry: io::Result<fs::DirEntry>| {
-            entry.unwrap().file_name().into_string().expect("names are text")
+            entry.unwrap().file_name().into_string().expect("file names are UTF-8")
         };
         fs::read_dir(root).unwrap().map(name).collect()
     }
 
     #[test]
-    fn a_folder_is_taken_once_also_where_there_are_no_hard_links() {
+    fn a_marker_is_created_once_even_without_hard_links() {
         let none = |_: &Path, _: &Path| Err(io::Error::from(ErrorKind::PermissionDenied));
         let place = tempfile::tempdir().unwrap();
         assert_eq!(take_with(place.path(), MARKER, "one", none).unwrap(), "one");
@@ -89,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn who_comes_second_at_the_same_moment_finds_the_first() {
+    fn the_loser_of_a_race_reads_the_winning_marker() {
         let place = tempfile::tempdir().unwrap();
         let later = |from: &Path, to: &Path| {
             fs::write(to, "one").unwrap();
@@ -100,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_blob_is_synced_with_the_folders_that_lead_to_it() {
+    fn a_blob_is_synced_with_its_parent_directories() {
         let synced: Vec<&Path> =
             folders(Path::new("/data/blobs"), Path::new("/data/blobs/task/sha")).collect();
         assert_eq!(synced, ["/data/blobs/task", "/data/blobs"].map(Path::new));

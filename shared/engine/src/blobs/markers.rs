@@ -30,7 +30,8 @@ impl From<EngineError> for BlobError {
 }
 
 impl BlobStore {
-    /// Opens the location that all services of an installation share. The first one decides.
+    /// Opens the location that all services of an installation share. The first service to start
+    /// records it.
     pub async fn open_shared(
         engine: &Engine,
         url: &str,

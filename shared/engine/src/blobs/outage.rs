@@ -46,7 +46,7 @@ impl OutageMonitor {
             Ok(written) => written.map_err(|error| s3::describe(&error))?,
             Err(_) => return Err(format!("no response within {PROBE_TIMEOUT:?}")),
         };
-        // Writing is the test. A probe that stays behind is harmless.
+        // Only the write is checked. A leftover probe object is harmless.
         let _ = timeout(PROBE_TIMEOUT, self.store.delete(path)).await;
         Ok(())
     }
@@ -85,7 +85,8 @@ impl BlobStore {
         BlobError::Unavailable(cause.unwrap_or_default())
     }
 
-    /// Runs an idempotent operation, again after each outage if this handle retries.
+    /// Runs an idempotent operation. A handle from [`Self::retrying_until`] retries it after each
+    /// outage.
     pub(super) async fn run<T, F>(&self, operation: impl Fn() -> F) -> Result<T, BlobError>
     where
         F: Future<Output = Result<T, OperationError>>,

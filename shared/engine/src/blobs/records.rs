@@ -24,8 +24,8 @@ use crate::ports::{
 
 /// Bytes of an input or result that stays in the store: an inline output and its envelope.
 const VALUE_BYTES_MAX: usize = OUTPUT_INLINE_BYTES_MAX + 64;
-/// Bytes of a task's or step's definition that stays in the store. These are read often, so only
-/// data from run time moves them out, never a submitted plan.
+/// Maximum bytes of a task's or step's definition that stays in the store. These are read often, so
+/// the limit is high enough that only run-time data can exceed it, never a submitted plan.
 const DEFINITION_BYTES_MAX: usize = 2 * PLAN_BYTES_MAX;
 
 /// A store that moves large records to blobs, and serves [`Key::Blob`].

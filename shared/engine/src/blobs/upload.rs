@@ -17,7 +17,7 @@ const PART_BYTES_MIN: u64 = 8 * 1024 * 1024;
 const PARTS_MAX: u64 = 10_000;
 /// Parts in flight, which bounds the memory of an upload.
 const CONCURRENT_PARTS: usize = 4;
-/// Retries an abort for about an hour, because an outage that fails an upload also fails that.
+/// Retries an abort for about an hour, because the outage that failed the upload also fails aborts.
 const ABORT_BACKOFF: ExponentialBuilder =
     ExponentialBuilder::new().with_max_delay(Duration::from_secs(30)).with_max_times(120);
 
@@ -49,7 +49,7 @@ impl BlobStore {
     }
 }
 
-/// Cuts content into parts of equal size.
+/// Splits content into parts of equal size.
 struct Parts<'a> {
     content: Content<'a>,
     rest: Bytes,

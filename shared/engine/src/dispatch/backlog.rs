@@ -53,11 +53,11 @@ pub(super) struct Backlog {
     handlers: Mutex<BTreeMap<HandlerName, HandlerSteps>>,
     /// Changes when steps are added.
     pub added: watch::Sender<()>,
-    /// True if steps were dropped for lack of room since the last complete scan.
+    /// True if steps were dropped because the backlog was full since the last complete scan.
     pub overflowed: AtomicBool,
     pub scan: tokio::sync::Mutex<ScanPosition>,
     pub ranking: tokio::sync::Mutex<Ranking>,
-    /// Turns that the queue gets back, because its messages were obsolete.
+    /// Extra turns owed to the queue, because its messages were obsolete.
     pub owed_turns: AtomicU32,
 }
 

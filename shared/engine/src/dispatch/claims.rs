@@ -38,46 +38,37 @@ use crate::dispatch::registry::WorkerRegistry;
 use crate::ports::{IndexRange, StoreError};
 use crate::{Engine, EngineError};
 
-/// How long a claim lasts unless renewed; a heartbeat comes each third of it.
+/// How long a claim lasts without renewal. Workers send a heartbeat every third of this duration.
 pub const CLAIM_DURATION: Span = Span::from_secs(30);
-/// Bytes of what a handler says of its progress.
+/// Maximum bytes of a handler's progress details.
 pub const DETAILS_BYTES_MAX: usize = 4 * 1024;
 
-/// Who wants which attempt.
+/// A worker's request to claim an attempt of a step.
 #[derive(Clone, Debug)]
 pub struct StepClaimRequest {
-    /// The task.
     pub task: TaskId,
-    /// The step.
     pub step: StepId,
-    /// The attempt that a message spoke of.
+    /// The attempt number from the step message, if the claim follows one.
     pub attempt: Option<u32>,
-    /// The worker's id.
     pub worker: WorkerId,
-    /// As whom it acts.
+    /// The principal that the worker acts as.
     pub principal: Principal,
     /// How long the claim lasts unless renewed.
     pub length: Span,
-    /// The handlers that the worker has; `None`: not to be checked.
+    /// The worker's handlers. `None` skips the handler check.
     pub handlers: Option<Arc<BTreeSet<HandlerName>>>,
-    /// Names the request: repeated after a lost answer, it gets the same claim.
+    /// Makes the claim idempotent: a retry after a lost response returns the same claim.
     pub request: Option<ClaimRequestId>,
 }
 
-/// An attempt that was given to a worker, with all it needs.
+/// A claimed attempt, with the data that its worker needs to run it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ClaimedAttempt {
-    /// The task.
     pub task: TaskId,
-    /// The step.
     pub step: StepId,
-    /// What runs.
     pub handler: HandlerName,
-    /// The attempt's number.
     pub attempt: u32,
-    /// The epoch.
     pub epoch: u32,
-    /// The round.
     pub round: u32,
     /// The resolved input.
     pub with: Value,
@@ -85,27 +76,26 @@ pub struct ClaimedAttempt {
     pub defined_with: Value,
     /// The part of the input that came from `args`.
     pub literal: LiteralInput,
-    /// Why the round was opened.
+    /// The failure that opened this round, if any.
     pub failure: Option<Value>,
-    /// When it started.
     pub started_at: Time,
-    /// When it must have ended.
+    /// The attempt's deadline.
     pub ends_at: Time,
-    /// When the claim dies unless renewed.
+    /// When the claim expires unless it is renewed.
     pub expires_at: Time,
     /// How long a renewal lasts.
     pub length: Span,
-    /// How often its worker renews the claim.
+    /// The interval at which the worker renews the claim.
     pub interval: Span,
-    /// The longest silence of its handler.
+    /// The heartbeat timeout: the longest time that the handler may go without reporting progress.
     pub heartbeat: Option<Span>,
-    /// What the attempt before it last said of its progress, in the same round.
+    /// The last progress details of the previous attempt in the same round.
     pub last_details: Option<String>,
-    /// What must exist after a success.
+    /// The file or directory that a successful attempt must produce.
     pub artifact: Option<String>,
-    /// Artifacts of the steps it needs.
+    /// The artifacts of the step's dependencies.
     pub inputs: Vec<(StepId, Artifact)>,
-    /// What it changes outside.
+    /// The side effect that the step declares.
     pub effect: Option<ClaimedEffect>,
     /// W3C trace context of the attempt, or of the submission if tracing is off.
     pub traceparent: Option<String>,
@@ -116,7 +106,7 @@ pub struct ClaimedAttempt {
 }
 
 impl ClaimedAttempt {
-    /// Names the attempt for later commands of its worker.
+    /// Returns the identity of this attempt, for the worker's later commands.
     pub fn at(&self, worker: &WorkerId) -> Attempt {
         Attempt {
             step: self.step.clone(),
@@ -127,27 +117,27 @@ impl ClaimedAttempt {
     }
 }
 
-/// What a renewal tells of the handler since the last one.
+/// A handler's progress since the last renewal.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProgressUpdate {
-    /// What it says of its progress, if that is new.
+    /// The progress details, if they have changed.
     pub details: Option<String>,
-    /// True if it gave a sign of life.
+    /// True if the handler sent a heartbeat.
     pub is_alive: bool,
-    /// What the attempt has cost so far, if its worker says it.
+    /// The attempt's total cost so far, if the worker reports it.
     pub cost: Option<Amounts>,
 }
 
-/// The answer to a renewal.
+/// The response to a renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClaimRenewal {
-    /// When the claim dies unless renewed again.
+    /// When the claim expires unless it is renewed again.
     pub expires_at: Time,
-    /// True if the attempt is to end: its task is ending.
+    /// True if the attempt must stop because its task is ending.
     pub should_stop: bool,
 }
 
-/// Gives attempts to workers and takes their results.
+/// Claims attempts for workers and stores their results.
 pub struct ClaimService {
     engine: Engine,
     blobs: BlobStore,
@@ -156,7 +146,7 @@ pub struct ClaimService {
 }
 
 impl ClaimService {
-    /// Makes the workers' side of an engine, and lets the engine keep large records in `blobs`.
+    /// Creates the service, and attaches `blobs` to the engine for large records and archives.
     pub fn new(
         engine: Engine,
         blobs: BlobStore,
@@ -168,18 +158,16 @@ impl ClaimService {
         Self { engine, blobs, handlers, registry }
     }
 
-    /// Gives the engine.
     pub fn engine(&self) -> &Engine {
         &self.engine
     }
 
-    /// Gives the blobs.
     pub fn blobs(&self) -> &BlobStore {
         &self.blobs
     }
 
-    /// Claims an attempt. A claim is given once, also to the same worker, since giving it again
-    /// could start the step twice; but to each try of the same request.
+    /// Claims an attempt. A second claim is rejected, even from the same worker, because it could
+    /// start the step twice. Retries with the same request ID return the same claim.
     pub async fn claim(&self, ask: &StepClaimRequest) -> Result<ClaimedAttempt, EngineError> {
         self.assemble_attempt(ask, self.store_claim(ask).await?).await
     }
@@ -194,7 +182,8 @@ impl ClaimService {
         }
     }
 
-    /// Passes a step's limits and claims it. If that claim fails, its slot is freed.
+    /// Acquires a permit for a step's limits and claims the step. If the claim is rejected, its
+    /// concurrency slot is freed.
     async fn claim_limited(
         &self,
         ask: &StepClaimRequest,
@@ -229,7 +218,7 @@ impl ClaimService {
         Ok(done.records)
     }
 
-    /// Finds the step whose claim answers a request that named none, if there is one.
+    /// Finds the step that was claimed under a request ID, for a request that named no step.
     pub async fn find_claimed(
         &self,
         request: &ClaimRequestId,
@@ -261,7 +250,7 @@ impl ClaimService {
         Ok(None)
     }
 
-    /// Keeps a claim alive and hears whether the attempt is to end.
+    /// Renews a claim, and returns whether the attempt must stop.
     pub async fn renew(
         &self,
         task: &TaskId,
@@ -280,8 +269,8 @@ impl ClaimService {
         Ok(ClaimRenewal { expires_at, should_stop: view.must_end(&step).map_err(view_error)? })
     }
 
-    /// Reserves what an attempt will have cost in all after its next call. Says why not, if its
-    /// lease has no room for it.
+    /// Reserves the total cost that an attempt will have reached after its next call. The inner
+    /// error explains why the lease's budget does not cover it.
     pub async fn reserve(
         &self,
         task: &TaskId,
@@ -313,8 +302,8 @@ impl ClaimService {
         Ok(Err(held.map_or_else(others, |hold| hold.message)))
     }
 
-    /// Says whether an attempt should end, as a renewal would, and changes nothing; fenced unless
-    /// it holds its step for this principal, or for any with `None`.
+    /// Returns whether an attempt should stop, like a renewal but without writing. Fails with
+    /// `Fenced` unless the attempt holds the claim as `principal`. `None` accepts any principal.
     pub async fn should_stop(
         &self,
         task: &TaskId,
@@ -338,7 +327,8 @@ impl ClaimService {
         view.must_end(step).map_err(view_error)
     }
 
-    /// Takes an attempt back uncharged; another worker may start the step at once.
+    /// Releases a claim without charging the attempt. Another worker may start the step
+    /// immediately.
     pub async fn hand_back(
         &self,
         task: &TaskId,
@@ -351,8 +341,8 @@ impl ClaimService {
     }
 }
 
-/// Cuts what a handler says of its progress at a character's edge. Nothing is added, since
-/// the next attempt may read it.
+/// Truncates progress details at a character boundary. No truncation marker is added, because the
+/// next attempt may read them.
 fn truncate_details(text: &str) -> String {
     text[..text.floor_char_boundary(DETAILS_BYTES_MAX)].to_owned()
 }

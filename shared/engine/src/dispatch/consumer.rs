@@ -15,20 +15,20 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::Engine;
 use crate::ports::{BrokerError, Delivery, MessageSource, Subscription};
 
-/// The shortest time between two looks at how many attempts have ended.
+/// The minimum interval between two measurements of the attempt rate.
 const ADJUST_INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// Attempts are short if each slot ends this many a second...
+/// Attempts count as short once each slot finishes this many per second.
 const SHORT_ATTEMPTS_PER_SECOND: u64 = 20;
-/// ...and stay so until each ends fewer than this: what a reserve gives back costs the broker more
-/// than keeping it, so that a rate about the edge must not make it come and go.
+/// Attempts count as long again below this rate per slot. The hysteresis prevents flapping, because
+/// requeueing a reserve's messages costs the broker more than keeping the reserve.
 const LONG_ATTEMPTS_PER_SECOND: u64 = 4;
-/// The wait for the next reserve after one was given back; it doubles with each that was, and
-/// one that lasted for the longest wait begins anew. A quorum queue counts what comes back as a
-/// delivery and gives a message up after twenty: short and long attempts in turn must not use
-/// them up.
+/// The initial delay before a new reserve after one had its messages requeued. It doubles each
+/// time, and resets after a reserve that lasted `COOLDOWN_MAX`. A quorum queue counts each requeue
+/// as a delivery and dead-letters a message after twenty, so alternating short and long attempts
+/// must not exhaust that limit.
 const COOLDOWN_MIN: Duration = Duration::from_secs(1);
 const COOLDOWN_MAX: Duration = Duration::from_secs(60);
-/// The least that a reserve holds: what many short attempts need while the broker is asked.
+/// The minimum prefetch of a reserve: enough for short attempts during a round trip to the broker.
 const RESERVE_MIN: u16 = 200;
 /// The delay before a rejected subscription is retried.
 const SUBSCRIBE_RETRY_DELAY: Duration = Duration::from_secs(30);
@@ -65,7 +65,7 @@ impl MainSubscription {
     }
 }
 
-/// Where the next message may come from.
+/// The subscriptions that can deliver the next message.
 struct DeliverySources {
     main: MainSubscription,
     reserve: Option<Box<dyn Subscription>>,
@@ -73,8 +73,8 @@ struct DeliverySources {
 }
 
 impl DeliverySources {
-    /// Waits for the next message. Cancel safe. The broker gives to a reserve as soon as it is
-    /// open: from then on it is listened to.
+    /// Waits for the next message. Cancel safe. The broker delivers to a reserve as soon as it
+    /// opens, so this also polls a reserve that opens during the wait.
     async fn next(&mut self) -> Option<Delivery> {
         loop {
             let Self { main, reserve, opening } = self;
@@ -101,17 +101,17 @@ impl DeliverySources {
         }
     }
 
-    /// Says whether there is a reserve, or is about to be.
+    /// Returns whether a reserve is open or opening.
     fn has_reserve(&self) -> bool {
         self.reserve.is_some() || self.opening.is_some()
     }
 }
 
-/// When the next reserve may come.
+/// Exponential backoff between reserves.
 struct ReserveCooldown {
     delays: ExponentialBackoff,
     until: Option<Instant>,
-    /// When the last one was asked for.
+    /// When the last reserve was requested.
     started_at: Option<Instant>,
 }
 
@@ -148,7 +148,7 @@ pub(crate) struct QueueConsumer {
     queue: Queue,
     concurrency: u16,
     sources: DeliverySources,
-    /// It has ceased; what it gave may still be acked through it.
+    /// The previous reserve. It is cancelled, but its deliveries can still be acknowledged.
     retired: Option<Box<dyn Subscription>>,
     ended: u64,
     adjusted_at: Instant,
@@ -182,13 +182,13 @@ impl QueueConsumer {
         self.sources.next().await
     }
 
-    /// True while the broker has the main consumer.
+    /// Returns whether the main subscription is active on the broker.
     pub(crate) fn subscribed(&self) -> bool {
         matches!(&self.sources.main, MainSubscription::Open(main) if main.is_subscribed())
     }
 
-    /// Looks at how many attempts of the queue have ended since the start, and opens or ends the
-    /// reserve.
+    /// Opens or cancels the reserve according to the attempt rate. `ended` is the total number of
+    /// the queue's attempts that have ended.
     pub(crate) async fn adjust_reserve(&mut self, ended: u64) {
         let elapsed = self.adjusted_at.elapsed();
         if elapsed < ADJUST_INTERVAL_MIN {
@@ -210,8 +210,9 @@ impl QueueConsumer {
         }
     }
 
-    /// Gives back what the reserve holds. What it gave before stays acked through it until the
-    /// next one ends; then it goes to the queue again and wakes for nothing.
+    /// Cancels the reserve, which requeues its prefetched messages. Those already delivered can be
+    /// acknowledged until the next reserve is cancelled. After that, they are requeued and cause a
+    /// harmless spurious wake.
     async fn end_reserve(&mut self) {
         let Some(mut reserve) = self.sources.reserve.take() else { return };
         if reserve.cancel().await > 0 {
@@ -222,8 +223,8 @@ impl QueueConsumer {
         }
     }
 
-    /// Takes no more; what was not given goes back. Gives the subscriptions, to be closed when
-    /// all that they gave has been ended.
+    /// Cancels all subscriptions, which requeues their prefetched messages. Returns them, so that
+    /// the caller can close them once their deliveries are acknowledged.
     pub(crate) async fn stop(self) -> Vec<Box<dyn Subscription>> {
         let DeliverySources { main, mut reserve, opening } = self.sources;
         if let Some(mut opening) = opening {
@@ -242,8 +243,8 @@ impl QueueConsumer {
     }
 }
 
-/// Says whether attempts of which so many have ended within a time are short, on so many slots;
-/// with a reserve they are so for longer.
+/// Returns whether `ended` attempts within `elapsed` on `concurrency` slots count as short. The
+/// threshold is lower while there is a reserve (`doubled`).
 fn are_attempts_short(ended: u64, elapsed: Duration, concurrency: u16, doubled: bool) -> bool {
     let each = if doubled { LONG_ATTEMPTS_PER_SECOND } else { SHORT_ATTEMPTS_PER_SECOND };
     let needed = u64::from(concurrency) * each;
@@ -251,7 +252,7 @@ fn are_attempts_short(ended: u64, elapsed: Duration, concurrency: u16, doubled: 
     ended * 1_000 >= needed.saturating_mul(millis)
 }
 
-/// Gives how many messages a reserve holds beside so many slots.
+/// Returns the prefetch of a reserve.
 fn reserve_size(concurrency: u16) -> u16 {
     concurrency.max(RESERVE_MIN)
 }
@@ -263,7 +264,7 @@ async fn await_subscription(opening: &mut PendingSubscription) -> Option<Box<dyn
             tracing::debug!(%error, "failed to open the reserve subscription");
             None
         }
-        Err(_) => None, // a panic there was reported by the runtime
+        Err(_) => None, // the runtime has logged the panic
     }
 }
 
@@ -292,7 +293,7 @@ mod tests {
         }
     }
 
-    /// Gives what it has, then nothing.
+    /// Yields its deliveries, then stays pending.
     struct StubSubscription(VecDeque<Delivery>);
 
     #[async_trait]
@@ -329,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reserve_comes_at_twenty_attempts_a_second_and_slot_and_goes_below_four() {
+    fn a_reserve_opens_at_twenty_attempts_per_second_per_slot_and_closes_below_four() {
         let second = Duration::from_secs(1);
         for (ended, elapsed, concurrency, doubled, short) in [
             (160, second, 8, false, true),
@@ -349,44 +350,44 @@ mod tests {
     }
 
     #[test]
-    fn a_reserve_holds_as_many_as_there_are_slots_and_200_at_least() {
+    fn reserve_size_is_the_concurrency_but_at_least_200() {
         assert_eq!([1, 200, 201, u16::MAX].map(reserve_size), [200, 200, 201, u16::MAX]);
     }
 
     #[test]
-    fn reserves_that_are_given_back_come_ever_less_often() {
+    fn the_cooldown_grows_after_each_requeued_reserve() {
         let (mut rest, mut now) = (ReserveCooldown::new(), Instant::now());
-        assert!(rest.is_over(now), "the first comes at once");
+        assert!(rest.is_over(now), "the first reserve has no cooldown");
         let began = now;
         for _ in 0..20 {
             rest.start(now);
             now += ADJUST_INTERVAL_MIN;
             rest.extend(now);
             assert!(!rest.is_over(now));
-            now = rest.until.expect("it was given back");
+            now = rest.until.expect("the cooldown has started");
             assert!(rest.is_over(now));
         }
         let twenty = now - began;
         assert!(
             twenty > 10 * COOLDOWN_MAX,
-            "a message is given up after {twenty:?} at the earliest"
+            "a message could reach the delivery limit after only {twenty:?}"
         );
         rest.start(now);
         now += COOLDOWN_MAX;
         rest.extend(now);
-        assert!(rest.is_over(now + COOLDOWN_MIN), "one that lasted begins anew");
+        assert!(rest.is_over(now + COOLDOWN_MIN), "a long-lived reserve resets the cooldown");
     }
 
     #[tokio::test]
-    async fn what_a_reserve_is_given_as_soon_as_it_opens_waits_for_nothing() {
+    async fn a_reserve_that_opens_during_a_wait_delivers_immediately() {
         let opening: PendingSubscription = tokio::spawn(async {
-            tokio::task::yield_now().await; // until it is waited for
+            tokio::task::yield_now().await; // let `next` start waiting first
             Ok(Box::new(StubSubscription(VecDeque::from([delivery("early")])))
                 as Box<dyn Subscription>)
         });
         let main = MainSubscription::Open(Box::new(StubSubscription(VecDeque::new())));
         let mut sources = DeliverySources { main, reserve: None, opening: Some(opening) };
-        let given = tokio::time::timeout(PATIENCE, sources.next()).await.expect("it is given");
+        let given = tokio::time::timeout(PATIENCE, sources.next()).await.expect("no timeout");
         assert_eq!(given.and_then(|delivery| delivery.message_id).as_deref(), Some("early"));
         assert!(sources.has_reserve());
     }

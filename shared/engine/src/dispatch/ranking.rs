@@ -28,7 +28,7 @@ const PAGE_ENTRIES: usize = 8;
 /// Steps that one read takes from a group, and in total.
 const GROUP_STEPS: usize = 32;
 const READ_STEPS: usize = 64;
-/// Pages without a step for the worker that one read passes over, such as those of paused tasks.
+/// Pages without a step for the worker that one read skips, such as those of paused tasks.
 const PAGES_MAX: usize = 4;
 /// Steps with a priority that start for each one from the queue.
 const PRIORITY_TURNS: u32 = 7;
@@ -83,7 +83,7 @@ impl WorkerBacklog {
         Some(step.message)
     }
 
-    /// Gives the queue another turn, because its message started nothing.
+    /// Credits the queue with another turn, because its message started no attempt.
     pub fn repeat_turn(&self) {
         let add = |owed: u32| (owed < OWED_MAX).then_some(owed + 1);
         let _ = self.owed_turns.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);

@@ -16,7 +16,7 @@ use super::Claimant;
 use crate::ports::IndexRange;
 use crate::{Engine, EngineError};
 
-/// Names the claims of one connection `WORKER.CONNECTION.NUMBER`.
+/// Generates the claim request IDs of one connection, in the form `WORKER.CONNECTION.NUMBER`.
 pub struct ConnectionClaims {
     worker: String,
     /// `WORKER.CONNECTION`
@@ -25,7 +25,7 @@ pub struct ConnectionClaims {
 }
 
 impl ConnectionClaims {
-    /// Creates the names for a new connection of a worker.
+    /// Creates the generator for a new connection of a worker.
     pub fn new(engine: &Engine, claimant: &Claimant) -> Self {
         let worker = digest_hex(&json!([claimant.worker, claimant.principal]))[..24].to_owned();
         let connection = format!("{worker}.{}", hex::encode(&engine.random()[..6]));

@@ -15,35 +15,33 @@ use crate::commands::submission::AnnouncedHandlers;
 use crate::ports::{BATCH_MAX, LoadRequest};
 use crate::{Engine, EngineError, retry_on_conflict};
 
-/// How long an announcement holds unless it is made again.
+/// How long an announcement is valid unless it is renewed.
 pub const ANNOUNCEMENT_TTL: Span = Span::from_secs(30);
-/// How long what was read is believed.
+/// How long the lists of workers and handlers are cached.
 const CACHE_TTL: Duration = Duration::from_secs(2);
 const WORKERS: &str = "workers";
 const HANDLERS: &str = "handlers";
 
-/// A worker as it announced itself.
+/// A worker's stored announcement.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerInfo {
-    /// Its id; new at each start of its process.
+    /// The worker's ID, which changes each time its process starts.
     pub worker: WorkerId,
-    /// As whom it announced itself; whoever comes as somebody else cannot speak for it.
+    /// The principal that announced the worker. No other principal may change the announcement.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub principal: Option<Principal>,
-    /// Queues it takes from.
+    /// The queues that it consumes.
     pub queues: Vec<Queue>,
-    /// Those of its queues that the broker does not give it at the moment.
+    /// Those of its queues for which it currently has no subscription on the broker.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unsubscribed: Vec<Queue>,
-    /// Handlers it has.
     pub handlers: Vec<HandlerName>,
-    /// How many attempts it runs, if it says so.
+    /// Its load, if it reports one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load: Option<WorkerLoad>,
-    /// Where it runs and how it receives steps.
     #[serde(default)]
     pub process: WorkerProcess,
-    /// Gone unless announced again by then.
+    /// When the worker counts as offline unless it announces itself again.
     pub expires_at: Time,
 }
 
@@ -51,60 +49,54 @@ pub struct WorkerInfo {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct WorkerProcess {
-    /// The name of its host.
     pub host: Option<String>,
-    /// Its process ID.
     pub pid: Option<u32>,
-    /// True if it also gets steps whose message another consumer has acknowledged.
+    /// True if it also receives steps whose message another consumer has acknowledged.
     pub receives_referrals: bool,
     /// The API connection that announces it.
     pub connection: Option<String>,
 }
 
-/// What a worker says of itself.
+/// The data that a worker announces.
 #[derive(Clone, Copy, Debug)]
 pub struct WorkerAnnouncement<'a> {
-    /// Its id.
     pub worker: &'a WorkerId,
-    /// As whom it comes.
+    /// The principal that the worker acts as.
     pub principal: &'a Principal,
-    /// Queues it takes from.
+    /// The queues that it consumes.
     pub queues: &'a [Queue],
-    /// Those of them that the broker does not give it at the moment.
+    /// Those of its queues for which it currently has no subscription on the broker.
     pub unsubscribed: &'a [Queue],
-    /// Handlers it has.
     pub handlers: &'a [HandlerName],
-    /// How many attempts it runs, if it says so.
+    /// Its load, if it reports one.
     pub load: Option<WorkerLoad>,
-    /// Where it runs and how it receives steps.
     pub process: &'a WorkerProcess,
 }
 
-/// How many attempts a worker runs, over all its queues.
+/// A worker's load across all its queues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerLoad {
-    /// Attempts that it runs at once at most.
+    /// The maximum number of concurrent attempts.
     pub concurrency: u32,
-    /// Attempts that it ran when it said so.
+    /// The attempts that were running at the time of the announcement.
     pub running: u32,
 }
 
-/// What keeps a ready step from starting, as far as announcements tell.
+/// Why a ready step has not started, according to the workers' announcements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WaitReason {
-    /// No live worker of its queue has its handler.
+    /// No online worker of its queue has its handler.
     NoWorker,
-    /// Some do, but the broker gives the queue to none of them at the moment.
+    /// Suitable workers are online, but none is currently subscribed to the queue.
     Unsubscribed,
-    /// All that do run as many attempts as they can.
+    /// All suitable workers are at their concurrency limit.
     Concurrency,
 }
 
 impl WaitReason {
-    /// All reasons.
     pub const ALL: [Self; 3] = [Self::NoWorker, Self::Unsubscribed, Self::Concurrency];
 
-    /// Gives the word used everywhere.
+    /// Returns the name used in the API.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::NoWorker => "no_worker",
@@ -114,8 +106,8 @@ impl WaitReason {
     }
 }
 
-/// Says what a step of a queue lacks to be started. A worker that does not tell its load may
-/// have room.
+/// Returns why a step cannot start, or `None` if a worker may be free. A worker that reports no
+/// load is assumed to have a free slot.
 pub fn wait_reason<'w>(
     workers: impl IntoIterator<Item = &'w WorkerInfo>,
     queue: &Queue,
@@ -144,13 +136,12 @@ pub struct WorkerRegistry {
 }
 
 impl WorkerRegistry {
-    /// Makes a registry over the installation's store.
     pub fn new(engine: Engine) -> Self {
         Self { engine, handlers: Mutex::new(None), workers: Mutex::new(None) }
     }
 
-    /// Announces a worker; to be repeated well within [`ANNOUNCEMENT_TTL`]. Gives false, and
-    /// changes nothing, while somebody else's announcement under that id holds.
+    /// Announces a worker. Call it again well within [`ANNOUNCEMENT_TTL`]. Returns false, and
+    /// changes nothing, if another principal has an unexpired announcement with that ID.
     pub async fn announce(&self, announced: WorkerAnnouncement<'_>) -> Result<bool, EngineError> {
         let WorkerAnnouncement { worker, principal, queues, unsubscribed, handlers, load, .. } =
             announced;
@@ -186,8 +177,8 @@ impl WorkerRegistry {
         done
     }
 
-    /// Takes a worker's announcement back: its own principal's, or with `None` whoever's it is.
-    /// Gives false, and changes nothing, while somebody else's holds.
+    /// Withdraws a worker's announcement. Returns false, and changes nothing, if it is unexpired
+    /// and belongs to a principal other than `by`. `None` skips that check.
     pub async fn withdraw(
         &self,
         worker: &WorkerId,
@@ -218,7 +209,7 @@ impl WorkerRegistry {
         Ok(())
     }
 
-    /// Reads what a worker has announced, and the version of that.
+    /// Reads a worker's announcement and its version.
     async fn read_announcement(
         &self,
         worker: &WorkerId,
@@ -237,7 +228,8 @@ impl WorkerRegistry {
         self.engine.commit_raw(commit).await
     }
 
-    /// Gives the workers that live; may be seconds old. Those that died are cleaned up.
+    /// Returns the online workers, from a cache that may be seconds old. Removes expired
+    /// announcements.
     pub async fn workers(&self) -> Result<Vec<WorkerInfo>, EngineError> {
         if let Some(known) = self.cached(&self.workers) {
             return Ok(known);
@@ -255,7 +247,7 @@ impl WorkerRegistry {
                 match info {
                     Some(info) if info.expires_at > now => alive.push(info),
                     Some(_) | None => {
-                        self.remove(name, version).await?; // unless it is back meanwhile
+                        self.remove(name, version).await?; // no-op if it was just renewed
                     }
                 }
             }
@@ -273,7 +265,7 @@ impl WorkerRegistry {
             .map(|(_, v)| v.clone())
     }
 
-    /// Reads the workers anew when they are asked for next: this process knows of a change.
+    /// Invalidates the cached workers after a change by this process.
     fn forget_workers(&self) {
         *self.workers.lock().expect("no panic while held") = None;
     }
@@ -296,7 +288,8 @@ impl WorkerInfo {
         self.queues.contains(queue) && self.handlers.contains(handler)
     }
 
-    /// True while it stands and is somebody else's. One that names nobody is anyone's.
+    /// Returns whether the announcement is unexpired and belongs to another principal. One without
+    /// a principal can be changed by any caller.
     fn belongs_to_other(&self, by: &Principal, now: Time) -> bool {
         self.expires_at > now && self.principal.as_ref().is_some_and(|principal| principal != by)
     }
@@ -324,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_step_lacks_a_worker_or_a_free_one() {
+    fn wait_reason_distinguishes_missing_unsubscribed_and_busy_workers() {
         let (queue, handler) = (Queue::new("q").unwrap(), HandlerName::new("h").unwrap());
         let others = [worker("q", "other", None), worker("other", "h", Some((0, 1)))];
         let full = worker("q", "h", Some((4, 4)));
@@ -341,9 +334,9 @@ mod tests {
         assert_eq!(reason(&[&full]), Some(WaitReason::Concurrency));
         assert_eq!(reason(&[&full, &full]), Some(WaitReason::Concurrency));
         assert_eq!(reason(&[&full, &free]), None);
-        assert_eq!(reason(&[&silent, &full]), None, "it may have room");
+        assert_eq!(reason(&[&silent, &full]), None, "an unknown load counts as free");
         assert_eq!(reason(&[&cut_off]), Some(WaitReason::Unsubscribed));
-        assert_eq!(reason(&[&cut_off, &full]), Some(WaitReason::Concurrency), "one takes from it");
+        assert_eq!(reason(&[&cut_off, &full]), Some(WaitReason::Concurrency), "one is subscribed");
         assert_eq!(reason(&[&cut_off, &elsewhere]), None);
     }
 }

@@ -34,14 +34,12 @@ pub trait Worker: Send + Sync + 'static {
     fn subscription_checked(&self, _queue: &Queue, _is_subscribed: bool) {}
 }
 
-/// The identity and abilities of a worker that claims steps.
+/// The identity and capabilities of a worker that claims steps.
 #[derive(Clone, Debug)]
 pub struct Claimant {
-    /// The worker's ID.
     pub worker: WorkerId,
     /// The principal that it acts as.
     pub principal: Principal,
-    /// Its handlers.
     pub handlers: Arc<BTreeSet<HandlerName>>,
     /// How long its claims last without a heartbeat.
     pub length: Span,
@@ -71,7 +69,6 @@ impl Claimant {
 pub struct Assignment<'q> {
     /// The step's queue.
     pub queue: &'q Queue,
-    /// The attempt.
     pub claimed: Box<ClaimedAttempt>,
     /// When the claim was requested, on the local monotonic clock.
     pub requested_at: Duration,

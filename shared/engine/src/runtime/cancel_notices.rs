@@ -12,20 +12,20 @@ use standfast_domain::commit::stage::CancelNotice;
 use standfast_domain::ids::{StepId, TaskId};
 use tokio::sync::Notify;
 
-/// The attempts that somebody in this process waits for.
+/// Routes cancel notices to the listeners in this process.
 #[derive(Default)]
 pub struct CancelNoticeDispatcher(Mutex<BTreeMap<TaskId, Vec<CancelListenerEntry>>>);
 
 struct CancelListenerEntry {
-    /// The step and its attempt; `None` while it is not known which comes.
+    /// The step and attempt, or `None` while a chained claim has not determined them yet.
     at: Option<(StepId, u32)>,
     notify: Arc<Notify>,
 }
 
-/// What a message says: all attempts of a task, or one.
+/// The wire format of a notice. It covers one attempt, or all attempts of a task.
 #[derive(Debug, Serialize, Deserialize)]
 struct CancelMessage {
-    /// Why, for people who watch the broker.
+    /// The reason, for operators who inspect the broker.
     #[serde(default)]
     what: String,
     task: TaskId,
@@ -44,7 +44,7 @@ impl CancelMessage {
     }
 }
 
-/// Writes the message that tells all listeners to look at attempts.
+/// Encodes a notice for broadcast.
 pub(crate) fn message(notice: &CancelNotice) -> Bytes {
     let what = if notice.attempt.is_some() { "attempt_taken" } else { "task_ending" };
     let (step, attempt) = notice.attempt.clone().unzip();
@@ -53,11 +53,12 @@ pub(crate) fn message(notice: &CancelNotice) -> Bytes {
     Bytes::from(serde_json::to_vec(&word).expect("names and numbers are JSON"))
 }
 
-/// One attempt's place in the table, for as long as it lives.
+/// An attempt's registration for cancel notices. Dropping it unregisters the attempt.
 pub struct CancelListener<'r> {
     dispatcher: &'r CancelNoticeDispatcher,
     task: TaskId,
-    /// Told when it is to be looked now. What was said before the waiting began is kept.
+    /// Notified when the attempt may have been cancelled. A notice that arrives before the wait
+    /// starts is not lost.
     pub notify: Arc<Notify>,
 }
 
@@ -73,7 +74,7 @@ impl Drop for CancelListener<'_> {
 }
 
 impl CancelListener<'_> {
-    /// Says which attempt it has listened for.
+    /// Narrows the listener to one attempt.
     pub fn set_attempt(&self, step: &StepId, attempt: u32) {
         let mut table = self.dispatcher.lock();
         for listening in table.get_mut(&self.task).into_iter().flatten() {
@@ -85,14 +86,14 @@ impl CancelListener<'_> {
 }
 
 impl CancelNoticeDispatcher {
-    /// Begins to listen for an attempt. Called before it is claimed: a stop may come right after.
+    /// Registers a listener for an attempt. Call it before the claim, because a cancellation can
+    /// follow immediately.
     pub fn listen(&self, task: &TaskId, step: &StepId, attempt: u32) -> CancelListener<'_> {
         self.add(task, Some((step.clone(), attempt)))
     }
 
-    /// Begins to listen for an attempt that is claimed with another's outcome: which one it is,
-    /// [`CancelListener::set_attempt`] says afterwards. Until then it hears all that is said of the
-    /// task.
+    /// Registers a listener for a chained claim, whose attempt is not known yet. It receives all of
+    /// the task's notices until [`CancelListener::set_attempt`] is called.
     pub fn listen_for_next(&self, task: &TaskId) -> CancelListener<'_> {
         self.add(task, None)
     }
@@ -108,7 +109,7 @@ impl CancelNoticeDispatcher {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes what was said. Whoever says nothing wants everything looked at.
+    /// Notifies the listeners that a message matches. An empty body notifies all of them.
     pub(crate) fn dispatch(&self, body: &[u8]) {
         let table = self.lock();
         if body.is_empty() {
@@ -143,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_word_reaches_those_it_means_and_is_kept_until_they_look() {
+    fn a_notice_reaches_matching_listeners_and_is_kept_until_polled() {
         let recalls = CancelNoticeDispatcher::default();
         let (a, b) = (StepId::new("a").unwrap(), StepId::new("b").unwrap());
         let first = recalls.listen(&id(1), &a, 1);
@@ -163,11 +164,11 @@ mod tests {
             assert_eq!([&first, &second, &other].map(is_notified), expected, "{body}");
         }
         drop((first, second));
-        assert_eq!(recalls.lock().len(), 1, "a task without attempts here leaves the table");
+        assert_eq!(recalls.lock().len(), 1, "a task without listeners is removed");
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn encoded_notices_round_trip() {
         let recalls = CancelNoticeDispatcher::default();
         let step = StepId::new("a").unwrap();
         let (first, second) = (recalls.listen(&id(1), &step, 1), recalls.listen(&id(1), &step, 2));
@@ -188,16 +189,16 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_before_it_is_known_which_attempt_comes_is_kept() {
+    fn a_notice_before_the_attempt_is_known_is_kept() {
         let recalls = CancelNoticeDispatcher::default();
         let step = StepId::new("b").unwrap();
         let ahead = recalls.listen_for_next(&id(1));
         let word = |step| format!(r#"{{"task": "{}", "step": "{step}", "attempt": 1}}"#, id(1));
         recalls.dispatch(word("b").as_bytes());
         ahead.set_attempt(&step, 1);
-        assert!(is_notified(&ahead), "a stop may come between the claim and its answer");
+        assert!(is_notified(&ahead), "a notice can precede the claim's response");
         recalls.dispatch(word("c").as_bytes());
-        assert!(!is_notified(&ahead), "now it is known whom it means");
+        assert!(!is_notified(&ahead), "notices for other steps are now ignored");
         recalls.dispatch(word("b").as_bytes());
         assert!(is_notified(&ahead));
     }

@@ -3,11 +3,11 @@
 use crate::EngineError;
 use crate::ports::StoreError;
 
-/// How often a change begins anew before its caller is asked to come back.
+/// Maximum attempts before the change fails with `Unavailable`.
 const TRIES_MAX: usize = 32;
 
-/// Makes a change of its own reads until no other writer was faster. `change` reads, decides and
-/// commits; it gives `None` if a guard failed.
+/// Retries `change` until it commits without a conflict. `change` must read, decide and commit, and
+/// return `None` if a guard failed.
 pub async fn retry_on_conflict<T, E, F>(mut change: impl FnMut() -> F) -> Result<T, E>
 where
     E: From<EngineError>,
@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_change_begins_anew_until_it_applies_and_gives_up_in_the_end() {
+    async fn a_change_is_retried_until_it_applies_or_reaches_the_limit() {
         let mut tries = 0;
         let applied: Result<usize, EngineError> = retry_on_conflict(|| {
             tries += 1;

@@ -42,23 +42,23 @@ use crate::runtime::time::StoreClock;
 
 /// How long a publish may wait for the broker's confirms.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(10);
-/// The wait between two tries of the store.
+/// The delay between retries of a store call.
 const STORE_RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// Notices of changed tasks that a slow listener may fall behind; it then looks by itself.
+/// Change notices that are buffered for a slow listener. One that lags further rereads the store.
 const CHANGED_BUFFER: usize = 1_024;
 
-/// What follows a commit and is done outside of the lane.
+/// Follow-up work of a commit that runs outside the lane.
 #[derive(Debug)]
 pub(crate) enum DeferredWork {
-    /// Go on with ending the task, or clear its index entries.
+    /// Continue ending the task, or clear its index entries.
     Continue(TaskId),
     /// Wake workers for all ready steps of a task whose hold has ended.
     WakeReadySteps(TaskId),
-    /// Go on with the children of a step.
+    /// Advance the child tasks of a step.
     MoveChildren(TaskId, StepId),
-    /// Go on with the children of all steps of a task.
+    /// Advance the child tasks of all steps of a task.
     MoveAllChildren(TaskId),
-    /// Take in what children have told a task.
+    /// Process the notices that child tasks have left in a task's inbox.
     TakeNotices(TaskId),
     /// Wake steps that wait for a task's budget and did not fit into its waiting list.
     WakeOverflow(TaskId, Queue),
@@ -68,7 +68,7 @@ pub(crate) enum DeferredWork {
     WakeWaiter(LimitId, Ticket),
     /// Compare a limit's holders and woken steps with their tasks.
     CheckLimit(LimitId, Upkeep),
-    /// Pass on the singleton key of a task that has ended.
+    /// Release the singleton key of a task that has ended.
     ReleaseKey(TaskId),
 }
 
@@ -88,21 +88,21 @@ pub struct EngineCounters {
 }
 
 impl EngineCounters {
-    /// Gives commits tried, commits refused, wakes sent, wakes not confirmed.
+    /// Returns the counts of attempted commits, conflicts, sent wakes and unconfirmed wakes.
     pub fn read(&self) -> [u64; 4] {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         [read(&self.commits), read(&self.refused), read(&self.wakes), read(&self.wakes_failed)]
     }
 
-    /// Gives outgoing messages confirmed, tries that were not, and messages dropped since nobody
-    /// waits for them.
+    /// Returns the counts of confirmed outbox messages, unconfirmed sends, and messages dropped
+    /// because they have no recipient.
     pub fn read_outgoing(&self) -> [u64; 3] {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let unconfirmed = read(&self.outgoing_unconfirmed);
         [read(&self.outgoing_confirmed), unconfirmed, read(&self.outgoing_dropped)]
     }
 
-    /// Gives what attempts have cost whose outcomes came through here, in micro-dollars.
+    /// Returns the cost of the attempts whose outcomes this process stored, in microdollars.
     pub fn cost_usd_micros(&self) -> u64 {
         self.cost_usd_micros.load(Ordering::Relaxed)
     }
@@ -130,10 +130,10 @@ pub(crate) struct EngineCore {
     pub clock: Arc<dyn Clock>,
     ids: Arc<dyn RandomSource>,
     time: StoreClock,
-    /// Wakes that are not sent and confirmed yet.
+    /// The number of wakes that are still being published.
     pub pending_wakes: watch::Sender<usize>,
     deferred_work: mpsc::UnboundedSender<DeferredWork>,
-    /// Deferred work that is not done yet.
+    /// The number of deferred work items that have not finished.
     pub pending_work: watch::Sender<usize>,
     changed_tasks: broadcast::Sender<TaskId>,
     pub result_notices: ResultNotices,
@@ -141,11 +141,11 @@ pub(crate) struct EngineCore {
     pub limiter: Limiter,
     pub counters: EngineCounters,
     pub observers: Observers,
-    /// How the attempts ended that this process has stored.
+    /// The outcomes of the attempts that this process has stored.
     pub statistics: AttemptStatistics,
     pub durability: DurabilityCache,
     pub drivers: ActiveDrivers,
-    /// True if others are told what happens to tasks.
+    /// True if commits emit notifications for webhooks and event subscribers.
     pub notifies: AtomicBool,
     pub webhooks: Mutex<KnownWebhooks>,
 }
@@ -227,7 +227,7 @@ impl EngineCore {
     }
 
     pub fn notify_changed(&self, task: &TaskId) {
-        let _ = self.changed_tasks.send(task.clone()); // nobody may be listening
+        let _ = self.changed_tasks.send(task.clone()); // there may be no receivers
     }
 
     /// Marks a view's changes as stored, after the observers have seen them.
@@ -244,8 +244,8 @@ impl EngineCore {
         }
     }
 
-    /// Sends wakes beside what its caller does. One that is not confirmed is left to the sweep of
-    /// the ready index: the message only wakes, what is ready is in the store.
+    /// Publishes wakes in the background. The sweep of the ready index resends unconfirmed ones: a
+    /// wake is only a hint, and the store records which steps are ready.
     pub fn wake(self: &Arc<Self>, wakes: Vec<Wake>) {
         if wakes.is_empty() {
             return;
@@ -265,15 +265,15 @@ impl EngineCore {
         });
     }
 
-    /// Tells all workers at once. What is lost they learn by their next heartbeat.
+    /// Broadcasts cancel notices. A worker that misses one finds out with its next heartbeat.
     pub fn send_cancel_notices(&self, recalls: &[CancelNotice]) {
         recalls.iter().for_each(|notice| {
             self.broker.notify_listeners(Topic::Cancellations, cancel_notices::message(notice))
         });
     }
 
-    /// Leaves something to be done outside of the lane. What is lost with the process, the indexes
-    /// still name.
+    /// Queues work to run outside the lane. If the process crashes, sweeps recover it from the
+    /// indexes.
     pub fn defer(&self, work: DeferredWork) {
         self.pending_work.send_modify(|count| *count += 1);
         if self.deferred_work.send(work).is_err() {
@@ -281,7 +281,7 @@ impl EngineCore {
         }
     }
 
-    /// Loads, trying again for `patience` while the store does not answer.
+    /// Loads records, retrying for up to `patience` while the store is unavailable.
     pub async fn load(
         &self,
         loads: &[LoadRequest],
@@ -299,9 +299,9 @@ impl EngineCore {
         }
     }
 
-    /// Commits, trying again under the same ids for `patience` while the store does not
-    /// answer. What the outbox has to clear rides along. Only commits that the first try has
-    /// stored return records.
+    /// Commits, retrying with the same IDs for up to `patience` while the store is unavailable.
+    /// Pending outbox clears are piggybacked on the call. Records are returned only if the first
+    /// try succeeds.
     pub async fn commit(
         &self,
         commits: &[Commit],
@@ -314,7 +314,7 @@ impl EngineCore {
         }
     }
 
-    /// Commits with riders; gives the answers to the commits alone.
+    /// Commits together with outbox clears (`riders`), and returns only the results of `commits`.
     pub async fn commit_with_clears(
         &self,
         commits: &[Commit],
@@ -352,7 +352,8 @@ impl EngineCore {
                         observer.observe(Latency::Commit, duration);
                     }
                     if again {
-                        // They may have stood for a while: what they return may be newer.
+                        // An earlier try may have applied them, so the records may be from later
+                        // commits.
                         answers.iter_mut().for_each(|answer| answer.records.clear());
                     }
                     return Ok((now, answers));
@@ -382,8 +383,7 @@ impl EngineCore {
         }
     }
 
-    /// Publishes step messages and waits for their confirms; says of each whether the broker
-    /// has it.
+    /// Publishes step messages, and returns whether the broker confirmed each.
     pub async fn publish_steps(&self, wakes: &[Wake]) -> Vec<bool> {
         let messages = wakes.iter().map(step_message).collect();
         let results = self.broker.publish(messages, PUBLISH_TIMEOUT).await;
@@ -396,12 +396,12 @@ impl EngineCore {
     }
 }
 
-/// Writes the message that wakes a worker for a step.
+/// Builds the message that wakes a worker for a step.
 fn step_message(wake: &Wake) -> BrokerMessage {
     let (task, step, epoch, attempt) = (&wake.task, &wake.step, wake.epoch, wake.attempt);
     let (task, step) = (task.as_str(), step.as_str());
     let (epoch, attempt) = (&*epoch.to_string(), &*attempt.to_string());
-    // Names need no escapes, and this is written once a step.
+    // Concatenated for speed, because this runs for every step. The names need no escaping.
     let body = [
         r#"{"task":""#,
         task,

@@ -8,9 +8,9 @@ pub const COMPILED: bool = cfg!(debug_assertions);
 
 /// All points, in the order in which a task passes them.
 ///
-/// `before` is before the commit, `stored` after it and before anyone is woken, `woken` after
-/// that and before the answer. Of `send`, `before` is before anything leaves, `sent` when it has
-/// left and its answer is not there or not read, `answered` before anybody is told of the answer.
+/// `before` is before the commit, `stored` is after it and before any wake, and `woken` is after
+/// the wakes and before the response. For `send`, `before` is before the request is sent, `sent` is
+/// before its response is read, and `answered` is before that response is reported.
 #[cfg(debug_assertions)]
 pub const POINTS: [&str; 33] = [
     "schedule.submitted",
@@ -48,7 +48,7 @@ pub const POINTS: [&str; 33] = [
     "purge.stored",
 ];
 
-/// Passes a point; ends the process if that is what a test asked for.
+/// Kills the process if `STANDFAST_CRASH` selects this pass of the point.
 #[cfg(debug_assertions)]
 pub fn point(name: &'static str) {
     armed::pass(name);
@@ -68,7 +68,7 @@ mod armed {
 
     use super::POINTS;
 
-    /// The point that is armed, and how often it may still be passed, this time included.
+    /// The selected point, and the passes that remain up to and including the fatal one.
     struct ArmedCrashPoint {
         name: String,
         left: AtomicU64,
@@ -81,7 +81,7 @@ mod armed {
         let armed = ARMED.get_or_init(|| std::env::var("STANDFAST_CRASH").ok().map(read));
         let Some(armed) = armed.as_ref().filter(|armed| armed.name == name) else { return };
         if armed.left.fetch_sub(1, Ordering::SeqCst) == 1 {
-            let _ = kill_process(getpid(), Signal::KILL); // nothing can refuse it
+            let _ = kill_process(getpid(), Signal::KILL); // SIGKILL cannot be caught
             loop {
                 std::thread::park();
             }

@@ -18,19 +18,19 @@ use standfast_domain::time::{Span, Time};
 use crate::ports::{BATCH_MAX, StoreError};
 use crate::{Engine, EngineError, retry_on_conflict};
 
-/// How long a body keeps its place without a task: far longer than writing takes.
+/// How long a reservation lasts if no task is created. Writing the records takes far less time.
 const RESERVATION_TTL: Span = Span::from_secs(60);
 
-/// Bytes of records that one commit writes ahead.
+/// Maximum bytes of records per prewrite commit.
 const PART_BYTES_MAX: usize = 1024 * 1024;
 
-/// What stands in the place of a task that is not created yet.
+/// The result of reserving a task ID.
 enum TaskReservation {
-    /// This body's claim, under this version.
+    /// Reserved for this request body, with this version.
     Own(CommitId),
-    /// Another body's claim, made at this time.
+    /// Reserved for another request body at this time.
     Other(Time),
-    /// The task is born; the submission itself finds out whether it is the same.
+    /// The task already exists. The submit command checks whether its body matches.
     Created,
 }
 
@@ -58,7 +58,7 @@ pub(crate) async fn prewrite_records(
     .await
 }
 
-/// Gives the records of the creation; those that its commit does not carry.
+/// Returns the records to prewrite: those that the creating commit does not carry.
 async fn plan_records(
     engine: &Engine,
     task: &TaskId,
@@ -71,7 +71,7 @@ async fn plan_records(
         actor: submission.submitted_by.clone(),
         room: BATCH_MAX,
     };
-    // Whether the tasks above a child are open is asked when it is created.
+    // Whether a child's ancestors are open is checked later, when it is created.
     let submission = Submission { parent: None, ..submission.clone() };
     let command = Command::Submit(Box::new(submission));
     match decide(&view, &command, &given) {
@@ -81,7 +81,7 @@ async fn plan_records(
             Ok(ahead.collect())
         }
         Err(DecideError::Rejected(refusal)) => Err(refusal.into()),
-        Err(DecideError::MissingRecords(_)) => Ok(Vec::new()), // an unborn view knows everything
+        Err(DecideError::MissingRecords(_)) => Ok(Vec::new()), // a new task needs no records
     }
 }
 
@@ -124,7 +124,8 @@ async fn reserve_task(
     })
 }
 
-/// Cuts records into parts that a commit holds, and none of which is large unless one record is.
+/// Splits records into commit-sized parts. A part exceeds [`PART_BYTES_MAX`] only if a single
+/// record does.
 fn parts(payloads: &[(Key, Record)]) -> Vec<Vec<(String, Vec<u8>)>> {
     let (mut parts, mut bytes) = (vec![Vec::new()], 0);
     for (key, record) in payloads {
@@ -140,7 +141,7 @@ fn parts(payloads: &[(Key, Record)]) -> Vec<Vec<(String, Vec<u8>)>> {
     parts
 }
 
-/// Writes the records in parts; false if the place was taken by another body, or the task born.
+/// Writes the records in parts. Returns false if the reservation was lost or the task now exists.
 async fn write_records(
     engine: &Engine,
     task: &TaskId,

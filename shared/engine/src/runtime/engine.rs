@@ -39,12 +39,12 @@ use crate::runtime::lane::{self, CommandRequest, ExecutionResult, LaneMessage};
 use crate::runtime::result_notices::ResultWatch;
 use crate::{EngineError, StoreMonitor};
 
-/// Lanes of a process: a few, so that each has many commands to put into one commit.
+/// Lanes per process. There are few, so that each can batch many commands into one store call.
 const LANES: usize = 4;
-/// Payload records that a creation may carry in its own commit; more are written ahead.
+/// Maximum payload records in a task's creating commit. Larger plans are prewritten.
 const CREATION_RECORDS_MAX: usize = 150;
 
-/// Loads, decides, commits, and sends what follows. Cheap to clone.
+/// Loads records, decides commands, commits and publishes the resulting messages. Cheap to clone.
 #[derive(Clone)]
 pub struct Engine {
     pub(crate) core: Arc<EngineCore>,
@@ -60,7 +60,7 @@ struct EngineState {
     key_locks: singletons::KeyLocks,
 }
 
-/// An engine for its own tasks: it ends with the last [`Engine`].
+/// A weak handle for background tasks, so that they end when the last [`Engine`] is dropped.
 struct WeakEngine {
     core: Weak<EngineCore>,
     shared: Arc<EngineState>,
@@ -91,8 +91,8 @@ impl Engine {
         engine
     }
 
-    /// Carries out a command on a task; `wants` names records to give back with the answer.
-    /// An `Unavailable` store leaves the outcome unknown: asking again is always right.
+    /// Executes a command on a task, and returns the records in `wants` with the result. After
+    /// `Unavailable`, the outcome is unknown, and retrying is always safe.
     pub async fn execute(
         &self,
         task: &TaskId,
@@ -116,7 +116,7 @@ impl Engine {
         }
     }
 
-    /// Carries out a command, and claims a step that it releases for a worker who stays.
+    /// Executes a command. With `stay`, it also claims a step that the command releases.
     pub(crate) async fn execute_with_chained_claim(
         &self,
         task: &TaskId,
@@ -154,13 +154,13 @@ impl Engine {
         &self.lanes[sum % self.lanes.len()]
     }
 
-    /// Accepts a task; gives its id and whether it is new.
+    /// Submits a task, and returns its ID and whether it was newly created.
     pub async fn submit(&self, submission: Submission) -> Result<(TaskId, bool), EngineError> {
         let submitted = self.submit_and_read(submission, Vec::new()).await?;
         Ok((submitted.records.task().clone(), submitted.changed))
     }
 
-    /// Accepts a task and returns some of its records, without another round trip.
+    /// Submits a task and returns some of its records, without another round trip.
     pub async fn submit_and_read(
         &self,
         submission: Submission,
@@ -176,7 +176,8 @@ impl Engine {
         self.create(&task, submission, by, wants).await
     }
 
-    /// Gives the id of a task that somebody submits: always the same one under a key.
+    /// Returns the ID for a submission: derived from the idempotency key if there is one, else
+    /// random.
     pub fn new_task(&self, by: &Principal, key: Option<&str>) -> TaskId {
         match key {
             Some(key) => TaskId::keyed(by, key),
@@ -184,7 +185,7 @@ impl Engine {
         }
     }
 
-    /// Refuses a submission that this installation cannot take now, and declares its queues.
+    /// Rejects a submission that the installation cannot accept now, and declares its queues.
     pub(crate) async fn prepare(&self, submission: &Submission) -> Result<(), EngineError> {
         self.check_durability(submission).await?;
         if !submission.outgoing.is_empty() {
@@ -194,7 +195,7 @@ impl Engine {
         self.register_queues_of(&submission.plan.finally).await
     }
 
-    /// Creates a task under an id, unless it exists.
+    /// Creates a task with the given ID, unless it exists.
     pub(crate) async fn create(
         &self,
         task: &TaskId,
@@ -212,7 +213,7 @@ impl Engine {
         self.execute(task, command, actor, wants).await
     }
 
-    /// Gives the store's time, asking it if it has never answered.
+    /// Returns the store's time. It queries the store only if no time has been observed yet.
     pub async fn now(&self) -> Result<Time, EngineError> {
         if let Some(now) = self.core.now() {
             return Ok(now);
@@ -226,32 +227,31 @@ impl Engine {
         &self.core
     }
 
-    /// Gives 16 random bytes.
+    /// Returns 16 random bytes.
     pub fn random(&self) -> [u8; 16] {
         self.core.random()
     }
 
-    /// Gives the local clock.
+    /// Returns the local monotonic clock.
     pub fn clock(&self) -> &dyn Clock {
         self.core.clock()
     }
 
-    /// Gives the store, for reads and for what no task owns.
+    /// Returns the store, for reads and for data that belongs to no task.
     pub fn store(&self) -> &dyn Store {
         &*self.core.store
     }
 
-    /// Says how the store stands with this process.
+    /// Returns the store's health as this process has observed it.
     pub fn store_monitor(&self) -> &StoreMonitor {
         &self.core.store_monitor
     }
 
-    /// Gives the broker.
     pub fn broker(&self) -> &dyn Broker {
         &*self.core.broker
     }
 
-    /// Gives counts for metrics.
+    /// Returns the counters for metrics.
     pub fn counters(&self) -> &EngineCounters {
         &self.core.counters
     }
@@ -261,7 +261,7 @@ impl Engine {
         self.core.result_notices.watch(tasks)
     }
 
-    /// Hears of tasks that this process has changed.
+    /// Subscribes to the IDs of tasks that this process changes.
     pub fn subscribe_changes(&self) -> broadcast::Receiver<TaskId> {
         self.core.subscribe_changes()
     }

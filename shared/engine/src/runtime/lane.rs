@@ -43,23 +43,23 @@ use crate::runtime::core::{DeferredWork, EngineCore};
 use crate::runtime::outbox;
 use crate::runtime::resolve::BatchEvaluator;
 
-/// Commands that one round takes: enough to fill a script call, few enough to answer soon.
+/// Maximum commands per round: enough to fill a script call, and few enough to keep latency low.
 const ROUND_MAX: usize = 128;
-/// How often a batch may be refused by the store before its commands are answered with that:
-/// each time another process has made progress.
+/// Maximum conflicts of a batch before its commands fail. Each conflict means that another process
+/// has made progress.
 const CONFLICTS_MAX: u32 = 64;
-/// The shortest wait of a contended task; doubled with each refusal.
+/// The base delay of a contended task. It doubles with each conflict.
 const CONTENTION_WAIT: Duration = Duration::from_millis(2);
-/// How often that wait is doubled at most.
+/// The maximum number of times that the delay doubles.
 const CONTENTION_LEVEL_MAX: u32 = 5;
-/// Commits without a refusal after which the wait is halved.
+/// Commits without a conflict after which the delay is halved.
 const CALM_COMMITS_MIN: u32 = 6;
-/// Loads that one batch may need: the longest chain of records that name each other.
+/// Maximum loads per batch, which bounds the longest chain of records that refer to each other.
 const LOADS_MAX: u32 = 2_000;
-/// How long a lane goes on trying when the store does not answer.
+/// How long a lane retries while the store is unavailable.
 const STORE_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// One command on its way.
+/// A command that is queued for a lane.
 pub(crate) struct CommandRequest {
     pub task: TaskId,
     pub command: Command,
@@ -69,24 +69,22 @@ pub(crate) struct CommandRequest {
     pub reply: Option<oneshot::Sender<Result<ExecutionResult, EngineError>>>,
 }
 
-/// What a command came to.
+/// The result of a command.
 #[derive(Clone, Debug)]
 pub struct ExecutionResult {
     /// The store's time.
     pub now: Time,
-    /// True if this command changed something; false if it was so already.
+    /// False if the command was a no-op.
     pub changed: bool,
-    /// The records that were asked for, as they are now.
+    /// The requested records, in their state after the command.
     pub records: View,
-    /// The step that the worker stays with; its records are among them.
+    /// The step that a chained claim has claimed. Its records are included in `records`.
     pub chained_step: Option<StepId>,
 }
 
-/// What a lane is told.
 pub(crate) enum LaneMessage {
-    /// A command has come.
     Execute(Box<CommandRequest>),
-    /// A contended task has waited long enough.
+    /// A contended task's delay has elapsed.
     Unpark(TaskId),
 }
 
@@ -96,7 +94,7 @@ pub(crate) fn start(core: Arc<EngineCore>) -> mpsc::UnboundedSender<LaneMessage>
     sender
 }
 
-/// A fault of ours in the commands of one task must not leave all others of its lane without one.
+/// Restarts the lane after a panic, so that a bug in one task's commands does not stop the others.
 async fn run_with_restart(
     core: Arc<EngineCore>,
     unpark: mpsc::WeakUnboundedSender<LaneMessage>,
@@ -142,21 +140,21 @@ struct Lane {
 /// The commands of one task in one round.
 struct TaskBatch {
     task: TaskId,
-    /// In a box: a batch is moved often.
+    /// Boxed, because a batch is moved often.
     view: Box<View>,
     /// The store's generation when the view was first loaded.
     generation: u64,
-    /// Bytes of the large records that went into it.
+    /// Bytes of the large records that were loaded into or written from the view.
     large_bytes: usize,
     requests: Vec<CommandRequest>,
-    /// What the last commit had no room for.
+    /// Follow-ups that did not fit into the last commit.
     remaining: Vec<FollowUp>,
-    /// False while answers rest on records from before the commands came.
+    /// False while decisions are based on records that were cached before the commands arrived.
     is_fresh: bool,
     contention: Contention,
     conflicts: u32,
     loads: u32,
-    /// Records that its next commit may change.
+    /// The maximum number of records that the next commit may change.
     changes_max: usize,
 }
 
@@ -190,7 +188,7 @@ impl Lane {
                 LaneMessage::Execute(request) => *request,
                 LaneMessage::Unpark(task) => {
                     if let Some(mut batch) = self.parked.remove(&task) {
-                        batch.view.forget_mutable(); // others have changed it meanwhile
+                        batch.view.forget_mutable(); // other processes have changed the task
                         batch.is_fresh = true;
                         places.insert(task, batches.len());
                         batches.push(batch);
@@ -246,7 +244,7 @@ impl Lane {
         }
     }
 
-    /// Lets the commands of a contended task gather for a while.
+    /// Delays a contended task's batch, so that more commands can join it.
     fn park(&mut self, batch: TaskBatch) {
         let random = u32::from(self.core.random()[0]);
         let wait = CONTENTION_WAIT * (1 << batch.contention.level) * (128 + random) / 256;
@@ -260,8 +258,8 @@ impl Lane {
         });
     }
 
-    /// Loads and decides until each batch has something to store or has been answered; gives
-    /// those to store.
+    /// Loads records and decides until each batch either has a commit or has been replied to.
+    /// Returns the batches with a commit.
     async fn decide_all(&mut self, batches: Vec<TaskBatch>) -> Vec<(TaskBatch, Box<DecidedBatch>)> {
         let mut ready = Vec::with_capacity(batches.len());
         let mut open = batches;
@@ -316,7 +314,7 @@ impl Lane {
         let decided = decide_batch(&mut batch.view, &asked, &batch.remaining, &context)?;
         let doubtful = decided.changed.iter().any(|acted| !acted);
         if doubtful && !batch.is_fresh {
-            // A refusal, or finding that all is done already, counts only on fresh records.
+            // A rejection or no-op is final only if it was decided on fresh records.
             batch.view.commit_refused();
             batch.is_fresh = true;
             return self.decide_one(batch);
@@ -324,7 +322,7 @@ impl Lane {
         Ok(decided)
     }
 
-    /// Loads what batches lack; gives those for which that went well.
+    /// Loads the missing records of batches. Returns the batches that loaded, and fails the others.
     async fn load(&mut self, missing: Vec<(TaskBatch, Vec<Key>)>) -> Vec<TaskBatch> {
         if missing.is_empty() {
             return Vec::new();
@@ -335,7 +333,7 @@ impl Lane {
                 keys.into_iter().partition(|key| key.foreign_scope().is_some());
             wanted.extend(others.into_iter().map(|key| (batches.len(), vec![key])));
             for keys in own.chunks(BATCH_MAX - 1) {
-                // The header comes first in every load, to tell whether it has changed since.
+                // Every load starts with the header, to detect whether the task has changed.
                 let others = keys.iter().filter(|key| **key != Key::Header).cloned();
                 let keys: Vec<Key> = std::iter::once(Key::Header).chain(others).collect();
                 wanted.push((batches.len(), keys));
@@ -370,7 +368,7 @@ impl Lane {
                 batch.large_bytes +=
                     stored.as_ref().map_or(0, |record| large_record_bytes(record.bytes.len()));
                 if key == Key::Header && known && version != known_header {
-                    batch.view.forget_mutable(); // a view is of one header version
+                    batch.view.forget_mutable(); // a view reflects one header version
                 }
                 match stored.map(|record| Record::decode(&key, &record.bytes)).transpose() {
                     Ok(record) => batch.view.load(key, record, version),
@@ -393,7 +391,7 @@ impl Lane {
         batches
     }
 
-    /// Stores what was decided; gives the batches that have more to do at once.
+    /// Commits the decided batches, and returns those that need another round immediately.
     async fn commit_all(&mut self, ready: Vec<(TaskBatch, Box<DecidedBatch>)>) -> Vec<TaskBatch> {
         let mut more = Vec::new();
         let mut rest = ready.into_iter().peekable();
@@ -458,7 +456,7 @@ impl Lane {
                     answer.records,
                 );
                 for (id, _) in &staged.outgoing {
-                    batch.view.forget(&Key::Outgoing(id.clone())); // it is cleared without us
+                    batch.view.forget(&Key::Outgoing(id.clone())); // the outbox sender clears it
                 }
                 self.core.queue_outgoing(&batch.task, staged.commit.id, staged.outgoing);
                 self.core.send_cancel_notices(&staged.cancel_notices);
@@ -482,7 +480,7 @@ impl Lane {
             }
             decided.now = now;
             batch.remaining = std::mem::take(&mut decided.remaining);
-            // that is what was just settled
+            // The commit has just handled this follow-up.
             batch.remaining.retain(|todo| *todo != FollowUp::AdvanceEnding);
             if batch.remaining.is_empty() && batch.requests.len() == decided.results.len() {
                 self.answer(&mut batch, decided);
@@ -506,8 +504,8 @@ impl Lane {
         None
     }
 
-    /// Decides what a refused batch does. One that rested on records from an earlier round is
-    /// tried again at once on fresh ones; one that did not is contended and waits.
+    /// Handles a commit conflict. A batch that was decided on cached records is retried immediately
+    /// on fresh ones. Otherwise the task is contended, and the batch is parked.
     fn handle_conflict(&mut self, mut batch: TaskBatch) -> Option<TaskBatch> {
         self.core.count_refused();
         batch.view.commit_refused();
@@ -526,7 +524,7 @@ impl Lane {
         None
     }
 
-    /// Answers all commands of a batch and keeps its view.
+    /// Replies to all commands of a batch, and caches its view unless the task has ended.
     fn answer(&mut self, batch: &mut TaskBatch, decided: Box<DecidedBatch>) {
         reply(batch, decided);
         let ended = batch.view.header().is_ok_and(|header| header.state.is_final());
@@ -546,8 +544,8 @@ fn creates_new_task(command: &Command) -> bool {
     matches!(command, Command::Submit(submission) if !submission.prewritten)
 }
 
-/// Takes in the records that a commit has given back. One that cannot be read is left to the load
-/// of whoever needs it, which says so.
+/// Loads the records that a commit returned into the view. An undecodable record is skipped, and
+/// the next load that needs it reports the error.
 fn load_returned_records(
     batch: &mut TaskBatch,
     keys: Vec<Key>,

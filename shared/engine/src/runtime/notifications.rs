@@ -5,20 +5,20 @@ use standfast_domain::ids::TaskId;
 use standfast_domain::state::notification::Notification;
 use standfast_domain::time::Time;
 
-/// What the type of each begins with.
+/// The prefix of every event's `type`.
 const TYPE_PREFIX: &str = "dev.standfast";
 
-/// Gives the id of a notification: the same however often it is sent.
+/// Returns a notification's ID, which is stable across retries.
 pub(crate) fn id(task: &TaskId, notification: &Notification) -> String {
     format!("{task}/{}", notification.sequence)
 }
 
-/// Gives the routing key: what has happened, then the kind of the task.
+/// Returns the routing key, `OCCURRENCE.KIND`, where `KIND` is the task's kind.
 pub(crate) fn routing_key(notification: &Notification) -> String {
     format!("{}.{}", notification.occurrence.as_str(), notification.kind)
 }
 
-/// Writes the event.
+/// Builds the CloudEvent of a notification.
 pub(crate) fn cloud_event(task: &TaskId, notification: &Notification) -> Value {
     let mut data = Map::from_iter([
         ("task".to_owned(), json!(task)),

@@ -54,19 +54,14 @@ pub enum AttributeValue {
 /// A finished task, step or attempt. It contains no inputs, outputs or error messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FinishedSpan {
-    /// Its trace and ID.
     pub context: SpanContext,
     /// Its parent in the same trace.
     pub parent: Option<SpanContext>,
     /// The span in another trace that caused it.
     pub link: Option<SpanContext>,
-    /// Its name.
     pub name: String,
-    /// When it started.
     pub start: Time,
-    /// When it ended.
     pub end: Time,
-    /// Its attributes.
     pub attributes: Vec<(&'static str, AttributeValue)>,
     /// If it failed, the exception type or failure class.
     pub error: Option<String>,

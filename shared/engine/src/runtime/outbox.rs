@@ -23,34 +23,31 @@ use crate::ports::{BATCH_MAX, BrokerMessage, MessageDestination, StoreError};
 use crate::runtime::notifications;
 use crate::{Engine, EngineError};
 
-/// Messages that may wait in the outbox of an installation. Each is about a kilobyte, so this is
-/// some ten megabytes of the store; the sweeps send as many within two minutes.
+/// Maximum messages in an installation's outbox. Each is about a kilobyte, so they use about ten
+/// megabytes of the store, and the sweeps can send them within two minutes.
 pub const OUTBOX_MAX: u64 = 10_000;
-/// How old an entry must be before the sweep sends it again: whoever committed has given up by
-/// then.
+/// The age at which the sweep resends an entry. By then, the committing process has timed out.
 pub const RESEND_AFTER: Span = Span::from_secs(10);
-/// Hex digits of a message's id within its task: 128 bits.
+/// Hex digits of a message's ID within its task: 128 bits.
 const ID_CHARS: usize = 32;
 
-/// A message that is to arrive, in the form that is stored.
+/// The stored form of a message that must be delivered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutgoingMessage {
-    /// Where it goes.
     pub to: Recipient,
-    /// The same on every repeat, so that a receiver may tell.
+    /// Stable across retries, so that receivers can deduplicate.
     pub message_id: String,
-    /// Copied from the request that this answers.
+    /// Copied from the request that this message replies to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub correlation_id: Option<String>,
-    /// The body.
     pub body: Value,
 }
 
-/// What an entry of the outbox holds.
+/// The content of an outbox entry.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(untagged)]
 pub(crate) enum StoredPromise {
-    /// What has happened to the task, for whoever wants to be told.
+    /// A task event, for webhooks and event subscribers.
     Notification { notification: Box<Notification> },
     /// A message to one recipient.
     Message(OutgoingMessage),
@@ -59,7 +56,6 @@ pub(crate) enum StoredPromise {
 }
 
 impl StoredPromise {
-    /// Gives the notification, if it is one.
     pub fn notification(&self) -> Option<&Notification> {
         match self {
             Self::Notification { notification } => Some(notification),
@@ -100,19 +96,20 @@ pub enum Recipient {
 }
 
 impl OutgoingMessage {
-    /// Gives its id within a task: a digest, since a message id may hold anything.
+    /// Returns the entry's ID within its task. It is a digest, because a message ID can contain any
+    /// characters.
     pub fn id(&self) -> String {
         let mut id = hex::encode(Sha256::digest(self.message_id.as_bytes()));
         id.truncate(ID_CHARS);
         id
     }
 
-    /// Gives what a submission carries for it.
+    /// Returns the outbox entry to include in a submission: its ID and JSON.
     pub fn entry(&self) -> (String, Value) {
         (self.id(), serde_json::to_value(self).expect("plain data"))
     }
 
-    /// Gives the message for the broker.
+    /// Converts it to a broker message.
     pub fn message(self) -> BrokerMessage {
         let Recipient::Reply(queue) = self.to;
         BrokerMessage {
@@ -130,30 +127,31 @@ impl OutgoingMessage {
 pub(crate) struct OutboxEntry {
     pub task: TaskId,
     pub id: String,
-    /// The commit that wrote it; what clears it demands that it is still the same.
+    /// The commit that wrote the entry. Clearing it is guarded by this version.
     pub version: CommitId,
     pub outgoing: Outgoing,
 }
 
-/// What became of entries that were sent.
+/// The outcomes of sending outbox entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OutboxSummary {
-    /// The broker has them.
+    /// Confirmed by the broker.
     pub confirmed: usize,
-    /// Nobody receives there any more; they are given up.
+    /// Discarded, because their recipient no longer exists.
     pub dropped: usize,
-    /// It is not known that they arrived; the sweep sends them again.
+    /// Not confirmed. The sweep resends them.
     pub unconfirmed: usize,
 }
 
 /// The outbox of one process.
 pub(crate) struct Outbox {
     pub sending: mpsc::UnboundedSender<OutboxEntry>,
-    /// What clears entries that were sent, until a call of the store takes it along.
+    /// Commits that clear sent entries, waiting to be piggybacked on a store call.
     pub pending_clears: Mutex<Vec<Commit>>,
     /// Messages that are being sent.
     pub in_flight: watch::Sender<usize>,
-    /// How many entries all outboxes have, and when that was counted.
+    /// The monotonic time of the last count, and the number of entries in the installation's
+    /// outbox.
     pub count_cache: Mutex<Option<(Duration, u64)>>,
     /// Returns the engine that reads results, without keeping it alive.
     engine: OnceLock<Box<dyn Fn() -> Option<Engine> + Send + Sync>>,
@@ -185,7 +183,7 @@ impl Outbox {
         engine.ok_or_else(|| StoreError::Unavailable("the engine is shutting down".to_owned()))
     }
 
-    /// Takes what may ride on a call of the store that carries `commits`.
+    /// Takes as many pending clears as fit into a store call alongside `commits`.
     pub fn take_clears(&self, commits: &[Commit]) -> Vec<Commit> {
         let mut waiting = self.pending_clears.lock().expect("no panic while held");
         if waiting.is_empty() {
@@ -203,13 +201,13 @@ impl Outbox {
         waiting.drain(..count).collect()
     }
 
-    /// Takes riders back whose call found no answer.
+    /// Requeues clears after their store call has failed.
     pub fn restore_clears(&self, riders: Vec<Commit>) {
         self.pending_clears.lock().expect("no panic while held").extend(riders);
     }
 }
 
-/// Counts what a commit asks of the store: records, events and index entries.
+/// Returns a commit's size for batching: the number of its records, events and index entries.
 pub(crate) fn weight(commit: &Commit) -> usize {
     commit.writes.len() + commit.events.len() + commit.indexes.len()
 }

@@ -32,17 +32,18 @@ mod context;
 mod limits;
 mod reads;
 
-/// Where the input of an effect's check stands within its step.
+/// The path of an effect check's input within its step.
 const CHECK_WITH: &str = "effect/check/with";
-/// Where what people are told stands within its step.
+/// The path of the approval request within its step.
 const CARD: &str = "approval";
-/// Bytes of what people are told, templates resolved: more than a few pages nobody reads.
+/// Maximum bytes of an approval request after templates are resolved. Approvers will not read more
+/// than a few pages.
 const CARD_BYTES_MAX: usize = 32 * 1024;
 
 /// The handlers that substitute secrets. All others receive their input as it was evaluated.
 pub(crate) const SECRET_HANDLERS: [&str; 2] = ["exec", "http"];
 
-/// All values of `steps.ID.status`; [`status_word`] gives them.
+/// All values of `steps.ID.status`, as [`status_word`] returns them.
 pub(crate) const STATUS_WORDS: [&str; 7] =
     ["succeeded", "failed", "skipped", "pending", "ready", "retrying", "held"];
 /// The fields of `failure`.
@@ -52,7 +53,7 @@ pub(crate) const EACH_FIELDS: [&str; 2] = ["value", "index"];
 /// The fields of `effect`.
 pub(crate) const EFFECT_FIELDS: [&str; 4] = ["receipt", "key", "name", "generation"];
 
-/// Evaluates with the expressions of plans.
+/// Evaluates the CEL expressions and templates of plans.
 pub(crate) struct ExpressionEvaluator;
 
 impl Evaluator for ExpressionEvaluator {
@@ -86,7 +87,7 @@ impl Evaluator for ExpressionEvaluator {
     }
 }
 
-/// Evaluates a step that is about to be released. A step that will not be is not evaluated.
+/// Evaluates a step that is about to be released. Other steps are not evaluated.
 fn resolve_step(view: &View, step: &StepId, now: Time) -> Result<Resolution, DecideError> {
     let Some(definition) = to_resolve(view, step)? else {
         return Ok(Resolution::Run { with: None, check: None, card: None });
@@ -112,7 +113,7 @@ fn resolve_step(view: &View, step: &StepId, now: Time) -> Result<Resolution, Dec
     evaluate(view, definition, now)
 }
 
-/// Counts the tasks of a step; `resolved` is its input if templates were resolved.
+/// Counts a step's child tasks. `resolved` is its input if templates were resolved.
 fn children(with: &Value, resolved: Option<Value>) -> Resolution {
     match ChildrenInput::read(with) {
         Ok(input) => Resolution::Children { with: resolved, count: input.count() },
@@ -202,7 +203,7 @@ fn evaluate(view: &View, definition: &Definition, now: Time) -> Result<Resolutio
     })
 }
 
-/// Reads what a step's expressions refer to, including the effect that it undoes.
+/// Loads the values that a step's expressions refer to, including the effect that it undoes.
 fn step_context(
     view: &View,
     definition: &Definition,
@@ -214,7 +215,7 @@ fn step_context(
     Ok(context.and_then(|context| Ok(EvaluationContext { effect: effect?, ..context })))
 }
 
-/// Gives the input that a person has given before the step started: it holds no templates.
+/// Returns the input that an approver or operator set before the step started. It has no templates.
 fn given_input(view: &View, step: &StepId) -> Result<Option<Value>, DecideError> {
     let Some(number) = view.step(step)?.amended.as_ref().map(|given| given.number) else {
         return Ok(None);
@@ -225,7 +226,7 @@ fn given_input(view: &View, step: &StepId) -> Result<Option<Value>, DecideError>
     })
 }
 
-/// Gives what the input of an undo may read of the effect that it undoes.
+/// Returns the `effect` value of an undo's templates, which describes the effect being undone.
 fn undone_effect(view: &View, of: &UndoOf) -> Result<Result<Value, String>, DecideError> {
     let (step, name) = (of.step.clone(), of.name.clone());
     let key = match of.output_round {
@@ -250,7 +251,8 @@ fn undone_effect(view: &View, of: &UndoOf) -> Result<Result<Value, String>, Deci
     })))
 }
 
-/// Resolves what people are told; `None` if it holds no template.
+/// Resolves the approval request's content and the effect's labels. Returns `None` if they have no
+/// templates.
 fn resolve_card(plan: &StepPlan, context: &EvaluationContext) -> Result<Option<Value>, String> {
     let own = plan.ask().map_or(&Value::Null, |ask| &ask.card);
     let mut card = resolve_input("approval", own, CARD, context)?;
@@ -265,13 +267,13 @@ fn resolve_card(plan: &StepPlan, context: &EvaluationContext) -> Result<Option<V
     }
 }
 
-/// Says what is wrong with the schema of an answer.
+/// Returns the error in an input request's schema, if any.
 fn input_fault(with: &Value) -> Option<String> {
     let fault = schema_fault(with.get("schema")?)?;
     Some(format!("with/schema: {fault}"))
 }
 
-/// Resolves an input; `None` if it holds no template.
+/// Resolves an input. Returns `None` if it has no templates.
 fn resolve_input(
     handler: &str,
     input: &Value,
@@ -286,7 +288,7 @@ fn resolve_input(
     resolved.map_err(|(pointer, fault)| format!("{pointer}: {}", fault.message))
 }
 
-/// Checks completion: required artifacts, then `complete_when`. Gives the check that fails.
+/// Runs the completion checks: required artifacts, then `complete_when`. Returns the first failure.
 fn completion_fault(view: &View) -> Result<Option<String>, DecideError> {
     let meta = view.meta()?;
     let named = || meta.artifacts.iter().filter_map(|name| name.split_once('/'));
@@ -333,7 +335,7 @@ fn task_output(view: &View, template: &Value) -> Result<Result<Payload, String>,
         .map_err(|(pointer, error)| format!("`{pointer}`: {}", error.message)))
 }
 
-/// Gives the value of `failure` in a redone round.
+/// Returns the value of `failure` in a round that a failure has opened.
 pub fn failure_value(view: &View, round: u32) -> Result<Option<Value>, DecideError> {
     Ok(match view.get(&Key::Failure(round))? {
         Some(Record::Failure(failure)) if failure.rewind_sha256.is_none() => Some(json!({
@@ -347,7 +349,7 @@ pub fn failure_value(view: &View, round: u32) -> Result<Option<Value>, DecideErr
     })
 }
 
-/// Gives the word for a step's status, as expressions and the API use it.
+/// Returns the name of a step's status, as expressions and the API use it.
 pub fn status_word(status: &StepStatus) -> &'static str {
     match status {
         StepStatus::Pending => "pending",

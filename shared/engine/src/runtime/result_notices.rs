@@ -1,7 +1,7 @@
 //! Notifies waiters, in this process and in others, that a task may have a result.
 //!
 //! A notice is a hint: the waiter reads the store. Notices are lost when the broker is unavailable
-//! or a process dies right after its commit, so waiters also check now and then.
+//! or a process dies right after its commit, so waiters also poll periodically.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -13,16 +13,15 @@ use standfast_domain::state::event::{Change, Event};
 use standfast_domain::state::view::View;
 use standfast_domain::time::Time;
 
-/// Minutes that are kept, the present one included.
+/// Minutes that are kept, including the current one.
 const MINUTES_KEPT: usize = 60;
 const MINUTE_MS: i64 = 60_000;
 
 /// The attempts that ended within a minute.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttemptCounts {
-    /// Those that succeeded.
     pub succeeded: u64,
-    /// Those that failed and were charged.
+    /// Failed attempts that were charged. Interrupted ones are not counted.
     pub failed: u64,
 }
 
@@ -33,10 +32,10 @@ impl AddAssign for AttemptCounts {
     }
 }
 
-/// Counts of queues, by the number of their minute since 1970.
+/// Counts by queue, and by minute since the Unix epoch.
 pub(crate) type QueueCounts = BTreeMap<Queue, BTreeMap<i64, AttemptCounts>>;
 
-/// What a process has counted.
+/// The attempt counts of this process.
 #[derive(Debug, Default)]
 pub(crate) struct AttemptStatistics(Mutex<CountsSinceStart>);
 
@@ -45,12 +44,12 @@ struct CountsSinceStart {
     queues: QueueCounts,
     /// True if something was counted since the last write.
     changed: bool,
-    /// True once other processes' old counts were removed.
+    /// True after the first write, which also removes other processes' expired counts.
     tidied: bool,
 }
 
 impl AttemptStatistics {
-    /// Counts the attempts that some stored events have ended.
+    /// Counts the attempts that committed events have ended.
     pub fn count(&self, view: &View, events: &[Event], now: Time) {
         for event in events {
             match &event.change {
@@ -78,8 +77,8 @@ impl AttemptStatistics {
         }
     }
 
-    /// Gives the counts if they have changed since they were last given, and whether that is the
-    /// first time.
+    /// Returns the encoded counts if they have changed since the last call, and whether this is the
+    /// first time that they are returned.
     pub fn take_changed(&self) -> Option<(Vec<u8>, bool)> {
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if !std::mem::take(&mut counts.changed) {
@@ -89,18 +88,18 @@ impl AttemptStatistics {
         Some((serde_json::to_vec(&counts.queues).expect("plain data"), first))
     }
 
-    /// Gives the counts again with the next call: they were not written.
+    /// Marks the counts as changed after a failed write, so that it is retried.
     pub fn mark_changed(&self) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).changed = true;
     }
 }
 
-/// Gives the number of the oldest minute that is kept at a time.
+/// Returns the number of the oldest minute that is kept at `now`.
 pub(crate) fn oldest_minute(now: Time) -> i64 {
     now.0 / MINUTE_MS + 1 - MINUTES_KEPT as i64
 }
 
-/// Gives when a minute began.
+/// Returns the start time of a minute.
 pub(crate) fn minute_start(minute: i64) -> Time {
     Time(minute * MINUTE_MS)
 }

@@ -16,36 +16,36 @@ use crate::ports::{
     Clock, HistoryMark, IndexRange, LoadRequest, ScopeContents, Store, StoreError, StoreHealth,
 };
 
-/// A read that failed within this span did not wait for an answer.
+/// A read that fails within this time did not time out, so it is retried once.
 const FAST_FAILURE_MAX: Duration = Duration::from_secs(1);
-/// The wait before such a read is made once more.
+/// The delay before that retry.
 const READ_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// What keeps the store from being used.
+/// The kind of an outage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum StoreOutage {
     Unavailable,
     ReadOnly,
 }
 
-/// What a call that went well has proved.
+/// The access that a successful call has demonstrated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum StoreAccess {
-    /// The store answers.
+    /// The store responds.
     Read,
-    /// It takes writes.
+    /// The store accepts writes.
     Write,
 }
 
 #[derive(Default)]
 struct MonitorState {
-    /// The trouble, and when it began.
+    /// The current outage, and its monotonic start time.
     outage: Option<(StoreOutage, Duration)>,
-    /// When the last trouble ended: what was asked before tells nothing new.
+    /// When the last outage ended. Failures of calls that started earlier are ignored.
     healthy_since: Duration,
 }
 
-/// How the store stands, for logs, health and metrics.
+/// The store's observed health, for logs, health checks and metrics.
 #[derive(Default)]
 pub struct StoreMonitor {
     state: Mutex<MonitorState>,
@@ -54,18 +54,18 @@ pub struct StoreMonitor {
 }
 
 impl StoreMonitor {
-    /// True while calls go well.
+    /// Returns true unless there is an outage.
     pub fn is_healthy(&self) -> bool {
         self.lock().outage.is_none()
     }
 
-    /// Counts calls that the store did not carry out.
+    /// Returns the number of calls that failed because the store was unavailable or read-only.
     pub fn failures(&self) -> u64 {
         self.failures.load(Ordering::Relaxed)
     }
 
-    /// Counts how often a trouble began. After one the store may be older than it was: what a
-    /// process remembers of it from before is to be read again.
+    /// Returns the number of outages. The store may lose recent writes in one, so data that was
+    /// cached before it must be reloaded.
     pub fn outages(&self) -> u64 {
         self.outages.load(Ordering::Acquire)
     }
@@ -106,7 +106,7 @@ impl StoreMonitor {
     fn record_success(&self, proof: StoreAccess, asked: Duration, now: Duration) {
         let mut state = self.lock();
         let Some((trouble, since)) = state.outage else { return };
-        // An answer to what was asked before the trouble began says nothing of its end.
+        // A call that started before the outage does not prove recovery.
         if asked < since || (trouble == StoreOutage::ReadOnly && proof == StoreAccess::Read) {
             return;
         }
@@ -117,15 +117,15 @@ impl StoreMonitor {
     }
 }
 
-/// Says whether a commit that was applied shows that writes are taken: what only removes is
-/// done without memory too.
+/// Returns whether an applied commit proves that the store accepts writes. One that only removes
+/// data also succeeds when the store is out of memory.
 fn proves_write(commit: &Commit) -> bool {
     commit.writes.iter().any(|(_, bytes)| bytes.is_some())
         || !commit.events.is_empty()
         || commit.indexes.iter().any(|change| change.add)
 }
 
-/// A store whose calls are noted.
+/// A store decorator that reports the outcome of each call to a [`StoreMonitor`].
 pub(crate) struct MonitoredStore {
     pub store: Arc<dyn Store>,
     pub clock: Arc<dyn Clock>,
@@ -150,8 +150,8 @@ impl MonitoredStore {
 }
 
 impl MonitoredStore {
-    /// Reads; once more if that failed at once. The connection may have been an old one that
-    /// was cut while nobody used it, which is no reason to refuse anybody anything.
+    /// Runs a read, and retries it once if it fails fast. The connection may have been closed while
+    /// it was idle, which should not fail a request.
     async fn read<T, F>(&self, call: impl Fn() -> F + Send + Sync) -> Result<T, StoreError>
     where
         T: Send,
@@ -258,7 +258,8 @@ impl Store for MonitoredStore {
         self.read(|| self.store.now()).await
     }
 
-    /// Health has connections of its own and is asked while nothing else is: it is not noted.
+    /// Not monitored, because health checks use their own connections and also run while the store
+    /// is otherwise idle.
     async fn health(&self) -> Result<StoreHealth, StoreError> {
         self.store.health().await
     }
@@ -281,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn an_outage_is_one_however_many_calls_meet_it() {
+    fn many_failed_calls_count_as_one_outage() {
         let standing = StoreMonitor::default();
         for ms in 10..20 {
             standing.record_failure(&away(), at(ms), at(ms + 5));
@@ -295,20 +296,20 @@ mod tests {
     }
 
     #[test]
-    fn calls_from_before_a_change_do_not_undo_it() {
+    fn calls_started_before_a_state_change_are_ignored() {
         let standing = StoreMonitor::default();
         standing.record_failure(&away(), at(10), at(20));
-        standing.record_success(StoreAccess::Write, at(15), at(21)); // asked before it was away
+        standing.record_success(StoreAccess::Write, at(15), at(21)); // predates the outage
         assert!(!standing.is_healthy());
         standing.record_success(StoreAccess::Write, at(25), at(26));
-        standing.record_failure(&away(), at(12), at(27)); // of the old connection
+        standing.record_failure(&away(), at(12), at(27)); // from the old connection
         assert_eq!((standing.is_healthy(), standing.outages()), (true, 1));
         standing.record_failure(&away(), at(28), at(29));
         assert_eq!((standing.is_healthy(), standing.outages()), (false, 2));
     }
 
     #[test]
-    fn only_a_write_shows_that_writes_are_taken() {
+    fn only_a_write_ends_a_read_only_outage() {
         let standing = StoreMonitor::default();
         standing.record_failure(&refuses(), at(1), at(2));
         standing.record_success(StoreAccess::Read, at(3), at(4));
@@ -321,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_corrupt_record_is_no_outage() {
+    fn a_corrupt_record_is_not_an_outage() {
         let standing = StoreMonitor::default();
         standing.record_failure(&StoreError::Corrupt("bytes".into()), at(1), at(2));
         assert_eq!((standing.is_healthy(), standing.failures()), (true, 0));

@@ -8,14 +8,14 @@ use standfast_domain::time::{Span, Time};
 
 use crate::ports::{Clock, RandomSource};
 
-/// Knows the time that the store last gave and how long ago that was.
+/// Tracks the store's last reported time, and when it was observed on the monotonic clock.
 #[derive(Debug, Default)]
 pub struct StoreClock {
     last: Mutex<Option<(Time, Duration)>>,
 }
 
 impl StoreClock {
-    /// Takes in a time that came with an answer of the store.
+    /// Records a time from a store response. The clock never goes backwards.
     pub fn observe(&self, now: Time, clock: &dyn Clock) {
         let mut last = self.last.lock().expect("no panic while held");
         let carried = last.map(|(time, at)| extrapolate(time, at, clock.monotonic()));
@@ -23,7 +23,7 @@ impl StoreClock {
         *last = Some((newest, clock.monotonic()));
     }
 
-    /// Gives the store's time as far as it is known; `None` before its first answer.
+    /// Returns the extrapolated store time, or `None` before the store's first response.
     pub fn now(&self, clock: &dyn Clock) -> Option<Time> {
         let last = *self.last.lock().expect("no panic while held");
         last.map(|(time, at)| extrapolate(time, at, clock.monotonic()))
@@ -58,7 +58,8 @@ impl Clock for SystemClock {
     }
 }
 
-/// Randomness of a cryptographic generator that the operating system seeds.
+/// A cryptographic random generator that the operating system seeds. It returns a version 4 UUID,
+/// so 122 of the 128 bits are random.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemRandom;
 

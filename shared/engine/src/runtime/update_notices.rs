@@ -1,4 +1,4 @@
-//! Tells watching API processes which tasks this process has changed.
+//! Notifies watching API processes of the tasks that this process has changed.
 //!
 //! A watcher renews its interest every few seconds. Without one, nothing is collected or sent. With
 //! one, a process sends a bounded number of IDs at a bounded rate. Notices can be lost.
@@ -68,7 +68,7 @@ impl ChangedTasks {
     }
 }
 
-/// Asks all processes to send notices for a while.
+/// Requests notices from all processes for the next [`INTEREST_DURATION`].
 pub(crate) fn renew_interest(broker: &dyn Broker) {
     broker.notify_listeners(Topic::Watchers, "{}".into());
 }

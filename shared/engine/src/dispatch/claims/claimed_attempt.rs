@@ -13,7 +13,7 @@ use crate::runtime::observation::trace::SpanKey;
 use crate::runtime::resolve;
 
 impl ClaimService {
-    /// Puts together what a worker needs for an attempt that it has claimed.
+    /// Assembles a claimed attempt with its full input.
     pub(super) async fn assemble_attempt(
         &self,
         ask: &StepClaimRequest,
@@ -60,7 +60,7 @@ impl ClaimService {
         Ok(claimed)
     }
 
-    /// Reads what a view does not know yet.
+    /// Loads the records of `keys` that the view lacks.
     async fn complete_view(&self, view: &mut View, keys: Vec<Key>) -> Result<(), EngineError> {
         let missing: Vec<Key> = keys.into_iter().filter(|key| !view.knows(key)).collect();
         if missing.is_empty() {
@@ -72,7 +72,7 @@ impl ClaimService {
         Ok(())
     }
 
-    /// Gives the artifacts of all steps that a step needs.
+    /// Returns the artifacts of a step's dependencies.
     async fn read_input_artifacts(
         &self,
         view: &mut View,
@@ -97,7 +97,7 @@ impl ClaimService {
     }
 }
 
-/// Names the records that an attempt needs besides those that come with every claim.
+/// Returns the keys that an attempt needs in addition to those that every claim returns.
 fn additional_keys(step: &StepId, needs_count: u32, round: u32, input: Option<Key>) -> Vec<Key> {
     let mut keys: Vec<Key> = input.into_iter().collect();
     if round > 1 {
@@ -108,7 +108,7 @@ fn additional_keys(step: &StepId, needs_count: u32, round: u32, input: Option<Ke
     keys
 }
 
-/// Gives the attempt that `ask` has claimed.
+/// Builds the attempt that `ask` has claimed.
 fn build_claimed_attempt(
     view: &View,
     ask: &StepClaimRequest,
@@ -116,7 +116,7 @@ fn build_claimed_attempt(
 ) -> Result<ClaimedAttempt, DecideError> {
     let step = &ask.step;
     let (definition, state) = (view.definition(step)?, view.step(step)?);
-    // Other commands of the same commit may have passed the step on.
+    // Another command in the same commit may have reassigned the step.
     let claim = view.claim(step)?.filter(|claim| claim.worker == ask.worker).cloned();
     let fenced = CommandRejection::Fenced { step: step.clone(), attempt: state.attempt };
     let claim = claim.ok_or(fenced)?;

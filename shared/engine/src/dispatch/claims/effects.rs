@@ -21,100 +21,99 @@ use super::{ClaimService, view_error};
 use crate::ports::StoreError;
 use crate::{Engine, EngineError};
 
-/// How long after its intent an effect may be sent, unless its worker says otherwise: enough
-/// for the intent's answer on a slow day, short enough that a repeat need not wait long.
+/// The default time after its intent within which an effect may be sent. It is long enough for a
+/// slow response to the intent, and short enough not to delay a retry much.
 pub const SEND_WINDOW: Span = Span::from_secs(10);
-/// Bytes of an effect's request or receipt: what does not fit inline is kept as a blob.
+/// Maximum bytes of an effect's request or receipt. One that does not fit inline goes to a blob.
 pub const EFFECT_PAYLOAD_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// What an attempt is about to do.
+/// A side effect that an attempt is about to perform.
 #[derive(Clone, Debug, PartialEq)]
 pub struct EffectIntentRequest {
     /// The effect's name within its step.
     pub name: String,
-    /// Its class.
     pub class: EffectClass,
-    /// The exact request; `None`: the step's resolved input.
+    /// The exact request. `None` means the step's resolved input.
     pub request: Option<Value>,
-    /// How long after now it may be sent.
+    /// The time from now within which the request may be sent.
     pub window: Span,
     /// How long the request may take once it is sent.
     pub request_timeout: Span,
-    /// Whom or what it touches.
+    /// The system or resource that it changes.
     pub target: Option<String>,
-    /// What it does.
+    /// A summary of the change.
     pub says: Option<String>,
 }
 
-/// What is to be done about an effect.
+/// Instructs the worker how to proceed after an intent.
 #[derive(Clone, Debug, PartialEq)]
 pub enum EffectInstruction {
-    /// Send it, under this key, before the window that was asked for is over by the sender's
-    /// own monotonic clock, counted from before it asked.
+    /// Send the effect before the requested window expires. The sender measures the window on its
+    /// own monotonic clock, starting before it requested the intent.
     Send {
-        /// The key under which the outside world may know it.
+        /// The idempotency key for the external system.
         key: String,
     },
-    /// It has happened: this is its receipt.
+    /// The effect was already applied, and must not be sent again.
     AlreadyConfirmed {
-        /// What the outside world answered.
+        /// The external system's response.
         receipt: Value,
     },
-    /// An earlier attempt may have sent it: find out whether it has happened, tell, and ask
-    /// again if it has not.
+    /// An earlier attempt may have sent the effect. Check whether it was applied, report the
+    /// result, and record the intent again if it was not.
     Check {
-        /// The key under which the outside world may know it.
+        /// The idempotency key for the external system.
         key: String,
     },
-    /// The attempt is over, there and then: its task is ending, or a person is needed.
+    /// The attempt has ended, because its task is ending or an operator must intervene.
     AttemptEnded,
 }
 
-/// What a failed attempt tells of the effect that its step declares.
+/// A failed attempt's report on the effect that its step declares.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum ReportedEffect {
-    /// Nothing.
+    /// It is unknown whether the effect was applied.
     #[default]
     Unknown,
-    /// It has not happened.
+    /// The effect was not applied.
     NotApplied(NotAppliedReason),
-    /// It has happened all the same; this is the receipt.
+    /// The effect was applied despite the failure. Holds the receipt.
     Confirmed(Value),
 }
 
-/// The one effect that a step declares, as a claim hands it over.
+/// The effect that a step declares, as it is passed to the worker with a claim.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ClaimedEffect {
-    /// Its class; never `none`.
+    /// Never `none`.
     pub class: EffectClass,
-    /// The key under which the outside world may know it.
+    /// The idempotency key for the external system.
     pub key: String,
-    /// Whom or what it touches.
+    /// The system or resource that it changes.
     pub target: Option<String>,
-    /// What it does.
+    /// A summary of the change.
     pub says: Option<String>,
-    /// Its receipt, if it has happened: it is not sent again.
+    /// The receipt, if the effect was already applied. It must then not be sent again.
     pub receipt: Option<Value>,
-    /// What finds out whether it has happened.
     pub check: Option<ClaimedEffectCheck>,
     /// True if an earlier attempt may have sent it under the same key.
     pub is_repeated: bool,
 }
 
-/// What finds out whether an effect has happened.
+/// A check that determines whether an effect was applied.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ClaimedEffectCheck {
-    /// The handler that asks.
+    /// The handler that runs the check.
     pub uses: HandlerName,
-    /// Its input, templates resolved.
+    /// The input, with templates resolved.
     pub with: Value,
-    /// Its input as the plan defines it, before any template.
+    /// The input as the plan defines it, with templates unresolved.
     pub defined_with: Value,
 }
 
 impl ClaimService {
-    /// Records that an attempt is about to change something outside. An `Unavailable` store
-    /// leaves it unknown whether that was recorded: nothing may be sent, asking again is right.
+    /// Records that an attempt is about to perform a side effect. After `Unavailable`, it is
+    /// unknown whether the intent was stored: the caller must not send the effect, and should
+    /// retry.
     pub async fn record_intent(
         &self,
         task: &TaskId,
@@ -183,7 +182,7 @@ impl ClaimService {
         })
     }
 
-    /// Tells that an effect has happened. Accepted once, in every phase and under every epoch.
+    /// Records that an effect was applied. It is accepted once, in any phase and any epoch.
     pub async fn confirm_effect(
         &self,
         task: &TaskId,
@@ -197,7 +196,7 @@ impl ClaimService {
         Ok(())
     }
 
-    /// Tells that an effect has not happened.
+    /// Records that an effect was not applied.
     pub async fn retract_effect(
         &self,
         task: &TaskId,
@@ -225,7 +224,7 @@ impl ClaimService {
         })
     }
 
-    /// Gives what the outside world answered to an effect that has happened.
+    /// Returns the receipt of a confirmed effect.
     pub async fn receipt(
         &self,
         task: &TaskId,
@@ -246,7 +245,7 @@ impl ClaimService {
         }
     }
 
-    /// Gives the effect that a step declares, with what earlier attempts have left.
+    /// Returns the effect that a step declares, with its state from earlier attempts.
     pub(crate) async fn declared_effect(
         &self,
         task: &TaskId,
@@ -305,25 +304,24 @@ impl ClaimService {
     }
 }
 
-/// How long what the store said of its durability is believed.
+/// How long the store's durability risks are cached.
 const DURABILITY_CACHE_TTL: std::time::Duration = std::time::Duration::from_secs(30);
 
-/// What is known of the store's durability.
+/// The store's cached durability risks, and whether the operator has accepted them.
 #[derive(Debug, Default)]
 pub(crate) struct DurabilityCache {
     relaxed_accepted: std::sync::atomic::AtomicBool,
-    /// When the store was asked, and the risks that it named.
+    /// The monotonic time of the last health check, and the risks that it reported.
     cached: std::sync::Mutex<Option<(std::time::Duration, Arc<[String]>)>>,
 }
 
 impl Engine {
-    /// Lets effects be recorded in a store that may lose what it has answered: the operator's
-    /// decision.
+    /// Allows intents on a store that may lose acknowledged writes. The operator must opt in.
     pub fn accept_relaxed_durability(&self) {
         self.core().durability.relaxed_accepted.store(true, std::sync::atomic::Ordering::Relaxed);
     }
 
-    /// Refuses a plan whose effects need intents that the store could lose.
+    /// Rejects a plan whose effects need intents that the store could lose.
     pub(crate) async fn check_durability(
         &self,
         submission: &Submission,
@@ -337,8 +335,8 @@ impl Engine {
         Err(CommandRejection::InvalidPlan(faults).into())
     }
 
-    /// Names the steps whose effects need intents that the store could lose. Each list of steps
-    /// comes with the pointer to it. The store is asked only if a step needs it.
+    /// Returns an error for each step whose effect needs an intent that the store could lose. Each
+    /// list of steps is paired with its JSON pointer. The store is queried only if a step needs it.
     pub(crate) async fn durability_faults(
         &self,
         lists: &[(&[StepPlan], String)],
@@ -359,8 +357,8 @@ impl Engine {
         Ok(affected.into_iter().map(fault).collect())
     }
 
-    /// Says why no intent may be recorded. `None` if the store keeps what it has answered, or the
-    /// operator has accepted that it may not.
+    /// Returns why intents must be rejected, or `None` if the store is durable or the operator has
+    /// accepted the risk.
     pub(crate) async fn intent_refusal_reason(&self) -> Result<Option<String>, EngineError> {
         if self.core().durability.relaxed_accepted.load(std::sync::atomic::Ordering::Relaxed) {
             return Ok(None);
@@ -375,7 +373,8 @@ impl Engine {
         }))
     }
 
-    /// Says why the store may lose what it has answered, each a sentence; none if it does not.
+    /// Returns the reasons why the store may lose acknowledged writes, one sentence each. The list
+    /// is empty if the store is durable.
     pub async fn durability_risks(&self) -> Result<Arc<[String]>, EngineError> {
         let durability = &self.core().durability;
         let now = self.clock().monotonic();
@@ -391,7 +390,7 @@ impl Engine {
     }
 }
 
-/// Keeps a request or receipt inline or as a blob.
+/// Validates a request or receipt, and stores it inline or as a blob.
 async fn store_effect_payload(
     claims: &ClaimService,
     task: &TaskId,

@@ -138,8 +138,8 @@ impl ClaimService {
         }
     }
 
-    /// Passes a call's limits and claims it for the function's worker. The call has no message, so
-    /// one is sent unless it is claimed or throttled. After a crash, the ready sweep does that.
+    /// Acquires a call's limits and claims it for the function's worker. The call has no message,
+    /// so one is sent unless it is claimed or throttled. After a crash, the ready sweep sends it.
     async fn claim_limited_call(
         &self,
         view: &View,

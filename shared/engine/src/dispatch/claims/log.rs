@@ -10,8 +10,8 @@ use super::ClaimService;
 use crate::EngineError;
 
 impl ClaimService {
-    /// Stores what an attempt has written so far; the last call wins. Gives false if a renewal
-    /// at the same moment was in the way: then the caller asks again.
+    /// Stores an attempt's log so far. The last write wins. Returns false if it conflicted with a
+    /// concurrent renewal, in which case the caller retries.
     pub async fn append_log(
         &self,
         task: &TaskId,
@@ -20,7 +20,7 @@ impl ClaimService {
     ) -> Result<bool, EngineError> {
         let claim = Key::Claim(at.step.clone());
         let key = Key::Log(at.step.clone(), at.attempt);
-        // A late line of an attempt that was fenced must not bring its log back to life.
+        // A late write from a fenced attempt must not recreate its log.
         let scope = Scope::Task(task.clone());
         let [stored] = self.engine.load_stored(scope.clone(), [claim.field()]).await?;
         let held = stored.as_ref().and_then(|stored| {

@@ -23,40 +23,33 @@ use crate::commands::submission::{AddedStepsContext, Announced, prepare_added_st
 use crate::ports::StoreError;
 use crate::{EngineError, ExecutionResult};
 
-/// Bytes of an output that is kept as a blob.
+/// Maximum bytes of an output, including one that is stored as a blob.
 pub const OUTPUT_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// What a handler reports, before the engine has checked it.
+/// An outcome as a handler reports it, before validation.
 #[derive(Clone, Debug, PartialEq)]
 pub enum OutcomeReport {
-    /// It worked.
     Succeeded {
-        /// What it gave.
         output: Value,
-        /// What it left, already in the blobs.
+        /// Artifacts that are already in the blob store.
         artifacts: Vec<Artifact>,
-        /// What it cost.
         cost: Amounts,
-        /// A checkpoint's name.
+        /// The name of the checkpoint to record.
         checkpoint: Option<String>,
-        /// Steps to add, as an array; null for none.
+        /// An array of steps to add, or null for none.
         then: Value,
         /// Sets the task's result.
         result: Option<Value>,
     },
-    /// It did not.
     Failed {
-        /// How.
         class: FailureClass,
-        /// Why.
         message: String,
-        /// Not again before this span has passed.
+        /// The minimum delay before a retry.
         retry_after: Option<Span>,
-        /// What it gave all the same.
+        /// Any output that the handler produced despite the failure.
         output: Value,
-        /// What it cost.
         cost: Amounts,
-        /// What is known of the effect that the step declares.
+        /// The state of the effect that the step declares.
         effect: ReportedEffect,
         /// The exception that the handler raised.
         error: Option<Box<ErrorDetails>>,
@@ -64,7 +57,7 @@ pub enum OutcomeReport {
 }
 
 impl OutcomeReport {
-    /// Makes a failure with nothing but a class and a text.
+    /// Creates a failure with only a class and a message.
     pub fn failed(class: FailureClass, message: impl Into<String>) -> Self {
         Self::Failed {
             class,
@@ -79,9 +72,9 @@ impl OutcomeReport {
 }
 
 impl ClaimService {
-    /// Takes an attempt's outcome. Telling it again after a lost answer is accepted; from
-    /// anyone but the holder of the attempt it is refused as fenced; that the last holder told
-    /// it too late is recorded, and what it cost counts.
+    /// Stores an attempt's outcome. A retry after a lost response is accepted. A report from any
+    /// worker but the claim's holder fails with `Fenced`. A late report from the last holder also
+    /// fails, but it is recorded and its cost is counted.
     pub async fn complete(
         &self,
         task: &TaskId,
@@ -92,9 +85,9 @@ impl ClaimService {
         self.complete_and_claim_next(task, at, report, actor, None).await.map(|_| ())
     }
 
-    /// Takes an attempt's outcome as [`ClaimService::complete`] does, and gives its worker a step
-    /// of the same queue that this has released, claimed in the same commit. An answer that was
-    /// lost leaves that claim to expire, as with [`ClaimService::claim`].
+    /// Like [`ClaimService::complete`], but the same commit also claims a step that the outcome
+    /// releases on the same queue, for the same worker. If the response is lost, that claim
+    /// expires, as with [`ClaimService::claim`].
     pub async fn complete_and_claim_next(
         &self,
         task: &TaskId,
@@ -124,8 +117,8 @@ impl ClaimService {
             // The lease deferred the start, so nothing was claimed.
             Err(EngineError::Refused(CommandRejection::Fenced { .. })) => Ok(None),
             Err(error) => {
-                // The outcome is stored; what cannot be read of the next step must not hide that.
-                tracing::warn!(task = %ask.task, step = %ask.step, %error, "claim not loaded");
+                // The outcome is stored, so failing to load the next step must not fail the call.
+                tracing::warn!(task = %ask.task, step = %ask.step, %error, "failed to load claim");
                 Ok(None)
             }
         }
@@ -170,7 +163,8 @@ impl ClaimService {
         Ok(done)
     }
 
-    /// Checks a report; what breaks a limit becomes a permanent failure that names it.
+    /// Validates a report. One that exceeds a limit becomes a permanent failure that names the
+    /// limit.
     async fn check_report(
         &self,
         task: &TaskId,
@@ -185,7 +179,7 @@ impl ClaimService {
             OutcomeReport::Failed { class, message, retry_after, output, cost, effect, error } => {
                 let effect = Box::pin(self.effect_end(task, effect)).await?;
                 let (message, output) = limit_failure_output(message, output);
-                // A wait beyond what timers may take has no date that can be shown.
+                // Cap the delay at the timer limit. A longer one has no representable date.
                 let retry_after = retry_after.map(|wait| wait.min(SPAN_MAX));
                 let failure = Failure { class, message, retry_after, output, effect, error };
                 Ok((Outcome::Failed(failure), Vec::new(), cost))
@@ -288,7 +282,7 @@ impl ClaimService {
     }
 }
 
-/// Drops a failure's output if it is too large for its record, and says so in the message.
+/// Drops a failure's output if it is too large for its record, and notes that in the message.
 fn limit_failure_output(message: String, output: Value) -> (String, Value) {
     let bytes = standfast_expressions::json_bytes(&output);
     if bytes <= OUTPUT_INLINE_BYTES_MAX {

@@ -16,8 +16,8 @@ fn field(function: &str) -> String {
 }
 
 impl WorkerRegistry {
-    /// Runs a check against the announced handlers. It may pass on a list that is seconds old, but
-    /// fails only on a fresh one.
+    /// Runs a check against the announced handlers. It may pass on a cached list that is seconds
+    /// old, but a failure is always rechecked against a fresh one.
     pub async fn check<T, F>(
         &self,
         check: impl Fn(&dyn Announced) -> Result<T, F>,

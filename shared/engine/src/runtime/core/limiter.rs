@@ -27,19 +27,20 @@ pub const LIMITS: &str = "limits";
 const ROUND_MAX: usize = 256;
 /// Records that are cached.
 const CACHED_MAX: usize = 4_096;
-/// How often a round is repeated because other processes changed its limits.
+/// Maximum retries of a round after conflicts with other processes.
 const CONFLICTS_MAX: u32 = 64;
-/// The process that leaves a rate's waiters also wakes them, unless that is further away than this.
+/// The process that queues a rate limit's waiters also wakes them with a local timer, if they are
+/// due within this time.
 const LOCAL_TIMER_MAX: Span = Span::from_secs(60);
 
 /// A change to a limit.
 #[derive(Debug)]
 pub(crate) enum LimitOperation {
-    /// Lets a step pass or queues it. The flag says whether this limit has woken it.
+    /// Admits a step or queues it. The flag is true if this limit has woken it.
     Acquire(Ticket, Rank, bool, LimitRequest),
-    /// Frees a slot. The flag says whether the ticket's whole attempt has ended.
+    /// Frees a slot. The flag is true if the ticket's whole attempt has ended.
     Release(Ticket, bool),
-    /// Stops expecting a woken step. The flag says whether it cannot start at all.
+    /// Stops expecting a woken step. The flag is true if it cannot start at all.
     Forget(Ticket, bool),
     BackOff(Span),
     Override(Option<Terms>),
@@ -128,7 +129,7 @@ fn fail(messages: Vec<LimitMessage>, error: &StoreError) {
 }
 
 impl Actor {
-    /// Stores the pending operations, and removes them as they are answered.
+    /// Commits the pending operations, and removes each from `pending` once it has been replied to.
     async fn apply(
         &mut self,
         core: &Arc<EngineCore>,
@@ -221,7 +222,7 @@ impl Actor {
         Ok(())
     }
 
-    /// Starts what follows from a stored round.
+    /// Schedules the follow-up work of a committed round, and updates the cache.
     fn finish(&mut self, core: &Arc<EngineCore>, round: Round, version: CommitId, now: Time) {
         let Round { id, limit, woken, upkeep, .. } = round;
         for ticket in woken {

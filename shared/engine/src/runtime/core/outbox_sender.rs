@@ -23,19 +23,19 @@ use crate::{Engine, EngineError};
 
 /// How long a message may wait for the broker's confirm.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
-/// Messages that one publish call takes.
+/// Maximum messages per publish call.
 const SEND_BATCH_MAX: usize = 256;
-/// Under load, how long messages gather for the next batch: each batch wakes the broker.
+/// How long messages accumulate for the next batch under load, because each batch wakes the broker.
 const GATHER_DELAY: Duration = Duration::from_millis(5);
-/// How long the clearing of entries waits for another write to ride on.
+/// How long outbox clears wait to be piggybacked on another write.
 const CLEAR_DELAY: Duration = Duration::from_secs(1);
-/// How long a count of the outbox is believed.
+/// How long the count of outbox entries is cached.
 const COUNT_CACHE_TTL: Duration = Duration::from_secs(1);
-/// How long writing or reading goes on when the store does not answer.
+/// How long a call is retried while the store is unavailable.
 const STORE_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl EngineCore {
-    /// Sends what a commit has promised, outside of whoever committed.
+    /// Queues a commit's outbox entries for the background sender.
     pub fn queue_outgoing(
         &self,
         task: &TaskId,
@@ -49,7 +49,7 @@ impl EngineCore {
         }
     }
 
-    /// Sends entries, and lines up the clearing of those that need not be sent again.
+    /// Publishes entries, and queues clears for those that need not be sent again.
     async fn send(&self, promises: &[OutboxEntry]) -> OutboxSummary {
         let mut sent = OutboxSummary::default();
         let mut messages = Vec::new();
@@ -128,7 +128,7 @@ impl EngineCore {
         Ok((stored, message))
     }
 
-    /// Clears entries with a call of their own, as far as no other write has taken them along.
+    /// Commits the pending clears that no other write has picked up.
     pub async fn clear_sent(&self) -> Result<(), StoreError> {
         loop {
             let riders = self.outbox.take_clears(&[]);
@@ -139,7 +139,7 @@ impl EngineCore {
         }
     }
 
-    /// Refuses, for want of room, what would promise one more message.
+    /// Fails with `ReadOnly` if the outbox is full.
     pub async fn check_outbox_capacity(&self) -> Result<(), StoreError> {
         let now = self.clock().monotonic();
         let known = *self.outbox.count_cache.lock().expect("no panic while held");
@@ -168,7 +168,7 @@ impl EngineCore {
         Err(StoreError::ReadOnly(full))
     }
 
-    /// Reads what stands under these ids. One that cannot be read is said, and strands no other.
+    /// Reads outbox entries by ID. An unreadable entry is logged and does not block the others.
     async fn read_outbox_entries(
         &self,
         of: &[(TaskId, String)],
@@ -188,7 +188,7 @@ impl EngineCore {
     }
 }
 
-/// What stands under an id.
+/// The result of reading an outbox entry.
 enum OutboxLookup {
     Missing,
     Unreadable,
@@ -211,8 +211,8 @@ fn decode_entry(task: &TaskId, id: &str, stored: Option<StoredRecord>) -> Outbox
 }
 
 impl Engine {
-    /// Sends what the outbox promises under these members of its index, and removes entries that
-    /// lead to nothing: their message was cleared, or its task is gone.
+    /// Resends the entries that these members of the outbox index refer to. Removes stale members,
+    /// whose message was cleared or whose task was deleted.
     pub async fn resend_outgoing(&self, members: &[String]) -> Result<OutboxSummary, EngineError> {
         let parse = |member: &String| {
             let (_, task, id) = parse_outbox_member(member)?;
@@ -242,8 +242,8 @@ impl Engine {
         Ok(sent)
     }
 
-    /// Sends at once what a task's commit has promised to the same recipient under the same
-    /// message and correlation id, if it still stands in the outbox; says whether it does.
+    /// Resends a task's pending outbox entry immediately if it has the same recipient, message ID
+    /// and correlation ID as `message`. Returns whether there was one.
     pub async fn send_if_pending(
         &self,
         task: &TaskId,
@@ -261,13 +261,13 @@ impl Engine {
         Ok(same)
     }
 
-    /// Waits until nothing is being sent, wakes included, for at most `bound`, and clears what
-    /// has arrived: before a process ends. What is left then is the sweeps'.
+    /// Flushes the outbox before the process exits: waits at most `bound` for in-flight messages
+    /// and wakes, then clears the confirmed entries. Sweeps handle the rest.
     pub async fn close_outbox(&self, bound: Duration) {
         let mut waking = self.core.pending_wakes.subscribe();
         let mut under_way = self.core.outbox.in_flight.subscribe();
         let sent = async {
-            let _ = waking.wait_for(|count| *count == 0).await; // the engine lives
+            let _ = waking.wait_for(|count| *count == 0).await; // `self` keeps the sender alive
             let _ = under_way.wait_for(|count| *count == 0).await; // likewise
         };
         tokio::select! {
@@ -281,7 +281,7 @@ impl Engine {
     }
 }
 
-/// Makes the commit that clears an entry.
+/// Builds the commit that clears an entry.
 fn clear_commit(id: CommitId, promise: &OutboxEntry) -> Commit {
     let key = Key::Outgoing(promise.id.clone());
     let record = Record::Outgoing(promise.outgoing.clone());
@@ -292,7 +292,7 @@ fn clear_commit(id: CommitId, promise: &OutboxEntry) -> Commit {
         .change_indexes(entries.into_iter().map(IndexChange::remove))
 }
 
-/// Sends promises as they come, many at a time, and clears what no other write has taken along.
+/// Publishes queued entries in batches, and commits the clears that no other write picks up.
 pub(crate) async fn run_outbox_sender(
     core: Weak<EngineCore>,
     mut receiver: mpsc::UnboundedReceiver<OutboxEntry>,
@@ -316,7 +316,7 @@ pub(crate) async fn run_outbox_sender(
     }
 }
 
-/// Clears what still waits after a while. The wait does not keep the engine alive.
+/// Commits the clears that are still pending after [`CLEAR_DELAY`].
 async fn clear_after_delay(core: Arc<EngineCore>, is_due: &AtomicBool) {
     let (clock, core) = (core.clock.clone(), Arc::downgrade(&core));
     clock.sleep(CLEAR_DELAY).await;

@@ -44,7 +44,6 @@ pub struct DueDelivery {
     pub timestamp: String,
     /// The signatures of the ID, timestamp and body.
     pub signature: String,
-    /// The body.
     pub body: String,
     /// The webhook's failure when the delivery was read.
     failing: Option<WebhookFailure>,
@@ -69,7 +68,6 @@ pub enum DeliveryOutcome {
     Unwanted,
     /// The request failed and may be retried.
     Failed {
-        /// The error.
         message: String,
         /// The response's `Retry-After`.
         retry_after: Option<Span>,

@@ -21,20 +21,20 @@ use crate::runtime::core::DeferredWork;
 use crate::runtime::resolve::ExpressionEvaluator;
 
 impl Engine {
-    /// Wakes workers again for steps that may still be ready; says of each message whether the
-    /// broker has it.
+    /// Republishes the wakes of steps that may still be ready, and returns whether the broker
+    /// confirmed each.
     pub async fn resend_wakes(&self, wakes: &[Wake]) -> Vec<bool> {
         self.core.publish_steps(wakes).await
     }
 
-    /// Waits until all that commits of this process have called for is done, but not forever.
+    /// Waits at most `most` for this process's deferred work to finish.
     pub async fn finish_follow_ups(&self, most: Duration) {
         let mut pending = self.core.pending_work.subscribe();
-        // Too late, or the engine is gone: the sweeps go on with the rest.
+        // After a timeout or shutdown, sweeps finish the remaining work.
         let _ = tokio::time::timeout(most, pending.wait_for(|count| *count == 0)).await;
     }
 
-    /// Carries out what a `work` entry calls for. Gives false if it was stale.
+    /// Runs the follow-up of a `work` index entry. Returns false if the entry was stale.
     pub async fn follow_up(
         &self,
         task: &TaskId,
@@ -53,7 +53,7 @@ impl Engine {
         self.execute_follow_up(task, &todo).await
     }
 
-    /// Loads what a follow-up needs, evaluates, and gives the command to the task's lane.
+    /// Loads a follow-up's records, evaluates it, and sends the command to the task's lane.
     async fn execute_follow_up(&self, task: &TaskId, todo: &FollowUp) -> Result<bool, EngineError> {
         let now = self.now().await?;
         let mut view = View::new(task.clone());
@@ -73,7 +73,8 @@ impl Engine {
         }
     }
 
-    /// Goes on with what a header calls for: opening, checking, ending, clearing.
+    /// Runs the follow-up that the task's header requires: opening, completion checks, ending or
+    /// index cleanup.
     pub async fn continue_task(&self, task: &TaskId) -> Result<bool, EngineError> {
         let records = self.read(task, &[Key::Header]).await?;
         let Some(Some(Record::Header(header))) = records.get(&Key::Header) else {
@@ -128,7 +129,7 @@ impl Engine {
         }
     }
 
-    /// Wakes workers for all ready steps of a task that nobody has claimed.
+    /// Wakes workers for all unclaimed ready steps of a task.
     async fn wake_task(&self, task: &TaskId) -> Result<(), EngineError> {
         let records = self.read(task, &[Key::Header, Key::Gate]).await?;
         let Some(Some(Record::Header(header))) = records.get(&Key::Header) else { return Ok(()) };
@@ -158,7 +159,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Does the same below a task: what is ready there could not start either.
+    /// Wakes the ready steps of child tasks, which the parent's hold also blocked.
     async fn wake_children(&self, task: &TaskId) -> Result<(), EngineError> {
         for step in self.steps_with_children(task).await? {
             self.core.defer(DeferredWork::MoveChildren(task.clone(), step.clone()));
@@ -194,7 +195,7 @@ impl Engine {
     }
 }
 
-/// Does what commits left to be done. A failure is left to the sweeps of the indexes.
+/// Runs the work that commits have deferred. After a failure, the index sweeps retry it.
 pub(super) async fn run_deferred_work(
     engine: WeakEngine,
     mut later: mpsc::UnboundedReceiver<DeferredWork>,

@@ -26,14 +26,12 @@ use crate::{EngineError, ExecutionResult};
 /// A limit and its current state.
 #[derive(Clone, Debug)]
 pub struct LimitStatus {
-    /// The limit.
     pub id: LimitId,
-    /// Its record.
     pub limit: Limit,
 }
 
 impl Engine {
-    /// Passes a step's limits, or leaves the step waiting for one and returns `Throttled`.
+    /// Acquires a permit for a step's limits, or queues the step on one and returns `Throttled`.
     pub(crate) async fn acquire_permit(
         &self,
         request: PermitRequest,
@@ -133,7 +131,7 @@ impl Engine {
         }
     }
 
-    /// Repairs what a crash left behind: slots without a claim, and steps that were never woken.
+    /// Repairs the leftovers of a crash: slots without a claim, and steps that were never woken.
     pub(super) async fn check_holders(
         &self,
         limit: &LimitId,

@@ -26,7 +26,7 @@ use crate::runtime::observation::{
 
 /// Endings that can wait for the collector, about 15 MB. Further ones are dropped.
 const QUEUED_MAX: usize = 16_384;
-/// The spans of one request.
+/// Maximum spans per export request.
 const EXPORT_BATCH_MAX: usize = 1_024;
 /// How long endings accumulate after a request that was not full.
 const GATHER_DELAY: Duration = Duration::from_millis(200);
@@ -87,7 +87,7 @@ impl Engine {
     }
 
     /// If a lookup fails, because the task is deleted or the store is unavailable, the span is
-    /// exported with what is known.
+    /// exported with the available data.
     async fn add_spans(&self, trace: &TaskTrace, ending: Ending, spans: &mut Vec<FinishedSpan>) {
         let mut endings = vec![ending];
         while let Some(ending) = endings.pop() {

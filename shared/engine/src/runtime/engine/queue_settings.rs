@@ -19,9 +19,9 @@ use crate::runtime::versioned;
 use crate::{EngineError, retry_on_conflict};
 
 const FIELD: &str = "queue-settings";
-/// How long a process uses the settings that it has read.
+/// How long a process caches the settings.
 const SETTINGS_TTL: Duration = Duration::from_secs(1);
-/// How long it uses a queue's depth, adding its own submissions.
+/// How long a process caches a queue's depth. It adds its own submissions to the cached value.
 const DEPTH_TTL: Duration = Duration::from_millis(250);
 
 /// An operator's settings for one queue.

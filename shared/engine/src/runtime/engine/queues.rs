@@ -15,30 +15,30 @@ use crate::ports::{BATCH_MAX, IndexRange};
 
 /// The index of queues in which steps have ever become ready.
 const QUEUES: &str = "queues";
-/// How long a submission waits for the broker to declare a queue that is new to the process:
-/// a broker that is away refuses no task.
+/// How long a submission waits for the broker to declare a queue that is new to the process. An
+/// unavailable broker must not cause a submission to be rejected.
 const DECLARE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Queues that this process has noted in the installation's list, for as long as the store has
-/// answered since: one that came back may be older and not know them.
+/// The queues that this process has registered since the last store outage. A recovered store may
+/// have lost recent writes, so an outage resets the set.
 #[derive(Default)]
 pub(super) struct KnownQueues {
     names: BTreeSet<Queue>,
     outages: u64,
 }
 
-/// What waits in a queue.
+/// The backlog of a queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReadySteps {
     /// Steps that are ready and not claimed.
     pub count: u64,
-    /// Since when the oldest of these has been ready.
+    /// When the oldest of them became ready.
     pub oldest_since: Option<Time>,
 }
 
 impl Engine {
-    /// Notes queues in the installation's list before steps become ready in them, so that the
-    /// sweep of what is ready looks there.
+    /// Adds queues to the installation's list. Call it before steps become ready in them, so that
+    /// the ready sweep covers them.
     pub async fn register_queues(
         &self,
         queues: impl Iterator<Item = &Queue>,
@@ -57,7 +57,7 @@ impl Engine {
             self.change_indexes(Scope::Installation, part.iter().map(entry).collect()).await?;
         }
         for queue in &new {
-            // So that the first wake finds its queue; if not, the broker declares it then.
+            // Declare it ahead of the first wake. If this fails, publishing declares it.
             let declared = self.core.broker.declare(queue);
             match tokio::time::timeout(DECLARE_TIMEOUT, declared).await {
                 Ok(Ok(())) => {}
@@ -72,7 +72,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Notes the queues of steps and of what undoes them, and of the plans that they run.
+    /// Registers the queues of steps, their undos and their nested plans.
     pub(crate) async fn register_queues_of(&self, steps: &[StepPlan]) -> Result<(), EngineError> {
         let lists = nested_steps(steps, "");
         let steps = lists.iter().flat_map(|(steps, _)| *steps);

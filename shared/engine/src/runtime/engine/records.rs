@@ -57,7 +57,7 @@ impl Engine {
         Ok(records)
     }
 
-    /// Reads records into a view, for computations of the domain.
+    /// Reads records into a view for domain functions.
     pub async fn view(&self, task: &TaskId, keys: &[Key]) -> Result<View, EngineError> {
         let mut view = View::new(task.clone());
         for (key, record) in self.read(task, keys).await? {
@@ -82,7 +82,7 @@ impl Engine {
         Ok(chunks.flatten().collect())
     }
 
-    /// Runs a domain query, loading the records that it asks for. They are not read atomically.
+    /// Runs a domain query, loading the records that it requests. They are not read atomically.
     pub async fn query<T>(
         &self,
         task: &TaskId,
@@ -101,7 +101,7 @@ impl Engine {
         }
     }
 
-    /// Reads records of any scope as the store has them.
+    /// Reads records of any scope without decoding them.
     pub async fn load_stored<const N: usize>(
         &self,
         scope: Scope,
@@ -124,8 +124,8 @@ impl Engine {
         Ok((record, stored.map(|it| it.version)))
     }
 
-    /// Reads a record of the installation, or writes it as `fresh` makes it; of processes that
-    /// do so at once, one does, and all get its bytes.
+    /// Reads an installation record, or creates it with `fresh`. If processes race, one write wins
+    /// and all of them return its bytes.
     pub(crate) async fn load_or_create(
         &self,
         field: &str,
@@ -169,12 +169,12 @@ impl Engine {
         }
     }
 
-    /// Makes a commit with an id of its own that writes nothing yet.
+    /// Creates an empty commit with a new ID.
     pub fn new_commit(&self, scope: Scope) -> Commit {
         Commit::new(self.core.commit_id(), scope)
     }
 
-    /// Changes index entries alone: clearing what is stale, announcing what no task owns.
+    /// Changes only index entries, to remove stale ones or add those that belong to no task.
     pub async fn change_indexes(
         &self,
         scope: Scope,
@@ -188,7 +188,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Writes what no lane decides, under guards. Gives false if a guard failed.
+    /// Applies a commit directly, bypassing the lanes. Returns false if a guard failed.
     pub async fn commit_raw(&self, commit: Commit) -> Result<bool, EngineError> {
         let (_, answers) = self.core.commit(&[commit], READ_RETRY_TIMEOUT).await?;
         Ok(answers.first().is_some_and(|answer| answer.applied))

@@ -11,8 +11,8 @@ use crate::ports::{HistoryMark, StoreError};
 use crate::runtime::lane::ExecutionResult;
 
 impl Engine {
-    /// Confirms what a command wrote or found. A rejection is confirmed too: "already answered"
-    /// acknowledges an earlier request that was not.
+    /// Waits for the replicas to confirm the state that a command wrote or read. This includes
+    /// rejections: "already answered" acknowledges an earlier request that may be unconfirmed.
     pub(super) async fn confirm_result(
         &self,
         task: &TaskId,

@@ -97,8 +97,8 @@ impl Engine {
         Ok(ExecutionResult { now, changed: false, records, chained_step: None })
     }
 
-    /// Asks for a task's key, and starts the task if its time has come. If another task has the
-    /// key, this one is withdrawn and the other returned. Idempotent.
+    /// Acquires a task's singleton key, and starts the task if it is due. If another task owns the
+    /// key, withdraws this one and returns the owner. Idempotent.
     pub async fn start_task(&self, task: &TaskId) -> Result<Option<TaskId>, EngineError> {
         let view = self.view(task, &[Key::Header, Key::Meta]).await?;
         let (Ok(header), Ok(meta)) = (view.header(), view.meta()) else { return Ok(None) };
@@ -147,8 +147,8 @@ impl Engine {
         .await
     }
 
-    /// Cancels a key's former owners, and returns whether its owner may start. The end of the last
-    /// one starts it otherwise.
+    /// Cancels a key's former owners, and returns whether the new owner may start. If not, it is
+    /// started when the last of them ends.
     async fn cancel_replaced(
         &self,
         key: &KeyRecord,
@@ -165,14 +165,14 @@ impl Engine {
                 Exclusion::Skip | Exclusion::Join => continue,
             };
             match self.execute(&replaced.task, command, Principal::system(), Vec::new()).await {
-                Ok(_) | Err(EngineError::Refused(_)) => {} // it is ending by itself
+                Ok(_) | Err(EngineError::Refused(_)) => {} // it is already ending
                 Err(error) => return Err(error),
             }
         }
         if state.replaced.is_empty() || key.exclusion.is_debounce() {
             return Ok(true);
         }
-        // A task that ended before the record named its successor has started nothing.
+        // A task that ended before the record named its successor did not start that successor.
         let status = self.read_key(key).await?;
         Ok(state.replaced.iter().all(|task| status.liveness(task) == Liveness::Closed))
     }

@@ -17,7 +17,7 @@ const WRITE_INTERVAL: Duration = Duration::from_secs(5);
 const INDEX: &str = "statistics";
 
 impl Engine {
-    /// Begins to write what this process counts, for as long as the engine lives.
+    /// Writes this process's counts periodically until the engine is dropped.
     pub fn start_statistics(&self) {
         let process = hex::encode(self.random());
         let (engine, clock) = (self.downgrade(), self.core.clock.clone());
@@ -32,8 +32,7 @@ impl Engine {
         });
     }
 
-    /// Writes what this process has counted, if that has changed, under a name that no other
-    /// process has.
+    /// Writes this process's counts if they have changed. `process` must be unique to the process.
     pub async fn write_statistics(&self, process: &str) -> Result<(), EngineError> {
         let statistics = &self.core.statistics;
         let Some((bytes, first)) = statistics.take_changed() else { return Ok(()) };
@@ -46,8 +45,8 @@ impl Engine {
         if first { self.remove_old_statistics().await } else { Ok(()) }
     }
 
-    /// Gives how the attempts of each queue have ended in the last hour, over all processes, by
-    /// the minute and the oldest first.
+    /// Returns each queue's attempt outcomes per minute for the last hour, oldest first, summed
+    /// over all processes.
     pub async fn attempt_history(
         &self,
     ) -> Result<BTreeMap<Queue, Vec<(Time, AttemptCounts)>>, EngineError> {
@@ -78,8 +77,8 @@ impl Engine {
         Ok(all)
     }
 
-    /// Removes the counts of processes that have counted nothing for an hour: most have ended, and
-    /// one that has not writes its own again.
+    /// Removes the records of processes that have counted nothing for an hour. Most have exited,
+    /// and one that is still running writes its record again.
     async fn remove_old_statistics(&self) -> Result<(), EngineError> {
         let oldest = oldest_minute(self.now().await?);
         for (process, counts) in self.read_statistics().await? {

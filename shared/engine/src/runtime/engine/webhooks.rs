@@ -35,10 +35,10 @@ impl Engine {
             Some(Ok(()))
         })
         .await
-        .map(|done| done.expect("it was decided"))
+        .map(|done| done.expect("the closure always returns a result"))
     }
 
-    /// Removes a webhook; says whether there was one. What it was still to be told is dropped.
+    /// Removes a webhook, and returns whether it existed. Its pending deliveries are dropped.
     pub async fn remove_webhook(&self, name: &str) -> Result<bool, EngineError> {
         let removed = self.change_webhooks(|all| {
             let before = all.len();
@@ -48,7 +48,7 @@ impl Engine {
         Ok(removed.await?.is_some())
     }
 
-    /// Lets a webhook be told again; gives it, if there is one.
+    /// Enables a webhook and clears its failure. Returns the webhook if it exists.
     pub async fn enable_webhook(&self, name: &str) -> Result<Option<Webhook>, EngineError> {
         self.change_webhooks(|all| {
             let found = all.iter_mut().find(|one| one.name == name)?;
@@ -110,8 +110,8 @@ impl Engine {
         Ok((all, webhooks.map(|stored| stored.version)))
     }
 
-    /// Lets others be told from now on what happens to tasks. It costs a message and an entry of
-    /// the outbox each time, so a process over a folder does it only once there is a webhook.
+    /// Enables notifications for task events. Each costs a message and an outbox entry, so an
+    /// embedded process enables them only once there is a webhook.
     pub fn start_notifications(&self) {
         self.core.notifies.store(true, Ordering::Relaxed);
     }

@@ -5,7 +5,7 @@ use standfast_domain::rules::Command;
 use super::TaskBatch;
 use crate::runtime::crash;
 
-/// When a batch passes crash points.
+/// The stages of a commit that have crash points.
 #[derive(Clone, Copy)]
 pub(super) enum CommitStage {
     Before,

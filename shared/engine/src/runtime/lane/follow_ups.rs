@@ -50,7 +50,7 @@ fn notify_parent(core: &EngineCore, view: &View) {
     });
 }
 
-/// If a crash loses this, the ancestor's question stays open until an operator answers it.
+/// If a crash loses this, the ancestor's budget hold stays open until an operator resolves it.
 fn withdraw_shortfalls(core: &EngineCore, view: &View, step: &StepId) {
     for (ancestor, gate) in view.leased_ancestors().unwrap_or_default() {
         let mut limits = gate.holds.iter().filter_map(|hold| hold.limit.as_ref());

@@ -11,7 +11,7 @@ use super::{CommandRequest, ExecutionResult, TaskBatch};
 use crate::EngineError;
 use crate::ports::StoreError;
 
-/// Answers the commands of a batch that were decided; those that had no room stay.
+/// Replies to the decided commands of a batch. Those that did not fit into the commit remain.
 pub(super) fn reply(batch: &mut TaskBatch, decided: Box<DecidedBatch>) {
     let now = decided.now;
     let count = decided.results.len();
@@ -38,7 +38,7 @@ pub(super) fn reply(batch: &mut TaskBatch, decided: Box<DecidedBatch>) {
             }
             Err(refusal) => Err(EngineError::Refused(refusal)),
         };
-        let _ = reply.send(answer); // whoever asked may have gone
+        let _ = reply.send(answer); // the caller may be gone
     }
 }
 
@@ -48,7 +48,7 @@ impl TaskBatch {
         if std::mem::replace(&mut self.generation, generation) != generation {
             *self.view = View::new(self.task.clone());
             (self.is_fresh, self.large_bytes) = (true, 0);
-            self.remaining.clear(); // the `work` index has what is still due
+            self.remaining.clear(); // the `work` index has the pending follow-ups
         }
     }
 
@@ -73,8 +73,8 @@ fn claimed_step(command: &Command) -> Option<StepId> {
     }
 }
 
-/// Gives a batch that was not decided for another round, with the records to load. What follows
-/// from accepted commands is refused only on a view that broke: on fresh records, that is final.
+/// Returns an undecided batch with the records to load for another round. Follow-ups of accepted
+/// commands are rejected only on an inconsistent view, so a rejection on fresh records is final.
 pub(super) fn reload_batch(
     mut batch: TaskBatch,
     error: DecideError,
@@ -93,8 +93,8 @@ pub(super) fn reload_batch(
     }
 }
 
-/// Gives a batch whose commit came out too large for another round with less room. What does not
-/// fit by itself is answered with that; what follows from earlier commits is left to the sweep.
+/// Returns a batch whose commit was too large, with a lower change limit for another round. A
+/// command that does not fit on its own fails. Oversized follow-ups are left to the sweep.
 pub(super) fn shrink_batch(mut batch: TaskBatch, excess: String) -> Option<(TaskBatch, Vec<Key>)> {
     if batch.changes_max > 1 {
         batch.changes_max /= 2;
@@ -106,7 +106,7 @@ pub(super) fn shrink_batch(mut batch: TaskBatch, excess: String) -> Option<(Task
     }
     let first = batch.requests.remove(0);
     if let Some(reply) = first.reply {
-        let _ = reply.send(Err(StoreError::Corrupt(excess).into())); // whoever asked may have gone
+        let _ = reply.send(Err(StoreError::Corrupt(excess).into())); // the caller may be gone
     }
     batch.changes_max = BATCH_CHANGES_MAX;
     (!batch.requests.is_empty()).then_some((batch, Vec::new()))
@@ -115,7 +115,7 @@ pub(super) fn shrink_batch(mut batch: TaskBatch, excess: String) -> Option<(Task
 pub(super) fn fail(batch: TaskBatch, error: &EngineError) {
     for request in batch.requests {
         if let Some(reply) = request.reply {
-            let _ = reply.send(Err(error.clone())); // whoever asked may have gone
+            let _ = reply.send(Err(error.clone())); // the caller may be gone
         }
     }
 }

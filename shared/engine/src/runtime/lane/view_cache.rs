@@ -9,31 +9,31 @@ use super::Contention;
 
 /// Views kept per lane.
 const VIEWS_MAX: usize = 4_096;
-/// Records of all of them: room for those of one task as large as tasks may be. A larger view is
-/// loaded anew, piece by piece.
+/// Maximum records in all cached views: enough for one task of the maximum size. A larger view is
+/// not cached, and is reloaded incrementally.
 const RECORDS_MAX: usize = 65_536;
-/// Bytes of large records in all of them, as stored; in memory they are some times that.
+/// Maximum stored bytes of large records in all cached views. They use several times that in
+/// memory.
 pub(super) const LARGE_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Bytes from which a record counts as large: plans' inputs and outputs, not what each step has.
+/// The size from which a record counts as large. It covers inputs and outputs, but not the records
+/// that every step has.
 const LARGE_RECORD_BYTES_MIN: usize = 1024;
 
-/// Gives what a stored record adds to the bulk of its view.
+/// Returns a record's contribution to its view's `large_bytes`.
 pub(super) fn large_record_bytes(bytes: usize) -> usize {
     if bytes >= LARGE_RECORD_BYTES_MIN { bytes } else { 0 }
 }
 
-/// One view that is kept.
 pub(super) struct CachedView {
     pub view: Box<View>,
     pub contention: Contention,
-    /// Bytes of the large records that went into it.
+    /// Bytes of the large records that were loaded into or written from the view.
     pub large_bytes: usize,
     /// The store's generation when it was first loaded.
     pub generation: u64,
     age: u64,
 }
 
-/// All views that are kept.
 #[derive(Default)]
 pub(super) struct ViewCache {
     views: HashMap<TaskId, CachedView>,
@@ -43,7 +43,7 @@ pub(super) struct ViewCache {
 }
 
 impl ViewCache {
-    /// Takes a task's view out.
+    /// Removes and returns a task's view.
     pub fn take(&mut self, task: &TaskId) -> Option<CachedView> {
         let cached = self.views.remove(task)?;
         self.records -= cached.view.len();
@@ -51,7 +51,7 @@ impl ViewCache {
         Some(cached)
     }
 
-    /// Keeps a view, unless it is too large by itself.
+    /// Caches a view, unless it alone exceeds the limits.
     pub fn insert(&mut self, view: Box<View>, heat: Contention, bulk: usize, generation: u64) {
         let len = view.len();
         if len > RECORDS_MAX || bulk > LARGE_BYTES_MAX {
@@ -72,7 +72,7 @@ impl ViewCache {
         );
     }
 
-    /// Forgets those views, about half of all, that were not asked for the longest.
+    /// Evicts the least recently used half of the views.
     fn evict_older_half(&mut self) {
         let mut ages: Vec<u64> = self.views.values().map(|cached| cached.age).collect();
         let middle = ages.len() / 2;
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn large_records_push_out_the_views_that_were_not_asked_for_the_longest() {
+    fn large_records_evict_the_least_recently_used_views() {
         let mut views = ViewCache::default();
         for number in 0..8 {
             keep(&mut views, number, LARGE_BYTES_MAX / 8);
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_view_that_is_too_large_by_itself_is_not_kept_and_pushes_out_none() {
+    fn an_oversized_view_is_not_cached_and_evicts_nothing() {
         let mut views = ViewCache::default();
         keep(&mut views, 1, 7);
         keep(&mut views, 2, LARGE_BYTES_MAX + 1);
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn what_each_step_has_does_not_count_as_large() {
+    fn records_below_the_threshold_do_not_count_as_large() {
         assert_eq!(
             (
                 large_record_bytes(LARGE_RECORD_BYTES_MIN - 1),

@@ -11,7 +11,7 @@ use standfast_domain::time::Time;
 use super::AttributeValue;
 use super::trace::SpanKey;
 
-/// Something that has ended.
+/// An attempt, hold, step or task that has ended.
 #[derive(Debug)]
 pub(crate) enum Ending {
     Span(SpanDraft),

@@ -49,7 +49,7 @@ pub(crate) enum SpanKey {
     Attempt(StepId, u32),
 }
 
-/// A task's place in a trace.
+/// A task's trace context.
 #[derive(Clone, Debug)]
 pub(crate) struct TaskTrace {
     pub task: TaskId,

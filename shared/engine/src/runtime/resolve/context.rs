@@ -18,8 +18,8 @@ use super::{failure_value, status_word};
 /// Bytes of large outputs that one step's expressions may refer to. All are in memory at once.
 const READ_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
-/// Reads what expressions refer to; for the undo of an effect as of its confirmation.
-/// The inner error says that they refer to too much data.
+/// Loads the values that expressions refer to. An undo sees them as of its effect's confirmation.
+/// The inner error means that they refer to too much data.
 pub(super) fn context(
     view: &View,
     references: &References,
@@ -102,7 +102,7 @@ fn large_outputs(
     Ok(Ok(values))
 }
 
-/// Gives the task's input, as a person has last corrected it.
+/// Returns the task's input, including an operator's latest correction.
 fn task_input(view: &View, confirmation: Option<u32>) -> Result<Value, DecideError> {
     view.require([Key::Header, Key::Meta])?;
     let last = view.header()?.input_round;
@@ -118,8 +118,8 @@ fn task_input(view: &View, confirmation: Option<u32>) -> Result<Value, DecideErr
     }
 }
 
-/// Finds the last round up to this one that gave a value before an effect was confirmed; without an
-/// effect, the round itself.
+/// Finds the latest round up to `last` that stored a value before an effect was confirmed. Without
+/// a confirmation, returns `last`.
 fn round_as_of(
     view: &View,
     key: impl Fn(u32) -> Key,
@@ -147,8 +147,8 @@ fn round_as_of(
     }
 }
 
-/// Shows steps as they last settled: one that a new round runs again still speaks for the round
-/// before, of which the step that reads it was told.
+/// Returns the values of steps as they last settled. A step that a new round is rerunning keeps its
+/// previous result, because that is the one that released the reading step.
 fn step_views(
     view: &View,
     steps: &[StepId],

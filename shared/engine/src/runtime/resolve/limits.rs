@@ -11,7 +11,7 @@ use standfast_expressions::{find_faults_and_references, has_templates, resolve_d
 
 use super::context::context;
 
-/// They are evaluated for each try, on the input that would run, so an approver's change counts.
+/// Evaluates the limits for each try, on the input that would run, so an approver's edit applies.
 pub(super) fn evaluate(
     view: &View,
     step: &StepId,

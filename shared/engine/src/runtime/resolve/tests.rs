@@ -1,4 +1,4 @@
-//! Batches of the domain with the expressions of plans.
+//! Tests of domain batches with the real expression evaluator.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -45,7 +45,7 @@ fn submitted_view(body: serde_json::Value) -> View {
     let submission =
         prepare_submission(submitted, Span::from_secs(60), &AnyHandler, &BTreeSet::new());
     let mut view = View::for_missing_task(TaskId::random([1; 16]));
-    let submit = Command::Submit(Box::new(submission.expect("a right plan")));
+    let submit = Command::Submit(Box::new(submission.expect("a valid plan")));
     decided(&mut view, &submit, 1);
     view.commit_applied(CommitId(1));
     view
@@ -56,10 +56,10 @@ fn decided(view: &mut View, command: &Command, id: u64) -> Box<DecidedBatch> {
     let asked = [BatchCommand { command, actor: &actor, wanted_keys: &[], chained_claim: None }];
     match decide_batch(view, &asked, &[], &CONTEXT) {
         Ok(mut decided) => {
-            decided.stage(view, CommitId(id)).expect("what was decided is known");
+            decided.stage(view, CommitId(id)).expect("the decided records are loaded");
             decided
         }
-        Err(error) => panic!("the view knows all, yet deciding failed: {error:?}"),
+        Err(error) => panic!("failed to decide on a fully loaded view: {error:?}"),
     }
 }
 
@@ -75,30 +75,30 @@ fn succeeded(at: Attempt) -> Command {
 }
 
 #[test]
-fn whose_result_came_too_late_is_given_nothing_to_stay_with() {
+fn a_late_result_gets_no_chained_claim() {
     let step = |id: &str, needs: &[&str]| json!({"id": id, "uses": "exec", "needs": needs});
     let steps = [step("late", &[]), step("good", &[]), step("next", &["good"])];
     let mut view = submitted_view(json!({"kind": "test", "steps": steps}));
-    let worker = WorkerId::new("w").expect("a name");
+    let worker = WorkerId::new("w").expect("a valid name");
     let stay = ChainedClaim {
-        queue: Queue::new("default").expect("a name"),
+        queue: Queue::new("default").expect("a valid name"),
         worker: worker.clone(),
         principal: Principal::local(),
         length: Span::from_secs(30),
-        handlers: Arc::new([HandlerName::new("exec").expect("a name")].into()),
+        handlers: Arc::new([HandlerName::new("exec").expect("a valid name")].into()),
         request: None,
     };
-    let claims = ["late", "good"].map(|id| stay.claim(StepId::new(id).expect("a name"), 1));
+    let claims = ["late", "good"].map(|id| stay.claim(StepId::new(id).expect("a valid name"), 1));
     for (id, command) in (2..).zip(&claims) {
         assert_eq!(decided(&mut view, command, id).changed, [true]);
         view.commit_applied(CommitId(id));
     }
-    let epoch = view.gate().expect("it is known").epoch;
+    let epoch = view.gate().expect("the record is loaded").epoch;
     let at = |step| {
-        let step = StepId::new(step).expect("a name");
+        let step = StepId::new(step).expect("a valid name");
         Attempt { step, attempt: 1, epoch, worker: worker.clone() }
     };
-    let step = StepId::new("late").expect("a name");
+    let step = StepId::new("late").expect("a valid name");
     decided(&mut view, &Command::StopAttempt { step, attempt: 1, reason: None }, 4);
     view.commit_applied(CommitId(4));
     let (late, good) = (succeeded(at("late")), succeeded(at("good")));
@@ -110,20 +110,20 @@ fn whose_result_came_too_late_is_given_nothing_to_stay_with() {
         chained_claim: Some(&stay),
     });
     let decided = decide_batch(&mut view, &asked, &[], &CONTEXT);
-    let Ok(decided) = decided else { panic!("a view of a new task knows all") };
-    assert_eq!(decided.changed, [true, true], "that it came too late is recorded");
+    let Ok(decided) = decided else { panic!("a new task's view is fully loaded") };
+    assert_eq!(decided.changed, [true, true], "the late result is recorded");
     assert_eq!(decided.chained_claims.into_keys().collect::<Vec<_>>(), [1]);
 }
 
 #[test]
-fn a_release_evaluates_its_step_in_the_batch_and_trusts_no_earlier_answer() {
+fn a_release_reevaluates_its_step_and_ignores_a_stale_resolution() {
     let body = json!({
         "kind": "test",
         "input": {"n": 7},
         "steps": [{"id": "a", "uses": "exec", "with": {"n": "${{ input.n }}"}}],
     });
     let mut view = submitted_view(body);
-    let step = StepId::new("a").expect("a name");
+    let step = StepId::new("a").expect("a valid name");
     let (resolution, state) = (Key::Resolution(step.clone(), 2), Key::Step(step.clone()));
     let again = StepState { round: 2, ..StepState::pending(0) };
     view.load(state, Some(Record::Step(again)), Some(CommitId(1)));
@@ -131,7 +131,7 @@ fn a_release_evaluates_its_step_in_the_batch_and_trusts_no_earlier_answer() {
     view.load(resolution.clone(), None, None);
     let stale = Resolution::Run { with: Some(json!({"n": 1})), check: None, card: None };
     decided(&mut view, &Command::ReleaseStep { step, resolution: stale, reads: Box::default() }, 2);
-    let found = view.get(&resolution).expect("it is known");
+    let found = view.get(&resolution).expect("the record is loaded");
     assert_eq!(found, Some(&Record::Value(json!({"n": 7}))));
 }
 

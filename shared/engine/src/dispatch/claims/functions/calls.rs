@@ -24,7 +24,7 @@ const WAITS: [&str; 5] = ["timer", "signal", "input", "approval", "task"];
 pub struct RawCall {
     /// The step, written as in a plan.
     pub step: Value,
-    /// Its place in the function.
+    /// The call's kind, fingerprint and journal position.
     pub call: Call,
     /// The [`Delta::base`] and [`Delta::shared`] of its arguments.
     pub extends: Option<(StepId, BTreeMap<String, Option<usize>>)>,
