@@ -8,9 +8,9 @@ use serde_json::Value;
 
 use crate::ids::Meter;
 
-/// Millionths of one.
+/// One whole unit, in millionths.
 pub const ONE: u64 = 1_000_000;
-/// The largest amount: a billion of anything is a mistake, not a price.
+/// The largest amount. More than a billion of any unit is assumed to be a mistake.
 pub const AMOUNT_MAX: u64 = 1_000_000_000 * ONE;
 
 /// Money, in dollars.
@@ -26,10 +26,10 @@ pub const REPEATS: &str = "repeats";
 /// Steps that succeeded since the last named checkpoint.
 pub const IDLE_STEPS: &str = "idle_steps";
 
-/// Those that the core counts itself; all others are what handlers report.
+/// Meters that the core counts itself. All others are reported by handlers.
 const COUNTED: [&str; 5] = [SECONDS, ATTEMPTS, FAILURES, REPEATS, IDLE_STEPS];
 
-/// True if the core counts it itself, so that nobody reports it.
+/// Returns true if the core counts the meter, so handlers do not report it.
 pub fn is_counted(meter: &str) -> bool {
     COUNTED.contains(&meter)
 }
@@ -42,79 +42,75 @@ pub fn misspelled_meter(name: &str) -> Option<String> {
     (is_standard && meant != name).then(|| format!("unknown meter `{name}`; write `{meant}`"))
 }
 
-/// Amounts by what they are of, in millionths; what is not there is zero.
+/// Amounts by meter, in millionths. A missing meter is zero.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Amounts(BTreeMap<Meter, u64>);
 
 impl Amounts {
-    /// Makes an amount of one thing.
     pub fn of(meter: &str, amount: u64) -> Self {
         let mut amounts = Self::default();
         amounts.set(meter, amount);
         amounts
     }
 
-    /// Gives an amount.
+    /// Returns a meter's amount, or zero if it is absent.
     pub fn get(&self, meter: &str) -> u64 {
         let found = self.0.iter().find(|(name, _)| name.as_str() == meter);
         found.map_or(0, |(_, amount)| *amount)
     }
 
-    /// Sets an amount.
     pub fn set(&mut self, meter: &str, amount: u64) {
         self.0.retain(|name, _| name.as_str() != meter);
         if amount > 0 {
-            self.0.insert(Meter::new(meter).expect("a meter has a name"), amount);
+            self.0.insert(Meter::new(meter).expect("the meter name is valid"), amount);
         }
     }
 
-    /// True if all are zero.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Walks what is not zero.
+    /// Iterates over the non-zero amounts.
     pub fn iter(&self) -> impl Iterator<Item = (&str, u64)> {
         self.0.iter().map(|(meter, amount)| (meter.as_str(), *amount))
     }
 
-    /// Gives as much for each of so many.
+    /// Multiplies every amount by `count`, saturating on overflow.
     pub fn times(&self, count: u32) -> Self {
         let each = self.0.iter();
         let all = each.map(|(meter, amount)| (meter.clone(), amount.saturating_mul(count.into())));
         all.collect()
     }
 
-    /// Adds other amounts.
     pub fn add(&mut self, other: &Self) {
         for (meter, amount) in other.iter() {
             self.set(meter, self.get(meter).saturating_add(amount));
         }
     }
 
-    /// Makes each amount at least that of the other.
+    /// Sets each amount to the maximum of itself and the amount in `other`.
     pub fn raise_to(&mut self, other: &Self) {
         for (meter, amount) in other.iter() {
             self.set(meter, self.get(meter).max(amount));
         }
     }
 
-    /// Takes other amounts away, down to zero.
+    /// Subtracts `other`, saturating at zero.
     pub fn subtract(&mut self, other: &Self) {
         for (meter, amount) in other.iter() {
             self.set(meter, self.get(meter).saturating_sub(amount));
         }
     }
 
-    /// Gives the money apart from the rest, as events and records keep it.
+    /// Splits the micro-dollars from the other meters, which is how events and records store them.
     pub fn split_usd(&self) -> (u64, Self) {
         let mut rest = self.clone();
         rest.set(USD, 0);
         (self.get(USD), rest)
     }
 
-    /// Puts money and the rest together.
+    /// The inverse of [`Self::split_usd`].
     pub fn with_usd(&self, usd_micros: u64) -> Self {
         let mut all = self.clone();
         all.set(USD, usd_micros);
@@ -128,12 +124,12 @@ impl FromIterator<(Meter, u64)> for Amounts {
     }
 }
 
-/// Reads an amount as people and programs write it: a number, or a text such as `0.12`. What is
-/// finer than a millionth is rounded up, so that many small costs never add up to nothing.
+/// Parses a number, or a string such as `0.12`, into millionths. Finer fractions are rounded up, so
+/// that many small costs never add up to zero.
 pub fn parse_amount(value: &Value) -> Option<u64> {
     let text = match value {
         Value::String(text) => text.clone(),
-        // A float is written with as few digits as tell it apart, without an exponent.
+        // `to_string` formats a float with the fewest digits that round-trip, and no exponent.
         Value::Number(number) => match number.as_f64() {
             Some(float) if !number.is_i64() && !number.is_u64() => float.to_string(),
             Some(_) | None => number.to_string(),
@@ -152,7 +148,7 @@ pub fn parse_amount(value: &Value) -> Option<u64> {
     (total <= AMOUNT_MAX).then_some(total)
 }
 
-/// Writes an amount with as many digits as it has.
+/// Formats millionths as a decimal without trailing zeros.
 pub fn show_amount(amount: u64) -> String {
     let (whole, rest) = (amount / ONE, amount % ONE);
     match rest {
@@ -200,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn an_amount_is_shown_as_it_was_written() {
+    fn amounts_round_trip_through_formatting() {
         for text in ["0", "0.12", "3", "1000000000", "0.000001", "10.5"] {
             assert_eq!(show_amount(parse_amount(&json!(text)).unwrap()), text);
         }

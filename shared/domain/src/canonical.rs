@@ -19,7 +19,7 @@ use serde::Serialize;
 use serde_json::{Number, Value};
 use sha2::{Digest, Sha256};
 
-/// Room that most values fit into.
+/// The initial buffer capacity, which is enough for most values.
 const USUAL_BYTES: usize = 256;
 
 /// Which decimal is written for a float that lies exactly between two.
@@ -29,8 +29,8 @@ enum Ties {
     AwayFromZero,
 }
 
-/// Writes the canonical form: keys sorted by UTF-16 code units, no white space, the fewest
-/// escapes, floats in the shortest form of ECMAScript.
+/// Returns the canonical form: keys sorted by UTF-16 code units, no whitespace, minimal escapes,
+/// and floats in the shortest ECMAScript form.
 pub fn canonical(value: &Value) -> Vec<u8> {
     write(value, Ties::ToEven)
 }
@@ -56,18 +56,18 @@ fn write(value: &Value, ties: Ties) -> Vec<u8> {
     out.into_bytes()
 }
 
-/// Gives the SHA-256 of the canonical form.
+/// Returns the SHA-256 of the canonical form.
 pub fn digest(value: &Value) -> [u8; 32] {
     Sha256::digest(write(value, Ties::AwayFromZero)).into()
 }
 
-/// Gives the SHA-256 of the canonical form in 64 lower-case hex digits.
+/// Returns the SHA-256 of the canonical form as 64 lowercase hex digits.
 pub fn digest_hex(value: &Value) -> String {
     hex::encode(digest(value))
 }
 
-/// Gives the SHA-256 of the canonical form of a value's JSON in 64 lower-case hex digits; that of
-/// `null` if it has none.
+/// Like [`digest_hex`], for any serializable value. A value that fails to serialize has the digest
+/// of `null`.
 pub fn digest_of(value: &impl Serialize) -> String {
     let mut out = String::with_capacity(USUAL_BYTES);
     match serializer::write(&mut out, value) {
@@ -81,8 +81,8 @@ pub fn base64url(bytes: &[u8]) -> String {
     URL_SAFE_NO_PAD.encode(bytes)
 }
 
-/// What is still to be written; a stack of these instead of recursion, so that no depth of a
-/// value can end the program.
+/// Output that is still to be written. An explicit stack replaces recursion, so deep nesting cannot
+/// overflow the call stack.
 enum PendingOutput<'a> {
     Mark(char),
     Key(&'a str),
@@ -126,7 +126,7 @@ fn write_value<'a>(
     }
 }
 
-/// Compares by UTF-16 code units, which is the order of the bytes where both are ASCII.
+/// Compares by UTF-16 code units, which equals byte order if both strings are ASCII.
 fn by_utf16(a: &str, b: &str) -> Ordering {
     match a.is_ascii() && b.is_ascii() {
         true => a.cmp(b),
@@ -224,10 +224,10 @@ mod tests {
     use super::*;
     use crate::json::{DEPTH_MAX, JsonLimits, read};
 
-    /// The canonical form, which is the same whether written from the tree or without one.
+    /// Returns the canonical form, and checks that the streaming serializer agrees with the tree's.
     fn text(value: &Value) -> String {
         let mut direct = String::new();
-        serializer::write(&mut direct, value).expect("it is JSON");
+        serializer::write(&mut direct, value).expect("valid JSON");
         assert_eq!(direct.as_bytes(), write(value, Ties::AwayFromZero));
         String::from_utf8(canonical(value)).expect("the canonical form is UTF-8")
     }
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn the_digest_is_that_of_the_canonical_form() {
+    fn the_digest_hashes_the_canonical_form() {
         let hex = digest_hex(&json!({}));
         assert_eq!(hex, "44136fa355b3678a1146ad16f7e8649e94fb4fc21fe77e8310c060f61caaff8a");
         assert_eq!(digest(&json!({"a": 1.0, "b": 2})), digest(&json!({"b": 2, "a": 1})));
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_tree_has_the_form_and_digest_of_its_tree() {
+    fn the_streaming_serializer_matches_the_value_tree() {
         let value = SampleOuter {
             z: vec![
                 SampleEnum::Unit,
@@ -337,7 +337,7 @@ mod tests {
             a: (-1, f64::NAN),
             bytes: b"ab",
         };
-        let tree = serde_json::to_value(&value).expect("it has one");
+        let tree = serde_json::to_value(&value).expect("the value serializes");
         assert_eq!(digest_of(&value), digest_hex(&tree));
         assert!(
             text(&tree).starts_with(r#"{"a":[-1,null],"b":null,"y":{"10":true,"9":false},"z":["#)
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn no_depth_ends_the_program() {
+    fn deep_nesting_does_not_overflow_the_stack() {
         let mut value = Value::Null;
         for _ in 0..100_000 {
             value = Value::Array(vec![value]);
@@ -377,14 +377,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_canonical_form_reads_back_to_itself(value in any_json()) {
+        fn the_canonical_form_round_trips(value in any_json()) {
             let once = canonical(&value);
-            // A whole float beyond 64 bits is written as an integer that strict JSON refuses.
+            // A whole float beyond 64 bits is written as an integer that the strict parser rejects.
             let limits = JsonLimits { bytes_max: usize::MAX, depth_max: DEPTH_MAX };
             if let Ok(back) = read(&once, limits) {
                 prop_assert_eq!(canonical(&back), once.clone());
             }
-            let back: Value = serde_json::from_slice(&once).expect("it is JSON");
+            let back: Value = serde_json::from_slice(&once).expect("valid JSON");
             prop_assert_eq!(canonical(&back), once);
             prop_assert_eq!(digest_of(&value), digest_hex(&value));
         }
@@ -398,15 +398,15 @@ mod tests {
         }
 
         #[test]
-        fn floats_read_back_exactly(float in any::<f64>()) {
+        fn floats_round_trip_exactly(float in any::<f64>()) {
             prop_assume!(float.is_finite());
-            let back: f64 = text(&json!(float)).parse().expect("it is a number");
+            let back: f64 = text(&json!(float)).parse().expect("a valid number");
             prop_assert_eq!(back, float);
         }
     }
 
     #[test]
-    fn base64url_is_that_of_the_standard() {
+    fn base64url_follows_rfc_4648() {
         for (bytes, text) in
             [("", ""), ("f", "Zg"), ("fo", "Zm8"), ("foo", "Zm9v"), ("foob", "Zm9vYg")]
         {

@@ -5,12 +5,12 @@ use sha2::{Digest, Sha256};
 use crate::canonical::digest_of;
 use crate::state::record::{Key, Record};
 
-/// Takes records in, in an order that their reader can repeat, and gives one digest.
+/// Hashes a sequence of records. A verifier must add them in the same order.
 #[derive(Clone, Debug, Default)]
 pub struct RecordsDigest(Sha256);
 
 impl RecordsDigest {
-    /// Takes in a record if it is one of those that a plan is made of; others are left out.
+    /// Adds a record if it is part of the plan, and ignores it otherwise.
     pub fn add(&mut self, key: &Key, record: &Record) {
         let own = match record {
             Record::Meta(meta) => digest_of(meta),
@@ -24,12 +24,12 @@ impl RecordsDigest {
         }
     }
 
-    /// Gives the digest of all that was taken in, in hex.
+    /// Returns the digest in hex.
     pub fn finish(self) -> String {
         hex::encode(self.0.finalize())
     }
 
-    /// Gives the digest of a list.
+    /// Returns the digest of a list of records.
     pub fn of<'a>(records: impl IntoIterator<Item = &'a (Key, Record)>) -> String {
         let mut all = Self::default();
         records.into_iter().for_each(|(key, record)| all.add(key, record));

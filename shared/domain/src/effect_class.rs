@@ -5,27 +5,28 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// What may be done about an effect of which it is not known whether it has happened.
+/// How to recover when it is unknown whether a side effect has happened.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
 #[serde(rename_all = "snake_case")]
 pub enum EffectClass {
-    /// Nothing changes outside: run again.
+    /// There is no side effect, so the step can run again.
     None,
-    /// The same request under the same key may be sent again.
+    /// The same request can safely be resent with the same idempotency key.
     Idempotent,
-    /// It can be asked whether it has happened.
+    /// A check can determine whether the effect has happened.
     Checkable,
-    /// Only a person can find out; it is never sent again by itself.
+    /// Only an operator can determine whether the effect has happened. It is never resent
+    /// automatically.
     Irreversible,
 }
 
 impl EffectClass {
-    /// All classes, the mildest first.
+    /// All classes, from least to most restrictive.
     pub const ALL: [Self; 4] = [Self::None, Self::Idempotent, Self::Checkable, Self::Irreversible];
 
-    /// Gives the word used everywhere.
+    /// Returns the wire name.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::None => "none",
@@ -35,13 +36,13 @@ impl EffectClass {
         }
     }
 
-    /// Reads the word.
+    /// Parses the wire name.
     pub fn parse(text: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|class| class.as_str() == text)
     }
 
-    /// True if an intent is stored before it is sent, so that the store must keep what it has
-    /// answered.
+    /// Returns true if an intent is stored before the effect is sent, which requires a store that
+    /// never loses an acknowledged write.
     pub fn needs_durable_store(self) -> bool {
         match self {
             Self::Checkable | Self::Irreversible => true,

@@ -7,35 +7,28 @@ use crate::state::hold::{Answer, HoldReason};
 use crate::state::lease::Shortfall;
 use crate::state::record::{TaskOutcome, TaskState};
 
-/// A command was understood and refused.
+/// The reason why a well-formed command was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CommandRejection {
-    /// There is no such task, or the asker may not see it.
+    /// The task does not exist, or the caller may not view it.
     #[error("find task {0}")]
     TaskNotFound(TaskId),
-    /// The task has no such step.
     #[error("find step `{0}` in the task")]
     StepNotFound(StepId),
-    /// The body has faults.
+    /// The plan failed validation.
     #[error("accept the plan: {} error(s)", .0.len())]
     InvalidPlan(Vec<Fault>),
-    /// The key belongs to a task with another body.
+    /// The idempotency key was already used with a different body.
     #[error("accept the plan: task {0} already uses this idempotency key with a different plan")]
     IdempotencyKeyReused(TaskId),
-    /// The attempt is no longer the worker's: it was taken over, stopped or settled.
+    /// The worker no longer holds the attempt: it was taken over, stopped or settled.
     #[error("accept the result: this worker no longer holds attempt {attempt} of step `{step}`")]
-    Fenced {
-        /// The step.
-        step: StepId,
-        /// The attempt that was named.
-        attempt: u32,
-    },
+    Fenced { step: StepId, attempt: u32 },
     /// The step cannot be claimed now.
     #[error("claim step `{step}`: it {why}")]
     NotClaimable {
-        /// The step.
         step: StepId,
-        /// What stands against it, as a verb phrase.
+        /// The reason, as a verb phrase that follows "it".
         why: &'static str,
     },
     /// The step has limits, which the engine must pass before it repeats the claim.
@@ -56,84 +49,60 @@ pub enum CommandRejection {
          tasks; run `standfast purge` or raise the limit"
     )]
     StoreFull(u8),
-    /// The attempt cannot be stopped by itself.
+    /// The attempt cannot be stopped individually.
     #[error("stop attempt {attempt} of step `{step}`: {why}")]
-    NotStoppable {
-        /// The step.
-        step: StepId,
-        /// The attempt that was named.
-        attempt: u32,
-        /// What stands against it.
-        why: String,
-    },
-    /// A person cannot do this to the step now.
+    NotStoppable { step: StepId, attempt: u32, why: String },
+    /// The step's current state does not allow this change.
     #[error("change step `{step}`: {why}")]
-    StepNotSteerable {
-        /// The step.
-        step: StepId,
-        /// What stands against it.
-        why: String,
-    },
-    /// The effect cannot be recorded, or is not known.
+    StepNotSteerable { step: StepId, why: String },
+    /// The effect cannot be recorded, or does not exist.
     #[error("record effect `{name}` of step `{step}`: {why}")]
-    EffectRejected {
-        /// The step.
-        step: StepId,
-        /// The effect's name.
-        name: String,
-        /// What stands against it.
-        why: String,
-    },
-    /// Nothing waits for this answer.
+    EffectRejected { step: StepId, name: String, why: String },
+    /// No open hold accepts this answer.
     #[error("apply the answer `{answer}`: {why}")]
     AnswerNotApplicable {
-        /// The answer given.
         answer: Answer,
-        /// What is open, and which answers it takes.
+        /// Describes the open hold and the answers that it accepts.
         why: String,
     },
     /// The task has ended.
     #[error("change the task: it has already ended ({0})")]
     TaskEnded(TaskState),
-    /// A stop was asked for already.
+    /// A cancellation was already requested.
     #[error("preview the cancellation: it was already requested")]
     AlreadyStopped,
-    /// No stop was asked for.
+    /// No cancellation was requested.
     #[error("report on the cancellation: the task was not cancelled")]
     NotStopped,
-    /// What a stop plan was made on is not so any more.
+    /// The task has changed since its stop plan was computed.
     #[error(
         "cancel the task: it has changed since the preview; preview again and pass the new digest"
     )]
     StopPlanOutdated,
-    /// The task is on its way to its end.
+    /// The task is already ending.
     #[error("change the task: it is ending ({0})")]
     TaskEnding(TaskState),
-    /// A task above it is ending, or held.
+    /// An ancestor task is ending or held.
     #[error("start the task: its ancestor {0} is {1}")]
     ParentNotOpen(TaskId, &'static str),
-    /// How the task ends is decided, and its `finally` steps run.
+    /// The task's outcome is already decided, and its `finally` steps are running.
     #[error("cancel the task: it will end as {0} after its `finally` steps")]
     OutcomeDecided(TaskOutcome),
-    /// Somebody else owns the task by now.
+    /// The task's owner changed after the caller was authorized.
     #[error("hand over the task: its current owner is {0}")]
     OwnerChanged(Principal),
-    /// The signal is not taken.
     #[error("deliver the signal: {0}")]
     SignalRefused(String),
-    /// The task cannot be taken back like that.
     #[error("rewind the task: {0}")]
     RewindRefused(String),
-    /// No other task can be forked from this one like that.
     #[error("fork the task: {0}")]
     ForkRefused(String),
-    /// Only a task in which something has failed was meant.
+    /// The rewind required a failed step, and none matches.
     #[error("rewind the task: no failed step matches")]
     NothingFailed,
-    /// What a rewind does was not confirmed, or it would do something else by now.
+    /// The rewind's digest is missing or outdated. Holds the current preview.
     #[error("rewind the task: preview the rewind and pass its digest to confirm")]
     RewindNotConfirmed(Box<RewindPlan>),
-    /// The lease cannot be changed like that.
     #[error("change the lease: {0}")]
     LeaseRefused(String),
     /// The budget of an ancestor task has no room for an attempt.
@@ -145,16 +114,16 @@ pub enum CommandRejection {
     /// The command would cause something that the caller's token does not allow.
     #[error("change the task: {0}")]
     BeyondCeiling(String),
-    /// The actor is none of those who were asked.
+    /// The actor is not an approver of the step, or not an allowed sender of the signal.
     #[error("accept the answer: {0}")]
     NotAsked(String),
-    /// The actor lacks the right to a task that it may see.
+    /// The actor can view the task, but lacks the required permission.
     #[error("authorize the request: the caller must be {0}")]
     Forbidden(&'static str),
 }
 
 impl CommandRejection {
-    /// Says which answers an open hold takes.
+    /// Builds a rejection that lists the answers that the hold accepts.
     pub fn answer_not_applicable(answer: Answer, reason: HoldReason) -> Self {
         let words: Vec<_> = reason.answers().iter().map(|a| format!("`{a}`")).collect();
         let why = format!("the `{reason}` hold accepts {}", words.join(", "));
@@ -162,12 +131,11 @@ impl CommandRejection {
     }
 }
 
-/// Why a decision could not be made from a view: records are missing, or it is refused.
+/// Why a command could not be decided from a view.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DecideError {
     /// These records must be loaded first.
     MissingRecords(Vec<crate::state::record::Key>),
-    /// The command is refused.
     Rejected(CommandRejection),
 }
 

@@ -11,26 +11,28 @@ use sha2::{Digest, Sha256};
 
 use crate::text::excerpt;
 
-/// Partitions of an installation, fixed at its first start: enough to share out among
-/// schedulers, few enough to walk all of them for one page of a list.
+/// The number of partitions, fixed at an installation's first start. There are enough to distribute
+/// among schedulers, and few enough to scan them all for one page of a list.
 pub const PARTITIONS: u8 = 64;
-/// Bytes of a user-chosen name: fits any file name, AMQP short string and metric label.
+/// The maximum size of a user-chosen name. It fits in a file name, an AMQP short string and a
+/// metric label.
 pub const NAME_BYTES_MAX: usize = 64;
-/// Bytes of a principal, `kind:name`.
+/// The maximum size of a principal in the form `kind:name`.
 pub const PRINCIPAL_BYTES_MAX: usize = 128;
-/// Characters of a task id after its partition: 65 bits, 5 bits a character.
+/// The length of a task ID after its partition prefix: 65 bits at 5 bits per character.
 const TASK_ID_CHARS: usize = 13;
-/// Characters of a task id up to and with the dash behind its partition.
+/// The length of a task ID's partition prefix, including the dash.
 const PARTITION_CHARS: usize = 4;
-/// Crockford's alphabet in lower case: no `i`, `l`, `o`, `u`, so ids can be read aloud.
+/// Crockford's Base32 alphabet in lowercase. It omits `i`, `l`, `o` and `u`, so IDs can be read
+/// aloud.
 const ALPHABET: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
 
-/// Says why a name was not accepted; the text fits after "failed to".
+/// Why a name is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct NameError(pub String);
 
-/// The rule of user-chosen names, in the words of the error.
+/// The syntax of user-chosen names, as shown in error messages.
 pub const NAME_RULE: &str =
     "an ASCII letter or digit, then up to 63 letters, digits, `.`, `_` or `-`";
 
@@ -46,10 +48,10 @@ pub fn check_name(text: &str) -> Result<(), NameError> {
     Err(NameError(format!("expected {NAME_RULE}, found `{shown}` ({} bytes)", text.len())))
 }
 
-/// Stands between a step's name and the number of a run of its `undo`.
+/// Separates the step's name from the confirmation number in the ID of an undo step.
 const UNDO_MARK: &str = "~undo-";
 
-/// Checks the name of a step, or of a run of its `undo`.
+/// Validates the ID of a step or an undo step.
 fn check_step(text: &str) -> Result<(), NameError> {
     match text.split_once(UNDO_MARK) {
         Some((step, number)) if number.parse::<u32>().is_ok_and(|n| n.to_string() == number) => {
@@ -60,38 +62,38 @@ fn check_step(text: &str) -> Result<(), NameError> {
 }
 
 impl StepId {
-    /// Checks and takes a name that an author has chosen.
+    /// Validates a step ID chosen by a plan's author. The IDs of undo steps are rejected.
     pub fn from_author(text: impl AsRef<str>) -> Result<Self, NameError> {
         let text = text.as_ref();
         check_name(text)?;
         Ok(Self(text.into()))
     }
 
-    /// Names the run that undoes this step's effect with this number in the order of confirmation.
+    /// Returns the ID of the step that undoes this step's effect with the given confirmation
+    /// number.
     pub fn undo_run(&self, confirmation: u32) -> Self {
         Self(format_compact!("{}{UNDO_MARK}{confirmation}", self.0))
     }
 
-    /// Gives the step and the number of the confirmation, if this names a run of an `undo`.
+    /// Returns the original step and the confirmation number, if this is the ID of an undo step.
     pub fn undo_target(&self) -> Option<(Self, u32)> {
         let (step, confirmation) = self.0.split_once(UNDO_MARK)?;
         Some((Self(step.into()), confirmation.parse().ok()?))
     }
 }
 
-/// Compares two names as texts: byte by byte, since most are short or differ soon, and each command
-/// compares hundreds. Calling the general comparison takes longer than that.
+/// Compares names byte by byte. Most are short or differ early, so this is faster than the general
+/// slice comparison, and each command compares hundreds of them.
 fn compare(one: &[u8], other: &[u8]) -> Ordering {
     let differ = one.iter().zip(other).find(|(one, other)| one != other);
     differ.map_or(one.len().cmp(&other.len()), |(one, other)| one.cmp(other))
 }
 
-/// What all names have in common: they read and write as texts, and short ones are kept and
-/// copied without the allocator, since each key of each record holds some.
+/// Implements the string conversions and ordering that all identifiers share. Short identifiers are
+/// stored inline and cloned without allocating, because every record key contains some.
 macro_rules! text {
     ($type:ident, $read:path) => {
         impl $type {
-            /// Gives the name as text.
             pub fn as_str(&self) -> &str {
                 &self.0
             }
@@ -154,7 +156,7 @@ macro_rules! name {
         text! { $type, $type::new }
 
         impl $type {
-            /// Checks and takes a name.
+            /// Validates a name.
             pub fn new(text: impl AsRef<str>) -> Result<Self, NameError> {
                 let text = text.as_ref();
                 $check(text)?;
@@ -165,56 +167,54 @@ macro_rules! name {
 }
 
 name! {
-    /// Names a step within its plan; also a run of a step's `undo`, as `STEP~undo-N`, which no
-    /// author can choose.
+    /// The ID of a step, unique within its plan. Undo steps have the reserved form `STEP~undo-N`.
     StepId, checked by check_step
 }
 name! {
-    /// Names a queue: where a step waits for a worker.
+    /// The name of a queue in which steps wait for a worker.
     Queue
 }
 name! {
-    /// Names a handler: the code that a step's `uses` runs.
+    /// The name of a handler, the code that a step's `uses` refers to.
     HandlerName
 }
 name! {
-    /// Names one worker process; new at each start of a process.
+    /// The ID of a worker process. It changes every time the process starts.
     WorkerId
 }
 name! {
-    /// Says what a task is for, such as `release-notes`; chosen by its author.
+    /// The kind of a task, such as `release-notes`, chosen by its author.
     TaskKind
 }
 
 name! {
-    /// Names what is metered, such as `usd`, `tokens` or `attempts`.
+    /// The name of a metered quantity, such as `usd`, `tokens` or `attempts`.
     Meter
 }
 
-/// One of the [`PARTITIONS`]; all keys of one share a Redis hash tag.
+/// One of the [`PARTITIONS`]. All keys of a partition share a Redis hash tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Partition(u8);
 
 impl Partition {
-    /// Takes a number below [`PARTITIONS`].
+    /// Returns `None` unless `number` is below [`PARTITIONS`].
     pub fn new(number: u8) -> Option<Self> {
         (number < PARTITIONS).then_some(Self(number))
     }
 
-    /// Gives the number.
     pub fn number(self) -> u8 {
         self.0
     }
 
-    /// Walks all partitions in order.
+    /// Iterates over all partitions in order.
     pub fn all() -> impl Iterator<Item = Self> {
         (0..PARTITIONS).map(Self)
     }
 }
 
 impl WorkerId {
-    /// Makes the id of a new process of a kind from 16 random bytes: the kind, a dash and as many
-    /// letters as a task's id has.
+    /// Generates a worker ID from 16 random bytes: `kind`, a dash and 13 characters, as in a task
+    /// ID.
     pub fn random(kind: &str, bytes: [u8; 16]) -> Result<Self, NameError> {
         let mut text = format_compact!("{kind}-");
         push_letters(&mut text, &bytes);
@@ -227,7 +227,7 @@ impl WorkerId {
     }
 }
 
-/// Adds [`TASK_ID_CHARS`] letters, five bits each.
+/// Appends [`TASK_ID_CHARS`] Base32 characters.
 fn push_letters(text: &mut CompactString, bytes: &[u8]) {
     let mut bits = bytes.iter().flat_map(|byte| (0..8).map(move |i| byte >> i & 1));
     for _ in 0..TASK_ID_CHARS {
@@ -236,12 +236,12 @@ fn push_letters(text: &mut CompactString, bytes: &[u8]) {
     }
 }
 
-/// Identifies a task; carries its partition: `t` + two hex digits + `-` + 13 characters.
+/// A task ID: `t`, the partition in two hex digits, `-` and 13 characters.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct TaskId(CompactString);
 
 impl TaskId {
-    /// Makes the id that a principal's idempotency key always leads to.
+    /// Derives a deterministic ID from a principal and its idempotency key.
     pub fn keyed(principal: &Principal, key: &str) -> Self {
         let mut hash = Sha256::new();
         hash.update(b"standfast task\0");
@@ -251,12 +251,12 @@ impl TaskId {
         Self::from_bytes(&hash.finalize())
     }
 
-    /// Makes an id from 16 random bytes.
+    /// Generates an ID from 16 random bytes.
     pub fn random(bytes: [u8; 16]) -> Self {
         Self::from_bytes(&Sha256::digest(bytes))
     }
 
-    /// Makes the id of a task's child, which these names always lead to. It lives with its parent.
+    /// Derives a deterministic ID for a child task from `names`, in its parent's partition.
     pub fn child<'a>(parent: &Self, names: impl IntoIterator<Item = &'a str>) -> Self {
         let mut hash = Sha256::new();
         hash.update(b"standfast child\0");
@@ -276,7 +276,7 @@ impl TaskId {
         Self(text)
     }
 
-    /// Reads an id that came from outside.
+    /// Parses and validates an ID.
     pub fn parse(text: &str) -> Result<Self, NameError> {
         let fault = || {
             let shown = excerpt(text);
@@ -293,7 +293,7 @@ impl TaskId {
         if right { Ok(Self(text.into())) } else { Err(fault()) }
     }
 
-    /// Gives the partition that all records of the task live in.
+    /// Returns the partition that stores all of the task's records.
     pub fn partition(&self) -> Partition {
         Partition(u8::from_str_radix(&self.0[1..3], 16).expect("checked when the id was made"))
     }
@@ -301,14 +301,15 @@ impl TaskId {
 
 text! { TaskId, TaskId::parse }
 
-/// Who acts: `user:ana`, `service:billing`, `worker:w1`, `group:finance`.
+/// A user, service, worker or group, such as `user:ana`, `service:billing`, `worker:w1` or
+/// `group:finance`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, JsonSchema)]
 #[schemars(with = "String")]
 #[schemars(extend("pattern" = "^(user|service|worker|group):[A-Za-z0-9][A-Za-z0-9._@+-]{0,119}$"))]
 pub struct Principal(CompactString);
 
 impl Principal {
-    /// Reads `kind:name`; kind is `user`, `service`, `worker` or `group`.
+    /// Parses `kind:name`, where `kind` is `user`, `service`, `worker` or `group`.
     pub fn new(text: impl AsRef<str>) -> Result<Self, NameError> {
         let text = text.as_ref();
         let right = text.split_once(':').is_some_and(|(kind, name)| {
@@ -325,27 +326,27 @@ impl Principal {
         )))
     }
 
-    /// Reads a principal as people write one: a name without a kind is a user's.
+    /// Parses user input, in which a name without a kind means a user.
     pub fn from_input(text: impl AsRef<str>) -> Result<Self, NameError> {
         let text = text.as_ref();
         match text.contains(':') {
             true => Self::new(text),
-            // The fault shows the text as it came.
+            // The error must show the original input.
             false => Self::new(["user:", text].concat()).or_else(|_| Self::new(text)),
         }
     }
 
-    /// Gives the person of the embedded mode, who owns the file.
+    /// Returns the user of embedded mode, who owns the data file.
     pub fn local() -> Self {
         Self(CompactString::const_new("user:local"))
     }
 
-    /// Gives the system itself: clocks, sweeps and recovery act as this.
+    /// Returns the system principal, which timers, sweeps and recovery act as.
     pub fn system() -> Self {
         Self(CompactString::const_new("service:standfast"))
     }
 
-    /// True for a group: it is named in plans and stands for its members, but never acts.
+    /// Returns true for a group. A group represents its members in plans, but is never an actor.
     pub fn is_group(&self) -> bool {
         self.0.starts_with("group:")
     }
@@ -360,14 +361,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_keyed_id_is_the_same_each_time_and_differs_by_principal() {
+    fn a_keyed_id_is_deterministic_and_scoped_to_its_principal() {
         let (ana, ben) = (Principal::new("user:ana").unwrap(), Principal::new("user:ben").unwrap());
         assert_eq!(TaskId::keyed(&ana, "k"), TaskId::keyed(&ana, "k"));
         assert_ne!(TaskId::keyed(&ana, "k"), TaskId::keyed(&ben, "k"));
     }
 
     #[test]
-    fn an_id_reads_back_and_knows_its_partition() {
+    fn a_task_id_round_trips_and_has_a_valid_partition() {
         for seed in 0..200u8 {
             let id = TaskId::random([seed; 16]);
             assert_eq!(TaskId::parse(id.as_str()), Ok(id.clone()));
@@ -376,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn a_childs_id_follows_from_its_place_and_shares_its_parents_partition() {
+    fn a_child_id_is_deterministic_and_shares_its_parents_partition() {
         let parent = TaskId::random([7; 16]);
         let child = |names: [&str; 2]| TaskId::child(&parent, names);
         assert_eq!(child(["a", "1"]), child(["a", "1"]));
@@ -388,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn names_stand_in_the_order_of_their_texts() {
+    fn names_sort_like_strings() {
         let texts = ["a", "b", "a1", "a10", "a2", "A", "a.b", "a-b", "a_b", "0", "aa", "a1b"];
         for one in texts {
             for other in texts {
@@ -399,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn a_workers_id_is_its_kind_and_letters_that_each_of_65_bits_changes() {
+    fn a_worker_id_encodes_its_kind_and_65_random_bits() {
         let of = |bytes| WorkerId::random("api", bytes).unwrap();
         assert_eq!(of([0; 16]).as_str(), "api-0000000000000");
         assert_eq!(of([0xff; 16]).as_str(), "api-zzzzzzzzzzzzz");
@@ -419,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn strange_names_are_refused() {
+    fn invalid_names_are_rejected() {
         let long = "a".repeat(65);
         for text in ["", "a/b", "a:b", "a{b}c", "..", "%2F", "a b", "\n", "\0", "é", ".a", &long] {
             assert!(StepId::new(text).is_err(), "{text:?}");
@@ -439,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn people_may_leave_out_the_kind_of_a_user() {
+    fn a_principal_without_a_kind_defaults_to_user() {
         for (text, read) in [("ana", "user:ana"), ("user:ana", "user:ana"), ("group:a", "group:a")]
         {
             assert_eq!(Principal::from_input(text).unwrap().as_str(), read);

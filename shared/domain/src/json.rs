@@ -11,38 +11,38 @@ pub use self::diagnostics::repair_diagnostics;
 use crate::plan::Fault;
 use crate::plan::faults::{FaultCollector, push_token, quoted};
 
-/// Bytes of a plan: a plan of 10,000 short steps fits, and is read in milliseconds.
+/// The maximum size of a plan. It fits 10,000 short steps and parses in milliseconds.
 pub const PLAN_BYTES_MAX: usize = 1024 * 1024;
-/// Nesting of arrays and objects: far beyond what people write, far below any stack's end.
+/// The maximum nesting depth: far more than real documents need, and far from overflowing the
+/// stack.
 pub const DEPTH_MAX: usize = 64;
-/// Bytes of a step's output kept in its record; larger ones go to the blobs by reference.
+/// The maximum size of an output stored in its record. Larger outputs are stored as blobs.
 pub const OUTPUT_INLINE_BYTES_MAX: usize = 256 * 1024;
-/// No limit on depth goes beyond this: reading and dropping a value take stack by depth.
+/// A hard cap on any configured depth, because parsing and dropping a value are recursive.
 const DEPTH_CAP: usize = 128;
 
-/// What one body may measure.
+/// Size and depth limits for one JSON document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JsonLimits {
-    /// Bytes of the text.
     pub bytes_max: usize,
-    /// Arrays and objects within one another; `[]` is 1 deep. Never more than 128 counts.
+    /// The maximum nesting of arrays and objects, capped at 128. `[]` has depth 1.
     pub depth_max: usize,
 }
 
 impl JsonLimits {
-    /// What a plan may measure.
     pub const PLAN: Self = Self { bytes_max: PLAN_BYTES_MAX, depth_max: DEPTH_MAX };
-    /// What an output kept inline may measure.
     pub const OUTPUT_INLINE: Self =
         Self { bytes_max: OUTPUT_INLINE_BYTES_MAX, depth_max: DEPTH_MAX };
 }
 
-/// Reads a JSON text (RFC 8259), strictly.
+/// Parses JSON (RFC 8259) strictly.
 ///
-/// Refused with a pointer each, all at once: duplicate keys, integers beyond 64 bits, numbers
-/// beyond a double, `NaN` and `Infinity`, lone surrogates, unknown escapes and words, too deep
-/// nesting. A text that is too long, not UTF-8, or whose brackets, commas and quotes do not
-/// match gives the faults up to there and ends with that one. The order is that of the text.
+/// These errors are all reported together, in document order, each with a JSON Pointer: duplicate
+/// keys, integers beyond 64 bits, numbers out of range for a double, `NaN` and `Infinity`, lone
+/// surrogates, unknown escapes and literals, and excessive nesting.
+///
+/// Parsing stops at input that is too long, is not UTF-8, or has mismatched brackets, commas or
+/// quotes. That error follows any that were found before it.
 pub fn read(bytes: &[u8], limits: JsonLimits) -> Result<Value, Vec<Fault>> {
     let whole = |message: String| vec![Fault { pointer: String::new(), message }];
     if bytes.len() > limits.bytes_max {
@@ -64,10 +64,10 @@ pub fn read(bytes: &[u8], limits: JsonLimits) -> Result<Value, Vec<Fault>> {
     if faults.is_empty() { Ok(value) } else { Err(faults) }
 }
 
-/// Checks a value that was not read from JSON, such as one from YAML.
+/// Validates a value that was not parsed from JSON, such as one from YAML.
 ///
-/// The type itself keeps out what JSON cannot carry (NaN, lone surrogates, equal keys, integers
-/// beyond 64 bits), so that only its depth is left to check.
+/// Only the depth needs checking, because `Value` cannot represent NaN, lone surrogates, duplicate
+/// keys or integers beyond 64 bits.
 pub fn check_value(value: &Value, depth_max: usize) -> Vec<Fault> {
     let mut faults = FaultCollector::new();
     let mut open = vec![(value, String::new(), 1)];
@@ -96,16 +96,16 @@ fn too_deep(depth_max: usize) -> String {
     format!("arrays and objects are nested deeper than {depth_max} levels")
 }
 
-/// One step of the way from the whole body to a value.
+/// One segment of the path from the document's root to a value.
 enum PathSegment {
     Key(String),
     Index(usize),
 }
 
-/// The text cannot be read further; the fault that says why is recorded.
+/// Parsing cannot continue. The error has already been recorded.
 struct ReadAborted;
 
-/// Reads by recursive descent; `depth_max` bounds the recursion.
+/// A recursive descent parser. `depth_max` bounds the recursion.
 struct JsonReader<'a> {
     text: &'a str,
     at: usize,
@@ -184,7 +184,7 @@ impl JsonReader<'_> {
         }
     }
 
-    /// Passes over an array or object that is too deep, without recursion.
+    /// Skips an array or object that is nested too deeply, without recursion.
     fn skip(&mut self) -> Result<Value, ReadAborted> {
         self.fault(too_deep(self.depth_max));
         let (mut open, mut in_string) = (0_usize, false);
@@ -205,7 +205,7 @@ impl JsonReader<'_> {
         Err(self.abort("`]` or `}`"))
     }
 
-    /// Reads `true`, `false`, `null` or a number; anything else is a fault and reads as null.
+    /// Parses `true`, `false`, `null` or a number. Anything else records an error and yields null.
     fn read_literal(&mut self) -> Value {
         let rest = &self.text[self.at..];
         let len = rest.bytes().position(|byte| !is_word(byte)).unwrap_or(rest.len());
@@ -270,7 +270,7 @@ impl JsonReader<'_> {
         Ok(())
     }
 
-    /// Reads what follows `\u`; a high surrogate wants its low one right behind.
+    /// Parses the digits after `\u`. A high surrogate must be followed directly by a low one.
     fn unicode_escape(&mut self, out: &mut String) {
         let Some(first) = self.hex4() else {
             return self.fault("expected four hex digits after `\\u`".to_owned());
@@ -304,7 +304,7 @@ impl JsonReader<'_> {
         self.text.as_bytes().get(self.at).copied()
     }
 
-    /// Passes over white space.
+    /// Skips whitespace and peeks at the next byte.
     fn next_token(&mut self) -> Option<u8> {
         while let Some(b' ' | b'\t' | b'\n' | b'\r') = self.peek() {
             self.at += 1;
@@ -342,12 +342,12 @@ impl JsonReader<'_> {
     }
 }
 
-/// Tells whether a byte belongs to a number or a word, right or wrong ones.
+/// Returns true if a byte can be part of a number or literal, including an invalid one.
 fn is_word(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'-' | b'.' | b'_')
 }
 
-/// Reads a number of JSON's grammar into 64 bits: integers exactly, others as a double.
+/// Parses a JSON number into 64 bits: integers exactly, and others as a double.
 fn number(word: &str) -> Result<Number, String> {
     let bare = word.trim_start_matches(['+', '-']).to_ascii_lowercase();
     if matches!(bare.as_str(), "nan" | "infinity" | "inf") {
@@ -368,7 +368,7 @@ fn number(word: &str) -> Result<Number, String> {
         .ok_or_else(|| format!("number {} is out of range for a double", shortened(word)))
 }
 
-/// Checks the grammar of a number; tells whether it is an integer. `None`: not a number.
+/// Returns whether a number is an integer, or `None` if it is not a valid JSON number.
 fn number_form(word: &str) -> Option<bool> {
     let digits = |text: &str| text.bytes().take_while(u8::is_ascii_digit).count();
     let mut rest = word.strip_prefix('-').unwrap_or(word);

@@ -12,11 +12,11 @@ use crate::state::outcome::{Failure, FailureClass};
 use crate::state::record::{Definition, StepState};
 use crate::time::{Span, Time};
 
-/// The most that jitter adds to a wait, in thousandths of it.
+/// The maximum jitter, in thousandths of the delay.
 pub const JITTER_PERMILLE: u64 = 100;
 
-/// Gives when the next attempt may start; `None`: there is none. `state` counts the failed
-/// attempt already.
+/// Returns when the next attempt may start, or `None` if there is no retry. `state` must already
+/// include the failed attempt.
 pub fn next_attempt_at(
     task: &TaskId,
     definition: &Definition,
@@ -45,12 +45,12 @@ pub fn next_attempt_at(
     (elapsed && in_time).then_some(at)
 }
 
-/// Gives the wait after the `n`th charged attempt, without jitter. Saturates at the cap.
+/// Returns the delay after the `n`th charged attempt, without jitter. Saturates at the cap.
 pub fn backoff(retry: &Retry, n: u32) -> Span {
     let cap = retry.max_backoff.max(retry.backoff);
     let exponent = i32::try_from(n.saturating_sub(1)).unwrap_or(i32::MAX);
     let wait = retry.backoff.0 as f64 * retry.factor.max(1.0).powi(exponent);
-    // A float beyond the cap, infinity included, never becomes an integer.
+    // Compare as floats first, so that a value beyond the cap, or infinity, is never cast.
     if wait >= cap.0 as f64 { cap } else { Span(wait as u64).min(cap) }
 }
 
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wait_doubles_up_to_its_cap_and_never_falls() {
+    fn backoff_doubles_up_to_its_cap_and_never_decreases() {
         let waits = waits(1000, 2.0, 3_600_000);
         assert_eq!(waits[..5], [1000, 2000, 4000, 8000, 16000]);
         assert!(waits.is_sorted());
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn odd_settings_are_decided() {
+    fn backoff_handles_extreme_settings() {
         assert!(waits(0, 10.0, 1000).iter().all(|wait| *wait == 0));
         assert!(waits(5000, 10.0, 1000).iter().all(|wait| *wait == 5000));
         assert!(waits(1000, 1.0, 1000).iter().all(|wait| *wait == 1000));

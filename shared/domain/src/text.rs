@@ -1,6 +1,6 @@
 //! Echoes user input in error messages.
 
-/// Characters of an input that an error repeats.
+/// The maximum number of characters of input that an error message shows.
 const EXCERPT_CHARS_MAX: usize = 40;
 
 /// Returns the start of `text`, with control and other invisible characters escaped.

@@ -9,29 +9,29 @@ use serde::{Deserialize, Serialize};
 /// The longest timer, retention and deadline: ten years of 366 days.
 pub const SPAN_MAX: Span = Span::from_secs(10 * 366 * 24 * 60 * 60);
 
-/// Units of a span, from large to small, in milliseconds.
+/// Duration units in descending order, with their lengths in milliseconds.
 const UNITS: [(u64, &str); 5] =
     [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s"), (1, "ms")];
 
-/// A point in time: milliseconds since 1970-01-01T00:00:00Z, by the store's clock. Serde knows it
-/// by its name, so that whoever shows data to people finds the times in it.
+/// A timestamp in milliseconds since 1970-01-01T00:00:00Z, by the store's clock. It serializes as a
+/// named newtype, so that a custom serializer can recognise and format timestamps.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Time(pub i64);
 
 impl Time {
-    /// Adds a span; stops at the end of time rather than wrap.
+    /// Adds a duration, saturating on overflow.
     pub fn after(self, span: Span) -> Self {
         Self(self.0.saturating_add_unsigned(span.0))
     }
 
-    /// Gives the span since `earlier`, zero if `earlier` is later.
+    /// Returns the duration since `earlier`, or zero if `earlier` is later.
     pub fn since(self, earlier: Self) -> Span {
         Span(u64::try_from(self.0.saturating_sub(earlier.0)).unwrap_or(0))
     }
 
-    /// Writes RFC 3339 in UTC with milliseconds.
+    /// Formats the time as RFC 3339 in UTC, with milliseconds.
     pub fn rfc3339(self) -> String {
         let nanos = i128::from(self.0) * 1_000_000;
         let Ok(at) = time::OffsetDateTime::from_unix_timestamp_nanos(nanos) else {
@@ -59,7 +59,7 @@ impl Time {
         }
     }
 
-    /// Reads RFC 3339 with any offset, such as `2026-11-29T16:20:00+01:00`.
+    /// Parses RFC 3339 with any offset, such as `2026-11-29T16:20:00+01:00`.
     pub fn parse_rfc3339(text: &str) -> Option<Self> {
         let format = &time::format_description::well_known::Rfc3339;
         let at = time::OffsetDateTime::parse(text, format).ok()?;
@@ -67,24 +67,22 @@ impl Time {
     }
 }
 
-/// A span in milliseconds; serde knows it by its name, as it does a [`Time`].
+/// A duration in milliseconds. Like [`Time`], it serializes as a named newtype.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Span(pub u64);
 
 impl Span {
-    /// Makes a span of milliseconds.
     pub const fn from_millis(millis: u64) -> Self {
         Self(millis)
     }
 
-    /// Makes a span of whole seconds.
     pub const fn from_secs(secs: u64) -> Self {
         Self(secs.saturating_mul(1_000))
     }
 
-    /// Gives the span for local sleeps.
+    /// Converts to a standard `Duration`.
     pub const fn to_std(self) -> std::time::Duration {
         std::time::Duration::from_millis(self.0)
     }
@@ -97,7 +95,7 @@ impl Span {
 }
 
 impl fmt::Display for Span {
-    /// Writes it as [`Span::parse`] reads it, in as few units as tell it exactly.
+    /// Formats the exact duration in the syntax of [`Span::parse`], omitting units that are zero.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut rest = self.0;
         for (unit, name) in UNITS {
@@ -115,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spans_read_as_people_write_them() {
+    fn durations_round_trip_and_invalid_ones_are_rejected() {
         for (text, millis) in [
             ("0s", 0),
             ("250ms", 250),
@@ -144,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn times_read_and_write_rfc_3339() {
+    fn times_parse_and_format_as_rfc_3339() {
         let at = Time::parse_rfc3339("2026-11-29T16:20:00.5+14:00").unwrap();
         assert_eq!(at.rfc3339(), "2026-11-29T02:20:00.500Z");
         let leap = Time::parse_rfc3339("2016-12-31T23:59:60Z");

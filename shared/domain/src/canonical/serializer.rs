@@ -10,8 +10,8 @@ use serde_json::Value;
 
 use super::{Ties, by_utf16, write_float, write_string};
 
-/// Writes the canonical form. Fails as `serde_json` does: where a key of a map is no text, number
-/// or flag, or where the value itself refuses.
+/// Writes the canonical form. Like `serde_json`, it fails if a map key is not a string, number or
+/// boolean, or if the value's `Serialize` implementation fails.
 pub(super) fn write(out: &mut String, value: &impl Serialize) -> Result<(), Error> {
     value.serialize(CanonicalSerializer { out })
 }
@@ -25,7 +25,8 @@ impl<'o> CanonicalSerializer<'o> {
         write!(self.out, "{text}").map_err(Error::custom)
     }
 
-    /// Begins a list; of a variant with a name, within an object of that one member.
+    /// Starts an array. For an enum variant, it is wrapped in an object keyed by the variant's
+    /// name.
     fn list(self, variant: Option<&str>) -> ArraySerializer<'o> {
         let close = open_variant(self.out, variant, ("]", "]}"));
         self.out.push('[');
@@ -52,7 +53,7 @@ fn open_variant(
     named
 }
 
-/// What is written as Rust displays it.
+/// Implements the methods for types whose `Display` output is already canonical.
 macro_rules! as_written {
     ($($method:ident: $type:ty),* $(,)?) => {
         $(fn $method(self, plain: $type) -> Result<(), Error> {
@@ -194,7 +195,6 @@ impl<'o> Serializer for CanonicalSerializer<'o> {
     }
 }
 
-/// An array on its way.
 struct ArraySerializer<'o> {
     out: &'o mut String,
     first: bool,
@@ -215,7 +215,7 @@ impl ArraySerializer<'_> {
     }
 }
 
-/// An object on its way: its members as they come, put in order at its end.
+/// Writes an object's members in the order received, and sorts them when the object is closed.
 struct ObjectSerializer<'o> {
     out: &'o mut String,
     start: usize,
@@ -225,7 +225,7 @@ struct ObjectSerializer<'o> {
 
 struct ObjectMember {
     key: Cow<'static, str>,
-    /// Where its text begins in that of the object, without a comma, and where it ends.
+    /// The member's byte range, relative to the object's `start` and excluding the comma.
     from: usize,
     to: usize,
 }
@@ -253,7 +253,7 @@ impl ObjectSerializer<'_> {
         let in_order = |pair: &[ObjectMember]| by_utf16(&pair[0].key, &pair[1].key).is_lt();
         if !self.members.windows(2).all(in_order) {
             let written = self.out.split_off(self.start);
-            // The last of two members of one name counts, as in a tree.
+            // The last of two duplicate keys wins, as in a `Value`.
             self.members.sort_by(|a, b| by_utf16(&a.key, &b.key));
             let mut members = self.members.into_iter().peekable();
             let mut first = true;
@@ -272,7 +272,7 @@ impl ObjectSerializer<'_> {
     }
 }
 
-/// All that is written as an array differs only in what its methods are called.
+/// Implements the traits that produce an array. They differ only in their method names.
 macro_rules! as_list {
     ($($kind:ident: $method:ident),*) => {
         $(impl ser::$kind for ArraySerializer<'_> {
@@ -318,7 +318,7 @@ impl ser::SerializeMap for ObjectSerializer<'_> {
     }
 }
 
-/// What has named members.
+/// Implements the traits for structs and struct variants.
 macro_rules! as_object {
     ($($kind:ident),*) => {
         $(impl ser::$kind for ObjectSerializer<'_> {

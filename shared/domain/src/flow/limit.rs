@@ -35,17 +35,18 @@ const BACKOFF_MAX: Span = Span::from_secs(60 * 60);
 const WOKEN_MAX: usize = 200;
 /// Groups whose virtual time is kept. Those with the shortest backlog are forgotten first.
 const GROUPS_MAX: usize = 256;
-/// Rate grants and new waiters that are remembered, so that workers racing for a step count once.
+/// The number of rate grants and new waiters to remember, so that workers racing for a step count
+/// once.
 const GRANTS_MAX: usize = 32;
 /// Each priority gets this many times the turns of the one below.
 const PRIORITY_FACTOR: u64 = 4;
-/// When a limit that has only an operator's terms is due: never, but it stays in the index.
+/// The due time of a limit that has only an override. It never arrives, but keeps the limit in the
+/// index.
 const NEVER: Time = Time(999_999_999_999_999);
 
 /// One limit of a step, with its templates evaluated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LimitRequest {
-    /// The limit.
     pub id: LimitId,
     /// The terms that the step declares.
     pub terms: Terms,
@@ -58,7 +59,6 @@ pub struct LimitRequest {
 pub struct Waiter {
     /// Its virtual time, and a number that keeps steps of one time in order of arrival.
     pub position: (u64, u64),
-    /// Its attempt.
     pub ticket: Ticket,
     /// The terms that it declares.
     pub terms: Terms,
@@ -83,7 +83,6 @@ impl Waiter {
 /// A step that holds a concurrency slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holder {
-    /// Its attempt.
     pub ticket: Ticket,
     /// When it acquired the slot.
     pub since: Time,
@@ -273,7 +272,7 @@ impl Limit {
         }
     }
 
-    /// Delays all starts, as a provider has asked.
+    /// Delays all starts, as requested by a provider's `Retry-After`.
     pub fn back_off(&mut self, delay: Span, now: Time) {
         self.backoff_until = self.backoff_until.max(Some(now.after(delay.min(BACKOFF_MAX))));
     }
@@ -298,7 +297,7 @@ impl Limit {
         }
     }
 
-    /// Returns how many of the first waiters [`Limit::wake`] should be shown.
+    /// Returns how many waiters from the head of the index to pass to [`Limit::wake`].
     pub fn wakeable(&self) -> usize {
         let room = match self.terms() {
             Some(Terms::Max(max)) => {
@@ -333,7 +332,7 @@ impl Limit {
             self.groups.clear();
             self.latest.clear();
         } else if count == first.len() {
-            next = Some(now); // more may fit than were shown
+            next = Some(now); // waiters beyond `first` may fit too
         }
         self.reschedule(next.map(|at| at.max(now.after(WAKE_INTERVAL_MIN))), now);
         count

@@ -21,12 +21,11 @@ use crate::ids::{PARTITIONS, Partition, StepId, TaskId};
 
 /// The most urgent priority. The default is 0.
 pub const PRIORITY_MAX: u8 = 9;
-/// Bytes of a limit, fairness or singleton key. Keys are part of index entries.
+/// The maximum size of a limit, fairness or singleton key. Keys are part of index entries.
 pub const KEY_BYTES_MAX: usize = 200;
 /// The highest concurrency limit. A limit's record lists every step that holds it.
 pub const CONCURRENCY_MAX: u32 = 2_000;
 
-/// The kinds of limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LimitKind {
@@ -49,7 +48,6 @@ impl LimitKind {
 /// Identifies a limit. A concurrency limit and a rate limit with the same key are unrelated.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LimitId {
-    /// Its kind.
     pub kind: LimitKind,
     /// The key that steps share.
     pub key: String,
@@ -124,12 +122,13 @@ pub struct Rank {
 }
 
 impl Rank {
-    /// Returns true without a priority and a fairness key.
+    /// Returns true if neither a priority nor a fairness key is set.
     pub fn is_default(&self) -> bool {
         self.priority == 0 && self.fairness.is_none()
     }
 
-    /// Names the steps that share a turn. Names have one length, and sort by falling priority.
+    /// Returns the name of the step's fair queueing group. Names have a fixed length and sort by
+    /// descending priority.
     pub fn group(&self) -> String {
         let key = self.fairness.as_deref().map_or(0, hash);
         format!("{}{key:016x}", PRIORITY_MAX.saturating_sub(self.priority))
@@ -139,11 +138,8 @@ impl Rank {
 /// Identifies one try of an attempt to pass its limits.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Ticket {
-    /// The task.
     pub task: TaskId,
-    /// The step.
     pub step: StepId,
-    /// The attempt number.
     pub attempt: u32,
     /// The step's [`turn`](crate::state::record::StepFlow::turn).
     pub turn: u32,
@@ -171,7 +167,6 @@ pub struct PermitRequest {
 /// Proves that an attempt has passed its limits. It is stored in the claim.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Permit {
-    /// The attempt number.
     pub attempt: u32,
     /// The turn for which it is valid.
     pub turn: u32,

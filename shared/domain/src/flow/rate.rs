@@ -22,7 +22,6 @@ const MICROS_PER_MILLI: i128 = 1_000;
 pub struct RateTerms {
     /// The total weight that may start within any period.
     pub limit: u32,
-    /// The period.
     pub per: Span,
     /// The total weight that may start at once.
     pub burst: u32,
@@ -85,7 +84,7 @@ impl RateWindow {
         self.full_at = from.saturating_add(terms.refill(weight));
     }
 
-    /// Forgets the spacing of earlier terms, so that new ones apply at once.
+    /// Refills the bucket, so that new terms apply immediately.
     pub fn refill(&mut self) {
         self.full_at = 0;
     }

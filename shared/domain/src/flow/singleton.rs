@@ -1,7 +1,7 @@
 //! Decides which task owns a singleton or debounce key.
 //!
-//! A task is created unstarted, and then asks for its key. Its start timer asks again, so a crash
-//! in between only delays it.
+//! A task is created unstarted and then requests its key. Its start timer repeats the request, so a
+//! crash in between only delays it.
 
 use serde::{Deserialize, Serialize};
 
@@ -36,12 +36,11 @@ pub struct SingletonKey {
     pub exclusion: Exclusion,
 }
 
-/// A task that has asked for a key. The creation time tells it from a later task with the same ID.
+/// A task that has requested a key. The creation time distinguishes it from a later task with the
+/// same ID.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Contender {
-    /// The task.
     pub task: TaskId,
-    /// When it was created.
     pub created_at: Time,
 }
 
@@ -57,7 +56,6 @@ pub enum Liveness {
 }
 
 impl Exclusion {
-    /// Returns true for a debounce key.
     pub fn is_debounce(self) -> bool {
         matches!(self, Self::Debounce { .. })
     }
@@ -75,7 +73,7 @@ pub struct SingletonState {
     pub since: Time,
 }
 
-/// The response to a task that asks for its key.
+/// The response to a task that requests its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Admission {
     /// The task owns the key once this state is stored. The replaced tasks must be cancelled.

@@ -6,7 +6,7 @@ use serde_json::json;
 use super::*;
 
 fn found(text: &str) -> Vec<String> {
-    let faults = read(text.as_bytes(), JsonLimits::PLAN).expect_err("a text that is refused");
+    let faults = read(text.as_bytes(), JsonLimits::PLAN).expect_err("the input is rejected");
     faults.iter().map(|fault| format!("{}: {}", fault.pointer, fault.message)).collect()
 }
 
@@ -15,7 +15,7 @@ fn taken(text: &str) -> Value {
 }
 
 #[test]
-fn what_json_can_carry_is_kept_exactly() {
+fn valid_json_is_preserved_exactly() {
     for text in [
         "[]",
         r#"{"a":[]}"#,
@@ -31,14 +31,14 @@ fn what_json_can_carry_is_kept_exactly() {
         r#""😀 \ud83d\ude00 \/ \b\f\n\r\t\" \\ é""#,
         " \t\r\n{ \"b\" : 1 , \"a\" : [ true , false , null ] } ",
     ] {
-        let right: Value = serde_json::from_str(text).expect("serde reads it");
+        let right: Value = serde_json::from_str(text).expect("serde parses the input");
         assert_eq!(taken(text), right, "{text}");
         assert_eq!(taken(text).to_string(), right.to_string(), "{text}");
     }
 }
 
 #[test]
-fn duplicate_keys_are_refused_where_they_stand() {
+fn duplicate_keys_are_rejected_with_their_path() {
     assert_eq!(found(r#"{"a":{"b/c":1,"b\/c":2}}"#), ["/a/b~1c: duplicate key `b/c`"]);
     assert_eq!(
         found(r#"{"~":1,"\u007e":2,"":3,"":4}"#),
@@ -47,7 +47,7 @@ fn duplicate_keys_are_refused_where_they_stand() {
 }
 
 #[test]
-fn numbers_beyond_64_bits_are_refused_by_name() {
+fn numbers_beyond_64_bits_are_rejected() {
     assert_eq!(
         found(r#"{"n":[18446744073709551616,-9223372036854775809,1e400,-1.5e999]}"#),
         [
@@ -62,7 +62,7 @@ fn numbers_beyond_64_bits_are_refused_by_name() {
 }
 
 #[test]
-fn words_that_are_not_json_are_refused_by_name() {
+fn invalid_literals_are_rejected() {
     assert_eq!(
         found(r#"[{"a":[{"b":NaN}]},Infinity,-Infinity,undefined,True,01,1.,.5,+1,1e]"#),
         [
@@ -81,7 +81,7 @@ fn words_that_are_not_json_are_refused_by_name() {
 }
 
 #[test]
-fn strings_that_are_not_text_are_refused_by_name() {
+fn invalid_strings_are_rejected() {
     assert_eq!(
         found(r#"["\ud83d","\ude00x","\ud83d\u0041","\x","\u12g4"]"#),
         [
@@ -96,7 +96,7 @@ fn strings_that_are_not_text_are_refused_by_name() {
 }
 
 #[test]
-fn a_broken_text_says_where_and_keeps_the_faults_before_it() {
+fn a_syntax_error_reports_its_position_and_keeps_earlier_errors() {
     assert_eq!(
         found("{\"a\":NaN,\n  \"b\" 1}"),
         [
@@ -119,13 +119,13 @@ fn a_broken_text_says_where_and_keeps_the_faults_before_it() {
 }
 
 #[test]
-fn bytes_that_are_not_utf8_are_refused() {
+fn invalid_utf8_is_rejected() {
     let faults = read(b"[\"\xff\"]", JsonLimits::PLAN).expect_err("not UTF-8");
     assert_eq!(faults[0].message, "expected UTF-8, found an invalid byte at offset 2");
 }
 
 #[test]
-fn a_text_may_be_as_long_as_its_limit() {
+fn the_size_limit_is_inclusive() {
     let limits = JsonLimits { bytes_max: 4, depth_max: DEPTH_MAX };
     assert!(read(b"1234", limits).is_ok());
     let faults = read(b"12345", limits).expect_err("too long");
@@ -133,7 +133,7 @@ fn a_text_may_be_as_long_as_its_limit() {
 }
 
 #[test]
-fn nesting_ends_at_its_limit_and_reading_goes_on_behind_it() {
+fn parsing_continues_after_excessive_nesting() {
     let nested = |depth: usize| format!("{}{}", "[".repeat(depth), "]".repeat(depth));
     assert!(read(nested(64).as_bytes(), JsonLimits::PLAN).is_ok());
     let text = format!("{{\"a\":{},\"b\":NaN}}", nested(64));
@@ -146,7 +146,7 @@ fn nesting_ends_at_its_limit_and_reading_goes_on_behind_it() {
 }
 
 #[test]
-fn no_nesting_overflows_the_stack() {
+fn deep_nesting_does_not_overflow_the_stack() {
     let limits = JsonLimits { bytes_max: usize::MAX, depth_max: usize::MAX };
     for text in ["[".repeat(1_000_000), "{\"a\":".repeat(200_000)] {
         assert!(read(text.as_bytes(), limits).is_err());
@@ -154,7 +154,7 @@ fn no_nesting_overflows_the_stack() {
 }
 
 #[test]
-fn values_from_elsewhere_are_checked_for_their_depth() {
+fn check_value_enforces_the_depth_limit() {
     let mut value = json!({"a": 1});
     for _ in 0..63 {
         value = json!([value, 1]);
@@ -165,7 +165,7 @@ fn values_from_elsewhere_are_checked_for_their_depth() {
     assert_eq!(faults[0].pointer, format!("/x~1y{}", "/0".repeat(63)));
 }
 
-/// What JSON is made of, right and wrong.
+/// Valid and invalid JSON fragments.
 const PIECES: [&str; 24] = [
     "[",
     "]",
@@ -195,20 +195,20 @@ const PIECES: [&str; 24] = [
 
 proptest! {
     #[test]
-    fn no_bytes_make_it_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         let _ = read(&bytes, JsonLimits::PLAN);
     }
 
     #[test]
-    fn what_it_accepts_serde_accepts_and_reads_the_same(
+    fn accepted_input_parses_the_same_as_in_serde(
         pieces in prop::collection::vec(prop::sample::select(PIECES.to_vec()), 0..14),
     ) {
         let text = pieces.concat();
         let theirs = serde_json::from_str::<Value>(&text);
         match (read(text.as_bytes(), JsonLimits::PLAN), theirs) {
             (Ok(ours), Ok(theirs)) => prop_assert_eq!(ours, theirs),
-            (Ok(_), Err(error)) => prop_assert!(false, "serde refuses {}: {}", text, error),
-            // Stricter by design in one thing here: equal keys.
+            (Ok(_), Err(error)) => prop_assert!(false, "serde rejects {}: {}", text, error),
+            // With these fragments, only duplicate keys make this parser stricter than serde.
             (Err(faults), Ok(_)) => {
                 prop_assert!(faults.iter().all(|f| f.message.starts_with("duplicate key")));
             }
@@ -217,13 +217,13 @@ proptest! {
     }
 
     #[test]
-    fn what_serde_writes_it_reads(
+    fn serde_output_is_accepted(
         numbers in prop::collection::vec(any::<f64>(), 0..5),
         texts in prop::collection::btree_map(any::<String>(), any::<i64>(), 0..5),
     ) {
         let value = json!({"numbers": numbers, "texts": texts});
         let text = value.to_string();
-        let theirs: Value = serde_json::from_str(&text).expect("serde reads what it wrote");
+        let theirs: Value = serde_json::from_str(&text).expect("serde parses its own output");
         prop_assert_eq!(read(text.as_bytes(), JsonLimits::PLAN), Ok(theirs));
     }
 }

@@ -13,7 +13,7 @@ pub struct LogPosition {
     pub event: u64,
     /// The last round that was opened.
     pub round: u32,
-    /// Effects that have happened.
+    /// The number of confirmed effects.
     pub effects: u64,
 }
 
@@ -46,7 +46,6 @@ impl LogPosition {
 
 /// The step after which a checkpoint lies.
 pub struct SettledStep<'a> {
-    /// The step.
     pub step: &'a StepId,
     /// How it settled.
     pub state: SettledState,

@@ -12,7 +12,6 @@ const PAGE_ENTRIES_MAX: u32 = 128;
 /// A settled call. `O` is the type of its output.
 #[derive(Clone, Debug, PartialEq)]
 pub struct JournalEntry<O> {
-    /// The call.
     pub step: StepId,
     /// The fingerprint that the code must reproduce; `None` if any is accepted.
     pub fingerprint: Option<String>,

@@ -82,7 +82,7 @@ pub fn may_have_result(header: &Header) -> bool {
     }
 }
 
-/// Returns true if a hold means that something went wrong. Other holds are part of the plan, ask
+/// Returns true if a hold means that something went wrong. Other holds are part of the plan, wait
 /// for permission, or were requested by an operator.
 fn is_failure(hold: &Hold) -> bool {
     match hold.reason {

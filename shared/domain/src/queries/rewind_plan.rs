@@ -18,53 +18,49 @@ pub struct RewindPlan {
     pub approvals: Vec<StepId>,
     /// How many steps are unaffected.
     pub kept: u32,
-    /// Effects of these steps that have happened.
+    /// The confirmed effects of the affected steps.
     pub effects: Vec<RewoundEffect>,
-    /// What becomes of the tasks that these steps have run.
+    /// What happens to the child tasks of the affected steps.
     pub tasks: Vec<RewoundTasks>,
     /// The forks that keep the receipt of an effect that is undone.
     pub forks: Vec<TaskId>,
-    /// True if the task has ended and goes on by this.
+    /// True if the task has ended, and the rewind reopens it.
     pub reopens: bool,
-    /// Names all this, and the state that it was made on.
+    /// The digest of this plan and the state that it was computed from.
     pub digest: String,
 }
 
-/// What a rewind does about an effect that has happened.
+/// How a rewind treats a confirmed effect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct RewoundEffect {
-    /// The step.
     pub step: StepId,
-    /// The effect's name.
     pub name: String,
-    /// True if it is undone before the step runs again; else it stays, and is not sent again.
+    /// True if it is undone before the step reruns. Otherwise it is kept and not resent.
     pub is_undone: bool,
     /// True if its step has an `undo`.
     pub can_undo: bool,
 }
 
-/// What a rewind does about the tasks that a step has run.
+/// How a rewind treats a step's child tasks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RewoundTasks {
-    /// The step.
     pub step: StepId,
-    /// What becomes of them.
     pub choice: TasksChoice,
-    /// How many there are.
+    /// The number of child tasks.
     pub total: u32,
-    /// Of them, those that have not ended.
+    /// The number of child tasks that have not ended.
     pub open: u32,
 }
 
-/// What becomes of the tasks that a step has run, when it runs again.
+/// What happens to a step's child tasks when the step reruns.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TasksChoice {
-    /// Those that are open are stopped, and all are started anew.
+    /// Open child tasks are cancelled, and all are restarted.
     #[default]
     Stop,
-    /// Those that are open go on as tasks of their own, and all are started anew.
+    /// Open child tasks are detached and keep running, and all are restarted.
     Keep,
-    /// They count: only those that did not complete are started anew.
+    /// Child tasks are reused. Only those that did not complete are restarted.
     Adopt,
 }

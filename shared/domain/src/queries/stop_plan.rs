@@ -37,16 +37,15 @@ pub use settlement::settlement;
 
 use affected_steps::{AffectedSteps, AsOf};
 
-/// What a stop of one mode would find and do.
+/// The preview of a cancellation in one mode.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StopPlan {
-    /// The mode.
     pub mode: StopMode,
-    /// What it touches, in the order of the plan.
+    /// The affected items, in plan order.
     pub items: Vec<PlanItem>,
-    /// Names all of it.
+    /// The digest of the task ID, the mode and the items.
     pub digest: String,
-    /// False if so many steps may run that the digest does not tell apart which of them do.
+    /// False if too many steps are ready for the digest to cover which of them are claimed.
     pub covers_claims: bool,
     /// The forks that keep the receipt of an effect that the stop undoes.
     pub forks: Vec<TaskId>,
@@ -63,15 +62,14 @@ impl StopPlan {
     }
 }
 
-/// Says what a stop would do. Halts with what is to be loaded; refuses where there is nothing
-/// left to stop, or a stop stands that is as strong.
+/// Previews a cancellation. Fails if records are missing, if nothing is left to cancel, or if the
+/// task was already cancelled in an equal or stronger mode.
 pub fn plan(view: &View, mode: StopMode) -> Result<StopPlan, DecideError> {
     Ok(of(&stoppable(view, Some(mode))?, view.task(), mode))
 }
 
-/// Says what a stop of each of these modes would do, each with what it was made on: nothing if
-/// the view does not know versions. One walk serves all of them; refuses if one of them would do
-/// nothing.
+/// Previews a cancellation in each mode, using one traversal. Each plan comes with its basis, which
+/// is `None` if the view has no record versions. Fails if any mode would have no effect.
 pub fn plans(
     view: &View,
     modes: &[StopMode],
@@ -96,8 +94,8 @@ fn affected_steps(view: &View) -> Result<AffectedSteps<'_>, DecideError> {
     affected_steps::load_affected_steps(view)
 }
 
-/// Walks a task that can be stopped in a mode; refuses one whose end is decided, or that was
-/// stopped already. While attempts still run, a stronger stop takes the place of a weaker one.
+/// Loads the affected steps. Rejects a task whose outcome is decided or that was already cancelled,
+/// except that a stronger mode can replace a weaker one while attempts are running.
 fn stoppable(view: &View, mode: Option<StopMode>) -> Result<AffectedSteps<'_>, DecideError> {
     view.require([Key::Header, Key::Gate])?;
     let known = view.gate()?.stop.map(|stop| stop.mode);

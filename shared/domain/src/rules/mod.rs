@@ -64,234 +64,179 @@ pub use steps::timer::TimerKind;
 pub use tasks::amend::AmendRequest;
 pub use tasks::submit::{Submission, is_written_at_creation, prewrite_record};
 
-/// What is asked for.
+/// A request to change a task.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Command {
-    /// Accept a task.
+    /// Create a task.
     Submit(Box<Submission>),
     /// Open the next chunk of steps without needs.
     OpenRoots,
-    /// Set anew the next timers that came due in a pause.
+    /// Reschedule the next batch of timers that came due during a pause.
     ResumeTimers,
     /// Make a step without open needs ready, or skip, hold or fail it.
     ReleaseStep {
-        /// The step.
         step: StepId,
-        /// What evaluating its templates gave.
+        /// The result of evaluating its `if` and templates.
         resolution: Resolution,
         /// What its expressions read.
         reads: Box<StepReads>,
     },
-    /// Tell the next chunk of a settled step's dependents.
-    NotifyDependents {
-        /// The settled step.
-        step: StepId,
-    },
-    /// Complete the task, or say why not.
+    /// Notify the next chunk of a settled step's dependents.
+    NotifyDependents { step: StepId },
+    /// Complete the task, or hold it if a completion check fails.
     VerifyCompletion {
-        /// The check that does not hold, if one does not.
+        /// The error from a failed completion check, if any.
         fault: Option<String>,
         /// The value of the plan's `output`, or why it could not be evaluated.
         output: Option<Result<Payload, String>>,
     },
-    /// Go on with ending the task.
+    /// Advance an ending task to its next phase.
     AdvanceEnding {
-        /// The steps that have a claim, all of them, read after the gate was closed.
+        /// All steps that have a claim, read after the gate was closed.
         claimed: Vec<StepId>,
     },
-    /// Go on with the tasks that a step runs.
-    Children {
-        /// The step.
-        step: StepId,
-        /// How.
-        command: ChildrenCommand,
-    },
-    /// Give an attempt to a worker.
+    /// Update a step's child tasks.
+    Children { step: StepId, command: ChildrenCommand },
+    /// Claim an attempt for a worker.
     ClaimStep {
-        /// The step.
         step: StepId,
-        /// The attempt a message spoke of; `None`: whichever is next.
+        /// The attempt number from the step message. `None` claims the next attempt.
         attempt: Option<u32>,
-        /// Who asks.
         worker: WorkerId,
         /// How long the claim lasts unless renewed.
         length: Span,
-        /// The handlers that the worker has; `None`: not to be checked.
+        /// The worker's handlers. `None` skips the check.
         handlers: Option<Arc<BTreeSet<HandlerName>>>,
-        /// Names the request: repeated, it gets the same claim.
+        /// The request's ID. A retried request returns the same claim.
         request: Option<ClaimRequestId>,
         /// Required if the step has limits.
         permit: Option<Box<crate::flow::Permit>>,
     },
-    /// Keep a claim alive.
+    /// Renew a claim.
     RenewClaim {
-        /// The attempt.
         at: Attempt,
-        /// What the handler says of its progress.
+        /// The progress details that the handler reported.
         details: Option<String>,
-        /// True if the handler gave a sign of life since the last renewal.
+        /// True if the handler has sent a heartbeat since the last renewal.
         alive: bool,
-        /// What the attempt has cost so far, if its worker says it.
+        /// The attempt's cost so far, if the worker reports it.
         cost: Option<Amounts>,
     },
-    /// Take the task back to a step.
+    /// Rewind the task.
     Rewind(Box<RewindRequest>),
-    /// Go on with a rewind that is under way.
+    /// Continue a rewind that is in progress.
     GoOnRewinding,
-    /// Reserve what an attempt is about to cost. If its lease has no room for it, the claim is as
-    /// before, and the task may be held.
+    /// Reserve an attempt's upcoming cost. If that exceeds its lease, the claim is unchanged and
+    /// the task may be held.
     ReserveCost {
-        /// The attempt.
         at: Attempt,
-        /// What it will have cost in all by then.
+        /// The attempt's total cost, including the upcoming part.
         cost: Amounts,
     },
-    /// Take an attempt's outcome.
+    /// Record an attempt's outcome.
     CompleteAttempt {
-        /// The attempt.
         at: Attempt,
-        /// How it ended.
         outcome: Box<Outcome>,
-        /// What is to be known of the steps it adds.
+        /// The analysis of the expressions in the steps that it adds.
         added: Vec<AddedStepInfo>,
-        /// What it cost.
         cost: Amounts,
     },
-    /// Record that an attempt is about to change something outside.
-    RecordIntent {
-        /// The attempt.
-        at: Attempt,
-        /// What it is about to do.
-        intent: Box<Intent>,
-    },
-    /// Take a receipt: an effect has happened.
+    /// Record that an attempt is about to send a side effect.
+    RecordIntent { at: Attempt, intent: Box<Intent> },
+    /// Record a receipt, which confirms that an effect has happened.
     ConfirmEffect {
-        /// Who says so.
         by: EffectReporter,
-        /// What the outside world answered.
+        /// The external system's response.
         receipt: Payload,
     },
-    /// Take back an intent: the effect has not happened.
+    /// Retract an intent, because the effect has not happened.
     RetractEffect {
-        /// Who says so.
         by: EffectReporter,
-        /// How that is known.
+        /// How it is known that the effect has not happened.
         how: NotAppliedReason,
     },
-    /// Take an attempt back from a worker that cannot go on; it is not charged.
-    HandBack {
-        /// The attempt.
-        at: Attempt,
-        /// Why.
-        why: String,
-    },
-    /// Take an attempt from a worker that fell silent; it is charged.
+    /// End an attempt that its worker cannot continue. The attempt is not charged.
+    HandBack { at: Attempt, why: String },
+    /// Expire the claim of an unresponsive worker. The attempt is charged.
     ExpireClaim {
-        /// The step.
         step: StepId,
-        /// The attempt that was seen to be silent.
+        /// The attempt whose heartbeats stopped.
         attempt: u32,
-        /// True if it is proven that no earlier process lives (an exclusive lock), so that
-        /// the claim's time need not have passed.
+        /// True if an exclusive lock proves that the worker's process is dead, so the claim can end
+        /// before its expiry.
         proven: bool,
     },
-    /// A timer has come due.
+    /// Fire a timer that is due.
     FireTimer {
-        /// The step, or the task itself.
+        /// `None` for a timer of the task itself.
         step: Option<StepId>,
-        /// Which of its timers.
         kind: TimerKind,
-        /// Of a step's queue time: why no worker has started it, as far as that is known.
+        /// For a queue timeout, why no worker has started the step, if known.
         why: Option<String>,
     },
-    /// A person answers a hold.
+    /// Apply an operator's answer to a hold.
     Answer {
-        /// The step, or the task itself.
+        /// `None` for a hold on the task itself.
         step: Option<StepId>,
-        /// What is said.
         answer: Answer,
-        /// In the person's words.
         note: Option<String>,
-        /// Of which effect the answer speaks, if it speaks of one.
+        /// The name of the effect that the answer applies to, if any.
         effect: Option<String>,
-        /// What the outside world answered, with `happened`.
+        /// For `happened`, the external system's response.
         receipt: Option<Payload>,
     },
-    /// A person answers who was asked about a step.
+    /// Apply an approver's decision, or the response to an input request.
     AnswerAsk(Box<AskAnswer>),
-    /// Take a signal from another program.
+    /// Deliver a signal.
     Signal(Box<Signal>),
-    /// Stop the task.
+    /// Cancel the task.
     Stop {
-        /// In the asker's words.
         reason: Option<String>,
-        /// What it does to attempts that run and to confirmed effects.
+        /// How running attempts and confirmed effects are treated.
         mode: StopMode,
     },
-    /// Stop the task if what a stop plan was made on still stands.
+    /// Cancel the task, if it has not changed since its stop plan was computed.
     StopAsPlanned {
-        /// In the asker's words.
         reason: Option<String>,
-        /// What it does to attempts that run and to confirmed effects.
+        /// How running attempts and confirmed effects are treated.
         mode: StopMode,
-        /// What the plan was made on.
         basis: Box<StopPlanBasis>,
     },
-    /// Take an attempt from its worker, so that another one starts; it is not charged.
-    StopAttempt {
-        /// The step.
-        step: StepId,
-        /// The attempt.
-        attempt: u32,
-        /// In the asker's words.
-        reason: Option<String>,
-    },
-    /// Take a step from the workers: a person does it.
-    TakeStep {
-        /// The step.
-        step: StepId,
-        /// In the person's words.
-        reason: Option<String>,
-    },
-    /// Ask somebody else too.
+    /// Stop an attempt so that another can start. The attempt is not charged.
+    StopAttempt { step: StepId, attempt: u32, reason: Option<String> },
+    /// Take over a step, so that an operator can supply its output.
+    TakeStep { step: StepId, reason: Option<String> },
+    /// Add an approver to a step.
     Escalate(Box<Escalation>),
-    /// Let nothing new start, and let the task's clocks stand still.
-    Pause {
-        /// In the asker's words.
-        reason: Option<String>,
-    },
+    /// Prevent new attempts, and suspend the task's relative timers.
+    Pause { reason: Option<String> },
     /// End every pause of the task.
-    Resume {
-        /// In the asker's words.
-        reason: Option<String>,
-    },
-    /// Give the task to another owner.
+    Resume { reason: Option<String> },
+    /// Transfer the task to another owner.
     HandOver {
-        /// Who owned it when the asker was found to have the right.
+        /// The owner at the time when the caller was authorized.
         from: Principal,
-        /// Who is to own it.
         to: Principal,
-        /// In the asker's words.
         reason: Option<String>,
     },
-    /// Change what is still to come of the task.
+    /// Change the task's goal or deadline, or the input of steps that have not started.
     Amend(Box<AmendRequest>),
-    /// Change what the task may do.
+    /// Renew, narrow or revoke the task's lease.
     ChangeLease(Box<LeaseRequest>),
     /// Publish the task's result to a queue whenever it stops being pending.
     RequestResult(ResultQueue),
-    /// Note that another task is forked from this one.
+    /// Record that another task was forked from this one.
     NoteFork {
-        /// The other task.
+        /// The fork.
         task: TaskId,
-        /// The number of the checkpoint; 0: before the first step.
+        /// The checkpoint's number. 0 means before the first step.
         checkpoint: u64,
     },
-    /// Let a task that a step of another one runs go on without it.
+    /// Detach a child task from its parent.
     Detach,
-    /// Note that index entries of an ended task are gone.
+    /// Record that an ended task's index entries have been removed.
     IndexEntriesCleared,
-    /// Carry a change from one task of a tree to another.
+    /// Propagate a change from one task of a tree to another.
     Tree(TreeCommand),
     /// Handle a request from a running function.
     Function(Box<functions::FunctionRequest>),
@@ -299,20 +244,14 @@ pub enum Command {
     Flow(Box<flow::FlowCommand>),
     /// Record that a step reads a data source.
     DeclareSource(Box<sources::Declaration>),
-    /// Make a tool need approval again.
+    /// Revoke a tool's standing approvals.
     RevokeStanding {
-        /// The handler.
         tool: HandlerName,
         /// Whether the actor may revoke the approvals of others.
         may_revoke_all: bool,
     },
     /// Execute a command on behalf of a caller whose token has a ceiling.
-    Restricted {
-        /// The ceiling.
-        ceiling: Arc<Ceiling>,
-        /// The command.
-        command: Box<Command>,
-    },
+    Restricted { ceiling: Arc<Ceiling>, command: Box<Command> },
 }
 
 impl Command {
@@ -326,28 +265,27 @@ impl Command {
     }
 }
 
-/// What a decision takes from outside.
+/// The inputs to a decision besides the view and the command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DecisionContext {
     /// The store's time.
     pub now: Time,
-    /// Who acts.
     pub actor: Principal,
-    /// Records that one commit has room for, about.
+    /// The approximate number of records that fit in one commit.
     pub room: usize,
 }
 
-/// What happens.
+/// The result of deciding a command.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Decision {
-    /// What happens, in order.
+    /// The changes to apply, in order.
     pub changes: Vec<Change>,
-    /// Records that come with it and that no event carries.
+    /// Records to store with the changes, because no event contains them.
     pub payloads: Vec<(Key, Record)>,
 }
 
 impl Decision {
-    /// Nothing happens: it is as was asked already.
+    /// The decision for a command that has no effect, or has already been applied.
     fn unchanged() -> Self {
         Self::default()
     }
@@ -365,9 +303,10 @@ impl From<Vec<Change>> for Decision {
     }
 }
 
-/// Names the records that a command relies on if it changes something, and that may change
-/// without the header: who runs what. A stop by a plan and the end of an epoch look at the claims
-/// they were told of; no others can come to stand once the gate is closed.
+/// Returns the claims that a command's commit must guard, since claims change without the header.
+///
+/// `StopAsPlanned` and `AdvanceEnding` guard only the claims that they list. No other claim can be
+/// created once the gate is closed.
 pub fn guarded_keys(command: &Command) -> Vec<Key> {
     match command {
         Command::AdvanceEnding { claimed } => claimed.iter().cloned().map(Key::Claim).collect(),
@@ -379,16 +318,16 @@ pub fn guarded_keys(command: &Command) -> Vec<Key> {
     }
 }
 
-/// Records that [`prefetch_keys`] names for most commands.
+/// The number of keys that [`prefetch_keys`] returns for most commands.
 const PREFETCH_CAPACITY: usize = 6;
 
-/// Names the records to load first for a command. It decides nothing.
+/// Returns the records to load before deciding a command. This does not affect the decision.
 pub fn prefetch_keys(command: &Command) -> Vec<Key> {
     let mut keys = Vec::with_capacity(PREFETCH_CAPACITY);
     keys.extend([Key::Header, Key::Gate]);
     match command {
         Command::Submit(submission) => {
-            keys = vec![Key::Header, Key::Meta]; // of a repeat
+            keys = vec![Key::Header, Key::Meta]; // to detect a duplicate submission
             keys.extend(submission.prewritten.then_some(Key::Prewrite));
         }
         Command::OpenRoots
@@ -459,7 +398,7 @@ fn step_keys(step: &StepId) -> [Key; 3] {
     [Key::Definition(step.clone()), Key::Step(step.clone()), Key::Claim(step.clone())]
 }
 
-/// Decides a command. The same view, command and givens always give the same answer.
+/// Decides a command. The same view, command and context always produce the same result.
 pub fn decide(
     view: &View,
     command: &Command,
@@ -557,7 +496,7 @@ fn index_entries_cleared(view: &View) -> Result<Decision, DecideError> {
     })
 }
 
-/// Gives the digest by which the log names a payload.
+/// Returns the digest by which events refer to a payload.
 pub(crate) fn digest(value: &impl serde::Serialize) -> String {
     crate::canonical::digest_of(value)
 }

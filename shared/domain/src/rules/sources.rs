@@ -23,11 +23,8 @@ const STALE_LISTED_MAX: usize = 20;
 /// A step's report that it reads a source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Declaration {
-    /// The attempt.
     pub at: Attempt,
-    /// The source.
     pub name: String,
-    /// Its version.
     pub version: String,
 }
 

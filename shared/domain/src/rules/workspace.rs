@@ -62,7 +62,7 @@ pub(super) fn save(
     Ok(Some((Change::WorkspaceSaved(event), diff)))
 }
 
-/// Returns the steps that have used files which a rewind of `affected` takes back.
+/// Returns the steps that have used files which a rewind of `affected` reverts.
 pub(super) fn later_users(
     view: &View,
     affected: &BTreeSet<StepId>,

@@ -50,9 +50,7 @@ pub enum CatchUp {
 pub struct ScheduleSpec {
     /// When it runs.
     pub timing: Timing,
-    /// The overlap policy.
     pub overlap: Overlap,
-    /// The catch-up policy.
     pub catch_up: CatchUp,
     /// The maximum delay that is added to each run.
     pub jitter: Span,
@@ -63,13 +61,12 @@ pub struct ScheduleSpec {
 /// The caller whose permissions a schedule or trigger uses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Creator {
-    /// Its principal.
     pub principal: Principal,
     /// The ID of its token. `None` for the local user, who needs no token.
     pub token: Option<String>,
 }
 
-/// What became of a slot.
+/// The outcome of a slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RunOutcome {
@@ -84,13 +81,10 @@ pub enum RunOutcome {
 /// The record of a schedule.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Schedule {
-    /// Its name.
     pub name: String,
-    /// Its definition.
     pub spec: ScheduleSpec,
     /// Who last applied it.
     pub creator: Creator,
-    /// Whether it is paused.
     pub paused: bool,
     /// The first slot that has not been handled. `None` while paused, or after the last slot.
     pub next: Option<Time>,
@@ -132,7 +126,7 @@ impl Schedule {
         slot.after(Span(hash(&self.run_key(slot)) % self.spec.jitter.0.max(1)))
     }
 
-    /// Passes over the missed slots that the catch-up policy drops, and returns the one to start.
+    /// Skips the missed slots that the catch-up policy drops, and returns the one to start.
     pub fn catch_up(&mut self, calendar: &Calendar, now: Time) -> Option<Time> {
         let first = self.next.filter(|slot| self.due_at(*slot) <= now)?;
         let count = if self.spec.catch_up == CatchUp::All { CATCH_UP_MAX } else { 1 };
@@ -148,7 +142,7 @@ impl Schedule {
         self.next
     }
 
-    /// Records what became of a slot, and advances unless the slot must wait.
+    /// Records a slot's outcome, and advances unless the slot must wait.
     pub fn record(&mut self, slot: Time, outcome: RunOutcome, calendar: &Calendar) {
         if self.spec.overlap == Overlap::Queue && matches!(outcome, RunOutcome::Skipped(_)) {
             return;

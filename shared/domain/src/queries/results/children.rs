@@ -14,7 +14,7 @@ use crate::state::view::View;
 pub struct BlockedChildren {
     /// The tasks. Some may have been retried since.
     pub tasks: Vec<TaskId>,
-    /// How many the step can do without. If more are still blocked, so is their parent.
+    /// How many the step can complete without. If more are still blocked, so is their parent.
     pub tolerated: usize,
 }
 

@@ -13,29 +13,27 @@ use crate::state::record::{
 use crate::state::view::View;
 use crate::time::Time;
 
-/// At which moment items are seen.
+/// The point in time at which items are listed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AsOf {
-    /// As they are.
     Now,
-    /// As they were when the stop was asked for.
+    /// The time of the cancellation request.
     Stop,
 }
 
-/// A task and those of its steps that a stop may touch, in the order of the plan.
+/// A task and the steps that a cancellation may affect.
 pub(super) struct AffectedSteps<'v> {
     task: &'v TaskId,
     is_fork: bool,
     pub header: &'v Header,
     pub gate: Gate,
-    /// In the order of the plan; runs of an `undo` last.
+    /// In plan order, with undo steps last.
     pub steps: Vec<StepRecords<'v>>,
     places: BTreeMap<&'v StepId, usize>,
-    /// The number of each confirmed effect that can be undone, in the order of confirmation.
+    /// The confirmation number of each undoable effect, by step, name and generation.
     confirmations: BTreeMap<(&'v StepId, &'v str, u32), u32>,
 }
 
-/// A step with its records.
 pub(super) struct StepRecords<'v> {
     pub step: &'v StepId,
     pub definition: &'v Definition,
@@ -45,7 +43,7 @@ pub(super) struct StepRecords<'v> {
     labels: EffectLabels,
 }
 
-/// Reads what there is to read, asking for many records at a time.
+/// Loads the affected steps, requesting their records in batches.
 pub(super) fn load_affected_steps(view: &View) -> Result<AffectedSteps<'_>, DecideError> {
     view.require([Key::Header, Key::Gate, Key::Meta])?;
     let header = view.header()?;
@@ -109,7 +107,7 @@ fn state<'v>(view: &'v View, step: &StepId) -> Result<Option<&'v StepState>, Dec
     }
 }
 
-/// True unless the step had settled, for good and without effects, before any stop.
+/// Returns false for a step that settled without effects before any cancellation.
 fn is_touched(state: Option<&StepState>) -> bool {
     state.is_none_or(|state| {
         !state.is_settled() || state.effects > 0 || ended_after_stop(state).is_some()
@@ -131,14 +129,13 @@ fn keys_to_load(step: &StepId, state: Option<&StepState>) -> Vec<Key> {
     keys
 }
 
-/// Gives the attempt that ran when the stop was asked for, once it has ended.
+/// Returns the attempt that was running at the cancellation request, once it has ended.
 fn ended_after_stop(state: &StepState) -> Option<&LastAttempt> {
     state.last.as_ref().filter(|last| last.after_stop)
 }
 
 impl AffectedSteps<'_> {
-    /// Lists the items as they are, or were when the stop was asked for, and what a stop of this
-    /// mode does with each.
+    /// Lists the items at `moment`, each with the action that a cancellation in `mode` takes.
     pub fn items(&self, moment: AsOf, mode: StopMode) -> Vec<PlanItem> {
         let mut items = Vec::new();
         for seen in &self.steps {
@@ -165,7 +162,8 @@ impl AffectedSteps<'_> {
         self.remove_reused(seen, &mut items);
         items.retain(|item| !self.was_undone_before(&item.subject));
         if seen.undoes_for_rewind() {
-            // What became of the undo says it, unless something has happened.
+            // The outcome of the undone effect covers the undo, unless the undo has confirmed an
+            // effect of its own.
             items.retain(|item| item.state == ItemState::Confirmed);
         }
         for item in &mut items {
@@ -193,7 +191,7 @@ impl AffectedSteps<'_> {
         items.retain(|item| self.is_fork || item.sent_by.as_ref() != Some(self.task));
     }
 
-    /// True if a rewind has had the effect undone, and no stop was asked for until then.
+    /// Returns true if a rewind undid the effect before any cancellation was requested.
     fn was_undone_before(&self, subject: &StopSubject) -> bool {
         let run = self.confirmation(subject).and_then(|number| {
             let run = subject.step()?.undo_run(number);
@@ -206,7 +204,7 @@ impl AffectedSteps<'_> {
         self.gate.stop.as_ref().is_none_or(|stop| *at <= stop.at && !ended_after_stop)
     }
 
-    /// Gives the number of an effect in the order of confirmation, if it has one: it can be undone.
+    /// Returns an effect's confirmation number. Only undoable effects have one.
     pub fn confirmation(&self, subject: &StopSubject) -> Option<u32> {
         match subject {
             StopSubject::Effect { step, name, generation } => {
@@ -220,7 +218,6 @@ impl AffectedSteps<'_> {
         }
     }
 
-    /// Finds a step.
     pub fn find_step(&self, step: &StepId) -> Option<&StepRecords<'_>> {
         self.places.get(step).map(|place| &self.steps[*place])
     }
@@ -255,7 +252,7 @@ impl AffectedSteps<'_> {
 }
 
 impl StepRecords<'_> {
-    /// Gives the attempt that runs at a moment: its number, its worker and since when.
+    /// Returns the number, worker and start time of the attempt that is running at `moment`.
     fn running_attempt(&self, moment: AsOf) -> Option<(u32, &WorkerId, Time)> {
         if let Some(claim) = self.claim {
             return Some((claim.attempt, &claim.worker, claim.started_at));
@@ -264,7 +261,8 @@ impl StepRecords<'_> {
         Some((last.attempt, &last.worker, last.started_at))
     }
 
-    /// Gives the item of the step itself: its running attempt, or that it is staged.
+    /// Returns the item for the step's running attempt, or for the step itself if it has not
+    /// settled.
     fn step_item(&self, moment: AsOf, mode: StopMode) -> Option<PlanItem> {
         if let Some((attempt, worker, since)) = self.running_attempt(moment) {
             let subject = StopSubject::Attempt { step: self.step.clone(), attempt };
@@ -307,7 +305,7 @@ impl StepRecords<'_> {
         Some(self.declared(item))
     }
 
-    /// Adds which effect the step declares.
+    /// Adds the effect that the step declares to an item.
     fn declared(&self, item: PlanItem) -> PlanItem {
         let class = self.definition.plan.effect_class();
         PlanItem {
@@ -337,7 +335,7 @@ impl StepRecords<'_> {
         items
     }
 
-    /// True for an undo that makes way for its step.
+    /// Returns true for an undo step that a rewind added.
     pub fn undoes_for_rewind(&self) -> bool {
         self.definition.undo_of.as_ref().is_some_and(|undo| undo.by_rewind)
     }
@@ -350,7 +348,7 @@ impl StepRecords<'_> {
         StopSubject::Effect { step: self.step.clone(), name: name.to_owned(), generation }
     }
 
-    /// Gives the newest generation of an effect, unless it was known not to have happened.
+    /// Returns the latest generation of an effect, unless it was known not to have happened.
     fn latest_generation(&self, moment: AsOf, name: &str, effect: &Effect) -> Option<PlanItem> {
         let known_later = moment == AsOf::Stop && effect.after_stop;
         let (now, action, since) = match &effect.status {
@@ -392,7 +390,8 @@ impl StepRecords<'_> {
         })
     }
 
-    /// Gives the effect that a running attempt's claim lets fly: no record knows of it.
+    /// Returns the in-flight effect whose only intent is the attempt's claim. It has no ledger
+    /// entry.
     fn claimed_effect(&self, moment: AsOf) -> Option<PlanItem> {
         let (attempt, worker, since) = self.running_attempt(moment)?;
         if self.definition.plan.effect_class() != EffectClass::Idempotent {
@@ -408,7 +407,7 @@ impl StepRecords<'_> {
                 EffectStatus::InFlight
                 | EffectStatus::Uncertain { .. }
                 | EffectStatus::Confirmed { .. }
-                | EffectStatus::NotApplied { .. } => return None, // its record speaks for it
+                | EffectStatus::NotApplied { .. } => return None, // listed from the ledger
             },
         };
         let subject = self.effect(MAIN_EFFECT, generation);
@@ -418,7 +417,7 @@ impl StepRecords<'_> {
     }
 }
 
-/// Gives effects that are undone their positions, instead of their numbers: the last is the first.
+/// Replaces confirmation numbers with positions in the undo order, most recent effect first.
 fn number_undos(items: &mut [PlanItem]) {
     let mut numbers: Vec<&mut u32> = items
         .iter_mut()
@@ -433,7 +432,7 @@ fn number_undos(items: &mut [PlanItem]) {
     }
 }
 
-/// What a stop leaves of an effect of which nobody knows whether it has happened.
+/// Returns the planned action for an uncertain effect.
 fn uncertain(class: EffectClass) -> PlannedAction {
     match class.needs_durable_store() {
         true => PlannedAction::NeedsAnswer,

@@ -7,28 +7,27 @@ use crate::ids::{StepId, WorkerId};
 use crate::state::record::{Key, StepGroup, StepStatus};
 use crate::state::view::View;
 
-/// Steps that may run of which a digest tells apart who runs and who waits: the stop's commit
-/// guards the claim of each, and no commit looks at more than a batch of records.
+/// The maximum number of ready steps whose claims a digest covers. The cancellation's commit guards
+/// each of those claims, and a commit can check only one batch of records.
 pub const CLAIMS_COVERED_MAX: usize = 400;
 
-/// What a stop plan was made on.
+/// The state from which a stop plan was computed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StopPlanBasis {
     /// The plan's digest, for the log.
     pub digest: String,
-    /// The version of the header: that of every logged record.
+    /// The header's version, which changes with every logged event.
     pub header: CommitId,
-    /// The steps that a worker may hold, and which attempt which worker holds; none if there
-    /// are too many.
+    /// Each ready step, with the attempt and worker of its claim. Empty if there are too many.
     pub claims: Vec<(StepId, Option<(u32, WorkerId)>)>,
 }
 
-/// Gives what a plan with this digest was made on; nothing if the view does not know versions.
+/// Returns the basis of the plan with this digest, or `None` if the view has no record versions.
 pub fn basis(view: &View, digest: &str) -> Result<Option<StopPlanBasis>, DecideError> {
     Ok(of(view, &super::affected_steps(view)?, digest))
 }
 
-/// The same, of a walk over the view.
+/// Like [`basis`], but reuses a traversal.
 pub(super) fn of(view: &View, walk: &AffectedSteps<'_>, digest: &str) -> Option<StopPlanBasis> {
     let header = view.version(&Key::Header)?;
     let claims = match covers_claims(walk) {
@@ -52,8 +51,8 @@ fn claim_holder(seen: &StepRecords<'_>) -> (StepId, Option<(u32, WorkerId)>) {
     (seen.step.clone(), claim)
 }
 
-/// Says whether all that a plan was made on is still so in this view: nothing was logged since,
-/// not in this batch either, and the same workers hold the same attempts.
+/// Returns true if the basis is unchanged: no event was logged since, including in this batch, and
+/// the same workers hold the same attempts.
 pub(crate) fn is_current(view: &View, basis: &StopPlanBasis) -> Result<bool, DecideError> {
     view.require([Key::Header])?;
     view.require(basis.claims.iter().map(|(step, _)| Key::Claim(step.clone())))?;

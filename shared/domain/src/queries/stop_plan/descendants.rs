@@ -14,7 +14,7 @@ use crate::state::record::{StepState, StopMode};
 use crate::state::view::View;
 use crate::time::Time;
 
-/// Later than any event: the turn of a step that has not settled.
+/// The undo turn of a step that has not settled. It is later than any event.
 const UNSETTLED: Time = Time(253_402_300_799_999);
 
 /// Returns the time by which a step's child tasks are ordered among the effects that a stop undoes,

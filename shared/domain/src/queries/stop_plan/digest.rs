@@ -8,8 +8,8 @@ use crate::canonical::canonical;
 use crate::ids::TaskId;
 use crate::state::record::{EffectClass, StopMode};
 
-/// Gives SHA-256 of the canonical form of items, mode and task, in hex. It is written item by
-/// item, its keys in their order: what ten thousand items say is never in memory as a whole.
+/// Returns the hex SHA-256 of the canonical JSON of the items, mode and task. It is hashed item by
+/// item with keys in sorted order, so the JSON of a large plan is never in memory at once.
 pub(super) fn digest(
     task: &TaskId,
     mode: StopMode,
@@ -38,8 +38,8 @@ fn named(item: &PlanItem) -> Value {
     serde_json::to_value(item).expect("an item is plain data")
 }
 
-/// Names an item as if nobody had claimed anything: what runs is named as a step that is ready,
-/// and what a claim alone lets fly is not named.
+/// Serializes an item as if nothing were claimed: a running attempt becomes a ready step, and an
+/// effect that exists only through a claim is omitted.
 fn unclaimed(item: &PlanItem) -> Option<Value> {
     match &item.subject {
         StopSubject::Attempt { step, attempt } => {
@@ -57,7 +57,7 @@ fn unclaimed(item: &PlanItem) -> Option<Value> {
     }
 }
 
-/// True for an effect that no record knows of: its attempt's claim is the intent.
+/// Returns true for an effect that has no ledger entry, because its attempt's claim is the intent.
 fn is_by_claim(item: &PlanItem) -> bool {
     item.class == Some(EffectClass::Idempotent) && item.request_sha256.is_none()
 }
@@ -70,7 +70,7 @@ mod tests {
     use crate::queries::stop_plan::PlannedAction;
 
     #[test]
-    fn a_digest_is_that_of_the_canonical_form() {
+    fn the_incremental_digest_matches_the_canonical_form() {
         let task = TaskId::random([1; 16]);
         let item = |name| {
             let subject = StopSubject::Step { step: StepId::new(name).unwrap() };

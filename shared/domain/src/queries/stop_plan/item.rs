@@ -8,101 +8,86 @@ use crate::state::hold::HoldReason;
 use crate::state::record::EffectClass;
 use crate::time::Time;
 
-/// What an item is: its identity, the same in a plan and in the settlement after it.
+/// The identity of an item, which is the same in a stop plan and in its settlement.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case", tag = "kind")]
 pub enum StopSubject {
-    /// A change of the world outside that has happened, or may have.
+    /// A side effect that has happened, or may have.
     Effect {
-        /// The step that made it.
         step: StepId,
-        /// Its name within the step.
+        /// The effect's name, unique within the step.
         name: String,
-        /// Its generation.
         generation: u32,
     },
-    /// An attempt that runs.
-    Attempt {
-        /// Of which step.
-        step: StepId,
-        /// Its number.
-        attempt: u32,
-    },
-    /// A step that is not settled and does not run.
-    Step {
-        /// The step.
-        step: StepId,
-    },
-    /// A hold of the task itself.
+    /// A running attempt.
+    Attempt { step: StepId, attempt: u32 },
+    /// A step that is neither settled nor running.
+    Step { step: StepId },
+    /// A hold on the task itself.
     Hold {
-        /// Why.
         reason: HoldReason,
-        /// The step that made it.
+        /// The step that caused the hold.
         by: Option<StepId>,
     },
     /// The task's deadline.
     Deadline,
     /// A `finally` step.
-    Finally {
-        /// The step.
-        step: StepId,
-    },
+    Finally { step: StepId },
 }
 
-/// What an item is doing when the stop is asked for.
+/// An item's state when the cancellation is requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ItemState {
-    /// It has happened.
+    /// The effect has happened.
     #[serde(rename = "landed")]
     Confirmed,
-    /// It may be under way: its attempt runs.
+    /// The effect's attempt is running, so it may be in flight.
     InFlight,
-    /// Nobody knows whether it has happened.
+    /// It is unknown whether the effect has happened.
     Uncertain,
-    /// A worker runs it.
+    /// A worker is running the attempt.
     Running,
-    /// It waits for other steps.
+    /// The step is waiting for other steps.
     Pending,
-    /// It waits for a worker.
+    /// The step is waiting for a worker.
     Ready,
-    /// It waits for its next attempt.
+    /// The step is waiting for its next attempt.
     Retrying,
-    /// It is held.
     Held,
-    /// It waits for its time.
+    /// A deadline that is not due, or a `finally` step that has not started.
     Waiting,
 }
 
-/// What a stop does with an item.
+/// What a cancellation does with an item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case", tag = "fate")]
 pub enum PlannedAction {
-    /// It stays as it is.
+    /// The effect is kept.
     Stays,
-    /// Its attempt ends and tells what became of it, or leaves it uncertain.
+    /// The attempt either reports the effect's outcome when it ends, or leaves it uncertain.
     #[serde(rename = "may_land")]
     MayBeConfirmed,
-    /// It is undone, as this one in order; the last to land is undone first.
+    /// The effect is undone. The most recently confirmed effect is undone first.
     Undone {
-        /// From 1.
+        /// The position in the undo order, starting at 1.
         position: u32,
     },
-    /// A person must find out whether it has happened.
+    /// An operator must determine whether the effect has happened.
     #[serde(rename = "to_settle")]
     NeedsAnswer,
-    /// It stays uncertain, which harms nobody: it may be sent again.
+    /// The effect remains uncertain, which is harmless because it is safe to resend.
     StaysUncertain,
-    /// Its worker is told to end it.
+    /// The worker is asked to end the attempt.
     #[serde(rename = "told_to_end")]
     AskedToEnd,
-    /// Its worker may finish it, and its result counts.
+    /// The worker may finish the attempt, and its result is used.
     MayFinish,
-    /// It does not happen.
+    /// The step will not run.
     WillNotHappen,
-    /// It ends with the stop.
+    /// The hold or deadline ends with the cancellation.
     Lapses,
-    /// It runs at the end.
+    /// The `finally` step runs at the end.
     Runs,
 }
 
@@ -112,62 +97,58 @@ pub struct PlanItem {
     /// The descendant that it belongs to; `None` for the stopped task itself.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub task: Option<TaskId>,
-    /// What it is.
     #[serde(flatten)]
     pub subject: StopSubject,
-    /// What it is doing.
     #[serde(rename = "now")]
     pub state: ItemState,
-    /// What the stop does with it.
     #[serde(flatten)]
     pub action: PlannedAction,
-    /// Of an effect, and of a step that declares one: its class.
+    /// The class of an effect, or of the effect that a step declares.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub class: Option<EffectClass>,
-    /// Of an effect, and of a step that declares one: whom or what it touches.
+    /// The target of an effect, or of the effect that a step declares.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
-    /// Of an effect, and of a step that declares one: what it does.
+    /// The description of an effect, or of the effect that a step declares.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub says: Option<String>,
-    /// Since when it is as it is, where a record says so.
+    /// When the item entered its state, if that is recorded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since: Option<Time>,
-    /// When a clock would move it.
+    /// When its timer is due.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub due: Option<Time>,
-    /// Who runs it, or sent it.
+    /// The worker that runs the attempt, or that sent the effect.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub worker: Option<WorkerId>,
-    /// Of a step: the number of its next attempt. Of an effect: the attempt that sent it.
+    /// For a step, its next attempt number. For an effect, the attempt that sent it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub attempt: Option<u32>,
-    /// Of a held step: why.
+    /// Why a step is held.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<HoldReason>,
-    /// Of a step that runs tasks: how many of them are open.
+    /// The number of a step's open child tasks.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub open_children: Option<u32>,
-    /// What becomes of these, unless they are stopped too.
+    /// What happens to those child tasks. Omitted if they are cancelled too.
     #[serde(skip_serializing_if = "OnStop::is_usual")]
     pub on_stop: OnStop,
-    /// Of an effect, and of a step that declares one: the handler that undoes it, if one can.
+    /// The undo handler of an effect, or of the effect that a step declares.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub undo: Option<HandlerName>,
     /// For an inherited effect, the task that sent it. It is this task if a step has reused the
     /// receipt of another step.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sent_by: Option<TaskId>,
-    /// Of an effect: digest of what was sent.
+    /// The digest of an effect's request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub request_sha256: Option<String>,
-    /// Of an effect that has happened: digest of what came back.
+    /// The digest of a confirmed effect's receipt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub receipt_sha256: Option<String>,
 }
 
 impl PlanItem {
-    /// Makes an item of which nothing more is said.
     pub(super) fn new(subject: StopSubject, state: ItemState, action: PlannedAction) -> Self {
         Self {
             task: None,
@@ -196,14 +177,12 @@ impl PlanItem {
         self.undo.as_ref().filter(|_| self.sent_by.is_none())
     }
 
-    /// Gives the step that it belongs to.
     pub fn step(&self) -> Option<&StepId> {
         self.subject.step()
     }
 }
 
 impl StopSubject {
-    /// Gives the step that it belongs to.
     pub fn step(&self) -> Option<&StepId> {
         match self {
             Self::Effect { step, .. }
@@ -217,7 +196,7 @@ impl StopSubject {
 }
 
 impl ItemState {
-    /// Gives the word used everywhere.
+    /// Returns the wire name.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Confirmed => "landed",
@@ -234,7 +213,7 @@ impl ItemState {
 }
 
 impl PlannedAction {
-    /// Gives the word used everywhere.
+    /// Returns the wire name.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Stays => "stays",

@@ -12,49 +12,49 @@ use crate::state::record::{
 use crate::state::view::View;
 use crate::time::{Span, Time};
 
-/// What became of an item so far.
+/// An item's outcome so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ItemOutcome {
-    /// An effect that had happened before, and stays.
+    /// An effect that was confirmed before the cancellation, and is kept.
     Stays,
-    /// An effect that was known to have happened only after the stop was asked for.
+    /// An effect that was confirmed only after the cancellation was requested.
     ConfirmedLate,
     /// An effect that is now known not to have happened.
     NotApplied(NotAppliedReason),
     /// An effect that was undone.
     Undone,
-    /// An effect whose undo has its turn: it is about to run, runs, or is tried again.
+    /// An effect whose undo is about to start, is running, or is being retried.
     Undoing,
-    /// An effect whose undo waits for its turn.
+    /// An effect whose undo is waiting for its turn.
     ToUndo,
-    /// An effect whose undo a person must settle.
+    /// An effect whose undo is held for an operator.
     UndoHeld,
-    /// An effect that a person has let stay without its undo.
+    /// An effect whose undo an operator skipped.
     LeftByAnswer,
-    /// An effect whose attempt still runs.
+    /// An effect whose attempt is still running.
     InFlight,
-    /// An effect that a person must settle.
+    /// An uncertain effect that an operator must resolve.
     NeedsAnswer,
-    /// An effect that stays uncertain, which harms nobody.
+    /// An effect that remains uncertain, but is safe to resend.
     StaysUncertain,
-    /// An attempt or a `finally` step that runs.
+    /// A running attempt or `finally` step.
     Running,
-    /// It did not happen, or was ended.
+    /// A step that never ran, or an attempt that was interrupted.
     Cancelled,
-    /// An attempt, or a `finally` step, that worked.
+    /// An attempt or `finally` step that succeeded.
     Succeeded,
-    /// An attempt, or a `finally` step, that did not.
+    /// An attempt or `finally` step that failed.
     Failed(Option<FailureClass>),
-    /// A `finally` step that was left out.
+    /// A `finally` step that was skipped.
     Skipped,
     /// A hold or deadline that ended with the stop.
     Lapsed,
-    /// A `finally` step that has not begun.
+    /// A `finally` step that has not started.
     Waiting,
 }
 
 impl ItemOutcome {
-    /// Gives the word used everywhere: the plan's own where nothing has changed since.
+    /// Returns the wire name. Where nothing has changed, it is the same as in the stop plan.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Stays => PlannedAction::Stays.as_str(),
@@ -82,39 +82,38 @@ impl ItemOutcome {
 /// One item of a settlement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SettledItem {
-    /// What it was when the stop was asked for, and what was to be done with it.
+    /// The item and its planned action at the time of the cancellation request.
     pub item: PlanItem,
-    /// What became of it.
     pub outcome: ItemOutcome,
-    /// When, where a record says so.
+    /// When it reached the outcome, if that is recorded.
     pub at: Option<Time>,
-    /// True if it came only after the stop was asked for.
+    /// True if the item appeared only after the cancellation was requested.
     pub since_stop: bool,
-    /// The hold that keeps its undo, or itself, from going on, and of which step that is.
+    /// The hold that blocks the item or its undo, and the step that is held.
     pub hold: Option<(StepId, Hold)>,
-    /// Of an attempt: true if its worker told a result after it had been taken from it.
+    /// True if an attempt's worker reported a result after it had lost its claim.
     pub reported_late: bool,
 }
 
-/// What a stop came to, or has come to so far.
+/// The outcome of a cancellation so far.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settlement {
-    /// Who stopped it, when, why and how.
+    /// The cancellation request.
     pub stop: Stop,
-    /// The same items as in the last plan before it, and what came later.
+    /// The items of the last stop plan, and any that appeared later.
     pub items: Vec<SettledItem>,
-    /// When the task ended; none: the stop is under way.
+    /// When the task ended. `None` while the cancellation is in progress.
     pub ended_at: Option<Time>,
 }
 
 impl Settlement {
-    /// Gives how long it took from the stop to the end.
+    /// Returns the time from the cancellation request to the end of the task.
     pub fn duration(&self) -> Option<Span> {
         self.ended_at.map(|ended| ended.since(self.stop.at))
     }
 }
 
-/// Says what a stop came to. Halts with what is to be loaded; refuses if none was asked for.
+/// Returns the outcome of a cancellation. Fails if records are missing or none was requested.
 pub fn settlement(view: &View) -> Result<Settlement, DecideError> {
     let walk = super::affected_steps(view)?;
     let Some(stop) = walk.gate.stop.clone() else {
@@ -167,7 +166,7 @@ impl AffectedSteps<'_> {
         SettledItem { item, outcome, at, since_stop, hold, reported_late: late }
     }
 
-    /// What became of an effect that a stop undoes, from its turn on.
+    /// Returns the outcome of an effect whose undo is planned or has started.
     fn undo_outcome(&self, subject: &StopSubject) -> Option<(ItemOutcome, Option<Time>)> {
         let (number, stop) = (self.confirmation(subject)?, self.gate.stop.as_ref()?);
         let run = subject.step()?.undo_run(number);
@@ -175,7 +174,7 @@ impl AffectedSteps<'_> {
             let waits = stop.mode == StopMode::Undo && self.is_before_finally();
             return waits.then_some((ItemOutcome::ToUndo, None));
         };
-        // A stop that undoes nothing breaks off what a rewind has begun to undo.
+        // A cancellation without `undo` aborts any undo that a rewind has started.
         let is_broken_off = stop.mode != StopMode::Undo && !self.is_before_finally();
         Some(match run.state.map(|state| &state.status) {
             Some(StepStatus::Succeeded { at }) => (ItemOutcome::Undone, Some(*at)),
@@ -188,7 +187,7 @@ impl AffectedSteps<'_> {
         })
     }
 
-    /// Finds what holds the undo of an effect, or a `finally` step.
+    /// Finds the hold on an effect's undo or on a `finally` step.
     fn held(&self, subject: &StopSubject) -> Option<(StepId, Hold)> {
         let step = match subject {
             StopSubject::Effect { step, .. } => step.undo_run(self.confirmation(subject)?),
@@ -255,7 +254,7 @@ impl StepRecords<'_> {
         let last = state.last.as_ref().filter(|last| failed_in != Some(last.attempt));
         let ended_at = last.map(|last| last.ended_at);
         let outcome = match state.last_settled().0 {
-            // A step that is being redone shows how it settled before: with another attempt.
+            // A step that is being redone still shows the success of an earlier attempt.
             StepStatus::Succeeded { at } if ended_at == Some(*at) => ItemOutcome::Succeeded,
             StepStatus::Succeeded { .. }
             | StepStatus::Failed { .. }
@@ -313,8 +312,8 @@ impl StepRecords<'_> {
         }
     }
 
-    /// What became of an effect that a claim alone let fly, and of which no record tells: the
-    /// attempt has said that nothing was sent, or still runs.
+    /// Returns the outcome of an effect whose only intent was a claim. Without a ledger entry, the
+    /// attempt is either still running or has reported that nothing was sent.
     fn claim_outcome(&self) -> (ItemOutcome, Option<Time>) {
         match self.claim {
             Some(_) => (ItemOutcome::InFlight, None),
@@ -325,8 +324,8 @@ impl StepRecords<'_> {
         }
     }
 
-    /// True for what was not there yet when the stop was asked for. The `finally` steps of a task
-    /// that had ended before, and was taken back, may have run then.
+    /// Returns true for an item that did not exist when the cancellation was requested. If the task
+    /// had ended and was then rewound, its `finally` steps may have run before that.
     fn is_after_stop(&self, subject: &StopSubject, had_ended: bool) -> bool {
         let (name, generation) = match subject {
             StopSubject::Effect { name, generation, .. } => (name, generation),

@@ -1,4 +1,4 @@
-//! Handles answers to approval and input requests.
+//! Handles decisions on approval requests, and responses to input requests.
 //!
 //! ```text
 //! released ──▶ held ──(quorum)────▶ ready, or succeeded for an approval step
@@ -6,8 +6,8 @@
 //!               └─────(expiry)────▶ failed, skipped or escalated
 //! ```
 //!
-//! A vote applies to a digest of the handler, input, effect and card. Changing any of them creates
-//! a new request that needs new votes.
+//! A vote applies to a digest of the handler, input, effect and `card`. Changing any of them
+//! creates a new request that needs new votes.
 
 mod request;
 
@@ -34,43 +34,40 @@ use crate::state::record::{
 };
 use crate::state::view::View;
 
-/// Characters of a digest that an answer must give at least.
+/// The minimum length of the digest prefix that a decision must include.
 pub const DIGEST_CHARS_MIN: usize = 8;
 
-/// What a person says who was asked.
+/// An approver's decision, or the response to an input request.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AskAnswer {
-    /// The step.
     pub step: StepId,
-    /// What is said.
     pub verdict: Verdict,
-    /// How the digest begins of what the person was shown.
+    /// A prefix of the digest of the request that the approver reviewed.
     pub digest: Option<String>,
-    /// In the person's words.
     pub note: Option<String>,
-    /// The groups that the person is a member of.
+    /// The approver's groups.
     pub groups: Groups,
-    /// True if the person may answer for the task: its owner, an operator, an admin.
+    /// True if the caller is the task's owner, an operator or an admin.
     pub may_answer: bool,
 }
 
-/// What may be said to a question.
+/// The possible responses to an approval or input request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Verdict {
-    /// Run it as shown.
+    /// Run the step as shown.
     Approve,
-    /// Run it, and all later calls of its tool in the task.
+    /// Run the step, and all later calls of its tool in the task.
     ApproveAlways,
-    /// Run it with this input.
+    /// Run the step with this input.
     Modify(Value),
-    /// Do not run it.
+    /// Do not run the step.
     Reject,
-    /// Take this as the output.
+    /// Use this value as the step's output.
     Respond(Value),
 }
 
 impl Verdict {
-    /// Gives the word for it.
+    /// Returns the corresponding hold answer.
     pub fn answer(&self) -> Answer {
         match self {
             Self::Approve | Self::ApproveAlways => Answer::Approve,
@@ -81,8 +78,8 @@ impl Verdict {
     }
 }
 
-/// Names who may answer: the task's approvers unless the step says otherwise. Signals come from
-/// programs, not from approvers.
+/// Returns the step's approvers, which default to the task's. Signals have no such default, because
+/// they come from programs.
 pub(crate) fn people(view: &View, plan: &AskPlan) -> Result<Vec<Principal>, DecideError> {
     view.require([Key::Meta])?;
     Ok(match plan.by.is_empty() && !plan.is_signal {
@@ -110,7 +107,7 @@ fn hold(
     })
 }
 
-/// Says of a hold what it waits for, and from whom.
+/// Formats a hold's message: what it waits for, and from whom.
 pub(crate) fn waits_for(reason: HoldReason, by: &[Principal]) -> String {
     let what = match reason {
         HoldReason::Input => "waits for input",
@@ -123,7 +120,7 @@ pub(crate) fn waits_for(reason: HoldReason, by: &[Principal]) -> String {
     }
 }
 
-/// Takes what somebody says who was asked.
+/// Validates and applies an approver's decision.
 pub(crate) fn answer(
     view: &View,
     said: &AskAnswer,
@@ -161,7 +158,7 @@ pub(crate) fn answer(
     vote(view, (definition, &state), (ask, hold.reason), said, given)
 }
 
-/// Applies a valid answer to a request.
+/// Applies a validated decision to a request.
 fn vote(
     view: &View,
     (definition, state): (&Definition, &StepState),
@@ -248,7 +245,7 @@ fn modify(
     Ok(decision)
 }
 
-/// Refuses what a person would do to a step that does not move any more.
+/// Rejects a manual change to a step whose task is ending or has ended.
 pub(crate) fn require_open(view: &View, definition: &Definition) -> Result<(), DecideError> {
     let header = view.header()?;
     if matches!(header.phase, Phase::Ended { .. }) {
@@ -261,7 +258,7 @@ pub(crate) fn require_open(view: &View, definition: &Definition) -> Result<(), D
     Err(CommandRejection::StepNotSteerable { step, why: why.to_owned() }.into())
 }
 
-/// Refuses whoever was not asked.
+/// Rejects an actor who is not an approver.
 fn require_asked(
     hold: &Hold,
     (groups, may_answer): (&Groups, bool),
@@ -278,7 +275,7 @@ fn require_asked(
     Err(CommandRejection::NotAsked(why).into())
 }
 
-/// Refuses the owner of a task whose plan wants somebody else's word.
+/// Rejects the task's current and former owners if the request excludes them.
 fn require_other_than_owner(
     view: &View,
     ask: &AskState,
@@ -298,7 +295,7 @@ fn require_other_than_owner(
     }
 }
 
-/// True if the actor is one of those who may end a hold.
+/// Returns true if the actor may resolve the hold.
 pub(crate) fn is_asked(
     hold: &Hold,
     groups: &Groups,
@@ -311,7 +308,7 @@ pub(crate) fn is_asked(
     }
 }
 
-/// True if a name stands for the actor: its own, or that of a group of its.
+/// Returns true if `named` is the actor or one of the actor's groups.
 pub(crate) fn stands_for(named: &Principal, groups: &Groups, given: &DecisionContext) -> bool {
     *named == given.actor
         || match groups {
@@ -320,7 +317,7 @@ pub(crate) fn stands_for(named: &Principal, groups: &Groups, given: &DecisionCon
         }
 }
 
-/// Refuses an approval of something else than what would run.
+/// Rejects an approval whose digest is missing or does not match the current request.
 fn require_digest(ask: &AskState, said: &AskAnswer, answer: Answer) -> Result<(), DecideError> {
     let why = match &said.digest {
         Some(seen) if seen.len() >= DIGEST_CHARS_MIN && ask.digest.starts_with(seen.as_str()) => {
@@ -335,7 +332,7 @@ fn require_digest(ask: &AskState, said: &AskAnswer, answer: Answer) -> Result<()
     Err(CommandRejection::AnswerNotApplicable { answer, why }.into())
 }
 
-/// Gives the input that would run.
+/// Returns the input with which the step would run.
 pub(crate) fn current_input(
     view: &View,
     definition: &Definition,
@@ -358,7 +355,8 @@ fn card(view: &View, definition: &Definition, state: &StepState) -> Result<Value
     })
 }
 
-/// Says what follows when enough have approved: the step runs, or has done its part.
+/// Continues a request that has reached its quorum. The step runs, or succeeds if it is an approval
+/// step.
 fn approved(
     view: &View,
     (definition, state): (&Definition, &StepState),
@@ -388,7 +386,7 @@ fn approved(
     Ok(changes.into())
 }
 
-/// Lets a step succeed with what people have said.
+/// Completes a step with an output that was supplied instead of produced by an attempt.
 pub(crate) fn succeeded(definition: &Definition, state: &StepState, output: Payload) -> Decision {
     let (step, round) = (definition.plan.id.clone(), state.round);
     let answered = Change::StepAnswered {
@@ -401,7 +399,7 @@ pub(crate) fn succeeded(definition: &Definition, state: &StepState, output: Payl
     Decision { changes: vec![answered], payloads }
 }
 
-/// Says what follows when nobody has answered in time.
+/// Applies `on_expiry` to a request that has expired.
 pub(crate) fn expired(
     view: &View,
     (definition, state): (&Definition, &StepState),
@@ -432,8 +430,8 @@ pub(crate) fn expired(
     }
 }
 
-/// Reminds whoever is asked: the same hold, once more. It also does while the task is paused, since
-/// they can answer then.
+/// Reminds the approvers by recording the hold again. Reminders continue while the task is paused,
+/// because approvers can still decide then.
 pub(crate) fn reminded(definition: &Definition, hold: &Hold, given: &DecisionContext) -> Change {
     let every = definition.plan.ask().and_then(|ask| ask.remind);
     let remind_at = every.map(|span| given.now.after(span));
@@ -441,7 +439,7 @@ pub(crate) fn reminded(definition: &Definition, hold: &Hold, given: &DecisionCon
     Change::StepHeld { step: definition.plan.id.clone(), hold }
 }
 
-/// Says whether a step must be asked about before it may run again.
+/// Returns true if a step needs approval before it can run again.
 pub(crate) fn is_unapproved(definition: &Definition, state: &StepState) -> bool {
     state.ask.as_ref().map_or(definition.plan.ask().is_some(), |ask| !ask.is_approved())
 }

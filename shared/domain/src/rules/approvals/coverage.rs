@@ -305,7 +305,7 @@ impl GuardedStep<'_> {
             || (is_modified && is_literal && self.relies_on_guard()?))
     }
 
-    /// Returns true if no step between the guard and this one can have been approved in its place.
+    /// Returns true if no step between the guard and this one can have been approved instead of it.
     fn relies_on_guard(&self) -> Result<bool, DecideError> {
         if self.consumes_approval() || self.reads.input() {
             return Ok(true);

@@ -13,20 +13,18 @@ use crate::state::outcome::truncate;
 use crate::state::record::{Key, StepStatus};
 use crate::state::view::View;
 
-/// Who is to be asked too, and who wants it.
+/// A request to add an approver to a step.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Escalation {
-    /// The step.
     pub step: StepId,
-    /// Who is to be asked.
+    /// The approver to add.
     pub to: Principal,
-    /// In the asker's words.
     pub reason: Option<String>,
-    /// The groups that the asker is a member of.
+    /// The caller's groups.
     pub groups: Groups,
-    /// True if the asker may answer for the task.
+    /// True if the caller has the `answer` permission on the task.
     pub may_answer: bool,
-    /// True if the asker may do this though others are asked.
+    /// True if the caller may add an approver without being one.
     pub is_admin: bool,
 }
 
@@ -72,7 +70,7 @@ pub(crate) fn decide(
     Ok(vec![escalated, Change::StepHeld { step: step.clone(), hold }].into())
 }
 
-/// Names who is asked now: unless the plan names people, those who may answer for the task.
+/// Returns the current approvers. If the plan names none, they are the task's owner and operators.
 fn asked(view: &View, hold: &Hold) -> Result<Vec<Principal>, DecideError> {
     if !hold.asked.is_empty() {
         return Ok(hold.asked.clone());

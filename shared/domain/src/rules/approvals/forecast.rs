@@ -88,7 +88,7 @@ fn in_dependency_order(
     Ok(order.into_iter().cloned().collect())
 }
 
-/// Gives a step the facts of a success that approvals are checked against.
+/// Simulates a step's success by setting the fields that approval checks read.
 fn assume_success(
     view: &mut View,
     step: &StepId,

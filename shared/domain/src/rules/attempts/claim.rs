@@ -29,7 +29,7 @@ pub(crate) struct ClaimParams<'a> {
 }
 
 impl ClaimParams<'_> {
-    /// True if a claim answers this very request: its answer was lost on the way.
+    /// Returns true if the claim was created by this same request, whose response was lost.
     fn is_answered_by(&self, claim: &Claim, given: &DecisionContext) -> bool {
         self.request.is_some()
             && claim.request.as_ref() == self.request
@@ -66,7 +66,7 @@ pub(crate) fn claim(
         return refuse("is an inline call, which only its function can run");
     }
     if claimed.is_some() {
-        // Not even by the same worker: two messages for one attempt would start it twice.
+        // This applies to the same worker too: a duplicate message would start the attempt twice.
         return refuse("is claimed by a worker");
     }
     let give_up_at = state.total_deadline(&gate, given.now);
@@ -129,8 +129,8 @@ fn ask_first(
     Ok(hold.map(|hold| Change::TaskHeld { hold }.into()))
 }
 
-/// Returns the longest duration of an attempt, and of its silence. A function's timeout counts from
-/// its last progress.
+/// Returns the attempt timeout and the heartbeat timeout. A function's timeout counts from its last
+/// progress.
 fn time_limits(definition: &Definition) -> (Span, Option<Span>) {
     let timeout = definition.plan.timeout;
     match definition.plan.function {
@@ -150,7 +150,7 @@ fn is_reserved_for_function(
     Ok(ask.request != Some(&functions::claim_request(function, view.step(function)?.attempt)))
 }
 
-/// Says why this worker cannot have this attempt, if it cannot.
+/// Returns why this worker cannot claim this attempt, if it cannot.
 fn unsuited(
     ask: &ClaimParams<'_>,
     definition: &Definition,
@@ -169,7 +169,7 @@ fn unsuited(
     is_own.then_some("was approved by this worker's own principal")
 }
 
-/// Says why its task keeps a step from starting, or one above that, if one does.
+/// Returns why the task or one of its ancestors prevents a step from starting, if one does.
 pub(crate) fn forbidden_by_task(
     view: &View,
     definition: &Definition,
@@ -189,8 +189,8 @@ pub(crate) fn forbidden_by_task(
     forbidden_above(view, definition)
 }
 
-/// Says why a task above this one keeps a step from starting, if one does. What undoes and cleans
-/// up starts whatever happens above.
+/// Returns why an ancestor prevents a step from starting, if one does. Undo and `finally` steps
+/// start regardless of their ancestors.
 fn forbidden_above(
     view: &View,
     definition: &Definition,
@@ -206,7 +206,7 @@ fn forbidden_above(
     Ok(is_held.then_some("belongs to a task whose parent is held"))
 }
 
-/// Gives the claim of an attempt that still holds its step.
+/// Returns the attempt's claim, or rejects the attempt if it has been fenced.
 pub(crate) fn held_claim<'v>(view: &'v View, at: &Attempt) -> Result<&'v Claim, DecideError> {
     view.require([Key::Gate, Key::Claim(at.step.clone())])?;
     let fenced = || CommandRejection::Fenced { step: at.step.clone(), attempt: at.attempt };
@@ -227,10 +227,10 @@ pub(crate) fn renew(
     let claim = held_claim(view, at)?;
     let heard_at = if alive { given.now } else { claim.last_alive_at() };
     let most = Claim { last_alive_at: Some(heard_at), ..claim.clone() }.renewal_limit();
-    // Who goes on although the lease is over is fenced soon.
+    // A worker that keeps running after the lease has expired is fenced within `OVERRUN`.
     let most = view.gate()?.lease_over_since().map_or(most, |since| most.min(since.after(OVERRUN)));
-    // Who watches sees a renewal by its new expiry, also when the clock stood still meanwhile or
-    // that of another process is ahead of this one.
+    // Schedulers detect a renewal by a changed expiry, so advance it even if the clock has not
+    // moved or another process's clock is ahead.
     let later = claim.expires_at.after(Span(1));
     let expires_at = given.now.after(claim.length).max(later).min(most);
     let (step, last_alive_at) = (at.step.clone(), heard_at);

@@ -14,10 +14,10 @@ use crate::state::outcome::{
 use crate::state::record::{Key, LastAttempt, Record, StepGroup, StepStatus};
 use crate::state::view::{Attempt, View};
 
-/// What is recorded of a success that came too late.
+/// The failure message for a success that arrived after the task began to stop.
 const LATE: &str = "it succeeded after the task began to stop; its result is not used";
 
-/// What is recorded of a success that came after the end of the lease.
+/// The failure message for a success that arrived after the lease expired.
 const LATE_FOR_LEASE: &str = "it succeeded after the lease had ended; its result is not used";
 
 pub(crate) fn decide(
@@ -71,9 +71,11 @@ pub(crate) fn decide(
     }
 }
 
-/// True if this very outcome was taken before: the answer to it was lost. An attempt that was
-/// ended by something else, such as a take-over, was not. Nor was one that runs: a step that has
-/// failed without an attempt runs again with the same number.
+/// Returns true if this outcome was already recorded, and the worker is retrying after a lost
+/// response.
+///
+/// That excludes an attempt that ended for another reason, such as a takeover. It also excludes a
+/// running attempt, because a step that failed without an attempt reruns with the same number.
 fn is_already_recorded(view: &View, at: &Attempt, outcome: &Outcome) -> Result<bool, DecideError> {
     view.require([Key::Header, Key::Step(at.step.clone()), Key::Definition(at.step.clone())])?;
     view.require([Key::Claim(at.step.clone())])?;
@@ -99,9 +101,11 @@ fn is_already_recorded(view: &View, at: &Attempt, outcome: &Outcome) -> Result<b
     })
 }
 
-/// Records, once, that an attempt's worker told a result after the attempt was taken from it:
-/// its outcome is not used, its cost is. It must come as whom it claimed; and an attempt that
-/// its worker ended itself has told its cost.
+/// Records, once, a result that a worker reported after losing its claim. The outcome is discarded,
+/// but the cost is counted.
+///
+/// The report must come from the principal that made the claim. An attempt that its own worker
+/// ended has already reported its cost.
 fn reject_late_result(
     view: &View,
     at: &Attempt,

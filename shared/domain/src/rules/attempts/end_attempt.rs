@@ -19,8 +19,8 @@ use crate::state::record::{Claim, Definition, Gate, Key, Phase, StepGroup, StepS
 use crate::state::view::{Attempt, View};
 use crate::time::{Span, Time};
 
-/// Takes an attempt back; it is not charged and the step is ready again at once, unless nobody
-/// knows what became of what it was sending.
+/// Ends an attempt without charging it. The step is ready again immediately, unless one of its
+/// effects is uncertain.
 pub(crate) fn hand_back(
     view: &View,
     at: &Attempt,
@@ -33,9 +33,9 @@ pub(crate) fn hand_back(
     end_without_charge(view, &at.step, claim, (&failure, &Amounts::default()), given)
 }
 
-/// Ends an attempt that is not charged. In a task that goes on the step is ready again at once,
-/// unless what the attempt was sending may still be on its way, or only a person can know, or the
-/// failure says not before when.
+/// Ends an attempt without charging it. Unless the task is ending, the step is ready again
+/// immediately. It waits if an effect may still be in flight, if an operator must resolve one, or
+/// if the failure has a `retry_after`.
 pub(crate) fn end_without_charge(
     view: &View,
     step: &StepId,
@@ -63,7 +63,7 @@ pub(crate) fn end_without_charge(
     Ok(Decision { changes, payloads })
 }
 
-/// Ends an attempt that is not charged, and says what its effects want of what follows.
+/// Ends an attempt without charging it, and returns how its effects constrain the next attempt.
 pub(crate) fn end_uncharged(
     view: &View,
     step: &StepId,
@@ -76,8 +76,8 @@ pub(crate) fn end_uncharged(
     Ok(after)
 }
 
-/// Marks the attempts that end by these changes as taken from their workers, which may still
-/// tell what they cost.
+/// Marks the attempts that these changes end as taken from their workers, which may still report
+/// their cost.
 pub(crate) fn mark_taken(
     view: &View,
     mut changes: Vec<Change>,
@@ -91,7 +91,7 @@ pub(crate) fn mark_taken(
     Ok(changes)
 }
 
-/// Takes an attempt from a silent worker.
+/// Expires the claim of an unresponsive worker.
 pub(crate) fn expire(
     view: &View,
     step: &StepId,
@@ -114,8 +114,8 @@ pub(crate) fn expire(
     Ok(Decision { changes: mark_taken(view, changes)?, payloads })
 }
 
-/// Gives what an attempt counts as that was taken from its worker: what that has told, or else its
-/// estimate. What it tells later takes the place of this.
+/// Returns the cost of an attempt that was taken from its worker: the last reported cost, or else
+/// the estimate. A late report replaces it.
 pub(crate) fn cost_unheard(definition: &Definition, claim: &Claim) -> Amounts {
     let estimate = definition.plan.estimate.iter();
     claim
@@ -124,8 +124,7 @@ pub(crate) fn cost_unheard(definition: &Definition, claim: &Claim) -> Amounts {
         .unwrap_or_else(|| estimate.map(|(meter, amount)| (meter.clone(), *amount)).collect())
 }
 
-/// Says how an attempt failed whose claim has expired: its worker fell silent, or went on with
-/// what it should have ended.
+/// Returns the failure for an expired claim: the worker stopped responding, or ignored a timeout.
 fn expiry(claim: &Claim) -> Failure {
     if !claim.is_renewal_capped() {
         return silence(claim);
@@ -148,19 +147,19 @@ fn silence(claim: &Claim) -> Failure {
     Failure::new(FailureClass::Lost, message)
 }
 
-/// True once the attempts of a step are to end, and nothing that they say counts but what they
-/// have done outside. A stop that drains lets them finish, and any stop what undoes.
+/// Returns true once a step's attempts must end. From then on, only their side effects are
+/// recorded. A `drain` lets attempts finish, and undo and `finally` steps always finish.
 pub(crate) fn are_attempts_cancelled(view: &View, step: &StepId) -> Result<bool, DecideError> {
     let group = view.definition(step)?.step_group();
     Ok(is_closing(&view.header()?.phase) && view.gate()?.cancels(group))
 }
 
-/// True once a task above this one has ended the attempts of all below it.
+/// Returns true once an ancestor has cancelled the attempts of all its descendants.
 pub(crate) fn are_attempts_cancelled_above(view: &View) -> Result<bool, DecideError> {
     Ok(view.ancestor_gates()?.iter().any(|(_, gate)| gate.cancels_attempts()))
 }
 
-/// True once nothing of the plan may start any more.
+/// Returns true once no planned step may start.
 pub(crate) fn is_closing(phase: &Phase) -> bool {
     match phase {
         Phase::Closing { .. } | Phase::Ended { .. } => true,
@@ -193,7 +192,8 @@ pub(crate) fn attempt_failed(
     }
 }
 
-/// Decides what follows a failed attempt: nothing in an ending task, a retry, or the end.
+/// Decides what follows a failed attempt: a retry, a hold or the failure policy. Nothing follows if
+/// the task is ending.
 pub(crate) fn after_failure(
     view: &View,
     step: &StepId,
@@ -205,7 +205,7 @@ pub(crate) fn after_failure(
     let header = view.header()?;
     let (definition, state) = (view.definition(step)?, view.step(step)?);
     if leases::is_over(view, definition, given.now)? {
-        // It had to end, whatever it says: that is not the step's failure.
+        // The expired lease forced the attempt to end, so the step is not charged for it.
         return end_without_charge(view, step, claim, (failure, cost), given);
     }
     let ending = is_closing(&header.phase);
@@ -239,7 +239,7 @@ pub(crate) fn after_failure(
         return Ok(Decision { changes, payloads });
     }
     if let Some(hold) = aftermath.uncertain_hold {
-        changes.push(Change::StepHeld { step, hold }); // no attempt is left that could ask
+        changes.push(Change::StepHeld { step, hold }); // no attempt is left to check the effect
         return Ok(Decision { changes, payloads });
     }
     let rest =
@@ -249,7 +249,7 @@ pub(crate) fn after_failure(
     Ok(Decision { changes, payloads })
 }
 
-/// Gives a step's state with its times moved by the pauses since, as they count for it.
+/// Returns a step's state with its timestamps shifted by the time that the task has been paused.
 fn shift_for_pauses(state: &StepState, gate: &Gate, now: Time) -> StepState {
     let still = Span(gate.total_paused_ms(now).saturating_sub(state.paused_ms));
     StepState {
@@ -259,8 +259,8 @@ fn shift_for_pauses(state: &StepState, gate: &Gate, now: Time) -> StepState {
     }
 }
 
-/// Fails a step whose time is over without an attempt of its own; while nobody knows what became
-/// of what an earlier one has sent, and none is left that could ask, a person is needed first.
+/// Fails a step that timed out while no attempt was running. If an effect of an earlier attempt is
+/// uncertain, the step is held for an operator instead, since no attempt is left to check it.
 pub(crate) fn fail_timed_out(
     view: &View,
     definition: &Definition,
@@ -275,7 +275,7 @@ pub(crate) fn fail_timed_out(
     fail_for_good(view, definition, state, FailureClass::Timeout, message, given)
 }
 
-/// Fails a step for good without an attempt of its own.
+/// Fails a step permanently without an attempt.
 pub(crate) fn fail_for_good(
     view: &View,
     definition: &Definition,
@@ -294,14 +294,14 @@ pub(crate) fn fail_for_good(
     )
 }
 
-/// Whether an attempt has told of a step's final failure, just before it.
+/// Whether a step's final failure was reported by an attempt, or occurred without one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum FailureSource {
     Attempt,
     Step,
 }
 
-/// What a step's final failure means for its task, by `on_failure`.
+/// Applies `on_failure` to a step's final failure.
 fn apply_failure_policy(
     view: &View,
     definition: &Definition,
@@ -362,7 +362,7 @@ fn apply_failure_policy(
     }
 }
 
-/// Refuses what a worker says of an attempt that is not its own any more.
+/// Returns the rejection for a worker that no longer holds the attempt.
 pub(crate) fn fenced(at: &Attempt) -> DecideError {
     CommandRejection::Fenced { step: at.step.clone(), attempt: at.attempt }.into()
 }

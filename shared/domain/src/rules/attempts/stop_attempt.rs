@@ -34,7 +34,7 @@ pub(crate) fn decide(
         Some(claim) if claim.attempt == attempt => claim,
         Some(claim) => return refuse(format!("the current attempt is {}", claim.attempt)),
         None if state.is_settled() => return refuse("the step has finished".to_owned()),
-        None if attempt < state.attempt => return Ok(Decision::unchanged()), // it is over already
+        None if attempt < state.attempt => return Ok(Decision::unchanged()), // already ended
         None => return refuse("it has not started".to_owned()),
     };
     let why = reason.map_or_else(String::new, |reason| format!(": {reason}"));

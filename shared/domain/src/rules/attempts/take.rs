@@ -20,9 +20,9 @@ use crate::state::outcome::{Failure, FailureClass, MESSAGE_BYTES_MAX, Payload, t
 use crate::state::record::{Definition, Effect, Effects, Key, StepGroup, StepState, StepStatus};
 use crate::state::view::View;
 
-/// A worker that runs the step is fenced: what it says is not used any more, but a receipt of what
-/// it has sent still counts. Where only a person can know whether that has happened, this is asked
-/// first, by a hold of its own.
+/// Takes over a step and fences any worker that is running it. The worker's result is ignored, but
+/// its receipts are still accepted. If an irreversible effect is left uncertain, the step is held
+/// for that first.
 pub(crate) fn decide(
     view: &View,
     step: &StepId,
@@ -72,12 +72,12 @@ pub(crate) fn decide(
     Ok(Decision { changes, payloads })
 }
 
-/// True for holds that end with what a person has done instead of a worker.
+/// Returns true for holds that an operator can resolve by supplying the step's output.
 pub(crate) fn is_by_hand(reason: HoldReason) -> bool {
     matches!(reason, HoldReason::Taken | HoldReason::Failures | HoldReason::WorkerDied)
 }
 
-/// Takes what a person has done as the step's output.
+/// Completes a step with the output that an operator supplied.
 pub(crate) fn settle(
     view: &View,
     (definition, state): (&Definition, &StepState),

@@ -34,42 +34,39 @@ use crate::state::record::{
 };
 use crate::state::view::View;
 
-/// A task that has ended, as its notice says.
+/// A child task's report that it has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EndedChild {
-    /// Which it is.
     pub position: ChildPosition,
-    /// How it ended.
     pub outcome: TaskOutcome,
-    /// Why, unless it completed.
+    /// The reason, unless it completed.
     pub message: Option<String>,
-    /// What it has cost.
     pub cost_usd_micros: u64,
-    /// What it has spent besides money.
+    /// Its usage of meters other than `usd`.
     pub meters: Amounts,
     /// Whether an operator replaced an approved output in it.
     pub is_steered: bool,
 }
 
-/// What happens to the tasks that a step runs.
+/// A command for a step's child tasks.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ChildrenCommand {
-    /// So many exist by now.
+    /// This many child tasks have been created.
     Start(u32),
     /// Like `Start`, but ignored unless the list has every open child task that it would count.
     /// A retry may have replaced some while the listed ones were being created.
     Created(u32, Vec<ChildPosition>),
-    /// Those that were not created are given up.
+    /// Abandon the child tasks that have not been created.
     Cut,
-    /// The task is ending: those that are open are stopped, or what else its plan says.
+    /// The task is ending: cancel the open child tasks, or apply the plan's `on_stop`.
     Leave,
-    /// Those that are open have become tasks of their own.
+    /// The open child tasks have been detached.
     Detach,
-    /// These have ended.
+    /// These child tasks have ended.
     End(Vec<EndedChild>),
-    /// This one waits for an operator after a failure.
+    /// This child task is waiting for an operator after a failure.
     Blocked(ChildPosition),
-    /// Enough have completed: the step succeeds with this output.
+    /// Enough child tasks have completed, so the step succeeds with this output.
     Join(Payload),
     /// A command that is ignored unless the child tasks are still those planned in this round.
     InRound(u32, Box<Self>),
@@ -105,15 +102,14 @@ pub(super) fn decide(
     }
 }
 
-/// What a release is told of the tasks of a step.
+/// The child tasks that a released step starts.
 pub(super) struct ChildrenRequest<'a> {
     /// The step's input, if templates were resolved.
     pub with: Option<&'a Value>,
-    /// How many tasks there are to be.
     pub count: usize,
 }
 
-/// Releases a step that runs tasks: it waits for them from now on.
+/// Releases a step that starts child tasks, and holds it while it waits for them.
 pub(super) fn release(
     view: &View,
     definition: &Definition,
@@ -185,7 +181,7 @@ pub(super) fn release(
     Ok(decision)
 }
 
-/// Holds a step that is to start its tasks anew until those of the course before have ended.
+/// Holds a step until the child tasks of its previous round have ended, so it can restart them.
 fn wait_for_end(step: &StepId, before: &ChildrenState, given: &DecisionContext) -> Change {
     let message = match before.open() {
         1 => "waits for its previous child task to end".to_owned(),
@@ -195,7 +191,7 @@ fn wait_for_end(step: &StepId, before: &ChildrenState, given: &DecisionContext) 
     Change::StepHeld { step: step.clone(), hold }
 }
 
-/// Releases such a step once none of them is open.
+/// Reopens a step that [`wait_for_end`] held, once none of those child tasks is open.
 fn go_on_after(
     view: &View,
     step: &StepId,
@@ -210,7 +206,8 @@ fn go_on_after(
     Ok(goes_on.then(|| Change::StepReopened { step: step.clone() }))
 }
 
-/// Says why a step cannot run that many tasks, or so deep below its root, if it cannot.
+/// Returns an error message if the child tasks exceed the count or depth limit, or are too few for
+/// the quorum.
 fn excess(
     view: &View,
     plan: &ChildrenPlan,
@@ -258,7 +255,7 @@ fn created(
     start(view, step, through)
 }
 
-/// Notes that more tasks exist.
+/// Records that more child tasks have been created.
 fn start(view: &View, step: &StepId, through: u32) -> Result<Decision, DecideError> {
     let Some(children) = children(view, step)? else { return Ok(Decision::unchanged()) };
     let detached = starts_only(view, step)?;
@@ -268,13 +265,13 @@ fn start(view: &View, step: &StepId, through: u32) -> Result<Decision, DecideErr
     })
 }
 
-/// True if the step does not wait for its tasks.
+/// Returns true if the step does not wait for its child tasks.
 fn starts_only(view: &View, step: &StepId) -> Result<bool, DecideError> {
     let plan = view.definition(step)?.plan.uses.children();
     Ok(plan.is_some_and(|plan| plan.join == Join::None))
 }
 
-/// Notes that the open tasks of a step have become tasks of their own.
+/// Records that a step's open child tasks have been detached.
 fn detach(view: &View, step: &StepId) -> Result<Decision, DecideError> {
     let Some(children) = children(view, step)? else { return Ok(Decision::unchanged()) };
     if children.join != JoinStatus::Detaching || children.open() == 0 {
@@ -286,8 +283,8 @@ fn detach(view: &View, step: &StepId) -> Result<Decision, DecideError> {
     Ok(changes.into())
 }
 
-/// Gives up those tasks that nobody can be creating by now, once the step or its task does without
-/// them. Whoever creates some has read how many existed, and goes one batch further at most.
+/// Abandons uncreated child tasks once the step or its task no longer needs them. One batch beyond
+/// the recorded count is kept, because another process may already be creating it.
 fn cut(view: &View, step: &StepId) -> Result<Decision, DecideError> {
     let Some(children) = children(view, step)? else { return Ok(Decision::unchanged()) };
     let is_wanted = matches!(children.join, JoinStatus::Waiting | JoinStatus::Reached);
@@ -307,7 +304,7 @@ fn children(view: &View, step: &StepId) -> Result<Option<ChildrenState>, DecideE
     Ok(view.step(step)?.children.as_deref().cloned())
 }
 
-/// Takes the ends of tasks; those that are known already change nothing.
+/// Records the outcomes of child tasks. Duplicates are ignored.
 fn end(
     view: &View,
     step: &StepId,
@@ -373,7 +370,7 @@ fn blocked(view: &View, child: &ChildPosition) -> Result<Decision, DecideError> 
     })
 }
 
-/// True while a step waits for its tasks, and its task for it.
+/// Returns true while a step is waiting for its child tasks and its own task is not ending.
 fn is_waiting(view: &View, state: &StepState) -> Result<bool, DecideError> {
     let is_held = match &state.status {
         StepStatus::Held { hold } => hold.reason == HoldReason::Task,
@@ -383,7 +380,7 @@ fn is_waiting(view: &View, state: &StepState) -> Result<bool, DecideError> {
     Ok(is_held && waits && view.header()?.phase == Phase::Main)
 }
 
-/// What the ends of tasks mean for their step.
+/// The step's outcome, given the outcomes of its child tasks so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
     Open,
@@ -410,7 +407,7 @@ fn verdict(plan: &ChildrenPlan, counts: &ChildrenState) -> Verdict {
     }
 }
 
-/// Puts neighbours together that ended alike.
+/// Run-length encodes consecutive child tasks with the same outcome.
 fn runs(news: &BTreeMap<u32, &EndedChild>) -> Vec<EndedChildren> {
     let mut runs: Vec<EndedChildren> = Vec::new();
     for (&from, child) in news {
@@ -430,7 +427,7 @@ fn runs(news: &BTreeMap<u32, &EndedChild>) -> Vec<EndedChildren> {
     runs
 }
 
-/// Says which task has made the step fail.
+/// Describes the child task that made the step fail.
 fn failure_message(
     view: &View,
     news: &BTreeMap<u32, &EndedChild>,
@@ -450,7 +447,7 @@ fn failure_message(
     truncate(&format!("task {task}, {number} of {total}, {how}{why}"), MESSAGE_BYTES_MAX)
 }
 
-/// Lets a step succeed of which enough tasks have completed; those that are open are stopped.
+/// Completes a step once enough child tasks have completed, and cancels those still open.
 fn join(view: &View, step: &StepId, output: &Payload) -> Result<Decision, DecideError> {
     view.require([Key::Header, Key::Definition(step.clone()), Key::Step(step.clone())])?;
     let (definition, state) = (view.definition(step)?, view.step(step)?);
@@ -480,8 +477,8 @@ fn succeed(definition: &Definition, state: &StepState, output: &Payload) -> Deci
     Decision { changes: vec![joined], payloads: vec![output] }
 }
 
-/// Makes the output of a step that has run tasks. `results` are left out where they are too large:
-/// they can be read page by page.
+/// Builds the output of a step with child tasks. `results` is `None` if they are too large to
+/// inline, in which case clients page through them.
 pub fn join_output(children: &ChildrenState, results: Option<Vec<Value>>) -> Value {
     let mut output = json!({
         "total": children.total,
@@ -506,17 +503,17 @@ fn leave_replaced(view: &View, definition: &Definition) -> Result<Option<Change>
     }
 }
 
-/// Why a step does without its tasks.
+/// Why a step stops waiting for its child tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LeaveReason {
-    /// The task of the step is ending.
+    /// The step's task is ending.
     TaskEnding,
-    /// A person has left the step out.
+    /// The step was skipped, replaced or completed manually.
     Skipped,
 }
 
-/// Ends the wait of a step for its tasks; those that are open are stopped, unless the plan says
-/// otherwise for a task that is ending.
+/// Stops waiting for a step's child tasks. Open ones are cancelled, unless the task is ending and
+/// `on_stop` says otherwise. With `join: none` they are detached.
 pub(super) fn leave(
     view: &View,
     step: &StepId,
@@ -539,8 +536,7 @@ pub(super) fn leave(
     Ok(Some(Change::ChildrenLeft { step: step.clone(), stopped: true, on_stop }))
 }
 
-/// Says what follows when a step of a task has failed for good and its plan does not say: a task
-/// that a step of another one runs fails, so that this one hears of it.
+/// Returns the default `on_failure`. A child task fails, so that its parent is notified.
 pub(super) fn usual_failure_policy(header: &crate::state::record::Header) -> Option<OnFailure> {
     header.is_child.then_some(OnFailure::Fail)
 }

@@ -1,4 +1,4 @@
-//! Commands that carry a pause, a hand-over, an undo or a budget question through a tree of tasks.
+//! Commands that propagate a pause, hand-over, undo or budget request through a tree of tasks.
 //!
 //! The engine sends them, possibly late or more than once. Each is checked against the current
 //! records, so a repetition changes nothing.
@@ -17,7 +17,7 @@ use crate::time::Time;
 /// A command from one task of a tree to another.
 #[derive(Clone, Debug, PartialEq)]
 pub enum TreeCommand {
-    /// Stop or restart the task's clocks, depending on whether an ancestor is paused.
+    /// Suspend or resume the task's timers, depending on whether an ancestor is paused.
     FollowPause,
     /// Follow the hand-over of an ancestor. A task with an owner of its own keeps that owner.
     FollowOwner {
@@ -39,7 +39,7 @@ pub enum TreeCommand {
     ChildrenUndone(Time),
     /// An attempt of a descendant does not fit into the task's budget.
     ReportShortfall(Box<Shortfall>),
-    /// A descendant's step has succeeded without the budget that it asked for.
+    /// A descendant's step has succeeded without the budget that it requested.
     WithdrawShortfall(TaskId, StepId),
 }
 
@@ -104,14 +104,14 @@ fn finish_cascade(
     owner: &Principal,
 ) -> Result<Option<Change>, DecideError> {
     if view.owner()?.owner != *owner {
-        // The sender was overtaken by a hand-over, and has spread the former owner.
+        // A hand-over raced with the sender, which has propagated the former owner.
         return request_cascade(view, Some(owner.clone())).map(Some);
     }
     let is_current = view.header()?.cascade.as_ref().is_some_and(|it| Some(it.number) == number);
     Ok(is_current.then_some(Change::TreeChanged(TreeChange::CascadeFinished)))
 }
 
-/// Returns the change that brings the task's clocks in line with its ancestors' pauses.
+/// Returns the change that suspends or resumes the task's timers to match its ancestors' pauses.
 pub(crate) fn follow_pause(
     view: &View,
     given: &DecisionContext,

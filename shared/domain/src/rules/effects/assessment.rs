@@ -15,22 +15,22 @@ use crate::state::record::{
 use crate::state::view::{Attempt, View};
 use crate::time::Time;
 
-/// What an attempt's end without success means for the step's effects.
+/// The consequences of an unsuccessful attempt for the step's effects.
 #[derive(Default)]
 pub(crate) struct EffectAssessment {
-    /// What is known of them now.
+    /// Changes to the effect ledger.
     pub changes: Vec<Change>,
-    /// Records that come with that.
+    /// The records that accompany `changes`.
     pub payloads: Vec<(Key, Record)>,
-    /// The hold that needs a person before the step may start again.
+    /// A hold that an operator must resolve before the step can run again.
     pub hold: Option<Hold>,
-    /// No next attempt before this.
+    /// The earliest start of the next attempt.
     pub not_before: Option<Time>,
-    /// The hold to come if no attempt is left that could find out.
+    /// The hold to apply if no attempt is left to check the effect.
     pub uncertain_hold: Option<Hold>,
 }
 
-/// Looks at a step's effects when its attempt has ended without success.
+/// Assesses a step's effects after an unsuccessful attempt.
 pub(crate) fn assess_effects(
     view: &View,
     step: &StepId,
@@ -41,7 +41,7 @@ pub(crate) fn assess_effects(
     let (definition, state) = (view.definition(step)?, view.step(step)?);
     let mut after = EffectAssessment::default();
     if state.effects == 0 && definition.plan.effect_class() != EffectClass::Idempotent {
-        return Ok(after); // nothing was recorded, and the claim was no intent
+        return Ok(after); // no intent was recorded, and the claim does not imply one
     }
     let effects = match state.effects {
         0 => Effects::new(),
@@ -64,8 +64,9 @@ pub(crate) fn assess_effects(
     Ok(after)
 }
 
-/// Gives until when an attempt may send without asking once more: an idempotent effect while its
-/// claim lasts, which is the intent, and what it has intended within the window of that.
+/// Returns the time until which an attempt may send without a new intent. For an idempotent effect,
+/// the claim is the intent, so that is its expiry. Otherwise it is the end of the latest send
+/// window.
 pub(crate) fn send_deadline(
     view: &View,
     definition: &Definition,
@@ -87,7 +88,7 @@ pub(crate) fn send_deadline(
     Ok(windows.max().map(|window| window.min(claim.expires_at)))
 }
 
-/// An attempt that has ended, and what its step looks like.
+/// An attempt that has ended, with its step's records.
 struct EndedAttempt<'a> {
     view: &'a View,
     definition: &'a Definition,
@@ -97,8 +98,8 @@ struct EndedAttempt<'a> {
 }
 
 impl EndedAttempt<'_> {
-    /// Takes what the attempt says of the one effect that its step declares; false if it says
-    /// nothing, or only of a request that an earlier attempt may have sent too.
+    /// Applies the attempt's report on the step's declared effect. Returns false if the report is
+    /// inconclusive, for example because an earlier attempt may also have sent the request.
     fn apply_reported_effect(
         &self,
         end: &EffectResult,
@@ -151,7 +152,7 @@ impl EndedAttempt<'_> {
     }
 }
 
-/// The intent that a claim was, of a step whose one effect is idempotent.
+/// Builds the intent that a claim implies for a step whose declared effect is idempotent.
 fn claimed(
     view: &View,
     definition: &Definition,
@@ -171,7 +172,7 @@ fn claimed(
     })
 }
 
-/// Digest of a step's input, templates resolved.
+/// Returns the digest of a step's resolved input.
 pub(super) fn input_digest(
     view: &View,
     definition: &Definition,
@@ -186,8 +187,8 @@ pub(super) fn input_digest(
     }
 }
 
-/// What a success says of the step's declared effect, and what stands against it: an effect of
-/// this attempt without a receipt.
+/// Confirms the declared effect of a successful attempt. Returns an error message instead if
+/// another of the step's effects is unresolved.
 pub(crate) fn confirmed_with(
     view: &View,
     at: &Attempt,

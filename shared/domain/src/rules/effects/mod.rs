@@ -38,43 +38,38 @@ use crate::state::view::{Attempt, View};
 use crate::time::{Span, Time};
 use assessment::input_digest;
 
-/// What an attempt is about to do.
+/// A side effect that an attempt is about to send.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Intent {
     /// The effect's name within its step.
     pub name: String,
-    /// Its class.
     pub class: EffectClass,
-    /// The exact request; `None`: the step's resolved input.
+    /// The exact request. `None` means the step's resolved input.
     pub request: Option<Payload>,
-    /// Digest of the exact request; not looked at for the step's resolved input.
+    /// The digest of `request`. Ignored if that is `None`.
     pub request_sha256: String,
-    /// How long after now it may be sent.
+    /// How long from now the request may be sent.
     pub window: Span,
     /// How long the request may take once it is sent.
     pub request_timeout: Span,
-    /// Whom or what it touches.
+    /// The person or resource that the effect acts on.
     pub target: Option<String>,
-    /// What it does.
+    /// A description of the effect.
     pub says: Option<String>,
 }
 
-/// Who speaks of an effect: the attempt that recorded its intent, or one that has checked it.
+/// The attempt that reports on an effect. It has either recorded the intent or checked the effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EffectReporter {
-    /// The step.
     pub step: StepId,
-    /// The effect's name.
     pub name: String,
-    /// The attempt.
     pub attempt: u32,
-    /// The epoch it started in.
+    /// The epoch in which the attempt started.
     pub epoch: u32,
-    /// Who runs or ran it.
     pub worker: WorkerId,
 }
 
-/// Decides an intent. Whether it may be sent is read from what stands in the record afterwards.
+/// Decides an intent. The caller then reads the effect ledger to learn whether it may send.
 pub(super) fn intend(
     view: &View,
     at: &Attempt,
@@ -93,7 +88,8 @@ pub(super) fn intend(
     }
     let planned = view.definition(&at.step)?.plan.effect_class();
     if intent.name == MAIN_EFFECT && intent.class < planned {
-        // The author has said what may follow while nobody knows whether it has happened.
+        // The plan's class determines how an uncertain outcome is handled, so a worker may not
+        // weaken it.
         let class = intent.class;
         return refuse(format!("the plan declares it as {planned}, but the worker as {class}"));
     }
@@ -133,7 +129,7 @@ pub(super) fn intend(
     }
 }
 
-/// Ends an attempt and holds its task, if that has used outdated data.
+/// Ends an attempt and holds its task if the task has used outdated data.
 fn end_if_stale(
     view: &View,
     at: &Attempt,
@@ -179,7 +175,7 @@ fn record_intent(
             })
         }
         EffectStatus::Confirmed { .. } => changed(view, at, intent, effect, sha256, given),
-        // A request stands under its attempt's number, and what stands there is never changed.
+        // A request is stored under its attempt number, and that record is immutable.
         EffectStatus::NotApplied { .. } if effect.attempt == at.attempt && !same => {
             refuse("this attempt already recorded a different request with this name".to_owned())
         }
@@ -189,7 +185,7 @@ fn record_intent(
         }
         EffectStatus::InFlight | EffectStatus::Uncertain { .. } if effect.attempt == at.attempt => {
             match same {
-                true => Ok(Decision::unchanged()), // the answer was lost on its way
+                true => Ok(Decision::unchanged()), // a retry after a lost response
                 false => refuse(
                     "this attempt already sent a different request with this name".to_owned(),
                 ),
@@ -206,8 +202,8 @@ fn rejected(at: &Attempt, intent: &Intent, why: String) -> DecideError {
         .into()
 }
 
-/// Ends an attempt that may send nothing more, if so: its task is ending, or one above it, or the
-/// lease is over.
+/// Ends an attempt that may send no more effects, because its task or an ancestor is ending or its
+/// lease has expired.
 fn end_before_sending(
     view: &View,
     at: &Attempt,
@@ -228,11 +224,11 @@ fn end_before_sending(
     let claim = view.claim(&at.step)?.ok_or_else(|| end_attempt::fenced(at))?;
     let (failure, none) = (Failure::new(FailureClass::Cancelled, why), Amounts::default());
     let ended = end_attempt::end_without_charge(view, &at.step, claim, (&failure, &none), given)?;
-    Ok(Some(ended)) // what goes on is for its task to say
+    Ok(Some(ended)) // the task's state decides whether the step runs again
 }
 
-/// An earlier attempt may have sent it: what now depends on the class. Whether another request
-/// than the one of now has happened, only a person finds out.
+/// Decides an intent that an earlier attempt may already have sent, according to its class. If the
+/// earlier request was different, only an operator can determine whether it happened.
 fn resolve_repeat(
     view: &View,
     at: &Attempt,
@@ -293,7 +289,7 @@ fn intended(
     Ok(Decision { changes: vec![change], payloads: payloads.collect() })
 }
 
-/// Ends the attempt there and then, uncharged, with what follows.
+/// Ends the attempt immediately without charging it, and appends `follows`.
 fn end_uncharged(
     view: &View,
     at: &Attempt,
@@ -337,8 +333,8 @@ fn changed_hold(
     Hold { effect: Some(effect), ..Hold::new(HoldReason::EffectChanged, message, now) }
 }
 
-/// Says whether a step that is about to be ready once more would send another request than one
-/// that has happened, or may have.
+/// Returns a hold if a step that is about to rerun would send a different request from one that has
+/// happened, or may have.
 pub(super) fn changed_at_release(
     view: &View,
     definition: &Definition,
@@ -371,7 +367,7 @@ pub(super) fn changed_at_release(
     })
 }
 
-/// Gives the hold of a step that ends while an effect of it is unresolved.
+/// Returns the hold for a step that would end with an unresolved effect.
 pub(super) fn uncertain_hold(
     view: &View,
     step: &StepId,
@@ -399,7 +395,7 @@ fn uncertain(view: &View, step: &StepId, name: &str, effect: &Effect, now: Time)
     Hold { effect: Some(held), ..Hold::new(HoldReason::UncertainEffect, message, now) }
 }
 
-/// Takes a receipt: once, in every phase.
+/// Records a receipt. Idempotent, and accepted in every phase.
 pub(super) fn confirm(
     view: &View,
     by: &EffectReporter,
@@ -428,7 +424,7 @@ pub(super) fn confirm(
     Ok(Decision { changes, payloads: vec![(key, Record::Payload(receipt.clone()))] })
 }
 
-/// Takes back an intent whose effect is known not to have happened.
+/// Retracts an intent whose effect is known not to have happened.
 pub(super) fn retract(
     view: &View,
     by: &EffectReporter,
@@ -439,8 +435,8 @@ pub(super) fn retract(
     if !effect.is_open() {
         return Ok(Decision::unchanged());
     }
-    // That one attempt has sent nothing says nothing of what an earlier one has, nor of what an
-    // earlier one has sent under the same key.
+    // Without a check, an attempt only knows what it sent itself. An earlier attempt may have sent
+    // the effect under the same key.
     let knows = match how {
         NotAppliedReason::Checked => true,
         NotAppliedReason::NotSent
@@ -462,7 +458,7 @@ pub(super) fn retract(
     Ok(changes.into())
 }
 
-/// Finds the effect, if the speaker recorded its intent or holds the step now.
+/// Returns the effect, if the reporter recorded its intent or currently holds the step's claim.
 fn reported_effect(view: &View, by: &EffectReporter) -> Result<Effect, DecideError> {
     let step = || by.step.clone();
     view.require([Key::Header, Key::Gate, Key::Definition(step()), Key::Step(step())])?;
@@ -482,8 +478,8 @@ fn reported_effect(view: &View, by: &EffectReporter) -> Result<Effect, DecideErr
     if own || holds { Ok(effect) } else { Err(unknown().into()) }
 }
 
-/// A step that was held for nothing but this effect's uncertainty goes on; so does a task that
-/// was held at its end for it.
+/// Releases a step that was held only because this effect was uncertain, and a task whose
+/// completion was held for the same reason.
 pub(super) fn released(
     view: &View,
     step: &StepId,
@@ -519,8 +515,8 @@ pub(super) fn released(
     Ok(changes)
 }
 
-/// What follows when a held step's effect is confirmed: it goes on, unless it would send another
-/// request by now.
+/// Makes a held step ready once its effect is confirmed, unless it would now send a different
+/// request.
 fn release_after_confirmation(
     view: &View,
     definition: &Definition,
@@ -540,14 +536,14 @@ fn release_after_confirmation(
     release::ready(view, definition, state, given.now, ReadyReason::Restarted)
 }
 
-/// Gives the step's other effects that are unresolved.
+/// Returns the step's other unresolved effects.
 fn other_unresolved(view: &View, step: &StepId, name: &str) -> Result<Effects, DecideError> {
     let mut effects = view.effects(step)?;
     effects.retain(|other, effect| other != name && effect.is_unresolved());
     Ok(effects)
 }
 
-/// A `verification` hold ends with the last unresolved effect, so that the check runs anew.
+/// Releases a `verification` hold once the last effect is resolved, so that the check runs again.
 fn release_verification(
     view: &View,
     step: &StepId,

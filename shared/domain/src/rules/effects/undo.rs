@@ -25,14 +25,14 @@ use crate::state::record::{
 use crate::state::view::View;
 use crate::time::{Span, Time};
 
-/// How long all undos of a stop may take together, whatever the task's deadline says; a person's
-/// answer to a hold of one begins it anew.
+/// The total time allowed for the undos of a cancellation, regardless of the task's deadline. It
+/// restarts when an operator answers an undo's hold.
 pub const UNDO_ALLOWANCE: Span = Span::from_secs(10 * 60);
 
-/// Effects that one rewind undoes: each is a step that it adds.
+/// The maximum number of effects that one rewind undoes. Each one adds a step.
 const REWIND_UNDOS_MAX: usize = 100;
 
-/// Adds the run that undoes the next confirmation; `None` if nothing is to be undone.
+/// Adds the step that undoes the next confirmation. Returns `None` if nothing is left to undo.
 pub(crate) fn next_undo(
     view: &View,
     ending: TaskOutcome,
@@ -45,13 +45,13 @@ pub(crate) fn next_undo(
         return Ok(None);
     }
     if header.undo_open > 0 {
-        // A rewind had begun to undo it, and the stop goes on with that.
+        // A rewind has already started an undo, so the cancellation continues it.
         return Ok(Some(start_allowance(given.now).into()));
     }
     let Some(number) = next_confirmation(view, header.undo_top)? else { return Ok(None) };
     let confirmation = view.confirmation(number)?;
     let of = view.definition_at(&confirmation.step, confirmation.revised)?;
-    let Some(undo) = &of.plan.undo else { return Ok(None) }; // a confirmation has one
+    let Some(undo) = &of.plan.undo else { return Ok(None) }; // every confirmation has an undo
     let step = confirmation.step.undo_run(number);
     let run = undo_step(of, undo, confirmation, (number, false));
     let mut payloads = vec![
@@ -95,7 +95,7 @@ pub fn awaited_children(view: &View) -> Result<Option<Time>, DecideError> {
     Ok(header.children_undone_after.is_none_or(|done| done > next).then_some(next))
 }
 
-/// Finds the last confirmation that no rewind has undone, or tried to, from this number on.
+/// Finds the latest confirmation, at or below `number`, that has no undo step yet.
 fn next_confirmation(view: &View, mut number: u32) -> Result<Option<u32>, DecideError> {
     while number > 0 {
         let confirmation = view.confirmation(number)?;
@@ -107,19 +107,19 @@ fn next_confirmation(view: &View, mut number: u32) -> Result<Option<u32>, Decide
     Ok(None)
 }
 
-/// How far the undo of an effect is that has happened.
+/// The state of a confirmed effect's undo.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum UndoProgress {
-    /// It can begin.
+    /// The undo can start.
     Possible,
-    /// It has begun, and has not ended.
+    /// The undo has started but not finished.
     Begun,
-    /// The plan has none, or a person has let the effect stand.
+    /// The step has no `undo`, or an operator has chosen to keep the effect.
     Impossible,
 }
 
-/// Says whether an effect can be undone: not what another task has sent. Effects that were stored
-/// before confirmations had numbers have never been undone.
+/// Returns whether an effect can be undone. An effect that another task sent cannot. Effects stored
+/// before confirmations were numbered have never been undone.
 pub(crate) fn progress(
     view: &View,
     step: &StepId,
@@ -141,8 +141,8 @@ pub(crate) fn progress(
     })
 }
 
-/// Undoes effects before their steps run again: one after the other, the last to land first. The
-/// steps wait for the last of them.
+/// Adds the undo steps of a rewind. They run one at a time, most recent effect first, and the
+/// rewound steps wait for the last one.
 pub(crate) fn before_rewind(
     view: &View,
     effects: &[&RewoundEffect],
@@ -162,7 +162,7 @@ pub(crate) fn before_rewind(
     for (place, number) in numbers.iter().enumerate() {
         let confirmation = view.confirmation(*number)?;
         let of = view.definition_at(&confirmation.step, confirmation.revised)?;
-        let Some(undo) = &of.plan.undo else { continue }; // a confirmation has one
+        let Some(undo) = &of.plan.undo else { continue }; // every confirmation has an undo
         let step = confirmation.step.undo_run(*number);
         let mut needs = vec![confirmation.step.clone()];
         needs.extend(previous.replace(step.clone()));
@@ -245,8 +245,8 @@ fn require_confirmations(view: &View) -> Result<u32, DecideError> {
     Ok(last)
 }
 
-/// Finds the confirmations of effects, all generations of each, the last first. What is being
-/// undone, or was, is not among them.
+/// Returns the confirmation numbers of all generations of these effects, latest first. Those that
+/// already have an undo step are excluded.
 fn confirmations_of(view: &View, effects: &[&RewoundEffect]) -> Result<Vec<u32>, DecideError> {
     let last = require_confirmations(view)?;
     let effects: BTreeSet<_> = effects.iter().map(|effect| (&effect.step, &effect.name)).collect();
@@ -261,7 +261,7 @@ fn confirmations_of(view: &View, effects: &[&RewoundEffect]) -> Result<Vec<u32>,
     Ok(numbers)
 }
 
-/// Gives the steps that wait for an undo which an earlier rewind has begun.
+/// Returns the steps that are waiting for an undo that an earlier rewind started.
 pub(crate) fn open_dependents(view: &View) -> Result<Vec<StepId>, DecideError> {
     let mut waiting = Vec::new();
     if view.header()?.undos == 0 {
@@ -279,8 +279,7 @@ pub(crate) fn open_dependents(view: &View) -> Result<Vec<StepId>, DecideError> {
     Ok(waiting)
 }
 
-/// Holds a run that has failed for good: what it should have undone stands, and a person says
-/// what becomes of it.
+/// Holds an undo step that has failed permanently. The effect remains until an operator decides.
 pub(crate) fn hold_failed_undo(
     view: &View,
     run: &Definition,
@@ -299,13 +298,12 @@ pub(crate) fn hold_failed_undo(
     Change::StepHeld { step, hold: Hold { effect: Some(effect), ..hold } }
 }
 
-/// Begins the allowance, or begins it anew.
+/// Starts or restarts the [`UNDO_ALLOWANCE`].
 pub(crate) fn start_allowance(now: Time) -> Change {
     Change::UndoAllowed { until: now.after(UNDO_ALLOWANCE) }
 }
 
-/// Defines the run of an undo as a step. It is held for a person when it fails, never settled
-/// by a policy of its own.
+/// Defines an undo step. It has no failure policy, and is always held for an operator if it fails.
 fn undo_step(
     of: &Definition,
     undo: &UndoPlan,
@@ -347,7 +345,7 @@ fn undo_step(
             output_round: confirmation.output_round,
             by_rewind,
         }),
-        // What was confirmed is known only now, so its input is always resolved.
+        // The receipt is known only now, so its input is always resolved.
         templated: undo.with != Value::Null,
         ..Definition::new(plan)
     }

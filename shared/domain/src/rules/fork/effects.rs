@@ -9,7 +9,7 @@ use crate::state::record::{Definition, Effect, EffectStatus, Effects, Key, Recor
 use crate::state::superseded::ReceiptLocation;
 use crate::state::view::{View, receipt_key};
 
-/// Names the records that say what became of an effect, and what was sent.
+/// Returns the keys of the records that hold an effect's request and outcome.
 fn records_of(step: &StepId, name: &str, effect: &Effect) -> Vec<Key> {
     let mut keys = Vec::new();
     if let Some(attempt) = effect.request_attempt {
@@ -129,7 +129,8 @@ impl Inheritance {
         Ok(())
     }
 
-    /// Unlists the work of steps whose results are kept. `then` is the task at the checkpoint.
+    /// Removes the work of steps whose results are kept from the superseded list. `then` is the
+    /// task at the checkpoint.
     pub(super) fn keep_work(&mut self, then: &View) -> Result<(), DecideError> {
         let is_kept = |step: &StepId| self.steps.get(step).is_some_and(|it| it.result.is_some());
         self.superseded.children.retain(|children| !is_kept(&children.parent.step));

@@ -19,7 +19,7 @@ use crate::state::view::View;
 /// The number of calls whose records are loaded in one round trip.
 const PREFETCH_CALLS: usize = 64;
 
-/// Gives how the step had settled, if that counts here. In a later round it runs.
+/// Returns the step's inherited result, if it applies. In a later round the step runs instead.
 fn result_to_take<'v>(
     view: &'v View,
     definition: &Definition,
@@ -34,7 +34,7 @@ fn result_to_take<'v>(
     Ok(view.inherited(&definition.plan.id)?.filter(is_same).and_then(|it| it.result.as_deref()))
 }
 
-/// True if the step will settle without being evaluated.
+/// Returns true if the step inherits its result, so its expressions need no evaluation.
 pub(crate) fn settles(
     view: &View,
     definition: &Definition,
@@ -43,7 +43,7 @@ pub(crate) fn settles(
     Ok(result_to_take(view, definition, state)?.is_some())
 }
 
-/// Takes over what there is; `None` if there is nothing, or it has been taken over.
+/// Applies a step's inherited state. Returns `None` if there is none, or it was already applied.
 pub(crate) fn take_over(
     view: &View,
     definition: &Definition,
@@ -102,7 +102,7 @@ fn with_predecessors(
     Ok(added)
 }
 
-/// Notes that another task is forked from this one. Twice is once.
+/// Records that another task was forked from this one. Idempotent.
 pub(crate) fn note_fork(
     view: &View,
     task: &TaskId,

@@ -25,13 +25,14 @@ use crate::state::record::{
 use crate::state::superseded::Superseded;
 use crate::state::view::View;
 
-/// Steps added by one other that a fork takes over: they are born in one commit.
+/// The maximum number of added steps that a fork inherits from one step. They are created in one
+/// commit.
 const ADDED_INHERITED_MAX: usize = 150;
 
-/// All that a task takes over.
+/// Everything that a new task inherits from another.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Inheritance {
-    /// Where it was forked; none: it takes the place of another task.
+    /// Where the task was forked. `None` if it replaces another task.
     pub forked_from: Option<ForkOrigin>,
     /// The workspace at the checkpoint.
     pub workspace: Option<Box<WorkspaceHead>>,
@@ -40,16 +41,16 @@ pub struct Inheritance {
     superseded: Superseded,
     /// Outputs, artifacts, requests, receipts and inputs.
     records: BTreeMap<Key, Record>,
-    /// The new task, if it is to have blobs of its own.
+    /// The new task's ID, if it gets its own copies of blobs.
     blobs_of: Option<TaskId>,
-    /// Those blobs, each with the one whose content it has.
+    /// Maps the name of each copied blob to that of its source.
     blobs: BTreeMap<String, String>,
-    /// The classes of effects that the new task may have; none: any.
+    /// The effect classes that the new task may use. `None` allows all.
     effects_allowed: Option<BTreeSet<EffectClass>>,
 }
 
 impl Inheritance {
-    /// True if there is nothing to take over.
+    /// Returns true if there is nothing to inherit.
     pub fn is_empty(&self) -> bool {
         self.steps.is_empty() && self.superseded.is_empty()
     }
@@ -59,17 +60,17 @@ impl Inheritance {
         Some(&self.superseded).filter(|work| !work.is_empty())
     }
 
-    /// True if a step takes something over.
+    /// Returns true if the step inherits anything.
     pub fn knows(&self, step: &StepId) -> bool {
         self.steps.contains_key(step)
     }
 
-    /// Walks what the steps take over.
+    /// Iterates over the inherited state of each step.
     pub fn steps(&self) -> impl Iterator<Item = (&StepId, &InheritedStep)> {
         self.steps.iter()
     }
 
-    /// Gives the records to be stored with the new task.
+    /// Returns the records to store with the new task.
     pub fn records(&self) -> impl Iterator<Item = (Key, Record)> {
         let steps = self.steps.iter().map(|(step, inherited)| {
             (Key::Inherited(step.clone()), Record::Inherited(Box::new(inherited.clone())))
@@ -87,12 +88,12 @@ impl Inheritance {
         results.map(|(number, _)| *number).max().unwrap_or(0)
     }
 
-    /// Counts the records to be stored.
+    /// Returns the number of records to store.
     pub fn len(&self) -> usize {
         self.steps.len() + self.records.len() + usize::from(self.superseded().is_some())
     }
 
-    /// Walks the blobs that the new task has, each with the one whose content it has.
+    /// Iterates over the blobs to copy, as pairs of the new name and the source's name.
     pub fn blobs(&self) -> impl Iterator<Item = (&String, &String)> {
         self.blobs.iter()
     }
@@ -109,18 +110,18 @@ impl Inheritance {
     }
 }
 
-/// The plan of a task, made of its records.
+/// A task's plan, reconstructed from its records.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PlanOfTask {
-    /// The plan, with the task's input and goal of then. It names no owner and no key.
+    /// The plan, with the task's input and goal as of the view. It has no owner or idempotency key.
     pub plan: Plan,
-    /// Steps whose `with` or `if` holds templates or an expression.
+    /// Steps whose `with` or `if` contains templates or an expression.
     pub templated: BTreeSet<StepId>,
-    /// For each step with an `if`: the steps that it names.
+    /// For each step with an `if`, the steps that the condition refers to.
     pub named_in_if: BTreeMap<StepId, BTreeSet<StepId>>,
 }
 
-/// Gives the plan of a task, without what outcomes have added to it.
+/// Reconstructs a task's plan, without its added steps.
 pub fn plan_of(task: &View) -> Result<PlanOfTask, DecideError> {
     task.require([Key::Header, Key::Meta, Key::Owner])?;
     let meta = task.meta()?;
@@ -186,7 +187,7 @@ fn needs(task: &View, of: &Definition) -> Result<Vec<StepId>, DecideError> {
 }
 
 impl Inheritance {
-    /// Begins what a fork takes over, which is to have blobs of its own.
+    /// Creates an empty inheritance for a fork, which gets its own copies of blobs.
     pub fn of_fork(
         new: TaskId,
         origin: ForkOrigin,
@@ -196,7 +197,7 @@ impl Inheritance {
         Self { forked_from, blobs_of, effects_allowed, ..Self::default() }
     }
 
-    /// Takes over a record, if there is one, under a key of the new task; gives its digest.
+    /// Copies a record, if it exists, to a key of the new task. Returns its digest.
     fn copy(&mut self, task: &View, from: &Key, to: Key) -> Result<Option<String>, DecideError> {
         let Some(mut record) = task.get(from)?.cloned() else { return Ok(None) };
         let digest = match &mut record {
@@ -213,7 +214,7 @@ impl Inheritance {
         Ok(Some(digest))
     }
 
-    /// Gives a blob the name that it has in the new task, if that is to have its own.
+    /// Renames a blob for the new task and registers the copy, if that task gets its own blobs.
     fn share(&mut self, name: &mut String) {
         let Some(owner) = &self.blobs_of else { return };
         if let Some((_, content)) = name.split_once('/') {
@@ -223,7 +224,7 @@ impl Inheritance {
         }
     }
 
-    /// Adds the artifacts that a step of `task` had left.
+    /// Adds the artifacts that a step of `task` produced.
     pub fn add_artifacts(&mut self, task: &TaskId, step: &StepId, mut artifacts: Vec<Artifact>) {
         artifacts.iter_mut().for_each(|artifact| self.share(&mut artifact.blob));
         if let Some(result) = &mut self.step(step, task).result {
@@ -232,8 +233,8 @@ impl Inheritance {
         self.records.insert(Key::Artifacts(step.clone()), Record::Artifacts(artifacts));
     }
 
-    /// Adds how the steps of a plan had settled in a task, and the steps that their outcomes had
-    /// added. What had not settled, or has failed the task, runs.
+    /// Adds the results of the plan's settled steps, and the steps that they added. Steps that had
+    /// not settled, or that failed the task, run in the fork.
     pub fn add_results(&mut self, task: &View, plan: &Plan) -> Result<(), DecideError> {
         if task.header()?.rewinding > 0 {
             let why = "a rewind is in progress; try again soon".to_owned();
@@ -273,7 +274,8 @@ impl Inheritance {
             let state = task.step(step)?;
             open.extend(self.add_journal(task, plan, step)?);
             if let Some(given) = state.amended.as_deref() {
-                // Somebody may give this task's step another one before the step takes this over.
+                // Use number 0, because the new task's step may be amended before it inherits this
+                // input.
                 let key = |number| Key::ModifiedInput(step.clone(), number);
                 self.copy(task, &key(given.number), key(0))?;
                 let given = GivenInput { number: 0, by: given.by.clone() };
@@ -341,7 +343,7 @@ impl Inheritance {
         }
     }
 
-    /// Adds the steps that outcomes of a step have added, within the limits of the new task.
+    /// Adds the steps that `by` has added, subject to the new task's restrictions.
     fn add_definitions(
         &mut self,
         task: &View,
@@ -378,8 +380,8 @@ impl Inheritance {
     }
 }
 
-/// True if a step that stands so is done for a fork too. One that was left out with a need of it is
-/// left out again, or not: that follows from the need.
+/// Returns true if a fork inherits the step's result. A step that was skipped because of a need is
+/// evaluated again from that need.
 fn counts(definition: &Definition, state: &StepState) -> bool {
     match &state.status {
         StepStatus::Succeeded { .. } => true,

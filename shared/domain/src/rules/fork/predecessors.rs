@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn each_item_finds_the_place_that_it_had() {
+    fn each_item_is_matched_with_its_former_index() {
         let (before, now) = ([json!("a"), json!("b"), json!("a")], ["new", "a", "a", "b", "a"]);
         let places = same_items(&before, &now.map(Value::from));
         assert_eq!(places, [None, Some(0), Some(2), Some(1), None]);

@@ -28,11 +28,10 @@ const FINGERPRINT_BYTES_MAX: usize = 64;
 /// A call that a function makes.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NewCall {
-    /// The step.
     pub plan: StepPlan,
     /// Whether its `with` contains templates.
     pub templated: bool,
-    /// Its place in the function.
+    /// Its position in the function.
     pub call: Call,
     /// Its arguments, if they extend those of an earlier call.
     pub delta: Option<Delta>,

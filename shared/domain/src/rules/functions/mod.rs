@@ -28,9 +28,8 @@ use crate::state::view::{Attempt, View};
 /// A request from a running function.
 #[derive(Clone, Debug, PartialEq)]
 pub struct FunctionRequest {
-    /// The function's attempt.
     pub at: Attempt,
-    /// What the function does.
+    /// What the function requests.
     pub action: FunctionAction,
     /// The calls to claim for its worker in the same commit, if they can start.
     pub start: Vec<StepId>,
@@ -66,7 +65,7 @@ impl FunctionRequest {
     }
 
     /// Returns true if the code knows calls or results that a failover has lost, so it must replay.
-    /// A plain poll is exempt: it tells code that was cached before a rewind about the new run.
+    /// A plain poll is exempt: it notifies code that was cached before a rewind of the new run.
     fn relies_on_lost_calls(&self, view: &View) -> Result<bool, DecideError> {
         let function = view.function(&self.at.step)?;
         let is_poll = self.start.is_empty()

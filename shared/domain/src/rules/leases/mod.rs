@@ -25,44 +25,42 @@ use crate::state::record::{Definition, Key, Phase, StepGroup, StepState, StopMod
 use crate::state::view::{Attempt, View};
 use crate::time::{Span, Time};
 
-/// What a person wants to do with a lease.
+/// The kinds of change to a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseAction {
-    /// Let the task do more, or go on for longer.
+    /// Widen or extend the lease.
     Renew,
-    /// Let it do less.
+    /// Restrict the lease.
     Narrow,
-    /// Let it do nothing more.
+    /// End the lease immediately.
     Revoke,
 }
 
-/// What is to be otherwise about what a task may do.
+/// A request to change a task's lease.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LeaseRequest {
-    /// What for.
     pub action: LeaseAction,
-    /// The new terms; what they do not speak of stays.
+    /// The new terms. Omitted terms are unchanged.
     pub terms: Lease,
-    /// What the actor may not go beyond.
+    /// The caller's ceiling.
     pub ceiling: Ceiling,
-    /// In the actor's words.
     pub reason: Option<String>,
 }
 
-/// What an attempt may start with.
+/// The reservations and limits with which an attempt starts.
 #[derive(Clone, Debug, Default)]
 pub(super) struct StartPermit {
-    /// What it reserves.
+    /// Its reservation in the task's own budget.
     pub reserved: Amounts,
     /// Its reservations in the budgets of ancestors.
     pub reserved_above: BTreeMap<TaskId, Amounts>,
-    /// When it must have ended.
+    /// The time by which the attempt must end.
     pub ends_at: Option<Time>,
     /// The meters that are limited.
     pub limited: Vec<Meter>,
 }
 
-/// Gives what an attempt may start with, or what happens instead.
+/// Returns the permit for an attempt, or the decision that applies if it cannot start.
 pub(super) fn permit_start(
     view: &View,
     definition: &Definition,
@@ -130,8 +128,8 @@ fn permit(task: &TaskId, granted: &[(TaskId, &LeaseState, Amounts)], now: Time) 
     permit
 }
 
-/// Rejects a command, leaving the question to the ancestor that owns the lease. An ancestor that is
-/// ending can no longer ask, so the task fails instead of waiting for ever.
+/// Rejects a command, so that the ancestor that owns the lease can request an extension. An
+/// ancestor that is ending cannot, so the task fails instead of waiting forever.
 fn refer_to_ancestor(
     view: &View,
     ancestor: &TaskId,
@@ -146,8 +144,8 @@ fn refer_to_ancestor(
     Ok(Change::TaskFailing { reason }.into())
 }
 
-/// Handles an attempt that does not fit into a budget. The task that owns the limit asks once,
-/// however many of its descendants run short.
+/// Handles an attempt that does not fit into a budget. The task that owns the limit is held only
+/// once, however many of its descendants run short.
 pub(super) fn exhausted(
     view: &View,
     shortfall: &Shortfall,
@@ -184,7 +182,7 @@ pub(super) fn leases_of_step<'v>(
     }
 }
 
-/// Holds a step that would do what its lease does not allow.
+/// Holds a step that its leases do not allow.
 pub(super) fn forbidden(
     view: &View,
     definition: &Definition,
@@ -197,7 +195,7 @@ pub(super) fn forbidden(
     }))
 }
 
-/// Says what happens when a step is about to make a call that was made too often.
+/// Returns the changes that apply if a step's call would exceed the `repeats` limit.
 pub(super) fn repeated_too_often(
     view: &View,
     definition: &Definition,
@@ -209,7 +207,7 @@ pub(super) fn repeated_too_often(
     excess.map(|excess| step_at_limit(view, &excess, &definition.plan.id, given)).transpose()
 }
 
-/// Reserves what an attempt is about to cost, or says what happens instead.
+/// Reserves an attempt's upcoming cost, or applies the limit that it would exceed.
 pub(super) fn reserve(
     view: &View,
     at: &Attempt,
@@ -236,7 +234,7 @@ pub(super) fn reserve(
     claim::renew(view, at, (None, true, Some(cost.clone())), given)
 }
 
-/// A step has succeeded without the money that it had asked for: nobody needs to answer.
+/// Releases the budget hold that a step caused, once the step has succeeded without that budget.
 pub(super) fn withdraw_question(view: &View, step: &StepId) -> Result<Option<Change>, DecideError> {
     withdraw_question_of(view, None, step)
 }
@@ -258,7 +256,7 @@ fn does_not_start(step: &StepId) -> String {
     format!("step `{step}` cannot start")
 }
 
-/// Says what happens at a limit that is about one step: it is held, rather than the task.
+/// Like [`at_limit`], but holds the step instead of the task.
 fn step_at_limit(
     view: &View,
     excess: &Excess,
@@ -272,7 +270,7 @@ fn step_at_limit(
     Ok(changes)
 }
 
-/// Says what happens at a limit.
+/// Applies the action of an exceeded limit: hold, fail or cancel the task.
 fn at_limit(
     view: &View,
     excess: &Excess,
@@ -302,7 +300,7 @@ fn expired_hold(lease: &LeaseState, given: &DecisionContext) -> Hold {
     Hold::new(HoldReason::LeaseExpired, format!("its lease ended at {at}"), given.now)
 }
 
-/// The end of the lease has come.
+/// Holds the task if its lease has expired.
 pub(super) fn expire(view: &View, given: &DecisionContext) -> Result<Decision, DecideError> {
     let lease = view.lease()?.filter(|lease| lease.strikes_at().is_some_and(|at| at <= given.now));
     let lease = lease.filter(|_| view.header().is_ok_and(|header| header.phase == Phase::Main));
@@ -312,7 +310,7 @@ pub(super) fn expire(view: &View, given: &DecisionContext) -> Result<Decision, D
     })
 }
 
-/// Says whether a step's attempts are to end since its lease is over.
+/// Returns true if a step's attempts must end because one of its leases has expired.
 pub(super) fn is_over(
     view: &View,
     definition: &Definition,
@@ -323,7 +321,7 @@ pub(super) fn is_over(
     Ok(is_over && view.header()?.phase == Phase::Main)
 }
 
-/// Widens the lease by just what a hold is about.
+/// Widens the lease just enough to resolve a hold.
 pub(super) fn grant(
     view: &View,
     step: Option<&StepId>,
@@ -363,7 +361,7 @@ pub(super) fn grant(
         }
         (None, None) => terms.ends_at = terms.span.map(|span| given.now.after(span)),
     }
-    // The leases above were checked against the ceiling, and still bound this one.
+    // The ancestors' leases were checked against the ceiling, and still bound this one.
     if above.is_empty()
         && let Some(fault) = view.meta()?.ceiling.lease_violations(&terms).first()
     {
@@ -377,7 +375,7 @@ fn changed(view: &View, terms: Lease, reason: Option<String>) -> Result<Change, 
     Ok(Change::LeaseChanged(LeaseChange { terms, spent_usd_micros, reason }))
 }
 
-/// Changes what a task may do. One without a lease gets one.
+/// Changes a task's lease, or creates one if it has none.
 pub(super) fn change(
     view: &View,
     wanted: &LeaseRequest,
@@ -434,7 +432,7 @@ pub(super) fn change(
     Ok(std::iter::once(changed).chain(released).collect::<Vec<_>>().into())
 }
 
-/// Puts new terms over the present ones.
+/// Merges new terms into the current ones.
 fn merged(current: &Lease, wanted: &Lease, now: Time) -> Lease {
     let mut limits = current.limits.clone();
     for (meter, limit) in &wanted.limits {

@@ -1,7 +1,7 @@
 //! Applies a caller's ceiling to a command on an existing task.
 //!
 //! The check inspects the changes that the command causes, so it covers every command that leads to
-//! them. Changes that only hold a task back, and decisions that its plan asks for, always pass.
+//! them. Changes that only restrict a task, and decisions that its plan requests, always pass.
 
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::StepId;

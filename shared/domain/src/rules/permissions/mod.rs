@@ -4,7 +4,7 @@
 //! access to it. Both must allow an action, except that admins can access every task.
 //!
 //! ```text
-//!             view  answer  operate  stop  hand over      (rights on one task)
+//!             view  answer  operate  stop  hand over      (permissions on one task)
 //! owner         x     x       x       x       x
 //! operator      x     x       x       x
 //! approver      x
@@ -24,25 +24,24 @@ use crate::plan::{Fault, Plan};
 use crate::state::ceiling::Ceiling;
 use crate::state::record::Meta;
 
-/// What a token allows in the whole installation. A token has one or several.
+/// An installation-wide role. A token has one or more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
-    /// Everything, on every task.
+    /// Can do everything, on every task.
     Admin,
-    /// Submits tasks, and does with any task what its people allow.
+    /// Can submit tasks, and act on a task as its task roles allow.
     Publisher,
-    /// Does with a task what its people allow; submits none.
+    /// Can act on a task as its task roles allow, but cannot submit tasks.
     Participant,
     /// Announces handlers and claims attempts.
     Worker,
 }
 
 impl Role {
-    /// All roles.
     pub const ALL: [Self; 4] = [Self::Admin, Self::Publisher, Self::Participant, Self::Worker];
 
-    /// Gives the word used everywhere.
+    /// Returns the wire name.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Admin => "admin",
@@ -59,33 +58,32 @@ impl fmt::Display for Role {
     }
 }
 
-/// What a command needs. Every command names one.
+/// The permission that a command requires. Every command requires one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Permission {
-    /// See a task: its state, steps, logs, artifacts, events and effects.
+    /// View a task's state, steps, logs, artifacts, events and effects.
     View,
-    /// Answer what holds a task.
+    /// Answer a task's holds.
     Answer,
     /// Pause and resume a task, and stop one of its attempts.
     Operate,
-    /// Stop a task.
+    /// Cancel a task.
     Stop,
-    /// Give a task to another owner.
+    /// Transfer a task to another owner.
     HandOver,
     /// Submit tasks.
     Submit,
-    /// List the tasks that one may see.
+    /// List the tasks that the caller may view.
     List,
-    /// Announce handlers; claim, keep and settle attempts.
+    /// Announce handlers, and claim, renew and complete attempts.
     Work,
-    /// Look at the installation as a whole: metrics.
+    /// Access installation-wide information, such as metrics.
     Administer,
     /// Restore damaged records of a task.
     Repair,
 }
 
 impl Permission {
-    /// All rights.
     pub const ALL: [Self; 10] = [
         Self::View,
         Self::Answer,
@@ -99,7 +97,7 @@ impl Permission {
         Self::Repair,
     ];
 
-    /// Gives the word used everywhere.
+    /// Returns the wire name.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::View => "view",
@@ -115,7 +113,7 @@ impl Permission {
         }
     }
 
-    /// Names the parts in a task that have the right; none for a right of the installation.
+    /// Returns the task roles that have this permission. Empty for an installation-wide permission.
     pub fn task_roles(self) -> &'static [TaskRole] {
         match self {
             Self::View => &TaskRole::ALL,
@@ -125,8 +123,8 @@ impl Permission {
         }
     }
 
-    /// Names the roles of which a token needs one: with the part that the right asks for if it
-    /// is one on a task, by themselves else. An admin needs no part.
+    /// Returns the token roles that allow this permission. A permission on a task also requires one
+    /// of its task roles, unless the caller is an admin.
     pub fn roles(self) -> &'static [Role] {
         match self {
             Self::Submit => &[Role::Publisher, Role::Admin],
@@ -148,27 +146,24 @@ impl fmt::Display for Permission {
     }
 }
 
-/// A part that a principal has in a task.
+/// A principal's role in one task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TaskRole {
-    /// Who owns it now.
+    /// The current owner.
     Owner,
-    /// Who acts on it besides the owner.
+    /// Can act on the task, like its owner, but cannot hand it over.
     Operator,
-    /// Who its plan names to decide on it: sees it.
+    /// Is named in the plan's `approvers`, and can view the task.
     Approver,
-    /// Who sees it.
     Viewer,
-    /// Who submitted it.
     Submitter,
 }
 
 impl TaskRole {
-    /// All parts.
     pub const ALL: [Self; 5] =
         [Self::Owner, Self::Operator, Self::Approver, Self::Viewer, Self::Submitter];
 
-    /// Gives the word used everywhere.
+    /// Returns the wire name.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Owner => "owner",
@@ -180,30 +175,26 @@ impl TaskRole {
     }
 }
 
-/// The groups that somebody is a member of.
+/// The groups that a principal belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Groups {
-    /// Every group: the person of the embedded mode.
+    /// Every group. Used for the local user of embedded mode.
     All,
-    /// These.
     Named(BTreeSet<Principal>),
 }
 
-/// Who asks, and with what: the content of a token.
+/// An authenticated caller, as described by its token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// Who acts.
     pub principal: Principal,
-    /// What its token allows.
     pub roles: BTreeSet<Role>,
-    /// The groups that it stands for besides itself.
     pub groups: Groups,
-    /// What its plans, its claims and the owners that it names may not go beyond.
+    /// Restricts its plans, its claims and the owners that it may assign.
     pub ceiling: Arc<Ceiling>,
 }
 
 impl Identity {
-    /// Makes an identity of one role, without groups and ceiling.
+    /// Creates an identity with one role, no groups and no ceiling.
     pub fn new(principal: Principal, role: Role) -> Self {
         Self {
             principal,
@@ -213,17 +204,16 @@ impl Identity {
         }
     }
 
-    /// Gives the person of the embedded mode: an admin and a member of every group.
+    /// Returns the local user of embedded mode, who is an admin and a member of every group.
     pub fn local() -> Self {
         Self { groups: Groups::All, ..Self::new(Principal::local(), Role::Admin) }
     }
 
-    /// True for an admin.
     pub fn is_admin(&self) -> bool {
         self.roles.contains(&Role::Admin)
     }
 
-    /// True if a name stands for this one: its own, or that of a group of its.
+    /// Returns true if `named` is this principal or one of its groups.
     pub fn matches(&self, named: &Principal) -> bool {
         *named == self.principal
             || match &self.groups {
@@ -232,7 +222,7 @@ impl Identity {
             }
     }
 
-    /// Names all that stands for this one; nothing where that is every group.
+    /// Returns this principal and its groups, or `None` if it is a member of every group.
     pub fn names(&self) -> Option<Vec<&Principal>> {
         match &self.groups {
             Groups::All => None,
@@ -240,21 +230,22 @@ impl Identity {
         }
     }
 
-    /// True if this one may do what needs a right of the installation.
+    /// Returns true if one of the token's roles allows the permission.
     pub fn has_permission(&self, right: Permission) -> bool {
         right.roles().iter().any(|role| self.roles.contains(role))
     }
 
-    /// True if this one has a right on a task with these people.
+    /// Returns true if the caller has a permission on the task with these principals.
     pub fn has_task_permission(&self, right: Permission, people: &TaskPrincipals<'_>) -> bool {
         self.has_permission(right)
             && (self.is_admin()
                 || right.task_roles().iter().any(|part| people.has_role(*part, self)))
     }
 
-    /// True if a task that this one submits may have that owner. Whoever is not an admin owns
-    /// what it submits, be it as a member of a group, unless its ceiling names other owners: an
-    /// owner is asked for answers and may be charged.
+    /// Returns true if the caller may submit a task with this owner.
+    ///
+    /// Owners must answer holds and may be charged. A caller who is not an admin may therefore name
+    /// only itself or one of its groups, unless its ceiling lists other owners.
     pub fn can_assign_owner(&self, owner: &Principal) -> bool {
         match &self.ceiling.owners {
             Some(owners) => {
@@ -264,7 +255,7 @@ impl Identity {
         }
     }
 
-    /// Says where a plan goes beyond what this one may submit, all at once.
+    /// Returns an error for every part of a plan that the caller may not submit.
     pub fn plan_violations(&self, plan: &Plan) -> Vec<Fault> {
         let mut faults = Vec::new();
         for (at, plan) in plan.with_nested() {
@@ -279,14 +270,14 @@ impl Identity {
         faults
     }
 
-    /// True if this one may hand a task over to that owner: unless its ceiling names owners,
-    /// to anyone.
+    /// Returns true if the caller may hand a task over to `owner`. Any owner is allowed, unless the
+    /// caller's ceiling lists owners.
     pub fn can_hand_over_to(&self, owner: &Principal) -> bool {
         self.ceiling.owners.is_none() || self.can_assign_owner(owner)
     }
 }
 
-/// The people of one task.
+/// The principals that have a role in one task.
 #[derive(Clone, Copy, Debug)]
 pub struct TaskPrincipals<'a> {
     owner: &'a Principal,
@@ -294,12 +285,12 @@ pub struct TaskPrincipals<'a> {
 }
 
 impl<'a> TaskPrincipals<'a> {
-    /// Takes the owner of now and what was submitted.
+    /// Combines the current owner with the principals named at submission.
     pub fn of(owner: &'a Principal, meta: &'a Meta) -> Self {
         Self { owner, meta }
     }
 
-    /// Lists who has a part.
+    /// Lists the principals that have a role.
     pub fn with_role(&self, part: TaskRole) -> Vec<&'a Principal> {
         match part {
             TaskRole::Owner => vec![self.owner],
@@ -310,7 +301,7 @@ impl<'a> TaskPrincipals<'a> {
         }
     }
 
-    /// Lists who has a right by the task's own people, each once.
+    /// Lists the principals whose task roles have a permission, without duplicates.
     pub fn allowed_principals(&self, right: Permission) -> Vec<&'a Principal> {
         let mut all = Vec::new();
         for named in right.task_roles().iter().flat_map(|part| self.with_role(*part)) {

@@ -65,7 +65,7 @@ fn rights(of: &Identity) -> String {
 }
 
 #[test]
-fn rights_follow_the_table() {
+fn task_permissions_follow_the_table() {
     use Role::{Admin, Participant, Publisher, Worker};
     for (principal, role, groups, expected) in [
         ("user:owner", Publisher, vec![], "view answer operate stop hand_over"),
@@ -93,7 +93,7 @@ fn rights_follow_the_table() {
 }
 
 #[test]
-fn roles_give_the_rights_of_the_installation() {
+fn roles_grant_installation_permissions() {
     for (role, expected) in [
         (Role::Admin, "submit list work administer repair"),
         (Role::Publisher, "submit list"),
@@ -109,20 +109,20 @@ fn roles_give_the_rights_of_the_installation() {
 }
 
 #[test]
-fn the_person_of_the_embedded_mode_is_in_every_group_and_nobody_else() {
+fn the_local_user_matches_every_group_but_no_other_user() {
     let local = Identity::local();
     assert!(local.matches(&who("group:anything")) && local.matches(&Principal::local()));
     assert!(!local.matches(&who("user:ana")));
 }
 
 #[test]
-fn only_an_admin_or_a_ceiling_lets_name_another_owner() {
+fn assigning_another_owner_requires_an_admin_or_a_ceiling() {
     let publisher = identity("user:me", &[Role::Publisher], &["group:mine"]);
     for (owner, may) in
         [("user:me", true), ("group:mine", true), ("user:other", false), ("group:other", false)]
     {
         assert_eq!(publisher.can_assign_owner(&who(owner)), may, "{owner}");
-        assert!(publisher.can_hand_over_to(&who(owner)), "a task may be given to anyone");
+        assert!(publisher.can_hand_over_to(&who(owner)), "any new owner is allowed");
     }
     assert!(identity("user:me", &[Role::Admin], &[]).can_assign_owner(&who("user:other")));
     let owners = Some([crate::state::ceiling::PrincipalPattern::new("user:boss").unwrap()].into());
@@ -136,9 +136,9 @@ fn only_an_admin_or_a_ceiling_lets_name_another_owner() {
     }
 }
 
-/// The table of docs/reference/http-api.md is this one.
+/// The table in docs/reference/http-api.md must match the code.
 #[test]
-fn the_documented_table_is_this_one() {
+fn the_documented_table_matches_the_code() {
     let docs = include_str!("../../../../../docs/reference/http-api.md");
     let of_tasks = Permission::ALL.into_iter().filter(|right| !right.task_roles().is_empty());
     for right in of_tasks {
@@ -180,9 +180,9 @@ fn people() -> impl Strategy<Value = Meta> {
 }
 
 proptest! {
-    /// More roles, more groups and more parts never take a right away.
+    /// Adding token roles, groups or task roles never removes a permission.
     #[test]
-    fn rights_only_grow(
+    fn permissions_are_monotonic(
         (few, more, g, h) in (roles(), roles(), groups(), groups()),
         (me, meta, named) in (names(), people(), names()),
     ) {
@@ -204,9 +204,8 @@ proptest! {
         }
     }
 
-    /// Whoever has any right on a task sees it.
     #[test]
-    fn who_may_do_anything_with_a_task_sees_it(
+    fn every_task_permission_implies_view(
         (roles, groups, me, meta) in (roles(), groups(), names(), people()),
     ) {
         let of = Identity {

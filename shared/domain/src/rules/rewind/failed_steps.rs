@@ -8,21 +8,19 @@ use crate::state::record::{StepGroup, StepState, StepStatus};
 use crate::state::view::View;
 use crate::time::Time;
 
-/// Which failures are meant: those that match all of it.
+/// A filter for failed steps. All fields that are set must match.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FailureFilter {
-    /// Of this step.
     pub step: Option<StepId>,
-    /// Of this class.
     pub class: Option<FailureClass>,
-    /// Not later than this.
+    /// The latest failure time that matches.
     pub as_of: Option<Time>,
 }
 
-/// Refuses a task in which nothing has failed like this.
+/// Rejects a task that has no failed step matching the filter.
 pub(crate) fn require_failure(view: &View, filter: &FailureFilter) -> Result<(), DecideError> {
     let header = view.header()?;
-    // Without a step that has failed for good or is held, none needs to be read.
+    // Avoid loading the steps if none has failed or is blocked.
     if header.failed + header.blocked > 0 {
         let mut causes = super::journals::FailureCauses::default();
         for definition in view.definitions()? {
@@ -50,12 +48,12 @@ impl FailureFilter {
     }
 }
 
-/// True if a step has failed for good, or is held because it has failed too often.
+/// Returns true if a step has failed permanently, or is held after exhausting its retries.
 pub(crate) fn has_failed(state: &StepState) -> bool {
     failure(state).is_some()
 }
 
-/// Gives when a step has failed, and how; nothing if it has not.
+/// Returns the time and class of a step's failure, or `None` if it has not failed.
 fn failure(state: &StepState) -> Option<(Time, Option<FailureClass>)> {
     let last = state.failure.as_ref().map(|failure| failure.class);
     match &state.status {

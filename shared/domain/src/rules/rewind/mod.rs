@@ -36,20 +36,19 @@ use crate::state::outcome::{FailureClass, truncate};
 use crate::state::record::{Key, Payload, Phase, Record, RoundFailure, TaskOutcome};
 use crate::state::view::View;
 
-/// Characters of a digest that are enough.
+/// The minimum length of the digest prefix that confirms a rewind.
 const DIGEST_CHARS_MIN: usize = 8;
 
-/// What is to run again.
+/// The steps at which a rewind starts.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum RewindTarget {
-    /// What has failed.
+    /// All failed steps.
     #[default]
     Failed,
-    /// This step.
     Step(StepId),
-    /// These steps, as far as they have run.
+    /// Those of these steps that have run.
     Steps(BTreeSet<StepId>),
-    /// What depends on this step, whose output is another one from now on.
+    /// The dependents of this step, whose output is replaced.
     Output(StepId, Payload),
     /// The steps that read these input fields, which get new values. The batch finds those steps
     /// and adds them to the set.
@@ -63,17 +62,16 @@ impl RewindTarget {
     }
 }
 
-/// Names a step's effects: one of them, or all.
+/// Selects one of a step's effects by name, or all of them.
 pub type EffectSelector = (StepId, Option<String>);
 
-/// Which effects that have happened are undone before their steps run again.
+/// The confirmed effects to undo before their steps rerun.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UndoSelection {
-    /// True for all but those to keep.
+    /// Undo all effects except those in `keep`.
     pub all: bool,
-    /// These.
     pub undo: BTreeSet<EffectSelector>,
-    /// Not these.
+    /// Takes precedence over `all` and `undo`.
     pub keep: BTreeSet<EffectSelector>,
 }
 
@@ -86,20 +84,18 @@ impl UndoSelection {
     }
 }
 
-/// How a task is to be taken back.
+/// A request to rewind a task.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RewindRequest {
-    /// What runs again; all that depends on it does too.
+    /// The steps to rerun. Their dependents rerun too.
     pub to: RewindTarget,
-    /// What is undone.
     pub undo: UndoSelection,
-    /// What becomes of the tasks that steps have run.
+    /// What happens to the child tasks of rewound steps.
     pub tasks: TasksSelection,
-    /// Digest of the plan that was seen; without it, the plan is the answer.
+    /// The digest of the reviewed preview. Without it, the rejection contains the preview.
     pub digest: Option<String>,
-    /// In the asker's words.
     pub reason: Option<String>,
-    /// Only if something has failed like this: for those who mean many tasks at once.
+    /// Rewind only if a failed step matches this filter. Used for bulk rewinds.
     pub if_failed: Option<FailureFilter>,
 }
 
@@ -110,7 +106,7 @@ pub(super) fn decide(
 ) -> Result<Decision, DecideError> {
     view.require([Key::Header, Key::Gate, Key::Meta])?;
     if wanted.digest.is_some() && wanted.digest == last_confirmed(view)? {
-        return Ok(Decision::unchanged()); // the same request once more
+        return Ok(Decision::unchanged()); // a retry of the last rewind
     }
     if view.header()?.start_at.is_some() {
         let why = "it has not started; cancel it and submit it again".to_owned();
@@ -192,7 +188,7 @@ fn last_confirmed(view: &View) -> Result<Option<String>, DecideError> {
     })
 }
 
-/// Says whether the task has ended; refuses one that cannot go on.
+/// Returns true if the task has ended. Rejects a task that cannot be rewound in its phase.
 fn check_phase(view: &View) -> Result<bool, DecideError> {
     let header = view.header()?;
     let refuse = |why: &str| Err(CommandRejection::RewindRefused(why.to_owned()).into());
@@ -238,7 +234,7 @@ fn confirmed_effects(
                 Some(None) | None => continue,
             };
             let can_undo = undo != UndoProgress::Impossible;
-            // What an earlier rewind has begun to undo is undone, whatever this one says.
+            // An undo that an earlier rewind has started continues, regardless of this selection.
             let is_undone = undo == UndoProgress::Begun || selection.contains(step, &name);
             effects.push(RewoundEffect { step: step.clone(), name, is_undone, can_undo });
         }
@@ -267,7 +263,7 @@ fn plan(
     if let Value::Array(known) = &mut known
         && !tasks.is_empty()
     {
-        // How many are open changes by itself.
+        // The number of open child tasks is excluded, because it changes as they run.
         known.push(json!(tasks.iter().map(|it| (&it.step, it.choice)).collect::<Vec<_>>()));
     }
     if let Value::Array(known) = &mut known {
@@ -291,7 +287,7 @@ fn plan(
     })
 }
 
-/// Puts the steps and effects in the order that the task lists them in.
+/// Sorts the steps, effects and child tasks in plan order.
 fn in_plan_order(view: &View, mut plan: RewindPlan) -> Result<RewindPlan, DecideError> {
     let places: BTreeMap<&StepId, usize> = view.step_ids()?.into_iter().zip(0..).collect();
     plan.withdrawn.sort_by_cached_key(|step| places.get(step));
@@ -301,7 +297,8 @@ fn in_plan_order(view: &View, mut plan: RewindPlan) -> Result<RewindPlan, Decide
     Ok(plan)
 }
 
-/// Refuses to undo what cannot be undone, or has not happened: all such effects at once.
+/// Rejects a selection with effects that cannot be undone, listing all of them, or with one that is
+/// not confirmed.
 fn check_undo(wanted: &UndoSelection, effects: &[RewoundEffect]) -> Result<(), DecideError> {
     let refuse = |why: String| Err(CommandRejection::RewindRefused(why).into());
     let impossible: Vec<String> = effects
@@ -403,8 +400,8 @@ fn open_round(
     Ok(Decision { changes, payloads })
 }
 
-/// Gives the records of a corrected value. The output belongs to the new round, and with it what
-/// the step was asked to do.
+/// Returns the records for a corrected input or output. A corrected output belongs to the new
+/// round, so the step's resolved templates are copied to that round too.
 fn corrected_records(
     view: &View,
     target: &RewindTarget,

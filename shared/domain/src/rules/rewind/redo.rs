@@ -47,14 +47,14 @@ pub(crate) fn open_round(
     Ok(Decision { changes, payloads: vec![(Key::Failure(round), Record::Failure(why))] })
 }
 
-/// Gives the steps of the round and how many of its needs each waits for.
+/// Returns the steps of the round, each with the number of needs that it waits for.
 fn steps(view: &View, definition: &Definition) -> Result<Vec<(StepId, u32)>, DecideError> {
     let own = &definition.redo;
     let mut all: BTreeSet<StepId> = own.iter().map(|(step, _)| step.clone()).collect();
     add_open_steps(view, &mut all)?;
     let is_waiting = |step| view.step(step).is_ok_and(|state| state.remaining > 0);
     if all.len() == own.len() && !all.iter().any(is_waiting) {
-        return Ok(own.clone()); // all needs outside are done, or the step would not have run
+        return Ok(own.clone()); // needs outside the round are done, or the step would not have run
     }
     loop {
         let (waits, joins) = count_waits(view, &all, &BTreeSet::new())?;
@@ -66,7 +66,7 @@ fn steps(view: &View, definition: &Definition) -> Result<Vec<(StepId, u32)>, Dec
     }
 }
 
-/// Adds what is open of the earlier rounds in which some steps are open.
+/// Adds the unfinished steps of every earlier round in which one of these steps is unfinished.
 fn add_open_steps(view: &View, all: &mut BTreeSet<StepId>) -> Result<(), DecideError> {
     view.require(all.iter().cloned().map(Key::Step))?;
     let mut rounds = BTreeSet::new();
@@ -93,8 +93,8 @@ fn add_open_steps(view: &View, all: &mut BTreeSet<StepId>) -> Result<(), DecideE
     Ok(())
 }
 
-/// Gives the steps of the round that are skipped in it too, for a need outside: that need does
-/// not speak again.
+/// Returns the steps that stay skipped in the new round because of a need outside it. That need
+/// does not notify them again.
 pub(crate) fn skipped(view: &View, steps: &[(StepId, u32)]) -> Result<Vec<StepId>, DecideError> {
     let within: BTreeSet<&StepId> = steps.iter().map(|(step, _)| step).collect();
     let mut skipped = Vec::new();
@@ -147,11 +147,11 @@ fn tolerates(view: &View, step: &StepId, need: &StepId) -> Result<bool, DecideEr
             return Ok(tolerant);
         }
     }
-    Ok(true) // not among those that it tells
+    Ok(true) // `step` is not a dependent, so `need` cannot skip it
 }
 
-/// Ends the attempts that run in an earlier round, uncharged. Steps that are ready are looked
-/// at even if nobody has claimed them, so that the commit guards against a claim meanwhile.
+/// Ends the running attempts of an earlier round without charging them. The claim of every ready
+/// step is read, even if it is absent, so that the commit guards against a concurrent claim.
 pub(crate) fn interrupt_attempts<'s>(
     view: &View,
     message: &str,

@@ -11,7 +11,7 @@ use crate::state::event::{Change, StepsRewound};
 use crate::state::record::{AddedStepsReset, Key, Record, RoundFailure};
 use crate::state::view::View;
 
-/// The share of a rewind that one commit applies.
+/// The part of a rewind that one commit applies.
 pub(crate) struct RewindPart {
     /// The ends of running attempts, which come first.
     pub interrupted: Vec<Change>,

@@ -99,7 +99,6 @@ impl Reached {
     }
 }
 
-/// Computes the scope.
 pub(crate) fn compute(
     view: &View,
     tree: &StepTree<'_>,

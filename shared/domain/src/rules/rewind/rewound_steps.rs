@@ -13,10 +13,10 @@ use crate::rules::{DecisionContext, effects};
 use crate::state::record::{Definition, Key, StepGroup, StepState, StepStatus};
 use crate::state::view::View;
 
-/// What a step that runs again waits for.
+/// What a rerun step waits for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StepWaits {
-    /// How many needs, and undos, are to tell it that they are done.
+    /// The number of needs and undos that must notify it.
     pub waits: u32,
     /// True if one of its needs runs again.
     pub follows: bool,
@@ -25,8 +25,8 @@ pub(crate) struct StepWaits {
 /// Steps that run again.
 pub(crate) type StepsToRun = BTreeMap<StepId, StepWaits>;
 
-/// Gives where the round begins. What has ended the task, and what its end has cut off, runs as
-/// well.
+/// Returns the steps at which the new round starts. If the task has ended, they include the steps
+/// that failed it and those that it left unfinished.
 pub(crate) fn first_steps(
     view: &View,
     tree: &StepTree<'_>,
@@ -84,7 +84,7 @@ fn has_run(state: &StepState) -> bool {
         || state.status != StepStatus::Pending
 }
 
-/// Only the output of a step that is done can be another one.
+/// Rejects the correction of a step's output unless the step has succeeded.
 fn require_output(view: &View, step: &StepId) -> Result<(), DecideError> {
     view.require([Key::Definition(step.clone()), Key::Step(step.clone())])?;
     let (definition, state) = (view.definition(step)?, view.step(step)?);
@@ -111,7 +111,7 @@ fn steps_that_ran<'s>(
     Ok(first)
 }
 
-/// Adds what has failed and, of a task that goes on, what its end has cut off.
+/// Adds the failed steps and, if the task is being reopened, those that it left unfinished.
 fn add_unfinished(
     view: &View,
     with_tolerated: bool,
@@ -178,7 +178,7 @@ pub(crate) fn count_waits(
     Ok((waits, joins))
 }
 
-/// Refuses to run a step again while something of it is open that a new round cannot take over.
+/// Rejects the rerun of a step whose effect is uncertain or may still be sent.
 pub(crate) fn check_step(
     view: &View,
     step: &StepId,

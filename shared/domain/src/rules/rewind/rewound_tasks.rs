@@ -17,16 +17,16 @@ use crate::state::event::Change;
 use crate::state::record::JoinStatus;
 use crate::state::view::View;
 
-/// What is chosen for the tasks of steps.
+/// How a rewind treats the child tasks of each step.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TasksSelection {
-    /// For those of all steps that are not named.
+    /// The default, for steps that are not in `of`.
     pub all: TasksChoice,
-    /// For those of these steps.
+    /// Overrides by step.
     pub of: BTreeMap<StepId, TasksChoice>,
 }
 
-/// Says what becomes of the tasks that the steps have run.
+/// Returns what happens to the child tasks of each affected step.
 pub(crate) fn plan(
     view: &View,
     wanted: &TasksSelection,
@@ -52,7 +52,7 @@ pub(crate) fn plan(
     }
 }
 
-/// Parts the steps from those of their tasks that are open and do not count any more.
+/// Cancels or detaches the open child tasks that are not adopted.
 pub(crate) fn part(view: &View, tasks: &[RewoundTasks]) -> Result<Vec<Change>, DecideError> {
     let mut changes = Vec::new();
     for RewoundTasks { step, choice, open, .. } in tasks {

@@ -22,10 +22,10 @@ const STEPS_MAX: usize = 10_000;
 /// The maximum number of steps that one outcome adds. They are created in the outcome's commit.
 const ADDED_MAX: usize = 100;
 
-/// What the engine found out about a step that an outcome adds.
+/// The engine's analysis of an added step's expressions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AddedStepInfo {
-    /// True if its `with` or `if` holds templates or an expression.
+    /// True if its `with` or `if` contains templates or an expression.
     pub templated: bool,
     /// Steps that its `if` names.
     pub named_in_if: BTreeSet<StepId>,

@@ -19,13 +19,13 @@ use crate::state::record::{
 };
 use crate::state::view::View;
 
-/// What a person says.
+/// An operator's answer to a hold.
 pub(crate) struct HoldAnswer<'a> {
     pub answer: Answer,
     pub note: Option<&'a str>,
-    /// Of which effect.
+    /// The name of the effect that it applies to.
     pub effect: Option<&'a str>,
-    /// What the outside world answered.
+    /// For `happened`, the external system's response.
     pub receipt: Option<&'a Payload>,
 }
 
@@ -39,7 +39,7 @@ pub(crate) fn decide(
     let header = view.header()?;
     let answer = said.answer;
     if let (Some(step), Answer::Happened | Answer::NotHappened) = (step, answer) {
-        return settle_effect(view, step, said, given); // the truth is taken in every phase
+        return settle_effect(view, step, said, given); // accepted in every phase
     }
     if matches!(header.phase, Phase::Ended { .. }) {
         return Err(CommandRejection::TaskEnded(header.state).into());
@@ -100,7 +100,8 @@ fn apply(
                 None => changes.push(released(hold)),
             }
         }
-        // No hold of a task takes them, and those of a step were settled above.
+        // No task hold accepts `keep` or `send_also`, and `decide` has already handled `happened`
+        // and `not_happened` for steps.
         (None, Answer::Keep | Answer::SendAlso) | (_, Answer::Happened | Answer::NotHappened) => {}
         (_, Answer::Approve | Answer::Modify | Answer::Reject | Answer::Respond) => {
             let why = "it requires a pending request and an approver".to_owned();
@@ -113,7 +114,7 @@ fn apply(
         }
         (None, Answer::Skip) => {
             view.require([Key::Meta])?;
-            let holds = view.gate()?.holds; // a task that ends has no use for the others either
+            let holds = view.gate()?.holds; // the task is ending, so release all of its holds
             changes.extend(holds.into_iter().map(released));
             changes.extend(verify::finish(view, TaskOutcome::Completed, given)?);
         }
@@ -121,7 +122,7 @@ fn apply(
     Ok(changes.into())
 }
 
-/// Goes on without a step; a timer ends at once.
+/// Skips a held step. A timer step fires immediately instead.
 fn skipped(step: &StepId, held: HoldReason) -> Change {
     let (step, reason) = (step.clone(), SkipReason::Answer);
     match held {
@@ -130,7 +131,7 @@ fn skipped(step: &StepId, held: HoldReason) -> Change {
     }
 }
 
-/// Takes what a person found out about an effect.
+/// Records an operator's finding on whether an uncertain effect has happened.
 fn settle_effect(
     view: &View,
     step: &StepId,
@@ -189,7 +190,7 @@ fn settle_effect(
     Ok(Decision { changes, payloads })
 }
 
-/// Makes the fact that a person has found out; with the digest of a receipt it has happened.
+/// Builds the change for an operator's finding. A receipt digest means that the effect happened.
 fn effect_finding(
     step: &StepId,
     name: &str,
@@ -261,7 +262,7 @@ fn open_hold(view: &View, step: Option<&StepId>, answer: Answer) -> Result<Hold,
     let Some(step) = step else {
         let holds = view.gate()?.holds;
         let takes = |hold: &&Hold| hold.reason.answers().contains(&answer);
-        // Its own first: those that steps made can also be answered at the step.
+        // Prefer the task's own holds. Those that a step caused can also be answered at that step.
         let own = holds.iter().filter(|hold| hold.by.is_none()).find(takes);
         let hold = own.or_else(|| holds.iter().find(takes)).or(holds.first());
         return hold.cloned().ok_or_else(|| {
@@ -285,7 +286,7 @@ fn open_hold(view: &View, step: Option<&StepId>, answer: Answer) -> Result<Hold,
     }
 }
 
-/// Runs a step again, from its templates on if it never got that far.
+/// Runs a step again. If it was never ready or is not approved, its release is repeated too.
 fn retry(view: &View, step: &StepId, given: &DecisionContext) -> Result<Vec<Change>, DecideError> {
     let (definition, state) = (view.definition(step)?, view.step(step)?);
     if state.first_ready_at.is_none() || ask::is_unapproved(definition, &state) {
@@ -294,7 +295,7 @@ fn retry(view: &View, step: &StepId, given: &DecisionContext) -> Result<Vec<Chan
     Ok(vec![release::ready(view, definition, &state, given.now, ReadyReason::Restarted)?])
 }
 
-/// A person who settles what stood in the way of undos begins their allowance anew.
+/// Restarts the undo allowance when an operator resolves something that blocked the undos.
 fn restart_undo_allowance(
     view: &View,
     given: &DecisionContext,
@@ -303,13 +304,13 @@ fn restart_undo_allowance(
     Ok(undoing.then(|| undo::start_allowance(given.now)))
 }
 
-/// True for a step that does not move any more, since its task is ending.
+/// Returns true for a step that can no longer progress, because its task is ending.
 fn is_abandoned(view: &View, step: &StepId) -> Result<bool, DecideError> {
     view.require([Key::Definition(step.clone()), Key::Step(step.clone())])?;
     Ok(!release::may_progress(&view.header()?.phase, view.definition(step)?))
 }
 
-/// In a task that is ending, no answer lets a step of its plan start; it can only be stopped.
+/// Handles an answer for a planned step of an ending task. Only `stop` is accepted.
 fn ending(view: &View, answer: Answer) -> Result<Decision, DecideError> {
     match answer {
         Answer::Stop => stop::decide(view, None, StopMode::Halt),
@@ -320,8 +321,8 @@ fn ending(view: &View, answer: Answer) -> Result<Decision, DecideError> {
     }
 }
 
-/// A pause that a step's failure made ends with the answer to that step; one that something
-/// else made, such as the deadline or another step, does not.
+/// Ends the pause that a step's failure caused, once that step is answered. Pauses with other
+/// causes, such as the deadline or another step, remain.
 pub(crate) fn unpause(view: &View, step: &StepId) -> Result<Option<Change>, DecideError> {
     let holds = view.gate()?.holds;
     Ok(holds.into_iter().find(|hold| hold.by.as_ref() == Some(step)).map(released))

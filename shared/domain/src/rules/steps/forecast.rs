@@ -9,7 +9,7 @@ use crate::state::hold::Answer;
 use crate::state::outcome::FailureClass;
 use crate::state::record::{Definition, Header, StepState};
 
-/// What follows from an answer.
+/// The predicted result of an answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Forecast {
     /// The step runs again. Its dependents follow.

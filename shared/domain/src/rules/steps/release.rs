@@ -19,35 +19,32 @@ use crate::state::record::{Definition, Key, Phase, Record, SkipReason, StepState
 use crate::state::view::View;
 use crate::time::Time;
 
-/// What evaluating a step's `if` and templates gave; the evaluation is not done here.
+/// The result of evaluating a step's `if` and templates, which happens outside the domain.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Resolution {
-    /// The step runs; `with` is `None` if it holds no template.
+    /// The step runs. `with` is `None` if it contains no templates.
     Run {
         /// The resolved input.
         with: Option<Value>,
         /// The resolved input of the effect's check.
         check: Option<Value>,
-        /// The approval card and the effect's labels, if they contain templates.
+        /// The approval request's `card` and the effect's labels, if they contain templates.
         card: Option<Value>,
     },
-    /// It is a timer step.
-    Timer {
-        /// When it fires.
-        due: Time,
-    },
-    /// It runs tasks; `with` is `None` if it holds no template.
+    /// The step is a timer.
+    Timer { due: Time },
+    /// The step starts child tasks. `with` is `None` if it contains no templates.
     Children {
         /// The resolved input.
         with: Option<Value>,
-        /// How many tasks.
+        /// The number of child tasks.
         count: usize,
     },
     /// Its `if` is false.
     Skip,
     /// An expression could not be evaluated.
     Fault {
-        /// Where and why.
+        /// The location and cause of the error.
         message: String,
     },
 }
@@ -68,12 +65,12 @@ pub(crate) fn notify_dependents(view: &View, step: &StepId) -> Result<Decision, 
     })
 }
 
-/// True if a step may move in this phase of its task.
+/// Returns true if a step may progress in this phase of its task.
 pub(crate) fn may_progress(phase: &Phase, definition: &Definition) -> bool {
     phase.allows(definition.step_group())
 }
 
-/// True if a step waits for nothing but its release, and the task still wants it.
+/// Returns true if a step is waiting only for its release, and its task allows that.
 fn is_releasable(
     view: &View,
     definition: &Definition,
@@ -84,7 +81,7 @@ fn is_releasable(
     Ok(wanted && state.status == StepStatus::Pending && state.remaining == 0)
 }
 
-/// Says whether a step must be resolved before it can be released, and gives its definition.
+/// Returns a step's definition if its expressions must be evaluated before its release.
 pub fn to_resolve<'v>(
     view: &'v View,
     step: &StepId,
@@ -216,7 +213,7 @@ fn ask_first(
     ask::request(view, step, renewal, &resolved, given).map(Some)
 }
 
-/// Says what happens instead to a step that would go beyond its lease.
+/// Returns the decision that replaces a step's release if the step would exceed its lease.
 fn beyond_lease(
     view: &View,
     definition: &Definition,
@@ -240,16 +237,16 @@ fn beyond_lease(
 
 /// Why a step becomes ready.
 pub(crate) enum ReadyReason {
-    /// Its templates were resolved, if it has any: the digest of what they gave.
+    /// The step was released. Holds the digest of its resolved input, if that has templates.
     Resolved(Option<String>),
-    /// Its next attempt follows.
+    /// The step is retried.
     NextAttempt,
-    /// A person's answer runs it anew.
+    /// An answer or approval restarts the step.
     Restarted,
 }
 
-/// Makes a step ready for its next attempt. Its total time counts from the first time that it
-/// was ready, or from a person's answer; that of an undo is also bound by what all may take.
+/// Makes a step ready for its next attempt. Its total timeout counts from when it was first ready
+/// or last restarted. For an undo step, it is also capped by the undo allowance.
 pub(crate) fn ready(
     view: &View,
     definition: &Definition,

@@ -16,24 +16,24 @@ use crate::state::record::{
 };
 use crate::state::view::View;
 
-/// A signal, and who sends it.
+/// A signal and its sender's permissions.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Signal {
-    /// What it is matched by.
+    /// The name and key that a waiting step must match.
     pub signal: SignalName,
-    /// Tells a repeat from another one.
+    /// The deduplication ID.
     pub id: Option<String>,
-    /// What it says: the output of the step that waits for it.
+    /// Becomes the output of the waiting step.
     pub payload: Value,
-    /// The groups that the sender is a member of.
+    /// The sender's groups.
     pub groups: Groups,
-    /// True if the sender may answer for the task.
+    /// True if the sender has the `answer` permission on the task.
     pub may_answer: bool,
-    /// False if it is only for a step that waits now.
+    /// Whether to buffer the signal if no step is waiting for it.
     pub keep: bool,
 }
 
-/// Reads what a step waits for from its input.
+/// Reads the name and key of the awaited signal from a step's input.
 pub fn awaited(with: &Value) -> SignalName {
     let text = |name: &str| match &with[name] {
         Value::Null => None,
@@ -43,7 +43,7 @@ pub fn awaited(with: &Value) -> SignalName {
     SignalName { name: text("name").unwrap_or_default(), key: text("key") }
 }
 
-/// Gives a step a signal that came before, if the task keeps one for it.
+/// Delivers a matching buffered signal to a step, if there is one.
 pub(crate) fn take_kept(
     view: &View,
     (definition, state): (&Definition, &StepState),
@@ -66,7 +66,7 @@ pub(crate) fn take_kept(
     Ok(Some(decision))
 }
 
-/// Takes a signal from outside.
+/// Delivers or buffers an incoming signal.
 pub(crate) fn receive(
     view: &View,
     sent: &Signal,
@@ -149,7 +149,7 @@ fn only_from(hold: &Hold) -> String {
     }
 }
 
-/// Names as whom the sender is one of those that the task's steps take signals from.
+/// Returns the task's allowed senders that match the actor or one of its groups.
 fn names(meta: &Meta, sent: &Signal, given: &DecisionContext) -> Vec<Principal> {
     let names = meta.senders.iter().filter(|name| stands_for(name, &sent.groups, given));
     names.cloned().collect()

@@ -15,16 +15,15 @@ use crate::state::record::{Gate, Key, Phase, StepState, StepStatus, StopMode};
 use crate::state::view::View;
 use crate::time::Time;
 
-/// The timers that exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TimerKind {
-    /// A step is tried again.
+    /// A step's next attempt is due.
     Retry,
-    /// A timer step's time has come.
+    /// A timer step fires, or a request expires.
     Hold,
-    /// Whoever is asked about a step is reminded.
+    /// A step's approvers are due a reminder.
     Remind,
-    /// A step's total time is used up.
+    /// A step's total timeout expires.
     GiveUp,
     /// A step has been ready for too long without being started.
     Queue,
@@ -32,9 +31,9 @@ pub enum TimerKind {
     Deadline,
     /// The end of the task's lease.
     Lease,
-    /// An ended task is removed; not a command, the scheduler erases.
+    /// An ended task's retention expires. The scheduler deletes it without a command.
     Remove,
-    /// A submission that wrote ahead may have been given up.
+    /// A submission that prewrote its records may have been abandoned.
     Creation,
     /// A delayed or singleton task may start. The engine checks its key first.
     Start,
@@ -43,7 +42,6 @@ pub enum TimerKind {
 }
 
 impl TimerKind {
-    /// All kinds.
     pub const ALL: [Self; 11] = [
         Self::Retry,
         Self::Hold,
@@ -58,7 +56,7 @@ impl TimerKind {
         Self::Expiry,
     ];
 
-    /// Gives the word in index entries.
+    /// Returns the name that is stored in index entries.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Retry => "retry",
@@ -76,7 +74,7 @@ impl TimerKind {
     }
 }
 
-/// `why` says of a step's queue time why no worker has started it, as far as that is known.
+/// Fires a timer. For a queue timeout, `why` explains why no worker started the step, if known.
 pub(crate) fn fire(
     view: &View,
     step: Option<&StepId>,
@@ -136,7 +134,7 @@ fn fire_step(
         {
             view.require([Key::Claim(step.clone())])?;
             if view.claim(step)?.is_some() {
-                return Ok(Decision::unchanged()); // the attempt ends by then, or its claim dies
+                return Ok(Decision::unchanged()); // the attempt times out or its claim expires
             }
             let due = state.total_deadline(&gate, given.now);
             if let Some(later) = postponed(step, due, &gate, given.now) {
@@ -162,13 +160,13 @@ fn fire_step(
     }
 }
 
-/// True for a timer that waits for the end of a pause.
+/// Returns true for a timer that is suspended until a pause ends.
 fn is_suspended(state: &StepState, gate: &Gate) -> bool {
     state.timer_suspended && gate.paused_at.is_some()
 }
 
-/// Says what becomes of a timer that came due too early, since it stood still in a pause. While
-/// the pause lasts nobody knows when it is due.
+/// Postpones a timer that fired early because a pause extended it. If the task is still paused, the
+/// new due time is unknown, so the timer is suspended instead.
 fn postponed(step: &StepId, due: Option<Time>, gate: &Gate, now: Time) -> Option<Change> {
     let (step, recheck_at) = (step.clone(), due.filter(|due| *due > now)?);
     Some(match gate.paused_at {
@@ -177,9 +175,10 @@ fn postponed(step: &StepId, due: Option<Time>, gate: &Gate, now: Time) -> Option
     })
 }
 
-/// Fails a step that no worker has started within its queue time. Another wait would be no
-/// better, so it is not tried again: that is for whoever sees to the workers. Time under a
-/// hold of the task does not count: the queue time begins anew when the last hold ends.
+/// Fails a step that no worker has started within its queue timeout.
+///
+/// It is not retried, because waiting again will not help until an operator fixes the workers. Time
+/// during which the task is held does not count: the timeout restarts when the last hold ends.
 fn queue_timed_out(
     view: &View,
     step: &StepId,

@@ -33,8 +33,8 @@ pub(crate) fn decide(
     }
 }
 
-/// Ends the epoch if no attempt of it runs any more, and no task below is open. More attempts than
-/// a commit can guard wait for the next look: those that have ended are not named again.
+/// Ends the epoch once none of its attempts is running and no child task is open. If there are more
+/// claims than one commit can guard, it waits for a later check, which omits those that have ended.
 fn close(
     view: &View,
     claimed: &[StepId],
@@ -55,9 +55,8 @@ fn close(
     Ok(decision)
 }
 
-/// Takes the next step towards the end, once no attempt runs: what is left to undo, the
-/// `finally` steps, the end. An effect that turns out to be confirmed while `finally` steps ran
-/// is undone after them.
+/// Starts the next stage once no attempt is running: the remaining undos, then the `finally` steps,
+/// then the end. An effect that is confirmed during the `finally` steps is undone after them.
 fn advance_stage(
     view: &View,
     ending: TaskOutcome,

@@ -15,7 +15,7 @@ use crate::state::outcome::truncate;
 use crate::state::record::{Key, Phase, StopMode, TaskOutcome};
 use crate::state::view::View;
 
-/// Bytes of a reason or note in a person's words.
+/// The maximum size of a user-supplied reason or note.
 pub const NOTE_BYTES_MAX: usize = 1024;
 
 pub(super) fn decide(
@@ -38,7 +38,7 @@ pub(super) fn decide(
         Phase::Closing { ending: TaskOutcome::Cancelled | TaskOutcome::Completed } => {
             Ok(Decision::unchanged())
         }
-        // What runs now cleans up after the end that was decided: there is nothing to stop.
+        // The outcome is decided and only cleanup is running, so there is nothing to cancel.
         Phase::Finally { ending: ending @ (TaskOutcome::Completed | TaskOutcome::Failed) } => {
             Err(CommandRejection::OutcomeDecided(ending).into())
         }
@@ -54,8 +54,8 @@ pub(super) fn decide(
     }
 }
 
-/// Stops a task, or strengthens its stop, only if what a stop plan was made on still stands. One
-/// that was stopped as hard already stays as it is, whoever asked and by which plan.
+/// Cancels a task, or strengthens its cancellation, only if the stop plan's basis is unchanged. A
+/// task that was already cancelled in an equal or stronger mode is unaffected, whatever the basis.
 pub(super) fn as_planned(
     view: &View,
     reason: Option<String>,

@@ -12,7 +12,8 @@ use crate::state::outcome::truncate;
 use crate::state::record::{Key, Phase};
 use crate::state::view::{FollowUp, View};
 
-/// Timers that one commit sets anew: each writes the state of its step and removes a record.
+/// The maximum number of timers that one commit reschedules. Each one writes its step's state and
+/// removes a record.
 const TIMERS_RESUMED_MAX: u32 = 100;
 
 pub(crate) fn pause(
@@ -30,8 +31,8 @@ pub(crate) fn pause(
     Ok(Change::TaskHeld { hold: Hold::new(HoldReason::Paused, message, given.now) }.into())
 }
 
-/// Ends the pauses of the task, whoever or whatever made them. A step whose failure made one
-/// stays held: that is a question of its own.
+/// Ends all pauses of the task, whatever caused them. A step whose failure caused a pause stays
+/// held until it is answered.
 pub(crate) fn resume(view: &View, reason: Option<&str>) -> Result<Decision, DecideError> {
     require_live(view)?;
     let mut holds = view.gate()?.holds;
@@ -48,7 +49,7 @@ pub(crate) fn resume(view: &View, reason: Option<&str>) -> Result<Decision, Deci
     Ok(std::iter::once(answered).chain(released).collect::<Vec<_>>().into())
 }
 
-/// Sets timers anew that came due in a pause, as many as one commit takes.
+/// Reschedules one batch of the timers that came due during a pause.
 pub(crate) fn resume_timers(view: &View) -> Result<Decision, DecideError> {
     let header = view.header()?;
     if header_follow_up(header) != Some(FollowUp::ResumeTimers) {
@@ -58,7 +59,7 @@ pub(crate) fn resume_timers(view: &View) -> Result<Decision, DecideError> {
     let numbers = left + 1..=header.suspended_timers;
     view.require(numbers.clone().map(Key::SuspendedTimer))?;
     for number in numbers {
-        // A step that is claimed by now waits in no queue any more.
+        // A step that has since been claimed no longer has a queue timeout.
         view.require(view.names(&Key::SuspendedTimer(number))?.iter().cloned().map(Key::Claim))?;
     }
     Ok(Change::TimersResumed { left }.into())
@@ -68,7 +69,7 @@ fn truncate_reason(text: &str) -> String {
     truncate(text, stop::NOTE_BYTES_MAX)
 }
 
-/// Refuses what is ending: it cannot be kept from its end.
+/// Rejects a task that is ending or has ended.
 pub(crate) fn require_live(view: &View) -> Result<(), DecideError> {
     view.require([Key::Header, Key::Gate])?;
     let header = view.header()?;

@@ -17,16 +17,14 @@ use crate::state::record::{Key, Phase, Record, StepGroup, StepStatus};
 use crate::state::view::View;
 use crate::time::Time;
 
-/// What is to be otherwise; what is not named stays.
+/// The changes to make. Omitted fields are unchanged.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct AmendRequest {
-    /// The goal.
     pub goal: Option<String>,
-    /// When the plan's `deadline` strikes; without one in the plan, the task is paused then.
+    /// The new deadline. If the plan has no `deadline` action, the task is paused at that time.
     pub deadline_at: Option<Time>,
-    /// Whole inputs, without templates, by step.
+    /// Complete replacement inputs by step. Templates in them are not evaluated.
     pub inputs: BTreeMap<StepId, Value>,
-    /// In the asker's words.
     pub reason: Option<String>,
 }
 

@@ -8,8 +8,8 @@ use crate::state::outcome::truncate;
 use crate::state::record::{Key, Phase};
 use crate::state::view::View;
 
-/// `from` is who owned the task when the asker was found to have the right: if somebody else
-/// owns it by now, that right is gone.
+/// `from` is the owner at the time when the caller was authorized. If the owner has changed since,
+/// that authorization no longer holds.
 pub(crate) fn decide(
     view: &View,
     from: &Principal,
@@ -24,7 +24,7 @@ pub(crate) fn decide(
     }
     match header.phase {
         Phase::Main | Phase::Closing { .. } | Phase::Undoing { .. } | Phase::Finally { .. } => {}
-        // Nothing waits for its owner any more, and what has ended stays as it is.
+        // An ended task is immutable, and nothing in it waits for its owner.
         Phase::Ended { .. } => return Err(CommandRejection::TaskEnded(header.state).into()),
     }
     if owner != *from {

@@ -20,53 +20,51 @@ use crate::state::superseded::Superseded;
 use crate::state::view::View;
 use crate::time::{Span, Time};
 
-/// Steps without needs that one commit opens: each becomes ready with a few records. A plan of no
-/// more steps keeps no list of those: it would say what the definitions say.
+/// The number of root steps that one commit opens, at a few records each. A plan with at most this
+/// many steps stores no list of roots, since the definitions suffice.
 pub const ROOTS_CHUNK: usize = 50;
 
-/// A plan that was read and checked, with what comes with it.
+/// A parsed and validated plan, with the context of its submission.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Submission {
-    /// The plan, free of faults.
     pub plan: Plan,
     /// Digest of the submitted body.
     pub sha256: String,
-    /// The plan file's folder.
+    /// The directory of the plan file.
     pub plan_dir: Option<String>,
-    /// Who submits.
     pub submitted_by: Principal,
-    /// What stands above the task, if a step of another one runs it.
+    /// The link to the task's ancestors, if it is a child task.
     pub parent: Option<ParentLink>,
-    /// The key it came under, from wherever.
+    /// The idempotency key, whether it came from the plan or the request.
     pub idempotency_key: Option<String>,
-    /// What the submitter may not go beyond.
+    /// The submitter's ceiling.
     pub ceiling: Ceiling,
-    /// How long an ended task is kept if the plan does not say.
+    /// How long the ended task is kept, unless the plan sets `retention`.
     pub retention: Span,
-    /// Steps whose `with` or `if` holds templates or an expression.
+    /// Steps whose `with` or `if` contains templates or an expression.
     pub templated: BTreeSet<StepId>,
-    /// For each step with an `if`: the steps that it names.
+    /// For each step with an `if`, the steps that the condition refers to.
     pub named_in_if: BTreeMap<StepId, BTreeSet<StepId>>,
     /// W3C trace context.
     pub traceparent: Option<String>,
-    /// What it takes over from another task.
+    /// The state that it inherits from another task.
     pub inherited: Option<Box<Inheritance>>,
-    /// Messages that are promised with the task's creation, by their ids within the task.
+    /// Outbox messages to store with the task's creation, by their IDs within the task.
     pub outgoing: BTreeMap<String, Value>,
     /// The queue to which the task's result is published.
     pub result_to: Option<ResultQueue>,
-    /// True if its records but those of [`is_written_at_creation`] were written before, since they
-    /// are too many for one commit.
+    /// True if the records are too many for one commit, so all except those of
+    /// [`is_written_at_creation`] were written in advance.
     pub prewritten: bool,
 }
 
-/// True for the few payloads that the creating commit always carries: the entries of lists
-/// and the outbox follow from them, and neither may speak of a task that is not there.
+/// Returns true for the payloads that are never prewritten. List and outbox entries derive from
+/// them, and must not refer to a task that does not exist yet.
 pub fn is_written_at_creation(key: &Key) -> bool {
     matches!(key, Key::Meta | Key::Outgoing(_))
 }
 
-/// Makes the record that claims a large task's place before it is created, for one body.
+/// Builds the record that reserves a large task's ID for one body while its records are prewritten.
 pub fn prewrite_record(sha256: &str, at: Time) -> serde_json::Value {
     serde_json::json!({ "sha256": sha256, "at": at })
 }
@@ -89,7 +87,7 @@ pub(crate) fn decide(
             _ => false,
         };
         if !own {
-            // Another body under the same key has taken the place since.
+            // A different body with the same idempotency key has since reserved the ID.
             return Err(CommandRejection::IdempotencyKeyReused(view.task().clone()).into());
         }
     }
@@ -114,7 +112,7 @@ pub(crate) fn decide(
     let mut changes = vec![Change::TaskSubmitted {
         kind: plan.kind.clone(),
         owner: plan.owner.clone().unwrap_or_else(|| submission.submitted_by.clone()),
-        steps: u32::try_from(plan.steps.len()).expect("fewer than the limit of steps"),
+        steps: u32::try_from(plan.steps.len()).expect("the step count is limited"),
         plan_sha256: submission.sha256.clone(),
         records_sha256,
     }];
@@ -130,8 +128,7 @@ fn inherited_work(submission: &Submission) -> Option<&Superseded> {
     submission.inherited.as_ref()?.superseded()
 }
 
-/// Refuses a child of a task that is ending or held, or that stands below one: nothing new starts
-/// there.
+/// Rejects a child task if one of its ancestors is ending or held.
 fn require_open_parents(view: &View, submission: &Submission) -> Result<(), DecideError> {
     let Some(parent) = &submission.parent else { return Ok(()) };
     view.require(parent.ancestors.iter().cloned().map(Key::AncestorGate))?;
@@ -149,7 +146,7 @@ fn require_open_parents(view: &View, submission: &Submission) -> Result<(), Deci
     Ok(())
 }
 
-/// Gives the digest of the body if another one may come under the same key.
+/// Returns the body's digest if there is an idempotency key, to detect reuse with another body.
 fn keyed_sha256(submission: &Submission) -> Option<String> {
     submission.idempotency_key.as_ref().map(|_| submission.sha256.clone())
 }
@@ -194,7 +191,8 @@ fn meta(submission: &Submission, given: &DecisionContext) -> Meta {
     }
 }
 
-/// Whoever is asked can see what it is about.
+/// Returns the task's viewers, including the approvers of its steps, who must see what they
+/// approve.
 fn viewers(plan: &Plan) -> Vec<Principal> {
     let mut viewers = plan.viewers.clone();
     for asked in plan.steps.iter().filter_map(StepPlan::ask).flat_map(|ask| ask.people()) {
@@ -260,7 +258,7 @@ fn definitions(submission: &Submission) -> Vec<(Key, Record)> {
     records
 }
 
-/// Gives a definition's records: itself, its needs, its further dependents.
+/// Returns a step's records: its definition, its needs and any dependents that do not fit inline.
 pub(crate) fn definition_records(
     mut definition: Definition,
     needs: &[StepId],
@@ -281,7 +279,7 @@ pub(crate) fn definition_records(
     records
 }
 
-/// With `redo`: the steps of a new round and how many needs of each lie within it.
+/// Returns the steps that a `redo` reruns, each with the number of its needs among them.
 pub(crate) fn redo_set(steps: &[StepPlan], step: &StepPlan) -> Vec<(StepId, u32)> {
     let Some(OnFailure::Redo { step: from, .. }) = &step.on_failure else {
         return Vec::new();
@@ -301,5 +299,5 @@ pub(crate) fn redo_set(steps: &[StepPlan], step: &StepPlan) -> Vec<(StepId, u32)
 }
 
 fn count(number: usize) -> u32 {
-    u32::try_from(number).expect("fewer than the limit of steps")
+    u32::try_from(number).expect("the step count is limited")
 }

@@ -44,7 +44,7 @@ pub(crate) fn decide(
     Ok(decision)
 }
 
-/// Says that effects keep a task from completing, and what ends that.
+/// Formats the message for uncertain effects that prevent completion, and how to resolve them.
 pub(crate) fn unresolved_message(count: u32) -> String {
     format!(
         "{count} side effect(s) are uncertain; list them with `standfast effects`, then answer \
@@ -52,7 +52,7 @@ pub(crate) fn unresolved_message(count: u32) -> String {
     )
 }
 
-/// Begins the `finally` steps, or ends the task if it has none left.
+/// Starts the `finally` steps, or ends the task if none is left.
 pub(crate) fn finish(
     view: &View,
     ending: TaskOutcome,

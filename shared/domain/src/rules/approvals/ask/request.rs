@@ -18,15 +18,15 @@ use crate::state::record::{
 };
 use crate::state::view::View;
 
-/// What evaluating the templates of a question gave.
+/// The evaluated templates of an approval request.
 pub(crate) struct ResolvedAsk<'a> {
     pub with: Option<&'a Value>,
     pub check: Option<&'a Value>,
     pub card: Option<&'a Value>,
 }
 
-/// Writes down all that a person is asked about: what its digest is of. Anybody can compute that:
-/// SHA-256 of the canonical form (RFC 8785).
+/// Builds the JSON that an approval request's digest covers. Clients can recompute the digest as
+/// the SHA-256 of its canonical form (RFC 8785).
 pub fn question(
     (definition, ask): (&Definition, &AskState),
     input: &Value,
