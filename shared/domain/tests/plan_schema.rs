@@ -1,4 +1,4 @@
-//! The published schema: it is current, and it agrees with the reader.
+//! Checks that the published schema is current and agrees with the parser.
 
 #![expect(
     clippy::disallowed_methods,
@@ -20,10 +20,10 @@ fn published() -> PathBuf {
 fn validator() -> jsonschema::Validator {
     let schema = plan_schema();
     jsonschema::meta::validate(&schema).expect("the schema follows its own meta-schema");
-    jsonschema::draft202012::new(&schema).expect("the schema is one")
+    jsonschema::draft202012::new(&schema).expect("a valid schema")
 }
 
-/// The design's example, without what this version does not have.
+/// A realistic plan that uses the main features.
 fn example() -> Value {
     json!({
         "kind": "release-notes",
@@ -82,7 +82,7 @@ fn example() -> Value {
 #[test]
 fn the_published_schema_is_current() {
     let mut schema = plan_schema();
-    // Or the order of keys follows from what else is built in the same workspace.
+    // Otherwise the key order depends on the features that other workspace crates enable.
     schema.sort_all_objects();
     let mut current = serde_json::to_string_pretty(&schema).expect("a schema is JSON");
     current.push('\n');
@@ -114,7 +114,7 @@ fn the_schemas_own_example_is_accepted_by_both() {
 }
 
 #[test]
-fn what_a_schema_can_see_is_refused_by_both() {
+fn schema_violations_are_also_rejected_by_the_parser() {
     let validator = validator();
     for (pointer, value) in [
         ("/kind", json!("a b")),
@@ -175,11 +175,11 @@ fn what_a_schema_can_see_is_refused_by_both() {
     ] {
         let mut plan = example();
         let (parent, field) = pointer.rsplit_once('/').expect("a pointer has a slash");
-        match plan.pointer_mut(parent).expect("the example has the place") {
+        match plan.pointer_mut(parent).expect("the path exists in the example") {
             Value::Array(items) => items[field.parse::<usize>().expect("a number")] = value.clone(),
             object => object[field] = value.clone(),
         }
-        assert!(!read(&plan).faults.is_empty(), "the reader takes {value} at {pointer}");
-        assert!(!validator.is_valid(&plan), "the schema takes {value} at {pointer}");
+        assert!(!read(&plan).faults.is_empty(), "the parser accepts {value} at {pointer}");
+        assert!(!validator.is_valid(&plan), "the schema accepts {value} at {pointer}");
     }
 }

@@ -10,49 +10,50 @@ use super::values;
 use crate::ids::Principal;
 use crate::time::Span;
 
-/// People that one approval may need: more is a poll.
+/// The largest quorum of an approval request. Anything larger would be a poll.
 pub const QUORUM_MAX: u32 = 20;
 /// The shortest time between two reminders.
 const REMIND_MIN: Span = Span::from_secs(1);
-/// Pieces of evidence that a person is shown.
+/// The maximum number of evidence items in a request.
 pub const EVIDENCE_MAX: usize = 20;
 
-/// Whom a step asks, what it tells them, and what happens if nobody answers.
+/// The settings of an approval request, input request or signal wait.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AskPlan {
-    /// Who may answer; nobody: the task's approvers, or without any its owner and operators.
+    /// Who may respond. If empty: the task's approvers, or else its owner and operators. Signal
+    /// waits never default to the approvers.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub by: Vec<Principal>,
-    /// How many must approve.
+    /// The number of approvals required.
     pub quorum: u32,
-    /// True if the task's owner may not answer.
+    /// Whether the task's owner is barred from responding.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub without_owner: bool,
-    /// True if it is a signal that is waited for, from a program.
+    /// Whether the step waits for a signal from a program.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_signal: bool,
-    /// True if `standfast run --yes` may approve it without asking.
+    /// Whether `standfast run --yes` may approve the request without prompting.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub unattended: bool,
-    /// How often whoever is asked is reminded.
+    /// The interval between reminders.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub remind: Option<Span>,
-    /// How long it waits; `None`: until somebody answers.
+    /// How long the request stays open. `None`: indefinitely.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires: Option<Span>,
-    /// What happens then.
     #[serde(skip_serializing_if = "OnExpiry::is_usual")]
     pub on_expiry: OnExpiry,
-    /// What is said of it, with templates: the fields of [`CARD_FIELDS`] that the author gave.
+    /// The request's description: an object with the [`CARD_FIELDS`] that the plan sets. May
+    /// contain templates.
     #[serde(skip_serializing_if = "is_empty")]
     pub card: Value,
 }
 
-/// What a person is told in the author's words.
+/// The plan fields that describe a request to its approvers.
 pub const CARD_FIELDS: [&str; 5] = ["says", "scope", "evidence", "uncertain", "consequences"];
 
-/// What happens when nobody has answered in time.
+/// The action when a request expires.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OnExpiry {
@@ -61,17 +62,18 @@ pub enum OnExpiry {
     Fail,
     /// The step is skipped.
     Skip,
-    /// Somebody else is asked, for as long again; then the step fails.
+    /// The request passes to this principal with the same time limit. If it expires again, the step
+    /// fails.
     Escalate(Principal),
 }
 
 impl OnExpiry {
-    /// True if nothing else was asked for.
+    /// Returns true for the default, `fail`.
     pub fn is_usual(&self) -> bool {
         *self == Self::Fail
     }
 
-    /// Gives the word used everywhere.
+    /// Returns the action's name as written in a plan.
     pub fn as_str(&self) -> &'static str {
         match self {
             Self::Fail => "fail",
@@ -102,7 +104,7 @@ impl Default for AskPlan {
 }
 
 impl AskPlan {
-    /// Names everybody whom it may ask.
+    /// Returns the principals in `by` and the escalation target.
     pub fn people(&self) -> impl Iterator<Item = &Principal> {
         let escalated = match &self.on_expiry {
             OnExpiry::Escalate(to) => Some(to),
@@ -112,7 +114,7 @@ impl AskPlan {
     }
 }
 
-/// Reads whom a step asks; `shape` says which other fields may stand beside.
+/// Parses a request's settings. `shape` lists the fields that the object may have.
 pub(super) fn read(
     value: &Value,
     at: String,
@@ -164,7 +166,7 @@ fn on_expiry(fields: &ObjectFields<'_>, faults: &mut FaultCollector) -> Option<O
     })
 }
 
-/// Keeps what the author says, as it stands: templates are resolved when somebody is asked.
+/// Collects the descriptive fields verbatim. Their templates are evaluated when the request opens.
 fn card(fields: &ObjectFields<'_>, faults: &mut FaultCollector) -> Value {
     let mut card = Map::new();
     for name in ["says", "scope", "uncertain"] {

@@ -13,13 +13,12 @@ use crate::time::{Span, Time};
 
 /// The shortest interval of a schedule.
 const INTERVAL_MIN: Span = Span::from_secs(1);
-/// Bytes of an exchange's name and of a binding key in AMQP 0-9-1.
+/// The maximum length of an exchange name or binding key in AMQP 0-9-1.
 const AMQP_NAME_BYTES_MAX: usize = 255;
 
 /// An event trigger as its author defined it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TriggerSpec {
-    /// The exchange.
     pub exchange: String,
     /// The binding key.
     pub routing_key: String,
@@ -27,7 +26,7 @@ pub struct TriggerSpec {
     pub filter: Option<String>,
     /// The template of the deduplication key. `None`: the message ID.
     pub key: Option<String>,
-    /// What it starts.
+    /// The task to start.
     pub target: Target,
 }
 

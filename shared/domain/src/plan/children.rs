@@ -11,31 +11,28 @@ use super::grammar::{QUORUM, TASK};
 use super::{Fault, Plan, StepPlan, Uses, read, values};
 use crate::ids::StepId;
 
-/// Tasks between a root and its deepest descendant: a claim looks at the gate of each above it.
+/// The maximum depth of a task tree below its root. A claim checks the gate of every ancestor.
 pub const TREE_DEPTH_MAX: usize = 8;
-/// Children of a task.
+/// The maximum number of children of a task.
 pub const CHILDREN_MAX: u32 = 100_000;
-/// What begins a template; the engine resolves it when the step is released.
+/// The opening delimiter of a template. The engine evaluates templates when the step is released.
 const TEMPLATE: &str = "${{";
 
-/// What a step that runs tasks says of them.
+/// The settings of a `task` step.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ChildrenPlan {
-    /// What each child runs.
+    /// The plan of each child task.
     pub plan: Plan,
-    /// How many must complete for the step to succeed.
     #[serde(default)]
     pub join: Join,
-    /// What follows when one does not complete.
     pub on_child_failure: OnChildFailure,
-    /// What becomes of those that are open when their parent is stopped or fails.
     #[serde(default, skip_serializing_if = "OnStop::is_usual")]
     pub on_stop: OnStop,
-    /// Steps of the plan whose `with` or `if` holds templates or an expression. The engine finds
-    /// them when it checks the plan.
+    /// The child plan's steps that have an `if` or contain templates. The engine fills this in when
+    /// it validates the plan.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub templated: BTreeSet<StepId>,
-    /// For each of its steps with an `if`: the steps that it names.
+    /// For each step of the child plan with an `if`, the steps that the condition references.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub named_in_if: BTreeMap<StepId, BTreeSet<StepId>>,
 }
@@ -44,53 +41,53 @@ pub struct ChildrenPlan {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Join {
-    /// All.
+    /// Every child must complete.
     #[default]
     All,
-    /// One. The others are stopped then.
+    /// One child must complete. The rest are then cancelled.
     Any,
-    /// So many. The others are stopped then.
+    /// This many children must complete. The rest are then cancelled.
     Quorum(u32),
-    /// None: the step goes on once all have ended, however they did.
+    /// The step succeeds once all children have ended, whatever their outcomes.
     Settled,
-    /// None: the step goes on once all are started. They are tasks of their own.
+    /// The step succeeds once all children have started. They run as independent tasks.
     None,
 }
 
-/// What follows when a child does not complete.
+/// The action when a child task fails or is cancelled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OnChildFailure {
-    /// The step fails at once; no more children start, and those that run go on.
+    /// The step fails immediately. No more children start, and running ones continue.
     Fail,
-    /// The others go on. The step fails once too few can complete and all have ended.
+    /// The other children continue. If too few complete, the step fails once all have ended.
     Continue,
-    /// The step fails at once, and the others are stopped.
+    /// The step fails immediately, and the other children are cancelled.
     StopSiblings,
 }
 
-/// What becomes of children that are open when their parent is stopped or fails.
+/// What happens to unfinished children when their parent fails or is cancelled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OnStop {
-    /// They are stopped with it.
+    /// They are cancelled.
     #[default]
     Stop,
-    /// Those that run go on, and the parent ends after them.
+    /// Running children continue, and the parent ends after them.
     Wait,
-    /// Those that run go on as tasks of their own.
+    /// Running children continue as independent tasks.
     Detach,
 }
 
 impl OnStop {
-    /// True if nothing else was asked for.
+    /// Returns true for the default, `stop`.
     pub fn is_usual(&self) -> bool {
         *self == Self::Stop
     }
 }
 
 impl Join {
-    /// Gives how many of `total` must complete.
+    /// Returns how many of `total` children must complete.
     pub fn needed(self, total: u32) -> u32 {
         match self {
             Self::All => total,
@@ -100,8 +97,8 @@ impl Join {
         }
     }
 
-    /// What a child's failure does unless the plan says otherwise: where all must complete the step
-    /// fails, else the others may still do.
+    /// Returns the default `on_child_failure`. Unless all children must complete, the others can
+    /// still satisfy the join after one fails.
     fn usual_failure_policy(self) -> OnChildFailure {
         match self {
             Self::All => OnChildFailure::Fail,
@@ -111,14 +108,14 @@ impl Join {
 }
 
 impl Plan {
-    /// Counts the levels of tasks that this plan's own tasks may start below them.
+    /// Returns the depth of the plan's descendants, excluding those started with `join: none`.
     pub fn levels_below(&self) -> usize {
         let awaited = self.steps.iter().filter_map(|step| step.uses.children());
         let awaited = awaited.filter(|children| children.join != Join::None);
         awaited.map(|children| 1 + children.plan.levels_below()).max().unwrap_or(0)
     }
 
-    /// Gives this plan and all that its steps run, each with the pointer to it.
+    /// Returns this plan and all nested child plans, with their JSON Pointers.
     pub fn with_nested(&self) -> Vec<(String, &Plan)> {
         let mut plans = vec![(String::new(), self)];
         plans.extend(nested_plans(&self.steps, "/steps"));
@@ -126,8 +123,8 @@ impl Plan {
     }
 }
 
-/// Gives the plans that steps run, and those within them, each with the pointer to it; `base` is
-/// where the steps stand.
+/// Returns the child plans of `steps`, recursively, with their JSON Pointers. `base` is the pointer
+/// to `steps`.
 pub fn nested_plans<'a>(steps: &'a [StepPlan], base: &str) -> Vec<(String, &'a Plan)> {
     let mut plans = Vec::new();
     for (n, step) in steps.iter().enumerate() {
@@ -141,7 +138,7 @@ pub fn nested_plans<'a>(steps: &'a [StepPlan], base: &str) -> Vec<(String, &'a P
     plans
 }
 
-/// Gives these steps and those of all plans that they run, each list with the pointer to it.
+/// Returns `steps` and the step lists of all nested child plans, with their JSON Pointers.
 pub fn nested_steps<'a>(steps: &'a [StepPlan], base: &str) -> Vec<(&'a [StepPlan], String)> {
     let mut lists = vec![(steps, base.to_owned())];
     for (at, plan) in nested_plans(steps, base) {
@@ -151,8 +148,8 @@ pub fn nested_steps<'a>(steps: &'a [StepPlan], base: &str) -> Vec<(&'a [StepPlan
     lists
 }
 
-/// Reads what a step says of the tasks that it runs. Gives the rest of its `with` besides: what
-/// the step itself resolves.
+/// Parses a `task` step. Also returns the `each` and `input` of its `with`, which are evaluated in
+/// the parent task.
 pub(super) fn read(step: &ObjectFields<'_>, faults: &mut FaultCollector) -> (ChildrenPlan, Value) {
     let none = Value::Object(Map::new());
     let with = step.value("with").unwrap_or(&none);
@@ -252,17 +249,17 @@ fn join(step: &ObjectFields<'_>, faults: &mut FaultCollector) -> Option<Join> {
     })
 }
 
-/// The resolved `with` of a step that runs tasks.
+/// The evaluated `with` of a `task` step.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ChildrenInput {
-    /// What each child has as its `input`, besides what its plan gives.
+    /// Values merged into the `input` of each child's plan.
     pub input: Map<String, Value>,
-    /// The items, one for each child; `None`: there is one child, without an item.
+    /// One item per child. `None`: a single child without an item.
     pub items: Option<Vec<Value>>,
 }
 
 impl ChildrenInput {
-    /// Reads a `with` whose templates are resolved. The pointer of a fault is within it.
+    /// Parses an evaluated `with`. An error's pointer is relative to `with`.
     pub fn read(with: &Value) -> Result<Self, Fault> {
         let fault = |name: &str, expected: &str, value: &Value| Fault {
             pointer: format!("/{name}"),
@@ -281,7 +278,7 @@ impl ChildrenInput {
         Ok(Self { input, items })
     }
 
-    /// Gives the fault of a `with` whose templates may not be resolved yet, if it has one.
+    /// Validates a `with` before evaluation, skipping the fields that are templates.
     pub fn fault(with: &Value) -> Option<Fault> {
         let mut resolved = with.clone();
         if let Value::Object(fields) = &mut resolved {
@@ -290,7 +287,7 @@ impl ChildrenInput {
         Self::read(&resolved).err()
     }
 
-    /// Counts the children.
+    /// Returns the number of child tasks.
     pub fn count(&self) -> usize {
         self.items.as_ref().map_or(1, Vec::len)
     }

@@ -1,13 +1,13 @@
 //! Templates in the `says` and `target` of a declared side effect.
 //!
-//! They are evaluated once, when the step is released, and stored in the step's card record.
+//! They are evaluated once, when the step is released, and stored in the step's `card` record.
 
 use serde_json::Value;
 
 use super::values::WORDS_BYTES_MAX;
 use super::{EffectClass, EffectPlan, StepPlan};
 
-/// The field of a stored card that holds the evaluated `says` and `target`.
+/// The field of the `card` record that holds the evaluated `says` and `target`.
 pub const CARD_EFFECT: &str = "effect";
 
 /// Describes a side effect to approvers and operators.
@@ -45,7 +45,7 @@ impl EffectPlan {
         self.templated.then(|| fields.collect())
     }
 
-    /// Returns the evaluated labels from the step's stored card, or else those in the plan.
+    /// Returns the evaluated labels from the step's `card` record, or else those in the plan.
     pub fn labels(&self, card: &Value) -> EffectLabels {
         let label = |name: &str, planned: &Option<String>| match card[CARD_EFFECT].get(name) {
             Some(Value::String(text)) => Some(text.clone()),

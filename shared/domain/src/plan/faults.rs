@@ -7,14 +7,14 @@ use serde_json::Value;
 use super::Fault;
 use crate::text::excerpt;
 
-/// Bytes of all faults of one body together: as much as a plan may have itself, so that an
-/// answer never grows far beyond what was asked. What is left out is counted.
+/// The maximum total size of the errors for one request body. It equals the plan size limit, so
+/// that a response is never much larger than its request. Further errors are only counted.
 pub const FAULT_TEXT_BYTES_MAX: usize = 1024 * 1024;
-/// Names that one reading compares to find what was meant: enough for twenty unknown names in
-/// the largest plan, few enough that a hostile one costs nothing that is felt.
+/// The maximum number of name comparisons for "did you mean" suggestions in one parse. It allows
+/// twenty unknown names in the largest plan, and keeps a hostile plan cheap.
 const COMPARISONS_MAX: usize = 200_000;
 
-/// Gives the pointer of `token` within `pointer`, escaped by RFC 6901.
+/// Returns `pointer` extended by `token`, escaped as in RFC 6901.
 pub fn join(pointer: &str, token: &str) -> String {
     let mut joined = String::with_capacity(pointer.len() + token.len() + 1);
     joined.push_str(pointer);
@@ -34,11 +34,11 @@ pub(crate) fn push_token(pointer: &mut String, token: &str) {
     }
 }
 
-/// Starts the failure message of an attempt that tried to add steps with faults.
+/// The start of the failure message of an attempt that tried to add invalid steps.
 const ADDED_STEPS_PREFIX: &str = "`then` has ";
 
-/// Writes the faults of added steps as the failure message of their attempt: one line each, after
-/// a first line with their number. [`added_step_faults`] reads them back.
+/// Formats the errors in added steps as their attempt's failure message: a line with the count,
+/// then one line per error. [`added_step_faults`] is the inverse.
 pub fn added_steps_message(faults: &[Fault]) -> String {
     let (count, end) = (faults.len(), if faults.len() == 1 { "" } else { "s" });
     let mut message = format!("{ADDED_STEPS_PREFIX}{count} error{end}:");
@@ -48,15 +48,15 @@ pub fn added_steps_message(faults: &[Fault]) -> String {
     message
 }
 
-/// Reads the faults that [`added_steps_message`] has written into a failure message, as far as it
-/// was not cut. Any other message has none.
+/// Parses the errors in a message from [`added_steps_message`], up to where it was truncated.
+/// Returns an empty list for any other message.
 pub fn added_step_faults(message: &str) -> Vec<Fault> {
     let lines = message.strip_prefix(ADDED_STEPS_PREFIX).unwrap_or_default().split('\n').skip(1);
     let faults = lines.filter_map(|line| line.split_once(": "));
     faults.map(|(pointer, why)| Fault { pointer: pointer.into(), message: why.into() }).collect()
 }
 
-/// Sorts by place, numbers by value: `/steps/2` comes before `/steps/10`.
+/// Sorts errors by path, comparing indexes numerically: `/steps/2` comes before `/steps/10`.
 pub fn sort(faults: &mut [Fault]) {
     faults.sort_by(|a, b| {
         pointer_order(&a.pointer, &b.pointer).then_with(|| a.message.cmp(&b.message))
@@ -69,7 +69,7 @@ fn pointer_order(a: &str, b: &str) -> Ordering {
     a.split('/').map(key).cmp(b.split('/').map(key))
 }
 
-/// Gathers the faults of one body.
+/// Collects the errors in one request body.
 #[derive(Debug)]
 pub(crate) struct FaultCollector {
     list: Vec<Fault>,
@@ -79,12 +79,11 @@ pub(crate) struct FaultCollector {
 }
 
 impl FaultCollector {
-    /// Makes an empty list.
     pub(crate) fn new() -> Self {
         Self { list: Vec::new(), text_bytes: 0, left_out: 0, comparisons_left: COMPARISONS_MAX }
     }
 
-    /// Adds a fault, or only counts it once [`FAULT_TEXT_BYTES_MAX`] is reached.
+    /// Adds an error, or only counts it once [`FAULT_TEXT_BYTES_MAX`] is reached.
     pub(crate) fn push(&mut self, pointer: impl Into<String>, message: impl Into<String>) {
         let (pointer, message) = (pointer.into(), message.into());
         let bytes = pointer.len() + message.len();
@@ -96,7 +95,7 @@ impl FaultCollector {
         self.list.push(Fault { pointer, message });
     }
 
-    /// Gives the faults in the order in which they were found.
+    /// Returns the errors in the order in which they were found.
     pub(crate) fn into_unsorted(mut self) -> Vec<Fault> {
         if self.left_out > 0 {
             let message = format!("{} more errors are not listed", self.left_out);
@@ -105,14 +104,15 @@ impl FaultCollector {
         self.list
     }
 
-    /// Gives the faults sorted by place.
+    /// Returns the errors sorted by path.
     pub(crate) fn into_sorted(self) -> Vec<Fault> {
         let mut list = self.into_unsorted();
         sort(&mut list);
         list
     }
 
-    /// Gives `; did you mean …?` if one of `known` is but a slip away from `word`, else nothing.
+    /// Returns `; did you mean …?` if `word` is within two edits of a `known` name (fewer for short
+    /// words), or else an empty string.
     pub(crate) fn suggest<'a>(
         &mut self,
         word: &str,
@@ -137,7 +137,7 @@ impl FaultCollector {
     }
 }
 
-/// Says what a value is, as the end of "expected …, found …".
+/// Describes a value for the end of "expected …, found …".
 pub(crate) fn found(value: &Value) -> String {
     match value {
         Value::Null => "null".to_owned(),
@@ -153,7 +153,7 @@ pub(crate) fn found(value: &Value) -> String {
     }
 }
 
-/// Quotes a text, shortened and without control characters.
+/// Quotes a string, truncating it and escaping control characters.
 pub(crate) fn quoted(text: &str) -> String {
     if text.is_empty() {
         return "an empty string".to_owned();
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_are_found_again_in_a_message() {
+    fn added_step_errors_round_trip_through_a_message() {
         let fault = |pointer: &str, message: &str| Fault {
             pointer: pointer.to_owned(),
             message: message.to_owned(),
@@ -197,14 +197,14 @@ mod tests {
     }
 
     #[test]
-    fn a_slip_is_recognised_and_another_word_is_not() {
+    fn only_close_misspellings_get_a_suggestion() {
         assert_eq!(meant("nedes", &["id", "needs", "with"]), "; did you mean `needs`?");
         assert_eq!(meant("depends_on", &["id", "needs", "with"]), "");
         assert_eq!(meant("b", &["a"]), "");
     }
 
     #[test]
-    fn what_is_left_out_is_counted() {
+    fn omitted_errors_are_counted() {
         let mut faults = FaultCollector::new();
         for _ in 0..5 {
             faults.push("", "x".repeat(FAULT_TEXT_BYTES_MAX / 2));
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_found_text_is_shortened_and_printable() {
+    fn quoted_strings_are_truncated_and_escaped() {
         assert_eq!(quoted("a\nb"), "`a\\nb`");
         assert_eq!(quoted(&"é".repeat(41)), format!("`{}…`", "é".repeat(40)));
     }

@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 use super::faults::{FaultCollector, found, join, quoted};
 use super::grammar::{EXTENSION_PREFIX, ObjectSpec};
 
-/// An object that is being read; one without fields if there was none.
+/// An object being parsed. If the value was not an object or a shorthand, it has no fields.
 pub(super) struct ObjectFields<'a> {
     map: Option<&'a Map<String, Value>>,
     /// The field that a shorthand sets, and its value.
@@ -14,7 +14,7 @@ pub(super) struct ObjectFields<'a> {
 }
 
 impl<'a> ObjectFields<'a> {
-    /// Opens an object and notes missing and unknown fields.
+    /// Opens an object and reports missing and unknown fields.
     pub(super) fn open(
         value: &'a Value,
         at: String,
@@ -54,12 +54,13 @@ impl<'a> ObjectFields<'a> {
         }
     }
 
-    /// Tells whether there is an object at all.
+    /// Returns true if the value was an object.
     pub(super) fn is_object(&self) -> bool {
         self.map.is_some()
     }
 
-    /// Gives the pointer of one of the object's fields.
+    /// Returns the JSON Pointer of a field. For a shorthand, this is the pointer of the value
+    /// itself.
     pub(super) fn field_pointer(&self, name: &str) -> String {
         match self.shorthand {
             Some(_) => self.pointer.clone(),
@@ -67,12 +68,11 @@ impl<'a> ObjectFields<'a> {
         }
     }
 
-    /// Gives the pointer of the object itself.
+    /// Returns the JSON Pointer of the object.
     pub(super) fn pointer(&self) -> &str {
         &self.pointer
     }
 
-    /// Gives a field's value.
     pub(super) fn value(&self, name: &str) -> Option<&'a Value> {
         match self.shorthand {
             Some((field, value)) => (field == name).then_some(value),
@@ -80,12 +80,12 @@ impl<'a> ObjectFields<'a> {
         }
     }
 
-    /// Tells whether a field is there, right or wrong.
+    /// Returns true if a field is present, even if it is invalid.
     pub(super) fn has(&self, name: &str) -> bool {
         self.value(name).is_some()
     }
 
-    /// Reads one field; what `read` refuses is a fault of that field.
+    /// Parses one field. An error from `read` is reported at the field's pointer.
     pub(super) fn read<T>(
         &self,
         name: &str,
@@ -131,7 +131,7 @@ impl<'a> ObjectFields<'a> {
     }
 }
 
-/// Says why a name is not one of the shape's, if it is not.
+/// Returns an error message if `shape` has no field `name`.
 fn unknown_field(name: &str, shape: &ObjectSpec, faults: &mut FaultCollector) -> Option<String> {
     let known = || shape.fields.iter().map(|field| field.name);
     if name.starts_with(EXTENSION_PREFIX) || known().any(|field| field == name) {

@@ -68,7 +68,6 @@ pub struct TaskFlow {
     /// The default priority of its steps. `None`: 0, or that of its parent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub priority: Option<u8>,
-    /// Its fairness key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fairness: Option<String>,
     /// When its first steps are released.
@@ -77,7 +76,7 @@ pub struct TaskFlow {
     /// How long after that time it is cancelled if no step has started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires: Option<Span>,
-    /// Its singleton or debounce key.
+    /// The singleton or debounce key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub singleton: Option<SingletonKey>,
 }

@@ -13,9 +13,8 @@ use super::schema as form;
 
 /// One field of an object.
 pub(super) struct FieldSpec {
-    /// Its name.
     pub(super) name: &'static str,
-    /// What it means, for its reader and for the schema.
+    /// The field's description in the JSON Schema.
     pub(super) description: &'static str,
     /// The schema of its value.
     pub(super) schema: fn() -> Value,
@@ -23,11 +22,11 @@ pub(super) struct FieldSpec {
 
 /// One kind of object.
 pub(super) struct ObjectSpec {
-    /// What it is, as in "expected a plan, found …".
+    /// The object's name in error messages, as in "expected a plan, found …".
     pub(super) what: &'static str,
-    /// All fields that it may have.
+    /// The allowed fields.
     pub(super) fields: &'static [FieldSpec],
-    /// Those that it must have.
+    /// The names of the required fields.
     pub(super) required: &'static [&'static str],
 }
 
@@ -38,7 +37,7 @@ const fn field(name: &'static str, says: &'static str, form: fn() -> Value) -> F
 /// Fields with this prefix are ignored. They hold YAML anchors and data for other tools.
 pub(super) const EXTENSION_PREFIX: &str = "x-";
 
-/// What a step cannot have that only waits, as no worker runs it.
+/// Fields that are not allowed in a step that no worker runs.
 pub(super) const NOT_OF_WAITS: &[&str] = &[
     "queue",
     "timeout",
@@ -53,7 +52,7 @@ pub(super) const NOT_OF_WAITS: &[&str] = &[
     "priority",
     "workspace",
 ];
-/// What only a step has that runs tasks.
+/// Fields that are only allowed in a `task` step.
 pub(super) const OF_TASKS: &[&str] = &["join", "on_child_failure", "on_stop"];
 
 /// Returns the fields that `args` may have in a step that no worker runs; `None` for a handler.
@@ -151,7 +150,7 @@ pub(super) const PLAN: ObjectSpec = ObjectSpec {
     required: &["kind", "steps"],
 };
 
-/// A plan's `lease`: what the task may do.
+/// A plan's `lease`: the task's budget and permissions.
 pub(super) const LEASE: ObjectSpec = ObjectSpec {
     what: "a lease",
     fields: &[
@@ -338,7 +337,7 @@ pub(super) const TIMEOUT: ObjectSpec = ObjectSpec {
 pub(super) const RETRY: ObjectSpec =
     ObjectSpec { what: "a retry policy", fields: &retry(form::attempts), required: &[] };
 
-/// The fields of `retry`; how many attempts there may be depends on whose it is.
+/// The fields of `retry`. The schema of `max_attempts` differs between steps and undos.
 const fn retry(attempts: fn() -> Value) -> [FieldSpec; 5] {
     [
         field(
@@ -404,7 +403,7 @@ pub(super) const TIMER: ObjectSpec = ObjectSpec {
     required: &[],
 };
 
-/// The `with` of a step that runs tasks.
+/// The `with` of a `task` step.
 pub(super) const TASK: ObjectSpec = ObjectSpec {
     what: "a `task` step's `with`",
     fields: &[

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::StepPlan;
 use crate::ids::StepId;
 
-/// Gives the steps that need each step, in plan order. Every step has an entry; so has a step
-/// that is needed but not among `steps`.
+/// Returns the direct dependents of each step, in plan order. Every step has an entry, as does
+/// every dependency that is not among `steps`.
 pub fn dependents(steps: &[StepPlan]) -> BTreeMap<StepId, Vec<StepId>> {
     let mut map: BTreeMap<StepId, Vec<StepId>> =
         steps.iter().map(|step| (step.id.clone(), Vec::new())).collect();
@@ -20,7 +20,7 @@ pub fn dependents(steps: &[StepPlan]) -> BTreeMap<StepId, Vec<StepId>> {
     map
 }
 
-/// Gives all steps that must be settled before `id`, itself not included.
+/// Returns the transitive dependencies of `id`, excluding `id` itself.
 pub fn upstream(steps: &[StepPlan], id: &StepId) -> BTreeSet<StepId> {
     let net = StepGraph::of(steps.iter());
     let Some(start) = steps.iter().position(|step| step.id == *id) else {
@@ -31,8 +31,8 @@ pub fn upstream(steps: &[StepPlan], id: &StepId) -> BTreeSet<StepId> {
     ids.map(|(_, step)| step.id.clone()).collect()
 }
 
-/// Gives the steps on all paths from `from` down to `to`, both included, in plan order: what a
-/// redo of `from` after a failure of `to` runs again. Empty if `from` is not upstream of `to`.
+/// Returns the steps on all paths from `from` to `to`, inclusive, in plan order. These run again
+/// when a failure of `to` redoes `from`. Empty if `from` is not upstream of `to`.
 pub fn between(steps: &[StepPlan], from: &StepId, to: &StepId) -> Vec<StepId> {
     let net = StepGraph::of(steps.iter());
     let place = |id: &StepId| steps.iter().position(|step| step.id == *id);
@@ -52,8 +52,7 @@ pub fn between(steps: &[StepPlan], from: &StepId, to: &StepId) -> Vec<StepId> {
     ids.map(|(_, step)| step.id.clone()).collect()
 }
 
-/// Marks, in plan order, the steps that no condition keeps from being reached: no step upstream
-/// of them has an `if`.
+/// Returns, for each step in plan order, whether no step upstream of it has an `if`.
 pub fn unconditional(steps: &[StepPlan]) -> Vec<bool> {
     let conditional = steps.iter().enumerate().filter(|(_, step)| step.condition.is_some());
     let conditional = conditional.map(|(index, _)| index).collect();
@@ -61,7 +60,7 @@ pub fn unconditional(steps: &[StepPlan]) -> Vec<bool> {
     behind.into_iter().map(|behind| !behind).collect()
 }
 
-/// Marks all that `edges` lead to from `start`; `start` itself only if a cycle leads back.
+/// Marks the nodes reachable from `start`. `start` itself is marked only if it is on a cycle.
 fn walk(edges: &[Vec<usize>], start: usize) -> Vec<bool> {
     walk_from(edges, vec![start])
 }
@@ -79,14 +78,14 @@ fn walk_from(edges: &[Vec<usize>], mut open: Vec<usize>) -> Vec<bool> {
     reached
 }
 
-/// The graph by numbers: a step is its place in the plan.
+/// The dependency graph, with each step identified by its index in the plan.
 pub(super) struct StepGraph {
-    /// What each step needs; names that are not in the plan are left out.
+    /// The dependencies of each step. Unknown IDs are omitted.
     pub(super) needs: Vec<Vec<usize>>,
 }
 
 impl StepGraph {
-    /// Numbers the steps; of equal ids the first counts.
+    /// Builds the graph. A duplicate ID refers to its first occurrence.
     pub(super) fn of<'a>(steps: impl Iterator<Item = &'a StepPlan> + Clone) -> Self {
         let mut places: BTreeMap<&StepId, usize> = BTreeMap::new();
         for (index, step) in steps.clone().enumerate() {
@@ -108,8 +107,8 @@ impl StepGraph {
         edges
     }
 
-    /// Groups the steps that need each other (Tarjan's strongly connected components), what is
-    /// needed before what needs it. In a plan without cycles every group is a single step.
+    /// Returns the strongly connected components (Tarjan's algorithm), dependencies first. In an
+    /// acyclic plan, every component is a single step.
     pub(super) fn groups(&self) -> Vec<Vec<usize>> {
         const UNSEEN: usize = usize::MAX;
         let count = self.needs.len();
@@ -155,7 +154,7 @@ impl StepGraph {
         groups
     }
 
-    /// Finds one cycle within a group of several steps, beginning with its first in the plan.
+    /// Finds one cycle in a component of several steps, starting at its earliest step in the plan.
     pub(super) fn cycle(&self, group: &[usize]) -> Vec<usize> {
         let members: BTreeSet<usize> = group.iter().copied().collect();
         let mut places: BTreeMap<usize, usize> = BTreeMap::new();
@@ -175,7 +174,7 @@ impl StepGraph {
         path
     }
 
-    /// Computes who is upstream of whom, for all steps that no cycle is upstream of.
+    /// Computes the transitive closure for all steps that have no cycle upstream.
     pub(super) fn reach(&self, groups: &[Vec<usize>]) -> Reachability {
         let count = self.needs.len();
         let words = count.div_ceil(64);
@@ -198,7 +197,7 @@ impl StepGraph {
     }
 }
 
-/// Adds `other` and all of its row to the row of `node`.
+/// Merges the row of `other`, and `other` itself, into the row of `node`.
 fn merge(rows: &mut [u64], words: usize, node: usize, other: usize) {
     for word in 0..words {
         rows[node * words + word] |= rows[other * words + word];
@@ -206,8 +205,8 @@ fn merge(rows: &mut [u64], words: usize, node: usize, other: usize) {
     rows[node * words + other / 64] |= 1 << (other % 64);
 }
 
-/// Who is upstream of whom, as one bit a pair: 25 MB for the largest plan, while it is checked.
-/// Answers for ten thousand redos take no longer than for one.
+/// The transitive closure as two bit matrices, which take 25 MB while the largest plan is
+/// validated. It avoids a graph traversal for each of up to 10,000 redos.
 pub(super) struct Reachability {
     words: usize,
     known: Vec<bool>,
@@ -216,19 +215,20 @@ pub(super) struct Reachability {
 }
 
 impl Reachability {
-    /// Tells whether a step's upstream is known: no cycle is in it.
+    /// Returns true if the closure is valid for `node`, that is, no cycle is upstream of it.
     pub(super) fn knows(&self, node: usize) -> bool {
         self.known[node]
     }
 
-    /// True for a step on a path from `from` down to `to`, these two not counted.
+    /// Returns true if `node` is on a path from `from` to `to`, excluding both ends.
     pub(super) fn is_between(&self, from: usize, node: usize, to: usize) -> bool {
         let has = |row: usize| row * self.words + node / 64;
         let bit = 1 << (node % 64);
         self.up[has(to)] & bit != 0 && self.down[has(from)] & bit != 0
     }
 
-    /// Counts the steps between `from` and `to`, both included; `None`: `from` is not upstream.
+    /// Counts the steps between `from` and `to`, inclusive. Returns `None` if `from` is not
+    /// upstream.
     pub(super) fn between(&self, from: usize, to: usize) -> Option<usize> {
         let row = |node: usize| node * self.words..(node + 1) * self.words;
         let above = &self.up[row(to)];
@@ -245,7 +245,7 @@ mod tests {
     use super::*;
     use crate::plan::read::read_added_steps;
 
-    /// Reads `a b:a c:a,b`: ids and what they need.
+    /// Parses steps written as `ID:NEEDS`, such as `a b:a c:a,b`.
     fn plan(text: &str) -> Vec<StepPlan> {
         let steps = text.split_whitespace().map(|word| {
             let (id, needs) = word.split_once(':').unwrap_or((word, ""));
@@ -260,13 +260,13 @@ mod tests {
     }
 
     fn id(text: &str) -> StepId {
-        StepId::new(text).expect("a test names steps rightly")
+        StepId::new(text).expect("a valid step ID")
     }
 
     const DIAMOND: &str = "a b:a c:a d:b,c e:d x y:x,d";
 
     #[test]
-    fn upstream_is_all_that_must_be_settled_first() {
+    fn upstream_returns_transitive_dependencies() {
         for (step, right) in [("a", ""), ("d", "a b c"), ("y", "a b c d x"), ("none", "")] {
             assert_eq!(names(&upstream(&plan(DIAMOND), &id(step))), right, "{step}");
         }
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_condition_stands_before_all_that_is_downstream() {
+    fn a_condition_makes_downstream_steps_conditional() {
         let mut steps = plan("a b:a c:b d:a");
         assert_eq!(unconditional(&steps), [true; 4]);
         steps[1].condition = Some("true".to_owned());
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bits_agree_with_the_walk() {
+    fn the_transitive_closure_matches_the_traversal() {
         let steps = plan(DIAMOND);
         let net = StepGraph::of(steps.iter());
         let reach = net.reach(&net.groups());
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_come_before_what_needs_them() {
+    fn components_are_ordered_dependencies_first() {
         let net = StepGraph { needs: vec![vec![1], vec![2, 3], vec![1], vec![], vec![0]] };
         assert_eq!(net.groups(), [vec![3], vec![1, 2], vec![0], vec![4]]);
         assert_eq!(net.cycle(&[2, 1]), [1, 2]);

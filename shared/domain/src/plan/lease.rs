@@ -14,14 +14,14 @@ use crate::ids::Meter;
 use crate::plan::{ChildrenPlan, Fault, Join, OnStop, Plan, StepPlan, Uses};
 use crate::state::lease::{Lease, Limit, LimitAction, Patterns, ToolPattern, estimate_advice};
 
-/// Meters of a lease or an estimate: each is looked at for each attempt.
+/// The maximum number of meters in a lease or an estimate. Every attempt checks each of them.
 pub const METERS_MAX: usize = 16;
-/// Patterns of tools of a lease.
+/// The maximum number of patterns in a lease's `tools`, `data` or `standing`.
 pub const TOOLS_MAX: usize = 100;
 /// The maximum size of a data source's name or version: room for a URL or a digest.
 pub const SOURCE_BYTES_MAX: usize = 512;
 
-/// Reads the lease of a plan; and apart from it the classes of effects that somebody must approve.
+/// Parses a plan's lease. Also returns the effect classes that require approval.
 pub(super) fn read(
     plan: &ObjectFields<'_>,
     faults: &mut FaultCollector,
@@ -32,7 +32,7 @@ pub(super) fn read(
     }
 }
 
-/// Reads a lease itself.
+/// Parses a lease object.
 pub(super) fn read_terms(
     value: &Value,
     at: String,
@@ -112,7 +112,7 @@ fn classes(
     classes.into_iter().map(|(_, class)| class).collect()
 }
 
-/// Walks an object whose fields are meters.
+/// Parses an object that is keyed by meter.
 fn meters<T>(
     fields: &ObjectFields<'_>,
     name: &str,
@@ -193,7 +193,7 @@ fn amount(value: &Value, whole: bool) -> Result<u64, String> {
     })
 }
 
-/// Reads what a step says of its cost: what one attempt is expected to cost at most.
+/// Parses a step's `cost.estimate`: the maximum expected cost of one attempt.
 pub(super) fn estimate(
     step: &ObjectFields<'_>,
     faults: &mut FaultCollector,
@@ -211,7 +211,7 @@ pub(super) fn estimate(
 }
 
 impl Lease {
-    /// Says what a step would do that is not allowed, if anything.
+    /// Describes the handler, queue or effect class of `step` that the lease forbids, if any.
     pub fn violation(&self, step: &StepPlan) -> Option<String> {
         let Uses::Handler(handler) = &step.uses else { return None };
         if let Some(tools) = &self.tools {
@@ -230,7 +230,7 @@ impl Lease {
         self.data.as_ref().is_none_or(|data| data.covers(name))
     }
 
-    /// Adds just what a step needs.
+    /// Widens the lease just enough to allow `step`.
     pub fn allow(&mut self, step: &StepPlan) {
         if let (Uses::Handler(handler), Some(tools)) = (&step.uses, &mut self.tools) {
             tools.add(handler, &step.queue);
@@ -240,7 +240,8 @@ impl Lease {
         }
     }
 
-    /// Returns a limited meter of which a step reserves all that is left, for lack of an estimate.
+    /// Returns a limited meter for which `step` has no estimate. Such a step reserves the meter's
+    /// whole remaining budget.
     pub fn unestimated_meter(&self, step: &StepPlan) -> Option<&Meter> {
         let mut limited = self.limits.iter().filter(|(_, it)| it.limit.or(it.ask).is_some());
         let is_missing = |it: &Meter| !is_counted(it.as_str()) && !step.estimate.contains_key(it);

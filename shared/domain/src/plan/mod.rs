@@ -49,56 +49,54 @@ pub use children::nested_plans;
 pub use children::nested_steps;
 pub use effect::{CARD_EFFECT, EffectLabels};
 
-/// Handlers that run programs and send requests: what those cost, only their steps know.
+/// Handlers that are assumed to cost nothing. Only a step can know the cost of the program or
+/// request that they run.
 const FREE_HANDLERS: [&str; 2] = ["exec", "http"];
 
-/// One fault of a plan or another body, found before anything was stored.
+/// A validation error in a plan or another request body, found before anything is stored.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Fault {
-    /// Where, as a JSON Pointer (RFC 6901); empty for the whole body.
+    /// The error's location as a JSON Pointer (RFC 6901). Empty for the whole body.
     pub pointer: String,
     /// What is wrong and what was expected.
     pub message: String,
 }
 
-/// A task's plan. It is stored whole only within a step that runs tasks by it.
+/// A task's plan. It is stored as a whole only when it is the child plan of a `task` step.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Plan {
-    /// What the task is for.
     pub kind: TaskKind,
-    /// The goal in the author's words.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub goal: String,
     /// Values that templates read as `input`; always an object.
     pub input: Value,
-    /// Who owns the task; `None`: who submits it, or the parent's owner.
+    /// `None`: the submitter, or the parent task's owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<Principal>,
-    /// Who may see it.
+    /// Principals who can view the task.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub viewers: Vec<Principal>,
-    /// Who may act on it besides the owner.
+    /// Principals who can control the task, in addition to its owner.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub operators: Vec<Principal>,
-    /// Who decides its approvals.
+    /// The default approvers for the task's approval requests.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub approvers: Vec<Principal>,
-    /// Names and values to filter by.
+    /// Key-value pairs for filtering tasks.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
-    /// The author's key: the same key and body give the same task.
+    /// Submitting the same key and body again returns the existing task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idempotency_key: Option<String>,
-    /// Artifacts that must exist at the end, as `STEP/NAME`.
+    /// Artifacts required for the task to complete, as `STEP/NAME`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub artifacts: Vec<String>,
-    /// When the task must have ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline: Option<Deadline>,
-    /// How long everything is kept after the end; `None`: the installation's setting.
+    /// How long the task's data is kept after it ends. `None`: the installation's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention: Option<Span>,
-    /// The condition of completion, an expression.
+    /// An expression that must be true for the task to complete.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub complete_when: Option<String>,
     /// The template of the task's result, which may be `null`.
@@ -107,18 +105,18 @@ pub struct Plan {
     /// Whether steps may use handlers that no worker has announced yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub wait_for_handlers: bool,
-    /// Its priority and the conditions of its start.
+    /// The task's priority and start conditions.
     #[serde(default, skip_serializing_if = "flow::TaskFlow::is_empty")]
     pub flow: flow::TaskFlow,
-    /// What the task may do.
+    /// The task's budget and permissions.
     #[serde(default, skip_serializing_if = "Lease::is_empty")]
     pub lease: Lease,
-    /// Classes of effects that a person must approve, whatever their steps say.
+    /// Effect classes that require approval, even in steps without `approval`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub approve: BTreeSet<EffectClass>,
     /// The steps, in the author's order.
     pub steps: Vec<StepPlan>,
-    /// Steps that run at every end.
+    /// Cleanup steps that run when the task completes, fails or is cancelled.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub finally: Vec<StepPlan>,
 }
@@ -129,7 +127,8 @@ pub(crate) fn present<'de, D: Deserializer<'de>>(field: D) -> Result<Option<Valu
 }
 
 impl Plan {
-    /// Says that the deadline is a time that is past: the plan would end, or be paused, at once.
+    /// Returns an error if the deadline is a time in the past, which would end or pause the task
+    /// immediately.
     pub fn passed_deadline(&self, now: Time) -> Option<Fault> {
         match self.deadline?.when {
             TimeSpec::At(at) if at <= now => Some(Fault {
@@ -145,47 +144,44 @@ impl Plan {
     }
 }
 
-/// When a task must have ended, and what happens if it has not.
+/// A task's time limit, and the action when it passes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deadline {
-    /// From submission on, or at a fixed time.
+    /// A duration from submission, or an absolute time.
     pub when: TimeSpec,
-    /// What happens then.
     pub then: DeadlineAction,
 }
 
-/// A moment, given as a span or as a time.
+/// A relative or absolute point in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TimeSpec {
-    /// So long after it was set.
+    /// A duration, measured from when it was set.
     In(Span),
-    /// At this time.
+    /// An absolute time.
     At(Time),
 }
 
-/// What a passed deadline does.
+/// The action when a deadline passes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DeadlineAction {
-    /// Nothing new starts until a person answers.
+    /// Nothing new starts until an operator resolves the hold.
     Pause,
     /// The task fails.
     Fail,
-    /// The task is stopped (`halt`).
+    /// The task is cancelled in `halt` mode.
     Stop,
 }
 
-/// One step as its author wrote it, defaults filled in.
+/// A parsed step with its defaults filled in.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StepPlan {
-    /// Its name within the plan.
+    /// Unique within the plan.
     pub id: StepId,
-    /// What runs.
     pub uses: Uses,
-    /// Where it waits for a worker.
     pub queue: Queue,
-    /// Steps that must be settled first.
+    /// Steps that must settle before this one starts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub needs: Vec<StepId>,
     /// Runs only if this expression is true (`if`).
@@ -197,31 +193,30 @@ pub struct StepPlan {
     /// The part of the input that came from `args`.
     #[serde(default, skip_serializing_if = "LiteralInput::is_none")]
     pub literal: LiteralInput,
-    /// How long it may take.
     #[serde(default)]
     pub timeout: Timeouts,
-    /// How often and when it is tried again.
     #[serde(default)]
     pub retry: Retry,
-    /// A file or directory in the attempt's directory that is kept.
+    /// A file or directory to store, relative to the attempt's directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub artifact: Option<String>,
-    /// The name of the checkpoint that its success makes.
+    /// The name of the checkpoint that is created when the step succeeds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checkpoint: Option<String>,
-    /// What follows when it has failed for good; `None`: the default of the task.
+    /// The action when the step fails permanently. `None`: the task's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_failure: Option<OnFailure>,
-    /// What it changes outside; `None`: what its handler does unless told otherwise.
+    /// The declared side effect. `None`: the handler's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub effect: Option<EffectPlan>,
-    /// How to undo its effects once they are confirmed; `None`: a stop leaves them.
+    /// The compensating action for confirmed effects. `None`: a cancellation does not undo them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undo: Option<UndoPlan>,
-    /// Who must approve it before it runs.
+    /// The approval request that must be approved before the step runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub approval: Option<Box<AskPlan>>,
-    /// What one attempt costs at most, in millionths; what is not there, nobody has said.
+    /// The maximum cost of one attempt, in millionths of each meter's unit. A missing meter is
+    /// unknown, not zero.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub estimate: BTreeMap<Meter, u64>,
     /// Whether the handler is a durable function.
@@ -230,7 +225,7 @@ pub struct StepPlan {
     /// The concurrency and rate limits that each attempt must pass.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub limits: Vec<flow::LimitPlan>,
-    /// Its priority; `None`: that of its task.
+    /// `None`: the task's priority.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority: Option<u8>,
     /// Whether it runs in the task's workspace.
@@ -244,7 +239,7 @@ impl StepPlan {
         self.literal.templates(&self.with)
     }
 
-    /// Gives whom it asks, if it asks anybody.
+    /// Returns the settings of the step's approval request, input request or signal wait, if any.
     pub fn ask(&self) -> Option<&AskPlan> {
         match &self.uses {
             Uses::Approval(ask) | Uses::Input(ask) | Uses::Signal(ask) => Some(ask),
@@ -252,8 +247,8 @@ impl StepPlan {
         }
     }
 
-    /// Says what an attempt may spend, as far as that is known before it starts. The built-in
-    /// handlers spend nothing unless their step says so.
+    /// Returns what is known of an attempt's cost before it starts. Built-in handlers cost nothing
+    /// unless their step declares a cost.
     pub fn need(&self) -> Need {
         let is_free = match &self.uses {
             Uses::Handler(handler) => FREE_HANDLERS.contains(&handler.as_str()),
@@ -263,24 +258,23 @@ impl StepPlan {
         Need { estimate: self.estimate.clone(), is_open, span: self.timeout.attempt }
     }
 
-    /// Gives the class of the step's one declared effect.
+    /// Returns the class of the step's declared effect.
     pub fn effect_class(&self) -> EffectClass {
         self.effect.as_ref().map_or(EffectClass::None, |effect| effect.class)
     }
 }
 
-/// The one effect that a step declares.
+/// The side effect that a step declares. A step declares at most one.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct EffectPlan {
-    /// Its class.
     pub class: EffectClass,
-    /// Whom or what it touches, in the author's words.
+    /// The system or resource that is changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
-    /// What it does, in the author's words.
+    /// A short summary of the change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub says: Option<String>,
-    /// How to find out whether it has happened; only with `checkable`.
+    /// Only allowed with class `checkable`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check: Option<CheckPlan>,
     /// Whether `target` and `says` must be evaluated. In older stored plans they are literal.
@@ -288,59 +282,57 @@ pub struct EffectPlan {
     pub templated: bool,
 }
 
-/// What finds out whether an effect has happened.
+/// A check that determines whether a side effect happened.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct CheckPlan {
-    /// The handler that asks.
+    /// The handler that runs the check.
     pub uses: HandlerName,
-    /// Its input, with templates; an object.
+    /// The check's input: an object that may contain templates.
     pub with: Value,
 }
 
-/// What undoes a confirmed effect. It runs once for each, when a stop asks for it.
+/// A compensating action. It runs once per confirmed effect when an undo is requested.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct UndoPlan {
-    /// The handler that undoes it.
+    /// The handler that runs the undo.
     pub uses: HandlerName,
-    /// Where it waits for a worker; `None`: where its step does.
+    /// `None`: the step's queue.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub queue: Option<Queue>,
-    /// Its input, with templates; an object.
+    /// The undo's input: an object that may contain templates.
     pub with: Value,
-    /// How long it may take.
     #[serde(default)]
     pub timeout: Timeouts,
-    /// How often and when it is tried again.
     #[serde(default)]
     pub retry: Retry,
-    /// What it changes outside itself; `None`: what its handler does unless told otherwise.
+    /// The undo's own side effect. `None`: the handler's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub effect: Option<EffectPlan>,
 }
 
-/// Attempts of one undo: the allowance of a stop.
+/// The maximum number of attempts that a cancellation allows each undo.
 pub const UNDO_ATTEMPTS_MAX: u32 = 3;
 
-/// What a step uses.
+/// The type of a step. Only `Handler` occupies a worker.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Uses {
-    /// Code in a worker.
+    /// Runs a handler in a worker.
     Handler(HandlerName),
-    /// Nothing: it waits, holding no worker. `with` has `for` (a span) or `until` (a time).
+    /// Waits for a timer. `with` has `for` (a duration) or `until` (a time).
     Timer,
-    /// Tasks: it waits for them, holding no worker. `with` has their `input` and `each`.
+    /// Starts child tasks and waits for them. `with` has `input` and `each`.
     Task(Box<ChildrenPlan>),
-    /// People: it waits until enough have approved. `with` is what they approve, and its output.
+    /// An approval request. `with` has the `input` to approve, which becomes the step's output.
     Approval(Box<AskPlan>),
-    /// A person: it waits for an output. `with` has its `schema`, and what is `suggested`.
+    /// An input request, whose response is the step's output. `with` has `schema` and `suggested`.
     Input(Box<AskPlan>),
-    /// Another program: it waits for a signal. `with` has its `name` and `key`.
+    /// Waits for a signal from another program. `with` has `name` and `key`.
     Signal(Box<AskPlan>),
 }
 
 impl Uses {
-    /// Gives the tasks that it runs, if it runs any.
+    /// Returns the settings of a `task` step.
     pub fn children(&self) -> Option<&ChildrenPlan> {
         match self {
             Self::Task(children) => Some(children),
@@ -348,7 +340,7 @@ impl Uses {
         }
     }
 
-    /// Gives the word that a plan has for it.
+    /// Returns the value of `uses` as written in a plan.
     pub fn as_str(&self) -> &str {
         match self {
             Self::Handler(handler) => handler.as_str(),
@@ -361,24 +353,25 @@ impl Uses {
     }
 }
 
-/// Limits of a step's time.
+/// A step's timeouts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timeouts {
-    /// From each time it becomes ready to the start of an attempt.
+    /// The maximum wait for an attempt to start, measured each time the step becomes ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub queue: Option<Span>,
-    /// One attempt.
+    /// The maximum duration of one attempt.
     pub attempt: Span,
-    /// Between two signs of life of an attempt's handler; its worker's claim is another matter.
+    /// The maximum interval between a handler's progress reports. Claim renewals by its worker do
+    /// not count.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub heartbeat: Option<Span>,
-    /// From the first time it was ready to its end, all attempts and waits included.
+    /// The maximum duration from when the step is first ready, including all attempts and waits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub total: Option<Span>,
 }
 
-/// An attempt's time unless the plan says otherwise: long enough for most tools, short
-/// enough that a hung one is noticed the same hour.
+/// The default attempt timeout: long enough for most tools, and short enough that a hung one is
+/// noticed within the hour.
 pub const ATTEMPT_TIMEOUT_DEFAULT: Span = Span::from_secs(30 * 60);
 
 impl Default for Timeouts {
@@ -387,16 +380,16 @@ impl Default for Timeouts {
     }
 }
 
-/// How a failed attempt is followed by another.
+/// A retry policy with exponential backoff.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Retry {
-    /// Charged attempts, the first included; at least 1.
+    /// The maximum number of charged attempts, including the first. At least 1.
     pub max_attempts: u32,
-    /// The wait after the first.
+    /// The delay before the first retry.
     pub backoff: Span,
-    /// What each further wait is multiplied by; at least 1.
+    /// The multiplier applied to the delay after each retry. At least 1.
     pub factor: f64,
-    /// The longest wait.
+    /// The maximum delay.
     pub max_backoff: Span,
     /// No retry starts later than this after the step was first ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -416,7 +409,7 @@ impl Default for Retry {
     }
 }
 
-/// What follows when a step has failed for good.
+/// The action when a step fails permanently.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OnFailure {
@@ -424,13 +417,13 @@ pub enum OnFailure {
     Fail,
     /// The step counts as settled.
     Continue,
-    /// Nothing new starts in the whole task until a person answers.
+    /// Nothing new starts in the task until an operator resolves the hold.
     Pause,
-    /// STEP and all between it and this step run once more.
+    /// Reruns an upstream step, this step and all steps between them in a new round.
     Redo {
-        /// Where the new round begins.
+        /// The upstream step to rerun from.
         step: StepId,
-        /// How many rounds may be opened.
+        /// The maximum number of reruns.
         max: u32,
     },
 }

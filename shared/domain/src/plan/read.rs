@@ -24,36 +24,37 @@ use super::{Deadline, DeadlineAction, Fault, Plan, StepPlan, TimeSpec, rules, st
 use crate::ids::{Principal, TaskKind, check_name};
 use crate::state::lease::Lease;
 
-/// Steps of a task, those of `finally` included.
+/// The maximum number of steps in a task, including `finally` steps.
 pub const STEPS_MAX: usize = 10_000;
-/// `finally` steps of a task: one commit opens them all.
+/// The maximum number of `finally` steps. They are all opened in one commit.
 pub const FINALLY_MAX: usize = 100;
-/// Principals of one list of a plan: each is an index entry, and more are a group.
+/// The maximum number of principals in one list. Each is an index entry, so larger sets should use
+/// a group.
 pub const PEOPLE_MAX: usize = 32;
-/// Labels of a task: each is an index entry.
+/// The maximum number of labels of a task. Each is an index entry.
 pub const LABELS_MAX: usize = 32;
 
-/// A plan as far as it could be read.
+/// A partially parsed plan and its errors.
 ///
-/// A fault keeps its part out: a faulty step keeps its place and all that could be read of it,
-/// with an id of its own for one that could not be read, and `uses: timer` for a `uses` that
-/// could not be read, so that no later check complains of the placeholder.
+/// Invalid parts are omitted, but an invalid step keeps its index and its valid fields. An invalid
+/// `id` is replaced by a unique placeholder, and an invalid `uses` by `timer`, so that later checks
+/// report no errors about the placeholders.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PlanDraft {
-    /// What could be read.
+    /// The valid parts of the plan.
     pub plan: Plan,
-    /// All that is wrong, sorted by place.
+    /// All errors, sorted by path.
     pub faults: Vec<Fault>,
 }
 
 impl PlanDraft {
-    /// Gives the plan if nothing is wrong with it.
+    /// Returns the plan if it has no errors.
     pub fn into_plan(self) -> Result<Plan, Vec<Fault>> {
         if self.faults.is_empty() { Ok(self.plan) } else { Err(self.faults) }
     }
 }
 
-/// Reads a plan.
+/// Parses and validates a plan.
 pub fn read(value: &Value) -> PlanDraft {
     let mut faults = FaultCollector::new();
     let plan = read_at(value, String::new(), &mut faults);
@@ -61,7 +62,7 @@ pub fn read(value: &Value) -> PlanDraft {
     PlanDraft { plan, faults: faults.into_sorted() }
 }
 
-/// Reads a lease that stands by itself; `at` is its place. Nothing is an empty one.
+/// Parses a standalone lease at the JSON Pointer `at`. `null` is an empty lease.
 pub fn read_lease(value: &Value, at: &str) -> Result<Lease, Vec<Fault>> {
     let mut faults = FaultCollector::new();
     let lease = match value {
@@ -77,16 +78,16 @@ pub fn read_lease(value: &Value, at: &str) -> Result<Lease, Vec<Fault>> {
     if faults.is_empty() { Ok(lease) } else { Err(faults) }
 }
 
-/// Reads a plan that stands within another body.
+/// Parses a plan at the JSON Pointer `at` of an enclosing document.
 pub(super) fn read_at(value: &Value, at: String, faults: &mut FaultCollector) -> Plan {
     let fields = ObjectFields::open(value, at, &PLAN, faults);
     plan(&fields, faults)
 }
 
-/// Reads the steps that an outcome adds (`then`); `pointer` is where they stand.
+/// Parses the steps that an outcome adds (`then`). `pointer` is their location in the outcome.
 ///
-/// Names are checked among the new steps. Whether the others that they need are steps of the
-/// task, and whether a redo's target among those is upstream, is for whoever knows the task.
+/// IDs are only checked among the new steps. The caller must check that other dependencies exist in
+/// the task, and that a redo target among those is upstream.
 pub fn read_added_steps(value: &Value, pointer: &str) -> (Vec<StepPlan>, Vec<Fault>) {
     let mut faults = FaultCollector::new();
     let mut added = Vec::new();
@@ -159,7 +160,7 @@ fn plan(fields: &ObjectFields<'_>, faults: &mut FaultCollector) -> Plan {
 }
 
 fn unreadable_kind() -> TaskKind {
-    TaskKind::new("unreadable").expect("letters make a name")
+    TaskKind::new("unreadable").expect("the constant is a valid name")
 }
 
 fn read_steps(

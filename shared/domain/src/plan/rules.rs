@@ -10,12 +10,12 @@ use super::steps::ParsedStep;
 use super::{OnFailure, Plan, TREE_DEPTH_MAX, Uses};
 use crate::ids::Principal;
 
-/// Steps that one redo may run again: they are reset in one commit.
+/// The maximum number of steps that one redo reruns. They are reset in one commit.
 pub const REDO_STEPS_MAX: usize = 200;
-/// Steps of a cycle that its fault names; of a longer one the rest is counted.
+/// How many steps of a cycle an error message lists. The rest are only counted.
 const CYCLE_SHOWN: usize = 8;
 
-/// Which of the plan's lists a step stands in.
+/// The list of a plan that contains a step.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum StepList {
     Steps,
@@ -31,7 +31,7 @@ impl StepList {
     }
 }
 
-/// Where each readable id stands first.
+/// The list and index of the first occurrence of each valid step ID.
 type StepPositions<'a> = BTreeMap<&'a str, (StepList, usize)>;
 
 /// Checks a whole plan's steps against each other.
@@ -77,7 +77,7 @@ pub(super) fn check(steps: &[ParsedStep], finally: &[ParsedStep], faults: &mut F
     }
 }
 
-/// Checks how deep a plan's tasks may go.
+/// Checks the nesting depth of child plans.
 pub(super) fn check_levels(plan: &Plan, faults: &mut FaultCollector) {
     let found = plan.levels_below();
     if found > TREE_DEPTH_MAX {
@@ -86,8 +86,8 @@ pub(super) fn check_levels(plan: &Plan, faults: &mut FaultCollector) {
     }
 }
 
-/// Checks steps that an outcome adds. What they need or redo besides each other stands in the
-/// task, which is not known here.
+/// Checks the steps that an outcome adds. References to other steps are skipped, because the task
+/// is not available here.
 pub(super) fn check_added(steps: &[ParsedStep], faults: &mut FaultCollector) {
     let mut names = StepPositions::new();
     check_ids(StepList::Steps, steps, &mut names, faults);
@@ -143,13 +143,13 @@ fn unknown_step(id: &str, names: &StepPositions<'_>, faults: &mut FaultCollector
     format!("unknown step {}{}", quoted(id), faults.suggest(id, names.keys().copied()))
 }
 
-/// What a redo names.
+/// The result of looking up a redo's target.
 enum RedoTarget {
     /// A step of the same list.
     Here(usize),
     /// A step that is not known here, but may be in the task.
     Elsewhere,
-    /// No step, or one of the other list.
+    /// An unknown step, or one in the other list.
     Unknown,
 }
 
@@ -234,7 +234,7 @@ fn report_cycle(section: &[ParsedStep], cycle: &[usize], faults: &mut FaultColle
     );
 }
 
-/// Checks the artifacts that a plan requires, given with their places.
+/// Checks a plan's required artifacts, each paired with its index in `artifacts`.
 pub(super) fn check_artifacts(
     artifacts: &[(usize, String)],
     plan: &ObjectFields<'_>,

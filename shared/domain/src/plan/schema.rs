@@ -30,11 +30,11 @@ use crate::time::duration;
 
 /// Where the schema is published.
 pub const PLAN_SCHEMA_ID: &str = "https://standfast.dev/schema/plan.json";
-/// A principal as people write one: a user's kind may be left out.
+/// A principal as written in a plan, where the `user:` prefix is optional.
 const PRINCIPAL_PATTERN: &str =
     "^((user|service|worker|group):)?[A-Za-z0-9][A-Za-z0-9._@+-]{0,119}$";
 
-/// Gives the JSON Schema of a plan as its author writes it.
+/// Returns the JSON Schema of a plan, including its shorthands.
 pub fn plan_schema() -> Value {
     let mut schema = object(&PLAN);
     let head = json!({
@@ -77,7 +77,7 @@ fn extend(schema: &mut Value, more: Value) {
     }
 }
 
-/// Makes the schema of a shape; its fields' words become descriptions.
+/// Builds the schema of an object, with a description for each field.
 fn object(shape: &ObjectSpec) -> Value {
     let mut properties = Map::new();
     for field in shape.fields {
@@ -144,7 +144,7 @@ fn without(names: &[&str]) -> Value {
     json!({ "properties": names.collect::<Map<String, Value>>() })
 }
 
-/// Takes the pattern from the type that checks the text.
+/// Builds a string schema with the pattern of the type that validates the string.
 fn pattern_of<T: JsonSchema>() -> Value {
     let schema = T::json_schema(&mut SchemaGenerator::default());
     json!({ "type": "string", "pattern": schema.get("pattern") })
@@ -346,7 +346,7 @@ pub(super) fn amount() -> Value {
     })
 }
 
-/// Describes something for each meter.
+/// Builds the schema of an object that is keyed by meter.
 fn by_meter(each: Value) -> Value {
     json!({
         "type": "object",

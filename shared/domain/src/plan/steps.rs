@@ -17,26 +17,27 @@ use super::{
 };
 use crate::ids::{HandlerName, Queue, StepId, check_name};
 
-/// The queue of steps that name none.
+/// The default value of a step's `queue`.
 pub const QUEUE_DEFAULT: &str = "default";
-/// Attempts of a step, and rounds of a redo: more is a loop, not a retry.
+/// The maximum number of attempts of a step, and of rounds of a redo. More would be a loop rather
+/// than a retry.
 pub const ATTEMPTS_MAX: u32 = 1_000;
 
-/// A step as far as it could be read, and what the checks between steps want to know of it.
+/// A partially parsed step, with the details that validation across steps needs.
 pub(super) struct ParsedStep {
-    /// The step; a placeholder stands for each part that could not be read.
+    /// The step, with placeholders for its invalid parts.
     pub(super) step: StepPlan,
-    /// Where it stands.
+    /// The step's JSON Pointer.
     pub(super) pointer: String,
-    /// Whether its id could be read.
+    /// Whether the step has a valid ID.
     pub(super) named: bool,
-    /// The place in the author's list of each of `step.needs`.
+    /// For each entry of `step.needs`, its index in the original list.
     pub(super) need_indexes: Vec<usize>,
-    /// Whether the author gave an artifact, right or wrong.
+    /// Whether `artifact` is present, even if it is invalid.
     pub(super) has_artifact: bool,
 }
 
-/// Reads a list of steps; `before` others of the plan were read already.
+/// Parses a list of steps. `before` is the number of the plan's steps that precede the list.
 pub(super) fn read_all(
     list: &[Value],
     at: &str,
@@ -104,16 +105,16 @@ fn approval(step: &ObjectFields<'_>, faults: &mut FaultCollector) -> Option<AskP
     }
 }
 
-/// Stands for an id that could not be read; no author writes such a one.
+/// Returns a placeholder for an invalid ID, chosen not to collide with a real one.
 fn unreadable_id(number: usize) -> StepId {
-    StepId::new(format!("0.unreadable.{number}")).expect("digits, letters and dots make a name")
+    StepId::new(format!("0.unreadable.{number}")).expect("the placeholder is a valid ID")
 }
 
 fn default_queue() -> Queue {
-    Queue::new(QUEUE_DEFAULT).expect("letters make a name")
+    Queue::new(QUEUE_DEFAULT).expect("the constant is a valid name")
 }
 
-/// What `uses` names.
+/// The parsed value of `uses`.
 enum UsesWord {
     Handler(HandlerName),
     Timer,
@@ -134,7 +135,7 @@ fn uses_word(value: &Value) -> Result<UsesWord, String> {
     }
 }
 
-/// Reads the needs; one that names the step itself or comes twice is a fault and left out.
+/// Parses `needs`. Self-references and duplicates are reported and dropped.
 fn needs(
     fields: &ObjectFields<'_>,
     id: Option<&StepId>,
@@ -157,7 +158,7 @@ fn needs(
     needs
 }
 
-/// Reads what a step uses together with its `with`; a timer stands for what could not be read.
+/// Parses a step's `uses` together with its `with`. An invalid `uses` is replaced by a timer.
 fn uses_and_with(
     fields: &ObjectFields<'_>,
     word: Option<UsesWord>,
@@ -204,8 +205,8 @@ fn signal(mut ask: Box<AskPlan>) -> Uses {
     Uses::Signal(ask)
 }
 
-/// Reads a step that only asks people. Gives the rest of its `with` besides: what is approved, or
-/// what an answer must be.
+/// Parses an `approval`, `input` or `signal` step. Also returns the rest of its `with`: the input
+/// to approve, the response's schema and suggestion, or the signal's name and key.
 fn asking(
     step: &ObjectFields<'_>,
     shape: &ObjectSpec,
@@ -238,7 +239,7 @@ fn asking(
     (uses(Box::new(ask)), Value::Object(rest.collect()))
 }
 
-/// Refuses fields that a step of this kind cannot have.
+/// Reports fields that this type of step cannot have.
 fn refuse(
     fields: &ObjectFields<'_>,
     names: &[&str],
@@ -272,8 +273,8 @@ fn timeouts(step: &ObjectFields<'_>, faults: &mut FaultCollector) -> Timeouts {
     }
 }
 
-/// Reads the rules of retry. Of the two waits the one that is not given makes room for the
-/// other, so that `backoff: 5m` alone is right.
+/// Parses a retry policy. If only one of `backoff` and `max_backoff` is set, the other's default is
+/// adjusted to fit, so that `backoff: 5m` alone is valid.
 fn retry(
     step: &ObjectFields<'_>,
     shape: &ObjectSpec,
@@ -350,7 +351,7 @@ fn input(fields: &ObjectFields<'_>, faults: &mut FaultCollector) -> Value {
     with.unwrap_or_else(|| Value::Object(Map::new()))
 }
 
-/// Reads what undoes the step's effects; a step without effects has nothing to undo.
+/// Parses a step's `undo`, which is an error if its effect class is `none`.
 fn undo(step: &ObjectFields<'_>, faults: &mut FaultCollector) -> Option<UndoPlan> {
     let value = step.value("undo")?;
     let fields = ObjectFields::open(value, step.field_pointer("undo"), &UNDO, faults);
@@ -380,7 +381,7 @@ fn undo(step: &ObjectFields<'_>, faults: &mut FaultCollector) -> Option<UndoPlan
 }
 
 fn unreadable_handler() -> HandlerName {
-    HandlerName::new("unreadable").expect("letters make a name")
+    HandlerName::new("unreadable").expect("the constant is a valid name")
 }
 
 fn on_failure(step: &ObjectFields<'_>, faults: &mut FaultCollector) -> Option<OnFailure> {

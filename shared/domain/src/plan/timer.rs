@@ -9,20 +9,20 @@ use super::grammar::TIMER;
 use super::values;
 use crate::time::{SPAN_MAX, Span, Time};
 
-/// What begins a template; the engine resolves it before the timer starts.
+/// The opening delimiter of a template. The engine evaluates templates before the timer starts.
 const TEMPLATE: &str = "${{";
 const NEITHER: &str = "expected one of `for` and `until`, found neither";
 
-/// A timer's `with`, resolved.
+/// A timer's evaluated `with`.
 enum TimerWait {
     For(Span),
     Until(Time),
 }
 
-/// Computes when a timer is due that becomes ready at `now`; `with` has its templates resolved.
+/// Computes the due time of a timer that becomes ready at `now`, from its evaluated `with`.
 ///
-/// A past `until` is due at once. More than ten years ahead is a fault, as is anything but a
-/// span or a time. The pointer of a fault is within `with`.
+/// An `until` in the past is due immediately. A time more than ten years ahead is an error, as is
+/// any value other than a duration or a time. An error's pointer is relative to `with`.
 pub fn timer_due(with: &Value, now: Time) -> Result<Time, Fault> {
     let mut faults = FaultCollector::new();
     let fields = ObjectFields::open(with, String::new(), &TIMER, &mut faults);
@@ -44,8 +44,8 @@ pub fn timer_due(with: &Value, now: Time) -> Result<Time, Fault> {
     }
 }
 
-/// Gives the faults of a timer's `with`, with pointers within it; values with templates are left
-/// for [`timer_due`].
+/// Returns the errors in a timer's `with`, with pointers relative to it. Values with templates are
+/// validated later by [`timer_due`].
 pub fn timer_faults(with: &Value) -> Vec<Fault> {
     let mut faults = FaultCollector::new();
     check(with, String::new(), &mut faults);
@@ -58,7 +58,7 @@ pub(super) fn check(with: &Value, at: String, faults: &mut FaultCollector) {
     wait(&fields, faults, |value| !value.as_str().is_some_and(|text| text.contains(TEMPLATE)));
 }
 
-/// Reads what the timer waits for; a value that is not `literal` is not looked at.
+/// Parses `for` or `until`, skipping values for which `literal` returns false.
 fn wait(
     fields: &ObjectFields<'_>,
     faults: &mut FaultCollector,
@@ -87,20 +87,20 @@ mod tests {
     const NOW: &str = "2026-11-29T12:00:00Z";
 
     fn now() -> Time {
-        Time::parse_rfc3339(NOW).expect("the test's time is right")
+        Time::parse_rfc3339(NOW).expect("a valid time")
     }
 
     fn due(with: &Value) -> String {
-        timer_due(with, now()).expect("a right timer").rfc3339()
+        timer_due(with, now()).expect("a valid timer").rfc3339()
     }
 
     fn fault(with: &Value) -> String {
-        let fault = timer_due(with, now()).expect_err("a wrong timer");
+        let fault = timer_due(with, now()).expect_err("an invalid timer");
         format!("{}: {}", fault.pointer, fault.message)
     }
 
     #[test]
-    fn spans_of_any_size_are_due_when_they_say() {
+    fn due_times_are_correct_for_durations_of_any_size() {
         for (span, right) in [
             ("0ms", "2026-11-29T12:00:00.000Z"),
             ("1ms", "2026-11-29T12:00:00.001Z"),
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_due_when_they_say_and_past_ones_at_once() {
+    fn until_is_due_at_its_time_or_immediately_if_past() {
         for (time, right) in [
             ("1970-01-01T00:00:00Z", "2026-11-29T12:00:00.000Z"),
             ("2016-12-31T23:59:60Z", "2026-11-29T12:00:00.000Z"),
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_spans_are_refused_and_say_what_was_expected() {
+    fn invalid_durations_are_rejected_with_the_expected_format() {
         let wrong = [
             json!("9223372036854775807ms"),
             json!("18446744073709551615ms"),
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_times_are_refused_and_say_what_was_expected() {
+    fn invalid_times_are_rejected_with_the_expected_format() {
         for time in [
             "9999-12-31T23:59:59Z",
             "10000-01-01T00:00:00Z",
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn exactly_one_of_the_two_is_given() {
+    fn exactly_one_of_for_and_until_is_required() {
         let both = json!({"for": "1s", "until": "2026-11-29T12:00:00Z"});
         assert_eq!(fault(&both), ": expected one of `for` and `until`, found both");
         assert_eq!(fault(&json!({})), ": expected one of `for` and `until`, found neither");

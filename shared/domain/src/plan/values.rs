@@ -8,20 +8,20 @@ use super::faults::{found, quoted};
 use crate::ids::{NameError, Principal};
 use crate::time::{SPAN_MAX, Span, Time};
 
-/// Bytes of an expression: what fits a screen is what a person can check.
+/// The maximum size of an expression: about one screen, so that it can be reviewed.
 pub const EXPRESSION_BYTES_MAX: usize = 1024;
-/// Bytes of what an effect's author says of it: a line or two.
+/// The maximum size of an effect's `says` or `target`: a line or two.
 pub const WORDS_BYTES_MAX: usize = 256;
-/// Bytes of a goal: a page of text.
+/// The maximum size of a goal: about a page.
 pub const GOAL_BYTES_MAX: usize = 4 * 1024;
-/// Bytes of a label's value: what a list can show in one column.
+/// The maximum size of a label's value, so that it fits in a column of a list.
 pub const LABEL_BYTES_MAX: usize = 128;
-/// Bytes of an idempotency key: what an AMQP message id can carry.
+/// The maximum size of an idempotency key, so that it fits in an AMQP message ID.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
-/// Bytes of an artifact's path: the longest file name of the usual file systems.
+/// The maximum size of an artifact's path: the file name limit of common file systems.
 pub const ARTIFACT_BYTES_MAX: usize = 255;
 
-/// Reads a text of at most `bytes_max` bytes.
+/// Reads a string of at most `bytes_max` bytes.
 pub(super) fn text(value: &Value, what: &str, bytes_max: usize) -> Result<String, String> {
     let Value::String(text) = value else {
         return Err(format!("expected {what} as a string, found {}", found(value)));
@@ -32,12 +32,12 @@ pub(super) fn text(value: &Value, what: &str, bytes_max: usize) -> Result<String
     Ok(text.clone())
 }
 
-/// Reads a few plain words on an effect.
+/// Reads an effect's `says` or `target`.
 pub(super) fn short_text(value: &Value) -> Result<String, String> {
     text(value, "a summary", WORDS_BYTES_MAX)
 }
 
-/// Reads what a person is told who is asked: a sentence or two, with templates.
+/// Reads a descriptive field of a request: a sentence or two, which may contain templates.
 pub(super) fn card_text(value: &Value) -> Result<String, String> {
     text(value, "a description", EXPRESSION_BYTES_MAX)
 }
@@ -61,7 +61,7 @@ pub(super) fn annotation(value: &Value) -> Result<(), String> {
     text(value, "an annotation", GOAL_BYTES_MAX).map(drop)
 }
 
-/// Reads a name by the constructor of its type.
+/// Reads a name and validates it with the constructor `new`.
 pub(super) fn name<T>(
     value: &Value,
     new: impl FnOnce(String) -> Result<T, NameError>,
@@ -72,12 +72,11 @@ pub(super) fn name<T>(
     new(text.clone()).map_err(|fault| fault.to_string())
 }
 
-/// Reads a principal.
 pub(super) fn principal(value: &Value) -> Result<Principal, String> {
     name(value, Principal::from_input)
 }
 
-/// Reads a span.
+/// Reads a duration.
 pub(super) fn span(value: &Value) -> Result<Span, String> {
     value.as_str().and_then(Span::parse).ok_or_else(|| {
         let days = SPAN_MAX.0 / 86_400_000;
@@ -88,7 +87,7 @@ pub(super) fn span(value: &Value) -> Result<Span, String> {
     })
 }
 
-/// Reads a span that is longer than nothing.
+/// Reads a duration greater than zero.
 pub(super) fn positive_span(value: &Value) -> Result<Span, String> {
     let span = span(value)?;
     if span == Span::from_millis(0) {
@@ -97,7 +96,7 @@ pub(super) fn positive_span(value: &Value) -> Result<Span, String> {
     Ok(span)
 }
 
-/// Reads a point in time; between date and time stands `T` or a space, nothing else.
+/// Reads a timestamp. The date and time must be separated by `T` or a space.
 pub(super) fn time(value: &Value) -> Result<Time, String> {
     let parted = |text: &&str| matches!(text.as_bytes().get(10), Some(b'T' | b't' | b' '));
     value.as_str().filter(parted).and_then(Time::parse).ok_or_else(|| {
@@ -111,7 +110,7 @@ pub(super) fn time_field(value: &Value) -> &'static str {
     if value.as_str().is_some_and(|text| text.get(4..5) == Some("-")) { "at" } else { "in" }
 }
 
-/// Reads a whole number within a range.
+/// Reads an integer within `range`.
 pub(super) fn integer(value: &Value, range: RangeInclusive<u32>) -> Result<u32, String> {
     let number = value.as_u64().and_then(|number| u32::try_from(number).ok());
     number.filter(|number| range.contains(number)).ok_or_else(|| {
@@ -120,7 +119,7 @@ pub(super) fn integer(value: &Value, range: RangeInclusive<u32>) -> Result<u32, 
     })
 }
 
-/// Reads the factor of a backoff.
+/// Reads a backoff multiplier from 1 to 100.
 pub(super) fn factor(value: &Value) -> Result<f64, String> {
     value
         .as_f64()
@@ -140,7 +139,8 @@ pub(super) fn label(value: &Value) -> Result<String, String> {
     Ok(text)
 }
 
-/// Reads an idempotency key: it must also fit an HTTP header, which loses outer spaces.
+/// Reads an idempotency key. It must also be valid in an HTTP header, which strips surrounding
+/// spaces.
 pub(super) fn idempotency_key(value: &Value) -> Result<String, String> {
     let text = text(value, "a key", IDEMPOTENCY_KEY_BYTES_MAX)?;
     if text.is_empty()
@@ -156,7 +156,7 @@ pub(super) fn idempotency_key(value: &Value) -> Result<String, String> {
     Ok(text)
 }
 
-/// Reads the path of an artifact: one that cannot leave the attempt's directory.
+/// Reads an artifact's path, which must stay inside the attempt's directory.
 pub(super) fn artifact(value: &Value) -> Result<String, String> {
     let text = text(value, "a path", ARTIFACT_BYTES_MAX)?;
     let inside = text.split('/').all(|part| !matches!(part, "" | "." | ".."));
@@ -170,7 +170,7 @@ pub(super) fn artifact(value: &Value) -> Result<String, String> {
     Ok(text)
 }
 
-/// Reads one word of a few.
+/// Reads one of the keywords in `words`.
 pub(super) fn one_of<T: Copy>(value: &Value, words: &[(&str, T)]) -> Result<T, String> {
     let known = |text: &str| words.iter().find(|(word, _)| *word == text);
     value.as_str().and_then(known).map(|(_, meaning)| *meaning).ok_or_else(|| {

@@ -1,4 +1,5 @@
-//! What people are asked: nothing runs without their answer, and each answer is for what they saw.
+//! Approval requests: no step runs before it is approved, and a decision applies only to what the
+//! approver saw.
 
 use crate::model::asks::{approve, escalation, say};
 use crate::model::drive::failure;
@@ -28,11 +29,11 @@ fn held_for(world: &DomainHarness) -> Vec<HoldReason> {
 }
 
 #[test]
-fn a_step_runs_once_enough_have_approved_and_retries_need_no_more() {
+fn a_step_runs_after_its_quorum_and_retries_need_no_new_approval() {
     let mut world = start_task(vec![asking(AskPlan { quorum: 2, ..AskPlan::default() })]);
     assert_eq!(world.header().state, TaskState::Waiting);
     assert_eq!(approve(&mut world, "a", "user:ana"), Ok(true));
-    assert_eq!(approve(&mut world, "a", "user:ana"), Ok(false), "one person is one vote");
+    assert_eq!(approve(&mut world, "a", "user:ana"), Ok(false), "each approver counts once");
     assert_eq!(held_for(&world), [HoldReason::Approval]);
     assert_eq!(approve(&mut world, "a", "user:ben"), Ok(true));
     world.work("a", failure(FailureClass::Retryable));
@@ -43,7 +44,7 @@ fn a_step_runs_once_enough_have_approved_and_retries_need_no_more() {
 }
 
 #[test]
-fn who_has_approved_a_step_does_not_run_it() {
+fn an_approver_cannot_claim_the_approved_step() {
     let mut world = start_task(vec![asking(AskPlan::default())]);
     assert_eq!(approve(&mut world, "a", Principal::local().as_str()), Ok(true));
     let said = world.claim(0, "a", "w1");
@@ -51,7 +52,7 @@ fn who_has_approved_a_step_does_not_run_it() {
 }
 
 #[test]
-fn a_new_round_is_a_new_question() {
+fn a_new_round_opens_a_new_approval_request() {
     let redo = OnFailure::Redo { step: id("a"), max: 1 };
     let last = with(redo, step("b", &["a"]));
     let mut world = start_task(vec![asking(AskPlan::default()), last]);
@@ -67,7 +68,7 @@ fn a_new_round_is_a_new_question() {
 }
 
 #[test]
-fn silence_is_never_a_yes() {
+fn an_expired_request_is_never_approved() {
     let boss = Principal::new("user:boss").unwrap();
     for (on_expiry, status, asked) in [
         (OnExpiry::Fail, "held", vec![HoldReason::Failures]),
@@ -76,7 +77,7 @@ fn silence_is_never_a_yes() {
     ] {
         let escalates = matches!(on_expiry, OnExpiry::Escalate(_));
         let mut world = start_task(vec![asking(expiring(on_expiry))]);
-        assert_eq!(world.fire(Some("a"), TimerKind::Hold), Ok(false), "it is not time yet");
+        assert_eq!(world.fire(Some("a"), TimerKind::Hold), Ok(false), "not due yet");
         world.pass(60);
         assert_eq!(world.fire(Some("a"), TimerKind::Hold), Ok(true));
         assert_eq!((world.status_name("a"), held_for(&world)), (status, asked));
@@ -91,7 +92,7 @@ fn silence_is_never_a_yes() {
 }
 
 #[test]
-fn an_answer_after_a_stop_does_nothing() {
+fn a_decision_after_a_stop_is_rejected() {
     let mut world = start_task(vec![asking(AskPlan::default())]);
     assert_eq!(world.stop(), Ok(true));
     let said = approve(&mut world, "a", "user:ana");
@@ -101,7 +102,7 @@ fn an_answer_after_a_stop_does_nothing() {
 }
 
 #[test]
-fn a_question_alone_succeeds_with_what_was_said() {
+fn approval_and_input_steps_succeed_without_a_worker() {
     let ask = || Box::new(AskPlan::default());
     let gate = StepPlan { uses: Uses::Approval(ask()), ..step("a", &[]) };
     let input = StepPlan { uses: Uses::Input(ask()), ..step("b", &["a"]) };
@@ -116,7 +117,7 @@ fn a_question_alone_succeeds_with_what_was_said() {
 }
 
 #[test]
-fn an_approval_needs_a_name_and_a_digest() {
+fn a_plain_hold_answer_cannot_approve_a_request() {
     let mut world = start_task(vec![asking(AskPlan::default())]);
     let said = world.answer(Some("a"), Answer::Approve);
     assert!(matches!(said, Err(CommandRejection::AnswerNotApplicable { .. })), "{said:?}");
@@ -129,7 +130,7 @@ fn escalate(world: &mut DomainHarness, to: &str) -> CommandResult {
 }
 
 #[test]
-fn who_was_asked_can_ask_somebody_else_and_as_many_must_approve_as_before() {
+fn an_approver_can_escalate_without_changing_the_quorum() {
     let ana = Principal::new("user:ana").unwrap();
     let plan = AskPlan { by: vec![ana.clone()], quorum: 2, ..AskPlan::default() };
     let mut world = start_task(vec![asking(plan)]);
@@ -139,7 +140,7 @@ fn who_was_asked_can_ask_somebody_else_and_as_many_must_approve_as_before() {
     assert_eq!(approve(&mut world, "a", "user:ana"), Ok(true));
     world.person = ana.clone();
     assert_eq!(escalate(&mut world, "user:boss"), Ok(true));
-    assert_eq!(escalate(&mut world, "user:boss"), Ok(false), "twice is once");
+    assert_eq!(escalate(&mut world, "user:boss"), Ok(false), "idempotent");
     assert_eq!(held_for(&world), [HoldReason::Approval]);
     assert_eq!(approve(&mut world, "a", "user:boss"), Ok(true));
     world.work("a", done());

@@ -1,5 +1,5 @@
-//! Attempts: how long a step may wait for one, how long its handler may be silent, what the
-//! next one is told, and what follows each class of failure.
+//! Attempts: queue and heartbeat timeouts, details passed to the next attempt, and the handling of
+//! each failure class.
 
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::StepId;
@@ -34,7 +34,7 @@ fn start_task(steps: Vec<StepPlan>) -> DomainHarness {
     DomainHarness::new(submission(plan(steps, Vec::new())), 0, ROOM)
 }
 
-/// A step that waits 60 s for a worker, and whose handler may be silent for 20 s.
+/// A step with a queue timeout of 60 s and a heartbeat timeout of 20 s.
 fn timed_step(name: &str) -> StepPlan {
     let (queue, heartbeat) = (Some(Span::from_secs(60)), Some(Span::from_secs(20)));
     let timeout = Timeouts { queue, heartbeat, ..Timeouts::default() };
@@ -62,17 +62,17 @@ fn queue_timers(world: &DomainHarness) -> Vec<(Time, Option<StepId>)> {
 
 fn queue_over(world: &mut DomainHarness, step: &str, why: &str) -> bool {
     let (kind, why) = (TimerKind::Queue, Some(why.to_owned()));
-    world.run(0, Command::FireTimer { step: Some(id(step)), kind, why }).expect("never refused")
+    world.run(0, Command::FireTimer { step: Some(id(step)), kind, why }).expect("never rejected")
 }
 
 fn expire(world: &mut DomainHarness, step: &str) -> bool {
     let attempt = world.attempt_of(step).attempt;
     let command = Command::ExpireClaim { step: id(step), attempt, proven: false };
-    world.run(1, command).expect("never refused")
+    world.run(1, command).expect("never rejected")
 }
 
 #[test]
-fn a_step_that_no_worker_starts_in_its_queue_time_fails_for_good_and_says_why() {
+fn a_queue_timeout_fails_the_step_permanently_with_a_reason() {
     let mut world = start_task(vec![timed_step("a")]);
     let due = world.now.after(Span::from_secs(60));
     assert_eq!(queue_timers(&world), [(due, Some(id("a")))]);
@@ -88,31 +88,31 @@ fn a_step_that_no_worker_starts_in_its_queue_time_fails_for_good_and_says_why() 
     assert_eq!((state.charged, state.attempts), (0, 0), "no attempt was made");
     assert!(queue_timers(&world).is_empty());
     assert_eq!(world.answer(Some("a"), Answer::Retry), Ok(true));
-    assert_eq!(queue_timers(&world).len(), 1, "ready once more, with its time anew");
+    assert_eq!(queue_timers(&world).len(), 1, "the queue timeout restarts");
     world.drive();
 }
 
 #[test]
-fn on_failure_follows_a_queue_time_that_is_over() {
+fn on_failure_applies_to_a_queue_timeout() {
     let step_a = StepPlan { on_failure: Some(OnFailure::Continue), ..timed_step("a") };
     let mut world = start_task(vec![step_a, step("b", &["a"])]);
     world.pass(60);
     assert!(queue_over(&mut world, "a", "because"));
     assert_eq!((world.status_name("a"), world.status_name("b")), ("failed", "ready"));
-    let told = state(&mut world, "a").failure.expect("it keeps the reason");
+    let told = state(&mut world, "a").failure.expect("the failure is stored");
     assert!(told.message.ends_with(": because"), "{told:?}");
     world.drive();
 }
 
 #[test]
-fn what_an_attempt_told_outlasts_a_queue_time_that_is_over_later() {
+fn a_queue_timeout_keeps_the_previous_attempts_failure() {
     let step_a = StepPlan { on_failure: Some(OnFailure::Continue), ..timed_step("a") };
     let mut world = start_task(vec![step_a]);
     assert_eq!(world.claim(0, "a", "w1"), Ok(true));
     let at = world.attempt_of("a");
-    world.complete(0, at, failure(FailureClass::Retryable)).expect("it is its own");
+    world.complete(0, at, failure(FailureClass::Retryable)).expect("the worker holds the claim");
     world.pass(60);
-    world.fire(Some("a"), TimerKind::Retry).expect("it is due");
+    world.fire(Some("a"), TimerKind::Retry).expect("the timer is due");
     let before = state(&mut world, "a").failure;
     world.pass(60);
     assert!(queue_over(&mut world, "a", "because"));
@@ -123,7 +123,7 @@ fn what_an_attempt_told_outlasts_a_queue_time_that_is_over_later() {
 }
 
 #[test]
-fn a_queue_time_runs_from_each_time_that_the_step_becomes_ready() {
+fn the_queue_timeout_restarts_whenever_the_step_becomes_ready() {
     let mut world = start_task(vec![timed_step("a")]);
     world.pass(50);
     assert_eq!(world.claim(0, "a", "w1"), Ok(true));
@@ -137,9 +137,9 @@ fn a_queue_time_runs_from_each_time_that_the_step_becomes_ready() {
 }
 
 #[test]
-fn a_claim_in_another_process_wins_over_the_queue_time() {
+fn a_claim_in_another_process_beats_the_queue_timeout() {
     let mut world = start_task(vec![timed_step("a")]);
-    assert_eq!(world.fire(Some("a"), TimerKind::Queue), Ok(false)); // process 0 knows: no claim
+    assert_eq!(world.fire(Some("a"), TimerKind::Queue), Ok(false)); // process 0 caches "no claim"
     world.pass(60);
     assert_eq!(world.claim(1, "a", "w1"), Ok(true));
     assert!(!queue_over(&mut world, "a", "not so"));
@@ -147,7 +147,7 @@ fn a_claim_in_another_process_wins_over_the_queue_time() {
 }
 
 #[test]
-fn time_under_a_hold_of_the_task_is_no_queue_time() {
+fn a_task_hold_suspends_the_queue_timeout() {
     let mut submitted = submission(plan(vec![timed_step("a")], Vec::new()));
     let when = TimeSpec::In(Span::from_secs(30));
     submitted.plan.deadline = Some(Deadline { when, then: DeadlineAction::Pause });
@@ -155,7 +155,7 @@ fn time_under_a_hold_of_the_task_is_no_queue_time() {
     world.pass(30);
     assert_eq!(world.fire(None, TimerKind::Deadline), Ok(true));
     world.pass(30);
-    assert!(queue_over(&mut world, "a", "held"), "set anew once the hold ends");
+    assert!(queue_over(&mut world, "a", "held"), "restarts after the hold");
     assert_eq!((world.status_name("a"), queue_timers(&world)), ("ready", Vec::new()));
     world.pass(100_000);
     assert_eq!(world.answer(None, Answer::Retry), Ok(true));
@@ -167,10 +167,10 @@ fn time_under_a_hold_of_the_task_is_no_queue_time() {
 }
 
 #[test]
-fn a_step_of_an_ending_task_has_no_queue_time() {
+fn a_step_of_an_ending_task_has_no_queue_timeout() {
     let mut world = start_task(vec![timed_step("a"), step("b", &[])]);
     assert_eq!(world.claim(1, "b", "w1"), Ok(true));
-    assert_eq!(world.stop_in(0), Ok(true)); // process 1 knows nothing of it
+    assert_eq!(world.stop_in(0), Ok(true)); // process 1's cache is now stale
     world.pass(60);
     assert!(!queue_over(&mut world, "a", "stopped"));
     world.drive();
@@ -178,7 +178,7 @@ fn a_step_of_an_ending_task_has_no_queue_time() {
 }
 
 #[test]
-fn a_handler_that_gives_signs_of_life_keeps_its_attempt() {
+fn a_handler_that_reports_progress_keeps_its_attempt() {
     let mut world = start_task(vec![timed_step("a")]);
     assert_eq!(world.claim(0, "a", "w1"), Ok(true));
     let at = world.attempt_of("a");
@@ -196,7 +196,7 @@ fn a_handler_that_gives_signs_of_life_keeps_its_attempt() {
 }
 
 #[test]
-fn a_claim_of_a_silent_handler_dies_though_its_worker_renews_it() {
+fn a_heartbeat_timeout_expires_the_claim_despite_renewals() {
     let mut world = start_task(vec![timed_step("a")]);
     assert_eq!(world.claim(0, "a", "w1"), Ok(true));
     let at = world.attempt_of("a");
@@ -213,15 +213,11 @@ fn a_claim_of_a_silent_handler_dies_though_its_worker_renews_it() {
     assert_eq!(world.store.members(CLAIMS).len(), 1);
     assert!(expire(&mut world, "a"));
     let state = state(&mut world, "a");
-    let failure = state.failure.clone().expect("it failed");
+    let failure = state.failure.clone().expect("the attempt failed");
     assert_eq!(failure.class, FailureClass::Timeout);
     let right = "the handler reported no progress for 20s, and worker w1 did not stop it";
     assert_eq!(failure.message, right);
-    assert_eq!(
-        (state.charged, world.status_name("a")),
-        (1, "retrying"),
-        "tried again as timeouts are"
-    );
+    assert_eq!((state.charged, world.status_name("a")), (1, "retrying"), "timeouts are retried");
     assert!(matches!(world.renew(0, &at, None), Err(CommandRejection::Fenced { .. })));
     world.drive();
 }
@@ -235,12 +231,12 @@ fn a_renewal_is_seen_though_the_clock_stands_still() {
         let (before, entries) = (claim(&mut world, "a").expires_at, world.store.members(CLAIMS));
         assert_eq!(world.renew(0, &at, None), Ok(true));
         assert!(claim(&mut world, "a").expires_at > before);
-        assert_ne!(world.store.members(CLAIMS), entries, "whoever watches the entry sees it");
+        assert_ne!(world.store.members(CLAIMS), entries, "the index entry changes");
     }
 }
 
 #[test]
-fn an_attempt_whose_worker_does_not_end_it_at_its_time_is_a_timeout() {
+fn an_attempt_times_out_even_if_its_worker_does_not_end_it() {
     let mut world = start_task(vec![step("a", &[])]);
     assert_eq!(world.claim(0, "a", "w1"), Ok(true));
     let at = world.attempt_of("a");
@@ -248,13 +244,13 @@ fn an_attempt_whose_worker_does_not_end_it_at_its_time_is_a_timeout() {
     assert_eq!(world.renew(0, &at, Some("going on and on")), Ok(true));
     world.pass(15);
     assert!(expire(&mut world, "a"));
-    let failure = state(&mut world, "a").failure.expect("it failed");
+    let failure = state(&mut world, "a").failure.expect("the attempt failed");
     let right = "the attempt timed out, and worker w1 did not stop it";
     assert_eq!((failure.class, failure.message.as_str()), (FailureClass::Timeout, right));
 }
 
 #[test]
-fn a_worker_that_falls_silent_loses_its_attempt_and_is_waited_for_as_after_any_failure() {
+fn an_expired_claim_is_retried_with_backoff() {
     let mut world = start_task(vec![timed_step("a")]);
     let mut waits = Vec::new();
     for n in 1..=3 {
@@ -277,7 +273,7 @@ fn a_worker_that_falls_silent_loses_its_attempt_and_is_waited_for_as_after_any_f
 }
 
 #[test]
-fn the_next_attempt_is_told_what_the_last_one_said() {
+fn heartbeat_details_are_passed_to_the_next_attempt() {
     let mut world = start_task(vec![timed_step("a")]);
     assert_eq!(world.claim(0, "a", "w1"), Ok(true));
     let at = world.attempt_of("a");
@@ -288,7 +284,7 @@ fn the_next_attempt_is_told_what_the_last_one_said() {
     assert_eq!(world.claim(0, "a", "w2"), Ok(true));
     world.pass(30);
     assert!(expire(&mut world, "a"));
-    assert_eq!(state(&mut world, "a").details.as_deref(), Some("row 400"), "said nothing new");
+    assert_eq!(state(&mut world, "a").details.as_deref(), Some("row 400"), "no new details");
     world.pass(60);
     assert_eq!(world.fire(Some("a"), TimerKind::Retry), Ok(true));
     assert_eq!(world.claim(0, "a", "w3"), Ok(true));
@@ -304,7 +300,7 @@ fn the_next_attempt_is_told_what_the_last_one_said() {
 }
 
 #[test]
-fn a_new_round_begins_without_what_was_said_in_the_old_one() {
+fn a_new_round_clears_heartbeat_details() {
     let mut world = start_task(vec![step("a", &[]), redo("b", &["a"], "a", 2)]);
     world.work("a", success(Vec::new()));
     assert_eq!(world.claim(0, "b", "w1"), Ok(true));
@@ -317,7 +313,7 @@ fn a_new_round_begins_without_what_was_said_in_the_old_one() {
 }
 
 #[test]
-fn each_class_of_failure_is_followed_by_what_it_calls_for() {
+fn every_failure_class_but_permanent_is_retried() {
     for class in CLASSES {
         let step_a =
             StepPlan { retry: Retry { max_attempts: 2, ..Retry::default() }, ..timed_step("a") };
@@ -328,7 +324,7 @@ fn each_class_of_failure_is_followed_by_what_it_calls_for() {
         assert_eq!(world.status_name("a"), if again { "retrying" } else { "held" }, "{class:?}");
         if again {
             let StepStatus::Retrying { at } = state(&mut world, "a").status else { panic!() };
-            assert_eq!(at.since(world.now), Span::from_secs(40), "{class:?}: asked for");
+            assert_eq!(at.since(world.now), Span::from_secs(40), "{class:?}: uses `retry_after`");
             world.now = at;
             assert_eq!(world.fire(Some("a"), TimerKind::Retry), Ok(true));
             world.work("a", Outcome::Failed(told));
@@ -373,7 +369,7 @@ fn stop_attempt(
 fn rejection_reason(said: Result<bool, CommandRejection>) -> String {
     match said {
         Err(CommandRejection::NotStoppable { why, .. }) => why,
-        other => panic!("expected a refusal, found {other:?}"),
+        other => panic!("expected a rejection, found {other:?}"),
     }
 }
 
@@ -385,11 +381,11 @@ fn a_stopped_attempt_is_not_charged_and_the_next_may_start_at_once() {
     assert_eq!(world.claim(0, "a", "w1"), Ok(true));
     let at = world.attempt_of("a");
     assert_eq!(stop_attempt(&mut world, "a", 1), Ok(true));
-    assert_eq!(stop_attempt(&mut world, "a", 1), Ok(false), "twice is once");
+    assert_eq!(stop_attempt(&mut world, "a", 1), Ok(false), "idempotent");
     let now = state(&mut world, "a");
     assert_eq!((world.status_name("a"), now.attempt, now.charged), ("ready", 2, 0));
     let late = world.complete(0, at, failure(FailureClass::Retryable));
-    assert!(late.is_ok(), "a late outcome is noted: {late:?}");
+    assert!(late.is_ok(), "a late outcome is recorded: {late:?}");
 
     assert_eq!(world.claim(0, "a", "w2"), Ok(true));
     assert_eq!(rejection_reason(stop_attempt(&mut world, "a", 1)), "the current attempt is 2");
@@ -411,10 +407,10 @@ fn a_stopped_attempt_is_not_charged_and_the_next_may_start_at_once() {
 }
 
 #[test]
-fn a_stopped_attempt_of_a_task_that_ends_is_not_followed_by_another() {
+fn a_stopped_attempt_of_an_ending_task_is_not_retried() {
     let mut world = start_task(vec![timed_step("a")]);
     assert_eq!(world.claim(1, "a", "w1"), Ok(true));
-    assert_eq!(world.stop_in(0), Ok(true)); // process 1 knows nothing of it
+    assert_eq!(world.stop_in(0), Ok(true)); // process 1's cache is now stale
     assert_eq!(stop_attempt(&mut world, "a", 1), Ok(true));
     world.drive();
     assert_eq!(world.header().state, TaskState::Cancelled);

@@ -1,4 +1,4 @@
-//! Tasks that a step runs: each end counts once, and each join happens once.
+//! Child tasks: each outcome counts once, and each join happens once.
 
 use crate::model::children::ended;
 use crate::model::harness::DomainHarness;
@@ -37,9 +37,9 @@ fn join(world: &mut DomainHarness) -> bool {
 }
 
 #[test]
-fn ends_mean_for_the_step_what_its_plan_says() {
+fn child_outcomes_determine_the_join_status() {
     use OnChildFailure::{Continue, Fail, StopSiblings};
-    // Ends in their order: `c`ompleted, `f`ailed. Then what the step makes of them.
+    // `ends` lists child outcomes in order (`c`ompleted or `f`ailed), followed by the join status.
     for (policy, to_join, ends, expected) in [
         (Fail, Join::All, "ccc", JoinStatus::Reached),
         (Fail, Join::All, "cc", JoinStatus::Waiting),
@@ -63,7 +63,7 @@ fn ends_mean_for_the_step_what_its_plan_says() {
 }
 
 #[test]
-fn too_few_that_can_complete_fail_the_step_once_all_have_ended() {
+fn a_missed_quorum_fails_the_step_once_all_children_have_ended() {
     let mut world = family(3, Join::Quorum(2), OnChildFailure::Continue);
     for index in 0..2 {
         assert!(end(&mut world, index, FAILED));
@@ -76,22 +76,22 @@ fn too_few_that_can_complete_fail_the_step_once_all_have_ended() {
 }
 
 #[test]
-fn an_end_counts_once_and_a_join_happens_once() {
+fn a_child_outcome_counts_once_and_a_join_happens_once() {
     let mut world = family(2, Join::All, OnChildFailure::Fail);
     assert!(end(&mut world, 1, COMPLETED));
-    assert!(!end(&mut world, 1, COMPLETED), "said twice");
-    assert!(!end(&mut world, 1, FAILED), "it has ended otherwise");
+    assert!(!end(&mut world, 1, COMPLETED), "duplicate report");
+    assert!(!end(&mut world, 1, FAILED), "the child already completed");
     assert!(!join(&mut world), "one is open");
     assert!(end(&mut world, 0, COMPLETED));
     assert!(join(&mut world));
-    assert!(!join(&mut world), "it has gone on");
+    assert!(!join(&mut world), "already joined");
     assert!(!end(&mut world, 0, COMPLETED), "late");
     world.drive();
     assert_eq!(world.header().state, TaskState::Completed);
 }
 
 #[test]
-fn a_retry_opens_the_places_of_those_that_did_not_complete() {
+fn a_retry_restarts_only_the_children_that_did_not_complete() {
     let mut world = start_task(vec![tasks("all", 2, Join::All, OnChildFailure::Continue)]);
     assert!(end(&mut world, 0, COMPLETED));
     assert!(end(&mut world, 1, FAILED));
@@ -99,7 +99,7 @@ fn a_retry_opens_the_places_of_those_that_did_not_complete() {
     assert_eq!(world.answer(Some("all"), Answer::Retry), Ok(true));
     world.sweep_all();
     assert_eq!(world.children_of(&id("all")).open(), 1);
-    assert!(!end(&mut world, 1, COMPLETED), "word of the first start");
+    assert!(!end(&mut world, 1, COMPLETED), "report for the first start");
     let again = vec![ended(&id("all"), 1, 2, COMPLETED)];
     assert_eq!(world.tell(&id("all"), ChildrenCommand::End(again)), Ok(true));
     assert!(join(&mut world));
@@ -124,7 +124,7 @@ fn a_late_creation_report_does_not_count_for_a_retried_child() {
 }
 
 #[test]
-fn a_skip_that_comes_before_the_join_stays() {
+fn a_skip_before_the_join_is_final() {
     let mut world = family(1, Join::All, OnChildFailure::Fail);
     assert!(end(&mut world, 0, COMPLETED));
     assert_eq!(world.answer(Some("all"), Answer::Skip), Ok(true));
@@ -134,9 +134,13 @@ fn a_skip_that_comes_before_the_join_stays() {
 }
 
 #[test]
-fn those_that_nobody_is_creating_are_given_up_when_the_step_goes_on_without_them() {
+fn uncreated_children_are_dropped_after_the_join() {
     let mut world = family(1_000, Join::Any, OnChildFailure::Continue);
-    assert_eq!(world.tell(&id("all"), ChildrenCommand::Cut), Ok(false), "they are wanted");
+    assert_eq!(
+        world.tell(&id("all"), ChildrenCommand::Cut),
+        Ok(false),
+        "the children are still needed"
+    );
     assert_eq!(world.tell(&id("all"), ChildrenCommand::Start(100)), Ok(true));
     assert!(end(&mut world, 0, COMPLETED));
     assert!(join(&mut world));
@@ -146,7 +150,7 @@ fn those_that_nobody_is_creating_are_given_up_when_the_step_goes_on_without_them
 }
 
 #[test]
-fn nothing_is_left_of_a_step_whose_tasks_ended_before_it_knew_that_they_exist() {
+fn no_work_remains_if_children_end_before_their_start_is_recorded() {
     let mut world = family(1, Join::All, OnChildFailure::Fail);
     assert!(end(&mut world, 0, FAILED));
     world.sweep_all();
@@ -162,7 +166,7 @@ fn a_quorum_that_cannot_be_reached_fails_the_step_at_once() {
 }
 
 #[test]
-fn a_step_that_waits_for_no_task_goes_on_once_all_are_started() {
+fn join_none_succeeds_once_all_children_have_started() {
     let mut world = family(150, Join::None, OnChildFailure::Continue);
     assert_eq!(world.tell(&id("all"), ChildrenCommand::Start(100)), Ok(true));
     assert_eq!(world.header().children_open, 50);
@@ -174,7 +178,7 @@ fn a_step_that_waits_for_no_task_goes_on_once_all_are_started() {
 }
 
 #[test]
-fn a_stopped_task_does_with_those_below_it_what_its_plan_says() {
+fn a_stop_applies_the_on_stop_policy_to_children() {
     for (join, on_stop, parted, then) in [
         (Join::All, OnStop::Stop, JoinStatus::Stopping, None),
         (Join::All, OnStop::Wait, JoinStatus::Finishing, None),
@@ -195,11 +199,11 @@ fn a_stopped_task_does_with_those_below_it_what_its_plan_says() {
         }
         world.sweep_all();
         assert_eq!(world.header().state, TaskState::Cancelled, "{join:?}, {on_stop:?}");
-        assert!(!end(&mut world, 0, COMPLETED), "nobody waits for it any more");
+        assert!(!end(&mut world, 0, COMPLETED), "the parent no longer waits");
     }
 }
 
-/// A task with two steps and one that cleans up, two levels below a root.
+/// A task two levels below a root, with two steps and a `finally` step.
 fn grandchild() -> (TaskId, DomainHarness) {
     grandchild_with(|_| {})
 }
@@ -248,16 +252,16 @@ fn nothing_starts_below_a_stopped_task() {
     let (root, mut world) = grandchild();
     assert_eq!(world.claim(0, "a", "w1"), Ok(true));
     world.store.set_gate_above(&root, Gate { closed: true, ..Gate::default() });
-    // This process knows all that a claim needs, from before the stop.
+    // This process has cached every record that a claim needs, from before the stop.
     let said = world.claim(0, "b", "w1");
     assert!(matches!(said, Err(CommandRejection::NotClaimable { .. })), "{said:?}");
     let at = world.attempt_of("a");
     let sent = world.intend(0, &at, MAIN_EFFECT, EffectClass::Idempotent);
-    assert!(world.claim_of("a").is_none(), "what runs sends nothing more: {sent:?}");
+    assert!(world.claim_of("a").is_none(), "a running attempt cannot send: {sent:?}");
 }
 
 #[test]
-fn a_task_that_outlives_its_parent_heeds_pauses_above_and_no_stop() {
+fn a_child_that_outlives_its_parent_obeys_ancestor_pauses_but_not_stops() {
     let below_one = |link: &mut ParentLink| link.stops_from = 1;
     let by_itself = |link: &mut ParentLink| link.outlives_parent = true;
     for link in [&below_one as &dyn Fn(&mut ParentLink), &by_itself] {
@@ -265,19 +269,19 @@ fn a_task_that_outlives_its_parent_heeds_pauses_above_and_no_stop() {
         let hold = Hold::new(HoldReason::Paused, "paused", Time(0));
         let held = Gate { holds: vec![hold], ..Gate::default() };
         world.store.set_gate_above(&root, held.clone());
-        assert!(world.claim(0, "a", "w1").is_err(), "a pause holds all below");
+        assert!(world.claim(0, "a", "w1").is_err(), "a pause holds all descendants");
         world.store.set_gate_above(&root, Gate { closed: true, ..held });
         assert_eq!(world.claim(0, "a", "w1"), Ok(true));
     }
 }
 
 #[test]
-fn a_detached_task_is_listed_and_tells_nobody_of_its_end() {
+fn a_detached_task_is_listed_and_does_not_notify_its_parent() {
     let (root, mut world) = grandchild_with(|link| link.outlives_parent = true);
     let listed = |world: &DomainHarness| world.store.members(TASKS).len();
     assert_eq!((listed(&world), world.header().is_child), (0, true));
     assert_eq!(world.run(0, Command::Detach), Ok(true));
-    assert_eq!(world.run(0, Command::Detach), Ok(false), "twice is once");
+    assert_eq!(world.run(0, Command::Detach), Ok(false), "idempotent");
     assert_eq!((listed(&world), world.header().is_child), (1, false));
     world.store.set_gate_above(&root, Gate { closed: true, ..Gate::default() });
     world.work("a", done());
@@ -288,7 +292,7 @@ fn a_detached_task_is_listed_and_tells_nobody_of_its_end() {
 }
 
 #[test]
-fn what_cleans_up_starts_though_a_task_above_is_stopped() {
+fn finally_steps_run_although_an_ancestor_is_stopped() {
     let (root, mut world) = grandchild();
     world.work("a", done());
     world.store.set_gate_above(&root, Gate { closed: true, ..Gate::default() });
@@ -300,7 +304,7 @@ fn what_cleans_up_starts_though_a_task_above_is_stopped() {
 }
 
 #[test]
-fn a_task_that_another_one_runs_fails_with_its_step() {
+fn a_child_task_fails_when_its_step_fails() {
     let (_, mut world) = grandchild();
     world.work("a", done());
     world.work("b", broken());
@@ -309,7 +313,7 @@ fn a_task_that_another_one_runs_fails_with_its_step() {
 }
 
 #[test]
-fn a_stop_waits_for_the_tasks_below() {
+fn a_stop_waits_for_child_tasks() {
     let mut world = family(2, Join::All, OnChildFailure::Fail);
     assert_eq!(world.run(0, Command::Stop { reason: None, mode: Default::default() }), Ok(true));
     world.sweep_all();

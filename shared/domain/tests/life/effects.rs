@@ -1,4 +1,4 @@
-//! Lives of tasks that change the outside world: sent once, or said to be uncertain.
+//! Side effects: each is sent once, or reported as uncertain.
 
 use crate::model::drive::{failure, speaker, success};
 use crate::model::harness::{DomainHarness, seeded_number};
@@ -27,7 +27,7 @@ fn retry_limit(max_attempts: u32) -> Retry {
     Retry { max_attempts, ..Retry::default() }
 }
 
-/// Starts an attempt that is about to send.
+/// Starts an attempt and records its intent.
 fn sending(world: &mut DomainHarness, class: EffectClass) -> Attempt {
     assert_eq!(world.claim(0, "pay", "w1"), Ok(true));
     let at = world.attempt_of("pay");
@@ -35,7 +35,7 @@ fn sending(world: &mut DomainHarness, class: EffectClass) -> Attempt {
     at
 }
 
-/// Its worker falls silent.
+/// Expires the attempt's claim, as if its worker had stopped responding.
 fn fall_silent(world: &mut DomainHarness, at: &Attempt) {
     world.pass(60);
     let (step, attempt) = (at.step.clone(), at.attempt);
@@ -43,7 +43,7 @@ fn fall_silent(world: &mut DomainHarness, at: &Attempt) {
 }
 
 fn effect_status(world: &mut DomainHarness) -> EffectStatus {
-    world.effect("pay", MAIN).expect("it is recorded").status
+    world.effect("pay", MAIN).expect("the effect is recorded").status
 }
 
 fn not_applied(how: NotAppliedReason) -> Outcome {
@@ -62,7 +62,7 @@ fn a_lost_irreversible_effect_is_never_sent_again_by_itself() {
 }
 
 #[test]
-fn a_worker_cannot_weaken_what_the_plan_declares() {
+fn a_worker_cannot_weaken_the_declared_effect_class() {
     for (at, planned) in EffectClass::ALL.into_iter().enumerate() {
         for (told_at, told) in EffectClass::ALL.into_iter().enumerate() {
             let mut world = start_task(planned);
@@ -74,37 +74,37 @@ fn a_worker_cannot_weaken_what_the_plan_declares() {
                     matches!(said, Err(CommandRejection::EffectRejected { .. })),
                     "{said:?}"
                 ),
-                false => assert_eq!(said, Ok(true), "{planned} told as {told}"),
+                false => assert_eq!(said, Ok(true), "{planned} reported as {told}"),
             }
         }
     }
 }
 
 #[test]
-fn happened_goes_on_without_sending() {
+fn answering_happened_continues_without_resending() {
     let mut world = start_task(EffectClass::Irreversible);
     let at = sending(&mut world, EffectClass::Irreversible);
     fall_silent(&mut world, &at);
     assert_eq!(world.answer(Some("pay"), Answer::Happened), Ok(true));
     assert_eq!((world.header().effects_unresolved, world.header().effects_confirmed), (0, 1));
-    world.claim(0, "pay", "w2").expect("it is ready");
+    world.claim(0, "pay", "w2").expect("the step is ready");
     let again = world.attempt_of("pay");
     assert_eq!(world.intend(0, &again, MAIN, EffectClass::Irreversible), Ok(false));
     assert!(matches!(effect_status(&mut world), EffectStatus::Confirmed { .. }));
-    world.complete(0, again, success(Vec::new())).expect("the kept receipt completes it");
+    world.complete(0, again, success(Vec::new())).expect("the stored receipt is reused");
     assert_eq!(world.header().effects_confirmed, 1);
     world.drive();
 }
 
 #[test]
-fn not_happened_sends_once_more() {
+fn answering_not_happened_resends_the_effect() {
     let mut world = start_task(EffectClass::Irreversible);
     let at = sending(&mut world, EffectClass::Irreversible);
     fall_silent(&mut world, &at);
     assert_eq!(world.answer(Some("pay"), Answer::NotHappened), Ok(true));
     let again = sending(&mut world, EffectClass::Irreversible);
     assert_eq!(again.attempt, at.attempt + 1);
-    world.complete(0, again, success(Vec::new())).expect("it was sent");
+    world.complete(0, again, success(Vec::new())).expect("the effect was sent");
     assert!(matches!(
         effect_status(&mut world),
         EffectStatus::Confirmed { output_round: Some(1), .. }
@@ -113,11 +113,11 @@ fn not_happened_sends_once_more() {
 }
 
 #[test]
-fn nobody_can_say_that_it_has_not_happened_while_it_may_be_under_way() {
+fn not_happened_is_rejected_while_the_request_may_be_in_flight() {
     let mut world = start_task(EffectClass::Irreversible);
     let at = sending(&mut world, EffectClass::Irreversible);
     let (step, attempt) = (at.step.clone(), at.attempt);
-    world.run(1, Command::ExpireClaim { step, attempt, proven: true }).expect("it is silent");
+    world.run(1, Command::ExpireClaim { step, attempt, proven: true }).expect("the claim expires");
     let early = world.answer(Some("pay"), Answer::NotHappened);
     assert!(matches!(early, Err(CommandRejection::AnswerNotApplicable { .. })), "{early:?}");
     world.pass(15);
@@ -130,24 +130,24 @@ fn a_late_receipt_ends_the_hold() {
     let at = sending(&mut world, EffectClass::Irreversible);
     fall_silent(&mut world, &at);
     let late = world.complete(0, at.clone(), success(Vec::new()));
-    assert_eq!(late, Ok(true), "it is recorded that it came");
+    assert_eq!(late, Ok(true), "the late result is recorded");
     assert!(matches!(world.history_checker.history.last(), Some(Change::LateResultRefused { .. })));
     assert_eq!(world.confirm(0, &at, MAIN), Ok(true));
     assert_eq!(world.status_name("pay"), "ready");
-    assert_eq!(world.confirm(1, &at, MAIN), Ok(false), "a receipt is taken once");
+    assert_eq!(world.confirm(1, &at, MAIN), Ok(false), "receipts are idempotent");
     world.drive();
 }
 
 #[test]
-fn a_late_result_is_recorded_once_and_refused_then() {
+fn a_late_result_is_recorded_once_and_then_fenced() {
     let mut world = start_task(EffectClass::None);
-    world.claim(0, "pay", "w1").expect("it is ready");
+    world.claim(0, "pay", "w1").expect("the step is ready");
     let at = world.attempt_of("pay");
     fall_silent(&mut world, &at);
     assert_eq!(world.complete(0, at.clone(), success(Vec::new())), Ok(true));
     assert_eq!(world.status_name("pay"), "retrying");
     let cost = world.header().cost_usd_micros;
-    assert_eq!(cost, 1, "what it cost counts");
+    assert_eq!(cost, 1, "the late cost is charged");
     let again = world.complete(0, at.clone(), success(Vec::new()));
     assert_eq!(again, Err(CommandRejection::Fenced { step: id("pay"), attempt: at.attempt }));
     assert_eq!(world.header().cost_usd_micros, cost);
@@ -157,7 +157,7 @@ fn a_late_result_is_recorded_once_and_refused_then() {
 #[test]
 fn an_attempt_that_its_worker_ended_is_not_charged_again() {
     let mut world = start_task(EffectClass::None);
-    world.claim(0, "pay", "w1").expect("it is ready");
+    world.claim(0, "pay", "w1").expect("the step is ready");
     let at = world.attempt_of("pay");
     assert_eq!(world.complete(0, at.clone(), failure(FailureClass::Retryable)), Ok(true));
     let cost = world.header().cost_usd_micros;
@@ -169,9 +169,9 @@ fn an_attempt_that_its_worker_ended_is_not_charged_again() {
 }
 
 #[test]
-fn of_another_epoch_a_late_result_is_refused() {
+fn a_late_result_from_another_epoch_is_fenced() {
     let mut world = start_task(EffectClass::None);
-    world.claim(0, "pay", "w1").expect("it is ready");
+    world.claim(0, "pay", "w1").expect("the step is ready");
     let at = world.attempt_of("pay");
     fall_silent(&mut world, &at);
     let other = Attempt { epoch: at.epoch + 1, ..at.clone() };
@@ -182,14 +182,14 @@ fn of_another_epoch_a_late_result_is_refused() {
 }
 
 #[test]
-fn a_receipt_is_taken_after_a_stop() {
+fn a_receipt_is_accepted_after_a_stop() {
     let mut world = start_task(EffectClass::Irreversible);
     let at = sending(&mut world, EffectClass::Irreversible);
     world.stop().expect("a task can be stopped");
     fall_silent(&mut world, &at);
     world.settle(0);
     assert_eq!(world.header().state, TaskState::Cancelled);
-    assert_eq!(world.header().effects_unresolved, 1, "nobody knows yet");
+    assert_eq!(world.header().effects_unresolved, 1, "the effect is uncertain");
     assert_eq!(world.confirm(0, &at, MAIN), Ok(true));
     assert_eq!((world.header().effects_unresolved, world.header().effects_confirmed), (0, 1));
     assert_eq!(world.header().state, TaskState::Cancelled);
@@ -197,7 +197,7 @@ fn a_receipt_is_taken_after_a_stop() {
 }
 
 #[test]
-fn a_person_settles_an_effect_of_a_stopped_task() {
+fn an_operator_can_resolve_an_effect_of_a_stopped_task() {
     let mut world = start_task(EffectClass::Irreversible);
     let at = sending(&mut world, EffectClass::Irreversible);
     world.stop().expect("a task can be stopped");
@@ -211,16 +211,16 @@ fn a_person_settles_an_effect_of_a_stopped_task() {
 }
 
 #[test]
-fn a_stop_never_makes_a_landed_effect_uncertain() {
+fn a_stop_never_makes_a_confirmed_effect_uncertain() {
     for class in [EffectClass::Idempotent, EffectClass::Irreversible] {
         let mut world = start_task(class);
-        world.claim(0, "pay", "w1").expect("it is ready");
+        world.claim(0, "pay", "w1").expect("the step is ready");
         let at = world.attempt_of("pay");
         if class == EffectClass::Irreversible {
-            world.intend(0, &at, MAIN, class).expect("it may be sent");
+            world.intend(0, &at, MAIN, class).expect("the intent is accepted");
         }
         world.stop().expect("a task can be stopped");
-        world.complete(0, at, success(Vec::new())).expect("it was sent all the same");
+        world.complete(0, at, success(Vec::new())).expect("the effect was still sent");
         assert!(matches!(effect_status(&mut world), EffectStatus::Confirmed { .. }), "{class}");
         world.settle(0);
         let header = world.header();
@@ -230,11 +230,11 @@ fn a_stop_never_makes_a_landed_effect_uncertain() {
 }
 
 #[test]
-fn a_success_that_is_not_accepted_has_landed_all_the_same() {
+fn a_rejected_success_still_confirms_its_effect() {
     let mut world = start_task(EffectClass::Irreversible);
     let at = sending(&mut world, EffectClass::Irreversible);
     let needs_what_is_not_there = success(vec![step("x", &["nowhere"])]);
-    world.complete(0, at, needs_what_is_not_there).expect("it is taken");
+    world.complete(0, at, needs_what_is_not_there).expect("the report is accepted");
     assert!(matches!(effect_status(&mut world), EffectStatus::Confirmed { .. }));
     assert_eq!(world.held(), [(id("pay"), HoldReason::Failures)]);
     world.drive();
@@ -243,18 +243,18 @@ fn a_success_that_is_not_accepted_has_landed_all_the_same() {
 #[test]
 fn after_a_stop_nothing_more_is_sent() {
     let mut world = start_task(EffectClass::Irreversible);
-    world.claim(1, "pay", "w1").expect("it is ready");
+    world.claim(1, "pay", "w1").expect("the step is ready");
     let at = world.attempt_of("pay");
-    world.stop_in(0).expect("a task can be stopped"); // process 1 knows nothing of it
+    world.stop_in(0).expect("a task can be stopped"); // process 1's cache is now stale
     assert_eq!(world.intend(1, &at, MAIN, EffectClass::Irreversible), Ok(true));
-    assert_eq!(world.claim_of("pay"), None, "the attempt ended there and then");
+    assert_eq!(world.claim_of("pay"), None, "the attempt ended immediately");
     assert_eq!(world.effect("pay", MAIN), None);
     world.settle(0);
     assert_eq!(world.header().state, TaskState::Cancelled);
 }
 
 #[test]
-fn what_was_proven_unsent_is_tried_again_like_any_other_failure() {
+fn an_effect_that_was_not_sent_is_retried_normally() {
     let mut world = start_task(EffectClass::Irreversible);
     let at = sending(&mut world, EffectClass::Irreversible);
     let said = world.complete(0, at, not_applied(NotAppliedReason::NotSent));
@@ -264,10 +264,10 @@ fn what_was_proven_unsent_is_tried_again_like_any_other_failure() {
 }
 
 #[test]
-fn a_failure_that_knows_nothing_holds_an_irreversible_step() {
+fn an_unknown_effect_outcome_holds_an_irreversible_step() {
     let mut world = start_task(EffectClass::Irreversible);
     let at = sending(&mut world, EffectClass::Irreversible);
-    world.complete(0, at, failure(FailureClass::Retryable)).expect("it is taken");
+    world.complete(0, at, failure(FailureClass::Retryable)).expect("the report is accepted");
     assert_eq!(world.held(), [(id("pay"), HoldReason::UncertainEffect)]);
 }
 
@@ -275,25 +275,27 @@ fn a_failure_that_knows_nothing_holds_an_irreversible_step() {
 fn an_attempt_handed_back_while_it_sends_is_not_started_again() {
     let mut world = start_task(EffectClass::Irreversible);
     let at = sending(&mut world, EffectClass::Irreversible);
-    world.run(0, Command::HandBack { at, why: "draining".to_owned() }).expect("it is taken");
+    world
+        .run(0, Command::HandBack { at, why: "draining".to_owned() })
+        .expect("the report is accepted");
     assert_eq!(world.held(), [(id("pay"), HoldReason::UncertainEffect)]);
 }
 
 #[test]
-fn an_attempt_stopped_while_it_sends_is_uncertain_and_a_late_receipt_is_taken() {
+fn a_stopped_attempts_in_flight_effect_becomes_uncertain() {
     let mut world = start_task(EffectClass::Irreversible);
     let at = sending(&mut world, EffectClass::Irreversible);
     let (step, attempt) = (at.step.clone(), at.attempt);
     let stop = Command::StopAttempt { step, attempt, reason: None };
     assert_eq!(world.run(0, stop.clone()), Ok(true));
     assert_eq!(world.held(), [(id("pay"), HoldReason::UncertainEffect)]);
-    assert_eq!(world.run(1, stop), Ok(false), "twice is once");
+    assert_eq!(world.run(1, stop), Ok(false), "idempotent");
 }
 
 #[test]
 fn nobody_follows_a_stopped_attempt_while_its_claim_lets_it_send() {
     let mut world = start_task(EffectClass::Idempotent);
-    world.claim(0, "pay", "w1").expect("it is ready");
+    world.claim(0, "pay", "w1").expect("the step is ready");
     let at = world.attempt_of("pay");
     let claim = world.claim_of("pay").expect("it runs");
     world.pass(1);
@@ -312,7 +314,7 @@ fn nobody_follows_a_stopped_attempt_while_its_claim_lets_it_send() {
 fn an_attempt_that_may_send_is_not_stopped_by_itself_while_its_task_ends() {
     for class in [EffectClass::Idempotent, EffectClass::Irreversible] {
         let mut world = start_task(class);
-        world.claim(0, "pay", "w1").expect("it is ready");
+        world.claim(0, "pay", "w1").expect("the step is ready");
         let at = world.attempt_of("pay");
         if class == EffectClass::Irreversible {
             assert_eq!(world.intend(0, &at, MAIN, class), Ok(true));
@@ -334,35 +336,35 @@ fn an_attempt_that_may_send_is_not_stopped_by_itself_while_its_task_ends() {
 }
 
 #[test]
-fn an_idempotent_effect_is_sent_again_and_lands_once() {
+fn an_idempotent_effect_is_resent_and_confirmed_once() {
     let mut world = start_task(EffectClass::Idempotent);
-    world.claim(0, "pay", "w1").expect("it is ready");
+    world.claim(0, "pay", "w1").expect("the step is ready");
     let at = world.attempt_of("pay");
     fall_silent(&mut world, &at);
     assert!(matches!(effect_status(&mut world), EffectStatus::Uncertain { .. }));
-    assert_eq!(world.header().effects_unresolved, 0, "it keeps nobody waiting");
+    assert_eq!(world.header().effects_unresolved, 0, "nothing is blocked");
     world.drive();
     assert!(matches!(effect_status(&mut world), EffectStatus::Confirmed { .. }));
     assert_eq!(world.header().effects_confirmed, 1);
 }
 
 #[test]
-fn what_a_claim_let_fly_when_its_task_was_stopped_is_an_item_of_the_stop() {
+fn an_idempotent_effect_in_flight_at_a_stop_is_an_item_of_the_stop() {
     for sent in [true, false] {
         let mut world = start_task(EffectClass::Idempotent);
-        world.claim(0, "pay", "w1").expect("it is ready");
+        world.claim(0, "pay", "w1").expect("the step is ready");
         let first = world.attempt_of("pay");
         fall_silent(&mut world, &first);
         assert_eq!(world.retract(0, &first, MAIN), Ok(true), "the first had sent nothing");
         world.pass(60);
-        world.fire(Some("pay"), TimerKind::Retry).expect("it is due");
-        world.claim(0, "pay", "w2").expect("it is ready");
+        world.fire(Some("pay"), TimerKind::Retry).expect("the timer is due");
+        world.claim(0, "pay", "w2").expect("the step is ready");
         let second = world.attempt_of("pay");
         let stop = Command::Stop { reason: None, mode: StopMode::Drain };
         assert_eq!(world.run(0, stop), Ok(true));
         let came = if sent { success(Vec::new()) } else { failure(FailureClass::Retryable) };
-        world.complete(0, second, came).expect("it may finish");
-        let effect = world.effect("pay", MAIN).expect("it is recorded");
+        world.complete(0, second, came).expect("a drain accepts the outcome");
+        let effect = world.effect("pay", MAIN).expect("the effect is recorded");
         assert_eq!(matches!(effect.status, EffectStatus::Confirmed { .. }), sent);
         assert!(effect.after_stop && !effect.intended_after_stop, "{effect:?}");
         world.drive();
@@ -370,20 +372,20 @@ fn what_a_claim_let_fly_when_its_task_was_stopped_is_an_item_of_the_stop() {
 }
 
 #[test]
-fn a_checkable_effect_is_asked_about_before_it_is_sent_again() {
+fn a_checkable_effect_is_checked_before_it_is_resent() {
     let mut world = start_task(EffectClass::Checkable);
     let at = sending(&mut world, EffectClass::Checkable);
     fall_silent(&mut world, &at);
     assert_eq!(world.status_name("pay"), "retrying");
     world.pass(60);
-    world.fire(Some("pay"), TimerKind::Retry).expect("it is due");
-    world.claim(0, "pay", "w2").expect("it is ready");
+    world.fire(Some("pay"), TimerKind::Retry).expect("the timer is due");
+    world.claim(0, "pay", "w2").expect("the step is ready");
     let again = world.attempt_of("pay");
     assert_eq!(world.intend(0, &again, MAIN, EffectClass::Checkable), Ok(false), "check first");
     assert!(matches!(effect_status(&mut world), EffectStatus::Uncertain { .. }));
     assert_eq!(world.retract(0, &again, MAIN), Ok(true), "it did not happen");
     assert_eq!(world.intend(0, &again, MAIN, EffectClass::Checkable), Ok(true));
-    world.complete(0, again, success(Vec::new())).expect("now it did");
+    world.complete(0, again, success(Vec::new())).expect("the resend succeeds");
     world.drive();
 }
 
@@ -393,8 +395,8 @@ fn who_has_sent_nothing_says_nothing_of_an_earlier_request() {
     let at = sending(&mut world, EffectClass::Checkable);
     fall_silent(&mut world, &at);
     world.pass(60);
-    world.fire(Some("pay"), TimerKind::Retry).expect("it is due");
-    world.claim(0, "pay", "w2").expect("it is ready");
+    world.fire(Some("pay"), TimerKind::Retry).expect("the timer is due");
+    world.claim(0, "pay", "w2").expect("the step is ready");
     let again = world.attempt_of("pay");
     for how in [NotAppliedReason::NotSent, NotAppliedReason::Refused] {
         let said = world.run(0, Command::RetractEffect { by: speaker(&again, MAIN), how });
@@ -405,15 +407,15 @@ fn who_has_sent_nothing_says_nothing_of_an_earlier_request() {
 }
 
 #[test]
-fn a_repeat_that_was_not_sent_leaves_the_first_request_in_doubt() {
+fn an_unsent_repeat_leaves_the_first_request_uncertain() {
     let mut world = start_task(EffectClass::None);
-    world.claim(0, "pay", "w1").expect("it is ready");
+    world.claim(0, "pay", "w1").expect("the step is ready");
     let at = world.attempt_of("pay");
     assert_eq!(world.intend(0, &at, "mail", EffectClass::Idempotent), Ok(true));
     fall_silent(&mut world, &at);
     world.pass(60);
-    world.fire(Some("pay"), TimerKind::Retry).expect("it is due");
-    world.claim(0, "pay", "w2").expect("it is ready");
+    world.fire(Some("pay"), TimerKind::Retry).expect("the timer is due");
+    world.claim(0, "pay", "w2").expect("the step is ready");
     let again = world.attempt_of("pay");
     assert_eq!(world.intend(0, &again, "mail", EffectClass::Idempotent), Ok(true), "once more");
     let how = NotAppliedReason::NotSent;
@@ -424,7 +426,7 @@ fn a_repeat_that_was_not_sent_leaves_the_first_request_in_doubt() {
 }
 
 #[test]
-fn a_checkable_effect_without_attempts_left_needs_a_person() {
+fn a_checkable_effect_without_attempts_left_is_held() {
     let pay = effect(EffectClass::Checkable, step("pay", &[]));
     let mut world = DomainHarness::new(submission(plan(vec![pay], Vec::new())), 0, 250);
     let at = sending(&mut world, EffectClass::Checkable);
@@ -434,7 +436,7 @@ fn a_checkable_effect_without_attempts_left_needs_a_person() {
 }
 
 #[test]
-fn a_checkable_effect_whose_step_has_no_time_left_needs_a_person() {
+fn a_checkable_effect_is_held_after_the_total_timeout() {
     let mut pay = StepPlan { retry: retry_limit(5), ..step("pay", &[]) };
     pay.timeout.total = Some(Span::from_secs(50));
     let pay = effect(EffectClass::Checkable, pay);
@@ -443,7 +445,7 @@ fn a_checkable_effect_whose_step_has_no_time_left_needs_a_person() {
     world.work("first", success(Vec::new()));
     let at = sending(&mut world, EffectClass::Checkable);
     fall_silent(&mut world, &at);
-    world.fire(Some("pay"), TimerKind::GiveUp).expect("it is due");
+    world.fire(Some("pay"), TimerKind::GiveUp).expect("the timer is due");
     assert_eq!(world.held(), [(id("pay"), HoldReason::UncertainEffect)]);
     assert_eq!(world.answer(Some("pay"), Answer::Happened), Ok(true));
     assert_eq!((world.header().effects_unresolved, world.status_name("pay")), (0, "ready"));
@@ -456,17 +458,17 @@ fn a_redone_step_keeps_the_receipt_of_the_same_request() {
     let steps = vec![pay, redo("test", &["pay"], "pay", 1)];
     let mut world = DomainHarness::new(submission(plan(steps, Vec::new())), 0, 250);
     let at = sending(&mut world, EffectClass::Irreversible);
-    world.complete(0, at, success(Vec::new())).expect("it lands");
+    world.complete(0, at, success(Vec::new())).expect("the effect is confirmed");
     world.work("test", failure(FailureClass::Permanent));
     world.claim(0, "pay", "w1").expect("the round is open");
     let again = world.attempt_of("pay");
     assert_eq!(world.intend(0, &again, MAIN, EffectClass::Irreversible), Ok(false), "kept");
-    world.complete(0, again, success(Vec::new())).expect("it completes with the receipt");
+    world.complete(0, again, success(Vec::new())).expect("the receipt is reused");
     assert_eq!(world.header().effects_confirmed, 1);
     world.drive();
 }
 
-/// A world whose step `pay` resolves to one request in its first round, another in its second.
+/// A task whose step `pay` evaluates to different requests in its first and second rounds.
 fn changed_request(class: EffectClass) -> DomainHarness {
     let pay = effect(class, step("pay", &[]));
     let steps = vec![pay, redo("test", &["pay"], "pay", 1)];
@@ -477,11 +479,11 @@ fn changed_request(class: EffectClass) -> DomainHarness {
         let (one, two) = (drawn(*seed, "1"), drawn(*seed, "2"));
         seed % 5 != 1 && one % 8 > 1 && two % 8 > 1 && one % 2 != two % 2
     };
-    DomainHarness::new(submitted, (0..).find(fits).expect("one of a few"), 250)
+    DomainHarness::new(submitted, (0..).find(fits).expect("a matching seed"), 250)
 }
 
 #[test]
-fn a_changed_request_after_an_effect_has_landed_needs_a_person() {
+fn a_changed_request_after_a_confirmed_effect_is_held() {
     for (class, answer, landed) in [
         (EffectClass::Irreversible, Answer::Keep, 1),
         (EffectClass::Irreversible, Answer::SendAlso, 2),
@@ -490,29 +492,29 @@ fn a_changed_request_after_an_effect_has_landed_needs_a_person() {
     ] {
         let mut world = changed_request(class);
         let first = class == EffectClass::Irreversible;
-        world.claim(0, "pay", "w1").expect("it is ready");
+        world.claim(0, "pay", "w1").expect("the step is ready");
         let at = world.attempt_of("pay");
         if first {
-            world.intend(0, &at, MAIN, class).expect("it may be sent");
+            world.intend(0, &at, MAIN, class).expect("the intent is accepted");
         }
-        world.complete(0, at, success(Vec::new())).expect("it lands");
+        world.complete(0, at, success(Vec::new())).expect("the effect is confirmed");
         world.work("test", failure(FailureClass::Permanent));
         assert_eq!(world.held(), [(id("pay"), HoldReason::EffectChanged)]);
         assert_eq!(world.answer(Some("pay"), answer), Ok(true));
-        world.claim(0, "pay", "w1").expect("it is ready");
+        world.claim(0, "pay", "w1").expect("the step is ready");
         let at = world.attempt_of("pay");
         if first {
             let sends = answer == Answer::SendAlso;
             assert_eq!(world.intend(0, &at, MAIN, class), Ok(sends), "{class} {answer}");
         }
-        world.complete(0, at, success(Vec::new())).expect("it lands");
+        world.complete(0, at, success(Vec::new())).expect("the effect is confirmed");
         assert_eq!(world.header().effects_confirmed, landed, "{class} {answer}");
         world.drive();
     }
 }
 
 #[test]
-fn another_request_waits_until_it_is_known_what_became_of_the_first() {
+fn a_changed_request_waits_for_the_outcome_of_the_first() {
     let pay = redo("pay", &["draft"], "draft", 1);
     let steps = vec![step("draft", &[]), effect(EffectClass::Idempotent, pay)];
     let mut submitted = submission(plan(steps, Vec::new()));
@@ -522,11 +524,11 @@ fn another_request_waits_until_it_is_known_what_became_of_the_first() {
         let (one, two) = (drawn(*seed, "1"), drawn(*seed, "2"));
         seed % 5 != 1 && one % 8 > 1 && two % 8 > 1 && one % 2 != two % 2
     };
-    let seed = (0..).find(fits).expect("one of a few");
+    let seed = (0..).find(fits).expect("a matching seed");
     for (answer, next) in [(Answer::NotHappened, "ready"), (Answer::Happened, "held")] {
         let mut world = DomainHarness::new(submitted.clone(), seed, 250);
         world.work("draft", success(Vec::new()));
-        world.work("pay", failure(FailureClass::Permanent)); // who knows what it has sent
+        world.work("pay", failure(FailureClass::Permanent)); // the effect's outcome is unknown
         world.work("draft", success(Vec::new()));
         assert_eq!(world.held(), [(id("pay"), HoldReason::UncertainEffect)]);
         assert_eq!(world.answer(Some("pay"), answer), Ok(true));
@@ -538,33 +540,35 @@ fn another_request_waits_until_it_is_known_what_became_of_the_first() {
 }
 
 #[test]
-fn what_was_taken_back_before_a_hand_back_is_not_uncertain() {
+fn an_effect_retracted_before_a_hand_back_is_not_uncertain() {
     let mut world = start_task(EffectClass::Irreversible);
     let at = sending(&mut world, EffectClass::Irreversible);
     assert_eq!(world.retract(0, &at, MAIN), Ok(true));
-    world.run(0, Command::HandBack { at, why: "draining".to_owned() }).expect("it is taken");
+    world
+        .run(0, Command::HandBack { at, why: "draining".to_owned() })
+        .expect("the report is accepted");
     assert_eq!(world.status_name("pay"), "ready");
     world.drive();
 }
 
 #[test]
-fn an_effect_of_ones_own_that_was_left_open_is_not_a_success() {
+fn a_success_with_an_open_named_effect_is_held() {
     let mut world = start_task(EffectClass::None);
-    world.claim(0, "pay", "w1").expect("it is ready");
+    world.claim(0, "pay", "w1").expect("the step is ready");
     let at = world.attempt_of("pay");
-    world.intend(0, &at, "mail", EffectClass::Irreversible).expect("it may be sent");
-    world.complete(0, at, success(Vec::new())).expect("it is taken");
+    world.intend(0, &at, "mail", EffectClass::Irreversible).expect("the intent is accepted");
+    world.complete(0, at, success(Vec::new())).expect("the report is accepted");
     assert_eq!(world.held(), [(id("pay"), HoldReason::UncertainEffect)]);
     world.drive();
 }
 
 #[test]
-fn several_uncertain_effects_are_settled_one_by_one() {
+fn several_uncertain_effects_are_resolved_one_by_one() {
     let mut world = start_task(EffectClass::None);
-    world.claim(0, "pay", "w1").expect("it is ready");
+    world.claim(0, "pay", "w1").expect("the step is ready");
     let at = world.attempt_of("pay");
     for name in ["mail", "page"] {
-        world.intend(0, &at, name, EffectClass::Irreversible).expect("it may be sent");
+        world.intend(0, &at, name, EffectClass::Irreversible).expect("the intent is accepted");
     }
     fall_silent(&mut world, &at);
     let unnamed = world.answer(Some("pay"), Answer::Happened);
@@ -577,7 +581,7 @@ fn several_uncertain_effects_are_settled_one_by_one() {
 }
 
 #[test]
-fn nobody_else_speaks_of_an_effect() {
+fn a_receipt_must_match_the_intents_worker_and_name() {
     let mut world = start_task(EffectClass::Irreversible);
     let at = sending(&mut world, EffectClass::Irreversible);
     let other = Attempt { worker: "w9".to_owned().try_into().expect("a name"), ..at.clone() };

@@ -1,4 +1,4 @@
-//! How a life is held up or ends: pauses and their answers, stops, deadlines.
+//! Task holds and endings: pauses and how they are resolved, stops and deadlines.
 
 use crate::model::harness::DomainHarness;
 use crate::model::plans::{id, plan, step, submission};
@@ -12,7 +12,7 @@ use standfast_domain::state::record::{Key, Record, TaskOutcome, TaskState};
 use standfast_domain::time::Span;
 
 #[test]
-fn a_held_step_of_an_ending_task_takes_no_answer_but_a_stop() {
+fn a_held_step_of_an_ending_task_accepts_only_stop() {
     let mut world = start_task(vec![step("a", &[]), step("b", &[])]);
     world.work("a", broken());
     assert_eq!(world.claim(0, "b", "w1"), Ok(true));
@@ -27,7 +27,7 @@ fn a_held_step_of_an_ending_task_takes_no_answer_but_a_stop() {
 }
 
 #[test]
-fn an_answer_lifts_only_the_pause_that_the_step_made() {
+fn answering_a_step_does_not_lift_the_deadlines_pause() {
     let mut submitted = submission(plan(vec![step("a", &[])], Vec::new()));
     let when = TimeSpec::In(Span::from_secs(5));
     submitted.plan.deadline = Some(Deadline { when, then: DeadlineAction::Pause });
@@ -41,7 +41,7 @@ fn an_answer_lifts_only_the_pause_that_the_step_made() {
 }
 
 #[test]
-fn a_pause_by_a_step_and_one_by_the_deadline_are_ended_each_by_its_own_answer() {
+fn step_and_deadline_pauses_are_resolved_separately() {
     let pausing = with(OnFailure::Pause, step("a", &[]));
     let mut submitted = submission(plan(vec![pausing], Vec::new()));
     let when = TimeSpec::In(Span::from_secs(5));
@@ -103,7 +103,7 @@ fn several_steps_that_pause_their_task_are_answered_one_by_one() {
 }
 
 #[test]
-fn a_paused_task_that_fails_runs_its_finally_steps_unheld() {
+fn a_paused_task_that_fails_still_runs_its_finally_steps() {
     let steps = vec![with(OnFailure::Pause, step("a", &[])), with(OnFailure::Fail, step("b", &[]))];
     let mut world = DomainHarness::new(submission(plan(steps, vec![step("f", &[])])), 0, ROOM);
     assert_eq!(world.claim(0, "b", "w1"), Ok(true));
@@ -122,7 +122,7 @@ fn a_skipped_check_leaves_no_hold_behind() {
     let mut submitted = submission(plan(vec![step("a", &[])], vec![step("f", &[])]));
     let when = TimeSpec::In(Span::from_secs(5));
     submitted.plan.deadline = Some(Deadline { when, then: DeadlineAction::Pause });
-    let mut world = DomainHarness::new(submitted, 1, ROOM); // this seed's check does not hold
+    let mut world = DomainHarness::new(submitted, 1, ROOM); // this seed fails `complete_when`
     world.work("a", done());
     world.pass(6);
     assert_eq!(world.fire(None, TimerKind::Deadline), Ok(true));
@@ -143,7 +143,7 @@ fn a_stop_turns_a_failing_task_into_a_cancelled_one() {
 }
 
 #[test]
-fn a_stop_during_finally_is_no_second_ending() {
+fn a_repeated_stop_during_finally_changes_nothing() {
     let mut world =
         DomainHarness::new(submission(plan(vec![step("a", &[])], vec![step("f", &[])])), 0, ROOM);
     assert_eq!(world.stop(), Ok(true));
@@ -154,7 +154,7 @@ fn a_stop_during_finally_is_no_second_ending() {
 }
 
 #[test]
-fn a_stop_of_a_task_whose_end_is_decided_is_refused_by_name() {
+fn a_stop_is_rejected_once_the_outcome_is_decided() {
     for (outcome, ending) in [(done(), TaskOutcome::Completed), (broken(), TaskOutcome::Failed)] {
         let steps = vec![with(OnFailure::Fail, step("a", &[]))];
         let mut world = DomainHarness::new(submission(plan(steps, vec![step("f", &[])])), 0, ROOM);
@@ -170,7 +170,7 @@ fn a_stop_of_a_task_whose_end_is_decided_is_refused_by_name() {
 }
 
 #[test]
-fn a_deadline_does_not_apply_once_the_end_is_decided() {
+fn a_deadline_does_not_apply_once_the_outcome_is_decided() {
     let due = |world: &DomainHarness| world.store.members(TIMERS).len();
     for (fails, then) in [(false, false), (true, false), (false, true)] {
         let steps = vec![with(OnFailure::Fail, step("a", &[])), step("b", &[])];
@@ -200,12 +200,12 @@ fn a_deadline_does_not_apply_once_the_end_is_decided() {
 }
 
 #[test]
-fn what_is_handed_back_or_expires_under_a_stop_does_not_start_again() {
+fn handed_back_and_expired_attempts_do_not_restart_after_a_stop() {
     for stops in [0, 1] {
         let mut world = start_task(vec![step("a", &[]), step("b", &[])]);
         assert_eq!(world.claim(1, "b", "w2"), Ok(true));
         assert_eq!(world.claim(0, "a", "w1"), Ok(true));
-        assert_eq!(world.stop_in(stops), Ok(true)); // the other process knows nothing of it
+        assert_eq!(world.stop_in(stops), Ok(true)); // the other process's cache is stale
         let at = world.attempt_of("a");
         let hand_back = Command::HandBack { at, why: String::new() };
         if stops == 0 {
@@ -223,12 +223,12 @@ fn what_is_handed_back_or_expires_under_a_stop_does_not_start_again() {
 }
 
 #[test]
-fn a_task_does_not_end_over_a_claim_that_its_process_has_not_heard_of() {
+fn a_task_does_not_end_while_another_process_holds_a_claim() {
     let mut world = start_task(vec![step("a", &[])]);
     assert_eq!(world.claim(0, "a", "w1"), Ok(true));
     let at = world.attempt_of("a");
     assert_eq!(world.run(0, Command::HandBack { at, why: String::new() }), Ok(true));
-    assert_eq!(world.claim(1, "a", "w2"), Ok(true)); // process 0 knows that there is none
+    assert_eq!(world.claim(1, "a", "w2"), Ok(true)); // process 0 has cached the absent claim
     assert_eq!(world.stop(), Ok(true));
     world.settle(0);
     assert_eq!(world.header().state, TaskState::Cancelling);

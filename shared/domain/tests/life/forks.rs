@@ -1,4 +1,4 @@
-//! Tasks that begin where another one stood: what was done is done, and what was sent is known.
+//! Forks: a new task inherits the results and the confirmed effects of its source.
 
 use standfast_domain::error::CommandRejection;
 use standfast_domain::plan::{EffectClass, OnFailure};
@@ -10,7 +10,7 @@ use crate::model::plans::{effect, id, step, undo};
 use crate::scenarios::{broken, done, start_task, with};
 
 #[test]
-fn a_fork_settles_what_had_settled_and_runs_the_rest() {
+fn a_fork_inherits_settled_steps_and_runs_the_rest() {
     let mut world = start_task(vec![
         step("a", &[]),
         with(OnFailure::Continue, step("b", &["a"])),
@@ -23,15 +23,19 @@ fn a_fork_settles_what_had_settled_and_runs_the_rest() {
     let mut fork = world.fork(|_| {}).expect("a fork");
     let status = ["a", "b", "c", "d"].map(|step| fork.status_name(step));
     assert_eq!(status, ["succeeded", "failed", "ready", "pending"]);
-    assert_eq!((fork.header().attempts, fork.attempt_number("c")), (0, 1), "its own history");
+    assert_eq!(
+        (fork.header().attempts, fork.attempt_number("c")),
+        (0, 1),
+        "attempts are not inherited"
+    );
     fork.work("c", done());
     fork.work("d", done());
     assert_eq!(fork.header().state, TaskState::Completed);
-    assert_eq!(world.status_name("c"), "held", "the other task is as it was");
+    assert_eq!(world.status_name("c"), "held", "the source task is unchanged");
 }
 
 #[test]
-fn steps_that_an_outcome_has_added_come_with_it() {
+fn a_fork_inherits_added_steps() {
     let mut world = start_task(vec![step("think", &[]), step("tell", &["think"])]);
     let next = vec![step("look", &[]), step("think2", &["look"])];
     world.work("think", success(next));
@@ -46,7 +50,7 @@ fn steps_that_an_outcome_has_added_come_with_it() {
 }
 
 #[test]
-fn what_was_sent_is_known_by_its_key_and_undone_only_by_its_own_task() {
+fn a_fork_reuses_the_key_and_receipt_but_not_the_undo_of_an_effect() {
     let mail = || undo(effect(EffectClass::Irreversible, step("mail", &["a"])));
     let mut world = start_task(vec![step("a", &[]), mail(), step("end", &["mail"])]);
     world.work("a", done());
@@ -78,7 +82,7 @@ fn what_was_sent_is_known_by_its_key_and_undone_only_by_its_own_task() {
 }
 
 #[test]
-fn what_a_step_adds_again_is_not_sent_again() {
+fn a_fork_does_not_resend_the_effect_of_a_step_that_is_added_again() {
     let mail = || effect(EffectClass::Irreversible, step("mail", &[]));
     let mut world = start_task(vec![step("a", &[]), step("think", &["a"])]);
     world.work("a", done());
@@ -102,7 +106,7 @@ fn what_a_step_adds_again_is_not_sent_again() {
 }
 
 #[test]
-fn another_request_than_the_one_that_was_sent_asks_a_person() {
+fn a_fork_with_a_changed_request_is_held() {
     let mail = effect(EffectClass::Irreversible, step("mail", &[]));
     let mut world = start_task(vec![mail]);
     assert_eq!(world.claim(0, "mail", "w1"), Ok(true));
@@ -115,11 +119,11 @@ fn another_request_than_the_one_that_was_sent_asks_a_person() {
     assert_eq!(fork.held(), [(id("mail"), HoldReason::EffectChanged)]);
     assert_eq!(fork.answer(Some("mail"), Answer::SendAlso), Ok(true));
     let known = fork.effect("mail", MAIN_EFFECT).expect("known");
-    assert_eq!((known.generation, known.origin), (2, None), "this one is its own");
+    assert_eq!((known.generation, known.origin), (2, None), "not inherited");
 }
 
 #[test]
-fn what_a_changed_plan_puts_before_a_settled_step_runs_first() {
+fn a_new_dependency_of_an_inherited_step_runs_first() {
     let mut world = start_task(vec![step("a", &[]), step("b", &["a"]), step("c", &["b"])]);
     ["a", "b"].into_iter().for_each(|step| world.work(step, done()));
     let mut fork = world

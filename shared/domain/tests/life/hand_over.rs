@@ -1,4 +1,4 @@
-//! Lives of tasks that change hands.
+//! Transfers of task ownership.
 
 use crate::model::harness::DomainHarness;
 use crate::model::plans::{effect, id, plan, step, submission};
@@ -27,22 +27,22 @@ fn owner(world: &mut DomainHarness) -> String {
     }
 }
 
-/// Names the indexes in which people find the task.
+/// Returns the owner and viewer indexes that list the task.
 fn found_in(world: &DomainHarness) -> Vec<String> {
     let of_people = |index: &&String| index.starts_with("owner:") || index.starts_with("sees:");
     world.store.indexes.iter().map(|(index, _)| index).filter(of_people).cloned().collect()
 }
 
 #[test]
-fn a_task_changes_hands_once_and_lists_follow() {
+fn a_hand_over_is_idempotent_and_updates_the_indexes() {
     let mut world = start_task(vec![step("a", &[])]);
     let before = world.header().next_event;
     assert_eq!(found_in(&world), [owner_index(&Principal::local())]);
     assert_eq!(hand_over_to(&mut world, "user:local", "user:ben"), Ok(true));
     assert_eq!(owner(&mut world), "user:ben");
     let both = [owner_index(&principal("user:ben")), viewer_index(&Principal::local())];
-    assert_eq!(found_in(&world), both, "who submitted it sees it still");
-    assert_eq!(hand_over_to(&mut world, "user:local", "user:ben"), Ok(false), "twice is once");
+    assert_eq!(found_in(&world), both, "the submitter can still view it");
+    assert_eq!(hand_over_to(&mut world, "user:local", "user:ben"), Ok(false), "idempotent");
     assert_eq!(world.header().next_event, before + 1);
     assert_eq!(hand_over_to(&mut world, "user:ben", "user:local"), Ok(true));
     assert_eq!(found_in(&world), [owner_index(&Principal::local())]);
@@ -51,7 +51,7 @@ fn a_task_changes_hands_once_and_lists_follow() {
 }
 
 #[test]
-fn of_two_that_hand_over_at_once_the_second_has_no_right_any_more() {
+fn the_second_of_two_concurrent_hand_overs_is_rejected() {
     let mut world = start_task(vec![step("a", &[])]);
     assert_eq!(hand_over_to(&mut world, "user:local", "user:ben"), Ok(true));
     let late = hand_over_to(&mut world, "user:local", "user:eve");
@@ -59,7 +59,7 @@ fn of_two_that_hand_over_at_once_the_second_has_no_right_any_more() {
 }
 
 #[test]
-fn a_task_that_is_ending_changes_hands_and_one_that_has_ended_does_not() {
+fn an_ending_task_can_be_handed_over_but_an_ended_one_cannot() {
     let steps = plan(vec![step("a", &[])], vec![step("tidy", &[])]);
     let mut world = DomainHarness::new(submission(steps), 0, ROOM);
     assert_eq!(world.run(1, Command::Stop { reason: None, mode: StopMode::Halt }), Ok(true));
@@ -68,11 +68,11 @@ fn a_task_that_is_ending_changes_hands_and_one_that_has_ended_does_not() {
     assert_eq!(world.header().state, TaskState::Cancelled);
     let late = hand_over_to(&mut world, "user:ben", "user:eve");
     assert_eq!(late, Err(CommandRejection::TaskEnded(TaskState::Cancelled)));
-    assert_eq!(hand_over_to(&mut world, "user:eve", "user:ben"), Ok(false), "it is so already");
+    assert_eq!(hand_over_to(&mut world, "user:eve", "user:ben"), Ok(false), "already the owner");
 }
 
 #[test]
-fn everyone_whom_a_plan_names_finds_the_task() {
+fn a_task_is_indexed_for_every_principal_in_its_plan() {
     let named = Plan {
         owner: Some(principal("user:ana")),
         operators: vec![principal("group:ops")],

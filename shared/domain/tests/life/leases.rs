@@ -1,4 +1,4 @@
-//! What a task may do: no attempt starts beyond it, and each is settled once.
+//! Leases: no attempt starts beyond its lease, and each reservation is settled once.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +33,7 @@ fn start(lease: Lease, steps: Vec<StepPlan>) -> DomainHarness {
     DomainHarness::new(submission(plan), 0, ROOM)
 }
 
-/// A step whose attempts cost so much.
+/// A step with a cost estimate.
 fn costing(name: &str, usd_micros: u64) -> StepPlan {
     let estimate = BTreeMap::from([(meter(USD), usd_micros)]);
     StepPlan { estimate, ..step(name, &[]) }
@@ -46,7 +46,7 @@ fn lease(world: &mut DomainHarness) -> LeaseState {
     }
 }
 
-/// Why steps, and the task itself, do not move.
+/// Returns the hold reasons of the steps, then those of the task.
 fn held_for(world: &mut DomainHarness) -> Vec<HoldReason> {
     let own = match world.store.load(&Key::Gate).0 {
         Some(Record::Gate(gate)) => gate.holds,
@@ -70,7 +70,7 @@ fn reserve(world: &mut DomainHarness, at: &Attempt, usd_micros: u64) -> bool {
 }
 
 #[test]
-fn an_attempt_reserves_more_as_long_as_there_is_room() {
+fn an_attempt_can_reserve_more_while_budget_remains() {
     let steps = vec![costing("a", 100_000), costing("b", 200_000)];
     let mut world = start(limits(&[(USD, Limit::of(500_000))]), steps);
     assert_eq!(world.claim(0, "a", "w1"), Ok(true));
@@ -78,18 +78,18 @@ fn an_attempt_reserves_more_as_long_as_there_is_room() {
     let (a, b) = (world.attempt_of("a"), world.attempt_of("b"));
     assert!(reserve(&mut world, &a, 300_000));
     assert!(!reserve(&mut world, &a, 400_000), "b may spend the rest");
-    assert_eq!(held_for(&mut world), [], "and may leave some of it");
+    assert_eq!(held_for(&mut world), [], "b may release some budget");
     assert_eq!(complete(&mut world, b, 0), Ok(true));
     assert!(reserve(&mut world, &a, 500_000));
     assert!(!reserve(&mut world, &a, 500_001));
     assert_eq!(held_for(&mut world), [HoldReason::Limit]);
     assert_eq!(complete(&mut world, a, 450_000), Ok(true));
-    assert_eq!(held_for(&mut world), [], "it went another way: nobody needs to answer");
+    assert_eq!(held_for(&mut world), [], "the hold ends with the attempt");
     assert_eq!(lease(&mut world).spent.get(USD), 450_000);
 }
 
 #[test]
-fn of_twenty_steps_at_once_only_those_run_that_fit() {
+fn only_parallel_steps_that_fit_the_budget_run() {
     let steps: Vec<StepPlan> = (0..20).map(|n| costing(&format!("s{n}"), 400_000)).collect();
     let mut world = start(limits(&[(USD, Limit::of(500_000))]), steps);
     assert_eq!(world.claim(0, "s0", "w1"), Ok(true));
@@ -97,7 +97,7 @@ fn of_twenty_steps_at_once_only_those_run_that_fit() {
         let _ = world.claim(n % 2, &format!("s{n}"), "w2");
         assert_eq!(world.claim_of(&format!("s{n}")), None);
     }
-    assert_eq!(held_for(&mut world), [], "what runs may cost less");
+    assert_eq!(held_for(&mut world), [], "the running step may cost less");
     let at = world.attempt_of("s0");
     assert_eq!(complete(&mut world, at, 400_000), Ok(true));
     let _ = world.claim(0, "s7", "w2");
@@ -109,7 +109,7 @@ fn of_twenty_steps_at_once_only_those_run_that_fit() {
 }
 
 #[test]
-fn who_waits_for_what_is_reserved_is_woken_once_it_is_free() {
+fn a_step_waiting_for_budget_is_woken_when_a_reservation_is_released() {
     let mut world = start(
         limits(&[(USD, Limit::of(500_000))]),
         vec![costing("a", 400_000), costing("b", 400_000)],
@@ -128,7 +128,7 @@ fn who_waits_for_what_is_reserved_is_woken_once_it_is_free() {
 }
 
 #[test]
-fn a_lost_attempt_counts_its_estimate_until_its_worker_tells() {
+fn a_lost_attempt_is_charged_its_estimate_until_its_worker_reports() {
     let mut world = start(limits(&[(USD, Limit::of(ONE))]), vec![costing("a", 400_000)]);
     assert_eq!(world.claim(0, "a", "w1"), Ok(true));
     let at = world.attempt_of("a");
@@ -142,7 +142,7 @@ fn a_lost_attempt_counts_its_estimate_until_its_worker_tells() {
 }
 
 #[test]
-fn a_step_outside_its_tools_is_held_until_just_that_is_granted() {
+fn a_step_with_a_forbidden_handler_is_held_until_it_is_granted() {
     let tools = Some(ToolPattern::parse("work*").into_iter().collect());
     let other = Uses::Handler(HandlerName::new("shell").unwrap());
     let steps = vec![StepPlan { uses: other, ..step("a", &[]) }];
@@ -165,13 +165,13 @@ fn an_intent_beyond_the_lease_is_refused() {
 }
 
 #[test]
-fn after_the_end_of_the_lease_nothing_that_ran_changes_the_task_but_receipts() {
+fn an_expired_lease_accepts_receipts_but_not_results() {
     let lease = Lease { span: Some(Span::from_secs(60)), ..Lease::default() };
     let mut world = start(lease, vec![step("a", &[]), step("b", &[])]);
     assert_eq!(world.claim(0, "a", "w1"), Ok(true));
     let at = world.attempt_of("a");
     assert_eq!(world.intend(0, &at, "mail", EffectClass::Irreversible), Ok(true));
-    assert_eq!(world.fire(None, TimerKind::Lease), Ok(false), "it is not time yet");
+    assert_eq!(world.fire(None, TimerKind::Lease), Ok(false), "not due yet");
     world.pass(60);
     assert_eq!(world.fire(None, TimerKind::Lease), Ok(true));
     assert_eq!(held_for(&mut world), [HoldReason::LeaseExpired]);
@@ -180,14 +180,14 @@ fn after_the_end_of_the_lease_nothing_that_ran_changes_the_task_but_receipts() {
     assert_eq!(complete(&mut world, at, 5), Ok(true));
     assert_ne!(world.status_name("a"), "succeeded");
     assert_eq!(world.header().effects_confirmed, 1);
-    assert_eq!(world.answer(None, Answer::Grant), Ok(true), "for as long again");
+    assert_eq!(world.answer(None, Answer::Grant), Ok(true), "renewed for the same duration");
     world.work("a", done());
     world.work("b", done());
     assert_eq!(world.header().state, TaskState::Completed);
 }
 
 #[test]
-fn a_success_after_the_end_of_the_lease_leaves_its_receipt() {
+fn a_success_after_the_lease_expires_stores_its_receipt() {
     let lease = Lease { span: Some(Span::from_secs(60)), ..Lease::default() };
     let mut world = start(lease, vec![effect(EffectClass::Irreversible, step("a", &[]))]);
     assert_eq!(world.claim(0, "a", "w1"), Ok(true));
@@ -210,7 +210,7 @@ fn a_lease_is_narrowed_revoked_and_renewed() {
     let mut world = start(Lease::default(), vec![step("a", &[])]);
     let ten = limits(&[(ATTEMPTS, Limit::of(10 * ONE))]);
     assert_eq!(change(&mut world, LeaseAction::Narrow, ten.clone()), Ok(true));
-    assert_eq!(change(&mut world, LeaseAction::Narrow, ten), Ok(false), "twice is once");
+    assert_eq!(change(&mut world, LeaseAction::Narrow, ten), Ok(false), "idempotent");
     let wider = limits(&[(ATTEMPTS, Limit::of(20 * ONE))]);
     let refused = change(&mut world, LeaseAction::Narrow, wider.clone());
     assert!(matches!(refused, Err(CommandRejection::LeaseRefused(_))), "{refused:?}");
@@ -218,7 +218,10 @@ fn a_lease_is_narrowed_revoked_and_renewed() {
     assert_eq!(change(&mut world, LeaseAction::Revoke, Lease::default()), Ok(true));
     assert_eq!(change(&mut world, LeaseAction::Revoke, Lease::default()), Ok(false));
     let refused = change(&mut world, LeaseAction::Renew, wider.clone());
-    assert!(matches!(refused, Err(CommandRejection::LeaseRefused(_))), "for how long: {refused:?}");
+    assert!(
+        matches!(refused, Err(CommandRejection::LeaseRefused(_))),
+        "needs a duration: {refused:?}"
+    );
     let longer = Lease { span: Some(Span::from_secs(60)), ..wider };
     assert_eq!(change(&mut world, LeaseAction::Renew, longer), Ok(true));
     assert_eq!(held_for(&mut world), []);
@@ -226,7 +229,7 @@ fn a_lease_is_narrowed_revoked_and_renewed() {
     assert_eq!(
         complete(&mut world, at, 0),
         Ok(true),
-        "it went on meanwhile, and was not fenced yet"
+        "the attempt kept running and was not yet fenced"
     );
     assert_eq!(world.header().state, TaskState::Completed);
 }
@@ -257,11 +260,11 @@ fn failures_and_steps_without_a_checkpoint_are_counted() {
     let steps = vec![step("a", &[]), marked, step("c", &["b"]), step("d", &["c"])];
     let mut world = start(limits(&[(IDLE_STEPS, Limit::of(ONE + ONE))]), steps);
     ["a", "b", "c", "d"].into_iter().for_each(|step| world.work(step, done()));
-    assert_eq!(world.header().state, TaskState::Completed, "a checkpoint begins the count anew");
+    assert_eq!(world.header().state, TaskState::Completed, "a checkpoint resets the count");
 }
 
 #[test]
-fn a_step_that_makes_the_same_call_once_more_is_held_and_named() {
+fn a_step_that_exceeds_the_repeat_limit_is_held() {
     let steps = ["a", "b", "c"].map(|name| step(name, &[])).to_vec();
     let mut world = start(limits(&[(REPEATS, Limit::of(ONE + ONE))]), steps);
     assert_eq!(world.held(), [(id("c"), HoldReason::Limit)]);

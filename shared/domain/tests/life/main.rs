@@ -1,5 +1,5 @@
-//! Whole lives of tasks on a model of the store: scenarios of one rule each, and properties of
-//! all plans under all schedules.
+//! Task lifecycle tests on an in-memory store: scenarios for one rule each, and property tests over
+//! random plans and command orders.
 
 mod asks;
 mod attempts;

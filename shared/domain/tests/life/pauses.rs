@@ -1,4 +1,4 @@
-//! Pauses: nothing new starts, and the clocks of the task stand still.
+//! Pauses: nothing new starts, and the task's relative timers are suspended.
 
 use crate::model::harness::{DomainHarness, seeded_number};
 use crate::model::plans::{id, plan, step, submission};
@@ -27,7 +27,7 @@ fn due(world: &DomainHarness, kind: TimerKind) -> Option<Time> {
     timers.find(|timer| timer.kind == kind).map(|timer| timer.due)
 }
 
-/// A step that must be settled ten seconds after it was first ready.
+/// A task whose step has a total timeout of 10 s.
 fn total() -> DomainHarness {
     let timeout = Timeouts { total: Some(Span::from_secs(10)), ..Timeouts::default() };
     start_task(vec![StepPlan { timeout, ..step("a", &[]) }])
@@ -50,7 +50,7 @@ fn nothing_starts_while_paused_and_what_runs_goes_on() {
 }
 
 #[test]
-fn twice_is_once_either_way() {
+fn pause_and_resume_are_idempotent() {
     let mut world = start_task(vec![step("a", &[])]);
     assert_eq!(world.resume(), Ok(false));
     assert_eq!(world.pause(), Ok(true));
@@ -62,7 +62,7 @@ fn twice_is_once_either_way() {
 }
 
 #[test]
-fn an_answer_resumes_as_well() {
+fn answering_retry_resumes_a_paused_task() {
     let mut world = start_task(vec![step("a", &[])]);
     assert_eq!(world.pause(), Ok(true));
     assert_eq!(world.answer(None, Answer::Retry), Ok(true));
@@ -81,7 +81,7 @@ fn resuming_leaves_a_step_held_whose_failure_had_paused_the_task() {
 }
 
 #[test]
-fn what_is_ending_or_has_ended_is_not_paused() {
+fn an_ending_or_ended_task_cannot_be_paused() {
     let mut world =
         DomainHarness::new(submission(plan(vec![step("a", &[])], vec![step("f", &[])])), 0, ROOM);
     assert_eq!(world.stop(), Ok(true));
@@ -102,7 +102,7 @@ fn a_stop_ends_a_pause() {
 }
 
 #[test]
-fn a_deadline_given_as_a_span_stands_still() {
+fn a_pause_suspends_a_relative_deadline() {
     let mut world = deadline(TimeSpec::In(Span::from_secs(60)), DeadlineAction::Fail);
     let first = due(&world, TimerKind::Deadline).expect("it has a deadline");
     world.pass(50);
@@ -121,7 +121,7 @@ fn a_deadline_given_as_a_span_stands_still() {
 }
 
 #[test]
-fn a_deadline_given_as_a_time_stays_and_strikes_once_resumed() {
+fn an_absolute_deadline_is_not_postponed_and_fires_on_resume() {
     let at = Time(1_000_000).after(Span::from_secs(60));
     let mut world = deadline(TimeSpec::At(at), DeadlineAction::Stop);
     assert_eq!(world.pause(), Ok(true));
@@ -135,24 +135,24 @@ fn a_deadline_given_as_a_time_stays_and_strikes_once_resumed() {
 }
 
 #[test]
-fn a_total_time_stands_still() {
+fn a_pause_suspends_the_total_timeout() {
     let mut world = total();
     world.pass(4);
     assert_eq!(world.pause(), Ok(true));
     world.pass(100);
-    assert_eq!(world.fire(Some("a"), TimerKind::GiveUp), Ok(true), "it waits for the end");
+    assert_eq!(world.fire(Some("a"), TimerKind::GiveUp), Ok(true), "the timer is suspended");
     assert!(matches!(world.history_checker.history.last(), Some(Change::TimerSuspended { .. })));
     assert_eq!(world.status_name("a"), "ready");
     assert_eq!(world.resume(), Ok(true));
     world.pass(5);
     assert_eq!(world.claim(0, "a", "w1"), Ok(true), "a second is left");
-    let claim = world.claim_of("a").expect("it was claimed just now");
+    let claim = world.claim_of("a").expect("the step is claimed");
     assert_eq!(claim.ends_at.since(world.now), Span::from_secs(1));
     world.drive();
 }
 
 #[test]
-fn a_total_time_strikes_when_what_was_left_is_over() {
+fn the_total_timeout_fires_after_its_remaining_time() {
     let mut world = total();
     world.pass(4);
     assert_eq!(world.pause(), Ok(true));
@@ -176,7 +176,7 @@ fn a_timer_that_comes_due_in_a_long_pause_costs_one_commit_and_is_not_late() {
     world.pass(60);
     assert_eq!(world.fire(Some("a"), TimerKind::GiveUp), Ok(true));
     assert_eq!(due(&world, TimerKind::GiveUp), None);
-    assert_eq!(world.fire(Some("a"), TimerKind::GiveUp), Ok(false), "an entry that is left over");
+    assert_eq!(world.fire(Some("a"), TimerKind::GiveUp), Ok(false), "a stale index entry");
     world.pass(7 * 24 * 60 * 60);
     assert_eq!(world.resume(), Ok(true));
     assert_eq!(due(&world, TimerKind::GiveUp), Some(world.now.after(Span::from_secs(1))));
@@ -184,7 +184,7 @@ fn a_timer_that_comes_due_in_a_long_pause_costs_one_commit_and_is_not_late() {
 }
 
 #[test]
-fn more_timers_than_a_commit_takes_are_set_anew_one_commit_after_the_other() {
+fn resuming_reschedules_many_timers_over_several_commits() {
     let timeout = Timeouts { total: Some(Span::from_secs(10)), ..Timeouts::default() };
     let names: Vec<String> = (0..230).map(|n| format!("s{n}")).collect();
     let mut world =
@@ -202,19 +202,19 @@ fn more_timers_than_a_commit_takes_are_set_anew_one_commit_after_the_other() {
     world.drive();
 }
 
-/// A timer step: `for` a span, or `until` a time.
+/// A task with a timer step that waits `for` a duration or `until` a time.
 fn waiting(with: serde_json::Value) -> DomainHarness {
     let wait = StepPlan { uses: Uses::Timer, with, ..step("a", &[]) };
     let long = |seed: &u64| seeded_number(*seed, &["a", "1"]) % 30 > 15;
-    let seed = (0..).find(|seed| long(seed) && seed % 5 != 1).expect("some seed waits long");
+    let seed = (0..).find(|seed| long(seed) && seed % 5 != 1).expect("a seed with a long wait");
     DomainHarness::new(submission(plan(vec![wait], Vec::new())), seed, ROOM)
 }
 
 #[test]
-fn a_wait_for_a_span_stands_still_and_one_until_a_time_does_not() {
+fn a_pause_suspends_for_timers_but_not_until_timers() {
     for (with, still) in [(json!({ "for": "20s" }), true), (json!({ "until": "x" }), false)] {
         let mut world = waiting(with);
-        let first = due(&world, TimerKind::Hold).expect("it waits");
+        let first = due(&world, TimerKind::Hold).expect("the timer is set");
         world.pass(3);
         assert_eq!(world.pause(), Ok(true));
         world.pass(1000);
@@ -233,11 +233,11 @@ fn a_wait_for_a_span_stands_still_and_one_until_a_time_does_not() {
 }
 
 #[test]
-fn a_verification_hold_stops_no_clock() {
+fn a_verification_hold_does_not_suspend_timers() {
     let mut submitted = submission(plan(vec![step("a", &[])], Vec::new()));
     let when = TimeSpec::In(Span::from_secs(60));
     submitted.plan.deadline = Some(Deadline { when, then: DeadlineAction::Stop });
-    let mut world = DomainHarness::new(submitted, 1, ROOM); // this seed's check does not hold
+    let mut world = DomainHarness::new(submitted, 1, ROOM); // this seed fails `complete_when`
     world.work("a", done());
     assert_eq!(world.header().task_holds, 1);
     assert!(due(&world, TimerKind::Deadline).is_some());

@@ -1,4 +1,4 @@
-//! Whatever plan and whatever order of commands: the rules hold after every commit.
+//! Property tests: for any plan and any order of commands, the invariants hold after every commit.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ use standfast_domain::state::record::{
 use standfast_domain::state::view::Attempt;
 use standfast_domain::time::Span;
 
-/// One thing that somebody does.
+/// The random values from which one command is generated.
 #[derive(Clone, Debug)]
 struct RandomAction {
     kind: u8,
@@ -51,14 +51,14 @@ fn agent_action() -> impl Strategy<Value = RandomAction> {
     (random_action(), kind, then).prop_map(|(it, kind, then)| RandomAction { kind, then, ..it })
 }
 
-/// Everything that was ever seen, to be said again later.
+/// Past attempts, outcomes and intents, kept to be replayed later.
 #[derive(Default)]
 struct ActionHistory {
     attempts: Vec<Attempt>,
     outcomes: Vec<(Attempt, Command)>,
     added: usize,
     intents: Vec<(Attempt, &'static str)>,
-    /// What steps have added, to be added by them again.
+    /// The steps that each step has added, so that it can add them again.
     added_steps: Vec<(StepId, Vec<StepPlan>, Vec<AddedStepInfo>)>,
 }
 
@@ -80,7 +80,7 @@ fn escalated(step: StepId, deed: &RandomAction) -> Command {
     escalation(step, to.expect("a principal"), deed.which.is_multiple_of(2))
 }
 
-/// Changes the goal, the deadline or a step's input, whatever the step does.
+/// Amends the goal, the deadline or a step's input, regardless of the step's status.
 fn amended(world: &DomainHarness, deed: &RandomAction) -> Command {
     let step = StepId::new(format!("s{}", deed.which % 12)).expect("a name");
     let inputs = match deed.how % 4 {
@@ -200,7 +200,7 @@ fn command(
     })
 }
 
-/// Takes the task back to a step, or to what has failed, as the plan says that was shown.
+/// Previews a random rewind, and returns the command that confirms it by digest.
 fn rewound(world: &mut DomainHarness, deed: &RandomAction) -> Option<Command> {
     let named = pick(&step_ids(world), deed.which)?;
     let choices = [TasksChoice::Stop, TasksChoice::Keep, TasksChoice::Adopt];
@@ -230,7 +230,7 @@ fn step_ids(world: &DomainHarness) -> Vec<StepId> {
     steps.collect()
 }
 
-/// A signal, sometimes one that has come before, sometimes from nobody whom the task asks.
+/// A signal that is sometimes a duplicate and sometimes from an unauthorised sender.
 fn signal(deed: &RandomAction) -> Command {
     Command::Signal(Box::new(Signal {
         signal: SignalName { name: String::new(), key: None },
@@ -242,7 +242,7 @@ fn signal(deed: &RandomAction) -> Command {
     }))
 }
 
-/// What somebody says who was asked: to what is asked now, or to something else.
+/// A decision on an approval request, sometimes without its digest.
 fn ask_command(world: &mut DomainHarness, deed: &RandomAction) -> Option<Command> {
     let (step, _) = pick(&world.held(), deed.which)?;
     let digest = world.asked_digest(&step).filter(|_| !deed.how.is_multiple_of(7));
@@ -256,7 +256,7 @@ fn ask_command(world: &mut DomainHarness, deed: &RandomAction) -> Option<Command
     Some(answer_to(step, verdict, digest))
 }
 
-/// What an attempt or a person says of an effect.
+/// An attempt's or operator's report about an effect.
 fn effect_command(
     world: &mut DomainHarness,
     past: &mut ActionHistory,
@@ -301,7 +301,7 @@ fn children_command(world: &mut DomainHarness, step: StepId, deed: &RandomAction
             let child = ended(&step, u32::from(deed.which % 3), 1, TaskOutcome::Failed);
             ChildrenCommand::Blocked(child.position)
         }
-        // Late, twice and out of order; by a start that another one has followed, too.
+        // Reports arrive late, twice or out of order, and sometimes for a superseded start.
         how => {
             let outcomes = [TaskOutcome::Completed, TaskOutcome::Failed, TaskOutcome::Cancelled];
             let outcome = outcomes[usize::from(deed.which / 3 % 3)];
@@ -357,7 +357,7 @@ fn run_actions(
         if forked_after == Some(n)
             && let Ok(fork) = world.fork(|_| {})
         {
-            world.drive(); // the other one goes on by itself
+            world.drive(); // the source task continues independently
             (world, past) = (fork, ActionHistory::default());
         }
         let process = part[0].process;
@@ -394,7 +394,7 @@ proptest! {
     })]
 
     #[test]
-    fn any_plan_under_any_schedule_keeps_the_rules_and_ends(
+    fn any_plan_under_any_schedule_upholds_invariants_and_ends(
         submission in plans::submissions(),
         seed in any::<u64>(),
         room in prop_oneof![Just(1usize), 2..6usize, Just(250)],
@@ -405,7 +405,7 @@ proptest! {
     }
 
     #[test]
-    fn any_rewind_of_added_steps_keeps_the_rules_and_ends(
+    fn any_rewind_of_added_steps_upholds_invariants_and_ends(
         submission in plans::submissions(),
         seed in any::<u64>(),
         room in prop_oneof![2..6usize, Just(250)],

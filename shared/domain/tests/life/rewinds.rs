@@ -1,4 +1,4 @@
-//! Tasks that are taken back: what depends on a step runs again, and nothing else.
+//! Rewinds: a step and its dependents run again, and nothing else does.
 
 use crate::model::children::ended;
 use crate::model::harness::{CommandResult, DomainHarness};
@@ -35,7 +35,7 @@ fn planned_as(
     match world.run(0, Command::Rewind(Box::new(wanted))) {
         Err(CommandRejection::RewindNotConfirmed(plan)) => Ok(*plan),
         Err(other) => Err(other),
-        Ok(changed) => panic!("nobody has confirmed it: {changed}"),
+        Ok(changed) => panic!("rewound without confirmation: {changed}"),
     }
 }
 
@@ -48,9 +48,9 @@ fn follow(world: &mut DomainHarness, step: Option<&str>, digest: &str) -> Comman
     world.run(0, Command::Rewind(Box::new(wanted)))
 }
 
-/// Takes the task back as its plan says, and gives the steps that run again.
+/// Previews and confirms a rewind. Returns the steps that run again.
 fn rewind_as(world: &mut DomainHarness, wanted: RewindRequest) -> Vec<String> {
-    let plan = planned_as(world, wanted.clone()).expect("it can be taken back");
+    let plan = planned_as(world, wanted.clone()).expect("the task can be rewound");
     let confirmed = RewindRequest { digest: Some(plan.digest), ..wanted };
     assert_eq!(world.run(0, Command::Rewind(Box::new(confirmed))), Ok(true));
     plan.steps.iter().map(ToString::to_string).collect()
@@ -65,7 +65,7 @@ fn diamond() -> Vec<StepPlan> {
 }
 
 #[test]
-fn a_completed_task_goes_on_with_what_depends_on_the_step() {
+fn rewinding_a_completed_task_reruns_the_step_and_its_dependents() {
     let finally = vec![step("tidy", &[]), step("tell", &["tidy"])];
     let mut world = DomainHarness::new(submission(plan(diamond(), finally)), 0, ROOM);
     ["a", "b", "c", "d", "tidy", "tell"].into_iter().for_each(|step| world.work(step, done()));
@@ -80,7 +80,7 @@ fn a_completed_task_goes_on_with_what_depends_on_the_step() {
 }
 
 #[test]
-fn what_has_failed_runs_again_and_what_never_ran_follows() {
+fn rewinding_a_failed_task_runs_its_failed_and_unfinished_steps() {
     let mut steps = diamond();
     steps[1].on_failure = Some(OnFailure::Fail);
     let mut world = start_task(steps);
@@ -103,14 +103,14 @@ fn what_has_failed_runs_again_and_what_never_ran_follows() {
 }
 
 #[test]
-fn whoever_means_many_tasks_meets_only_those_in_which_that_has_failed() {
+fn a_failure_filter_rewinds_only_matching_tasks() {
     let mut world = start_task(vec![step("a", &[]), step("b", &["a"])]);
     world.work("a", done());
     let filter =
         |step: Option<&str>, class| FailureFilter { step: step.map(id), class, as_of: None };
     let asked = |world: &mut DomainHarness, filter: FailureFilter| {
         let wanted = RewindRequest { if_failed: Some(filter), ..RewindRequest::default() };
-        world.run(0, Command::Rewind(Box::new(wanted))).expect_err("nobody has confirmed it")
+        world.run(0, Command::Rewind(Box::new(wanted))).expect_err("not confirmed")
     };
     assert_eq!(asked(&mut world, filter(None, None)), CommandRejection::NothingFailed);
     world.work("b", broken());
@@ -127,22 +127,22 @@ fn whoever_means_many_tasks_meets_only_those_in_which_that_has_failed() {
 }
 
 #[test]
-fn a_running_task_is_taken_back_and_the_attempts_of_the_old_course_are_fenced() {
+fn rewinding_a_running_task_fences_its_old_attempts() {
     let mut world = start_task(diamond());
     world.work("a", done());
     assert_eq!(world.claim(0, "b", "w1"), Ok(true));
     let old = world.attempt_of("b");
     let plan = planned(&mut world, Some("a")).expect("it has run");
     assert_eq!(follow(&mut world, Some("a"), &plan.digest), Ok(true));
-    assert_eq!(follow(&mut world, Some("a"), &plan.digest), Ok(false), "twice is once");
-    assert_eq!(world.complete(1, old.clone(), done()), Ok(true), "that it came is recorded");
+    assert_eq!(follow(&mut world, Some("a"), &plan.digest), Ok(false), "idempotent");
+    assert_eq!(world.complete(1, old.clone(), done()), Ok(true), "the late result is recorded");
     assert_eq!(world.status_name("b"), "pending");
     ["a", "b", "c", "d"].into_iter().for_each(|step| world.work(step, done()));
     assert_eq!(world.header().state, TaskState::Completed);
 }
 
 #[test]
-fn who_is_second_is_told_what_is_true_now() {
+fn the_second_of_two_concurrent_rewinds_gets_a_new_preview() {
     let mut world = start_task(diamond());
     ["a", "b", "c", "d"].into_iter().for_each(|step| world.work(step, done()));
     let (one, other) = (planned(&mut world, Some("b")), planned(&mut world, Some("c")));
@@ -153,7 +153,7 @@ fn who_is_second_is_told_what_is_true_now() {
 }
 
 #[test]
-fn a_round_of_redo_and_a_rewind_become_one() {
+fn a_rewind_absorbs_an_open_redo_round() {
     let steps =
         vec![step("a", &[]), redo("b", &["a"], "a", 3), step("c", &["a"]), step("d", &["c"])];
     let mut world = start_task(steps);
@@ -162,13 +162,13 @@ fn a_round_of_redo_and_a_rewind_become_one() {
     world.work("b", broken());
     assert_eq!(world.status_name("a"), "ready", "it is redone");
     let all = ["a", "b", "c", "d"];
-    assert_eq!(rewind(&mut world, Some("c")), all, "`c` would not hear of the new `a`");
+    assert_eq!(rewind(&mut world, Some("c")), all, "`c` would miss the new result of `a`");
     world.drive();
     assert_eq!(world.header().state, TaskState::Completed);
 }
 
 #[test]
-fn a_stopped_task_never_revives_and_open_effects_come_first() {
+fn a_rewind_is_rejected_with_open_effects_or_after_a_stop() {
     let mut world = start_task(vec![step("a", &[]), step("b", &["a"])]);
     assert_eq!(world.claim(0, "a", "w1"), Ok(true));
     let at = world.attempt_of("a");
@@ -187,7 +187,7 @@ fn a_stopped_task_never_revives_and_open_effects_come_first() {
     assert!(matches!(planned(&mut world, Some("a")), Err(CommandRejection::RewindRefused(_))));
 }
 
-/// Runs a step that sends something.
+/// Runs a step with an irreversible effect.
 fn send(world: &mut DomainHarness, step: &str) {
     assert_eq!(world.claim(0, step, "w1"), Ok(true), "`{step}` is claimed");
     let at = world.attempt_of(step);
@@ -195,7 +195,7 @@ fn send(world: &mut DomainHarness, step: &str) {
     assert_eq!(world.complete(0, at, done()), Ok(true));
 }
 
-/// Steps `a` to `c` in a row, that send something which can be undone, and `d` that cannot.
+/// A chain `a` to `c` of effects with undos, and an effect `d` without one.
 fn sending() -> Vec<StepPlan> {
     let sends = |name, needs: &[&str]| effect(EffectClass::Irreversible, step(name, needs));
     let undone = |name, needs: &[&str]| undo(sends(name, needs));
@@ -203,12 +203,12 @@ fn sending() -> Vec<StepPlan> {
 }
 
 fn generation(world: &mut DomainHarness, step: &str) -> (u32, bool) {
-    let main = world.effect(step, "main").expect("it has sent something");
+    let main = world.effect(step, "main").expect("the step has an effect");
     (main.generation, main.is_confirmed())
 }
 
 #[test]
-fn what_is_undone_goes_first_and_is_then_sent_anew() {
+fn a_rewind_undoes_effects_before_resending_them() {
     let mut world = start_task(sending());
     ["a", "b", "c", "d"].into_iter().for_each(|step| send(&mut world, step));
     assert_eq!(world.header().state, TaskState::Completed);
@@ -221,7 +221,7 @@ fn what_is_undone_goes_first_and_is_then_sent_anew() {
     let wanted = RewindRequest { undo: UndoSelection { keep, ..all }, ..wanted };
     assert_eq!(rewind_as(&mut world, wanted), ["b", "c", "d"]);
 
-    assert_eq!(world.ready(), [id("c~undo-3")], "the last that has landed");
+    assert_eq!(world.ready(), [id("c~undo-3")], "the last confirmed effect is first");
     world.work("c~undo-3", done());
     assert_eq!(world.ready(), [id("b~undo-2")]);
     assert_eq!(world.status_name("b"), "pending");
@@ -237,7 +237,7 @@ fn what_is_undone_goes_first_and_is_then_sent_anew() {
 }
 
 #[test]
-fn a_stop_goes_on_with_what_a_rewind_has_begun_to_undo() {
+fn a_stop_finishes_the_undos_that_a_rewind_started() {
     for mode in [StopMode::Undo, StopMode::Halt] {
         let mut world = start_task(sending());
         ["a", "b", "c"].into_iter().for_each(|step| send(&mut world, step));
@@ -253,7 +253,7 @@ fn a_stop_goes_on_with_what_a_rewind_has_begun_to_undo() {
 }
 
 #[test]
-fn an_undo_that_fails_keeps_its_step_waiting_for_a_person() {
+fn a_failed_undo_blocks_its_step_until_an_operator_resolves_it() {
     for answer in [Answer::Retry, Answer::Skip] {
         let mut world = start_task(sending());
         ["a", "b"].into_iter().for_each(|step| send(&mut world, step));
@@ -262,8 +262,8 @@ fn an_undo_that_fails_keeps_its_step_waiting_for_a_person() {
         world.work("b~undo-2", broken());
         assert_eq!(world.held(), [(id("b~undo-2"), HoldReason::UndoFailed)]);
         assert_eq!(world.status_name("b"), "pending");
-        let next = planned(&mut world, Some("b")).expect("a second person may go back too");
-        assert!(next.effects[0].is_undone, "it is being undone, whoever asks: {next:?}");
+        let next = planned(&mut world, Some("b")).expect("a second rewind is allowed");
+        assert!(next.effects[0].is_undone, "the undo is already in progress: {next:?}");
         assert_eq!(world.answer(Some("b~undo-2"), answer), Ok(true));
         if answer == Answer::Retry {
             world.work("b~undo-2", done());
@@ -275,14 +275,14 @@ fn an_undo_that_fails_keeps_its_step_waiting_for_a_person() {
         if answer == Answer::Skip {
             let undo = UndoSelection { all: true, ..UndoSelection::default() };
             let refused = planned_as(&mut world, RewindRequest { undo, ..to(Some("b")) });
-            let why = refused.expect_err("a person has let it stand").to_string();
+            let why = refused.expect_err("an operator skipped the undo").to_string();
             assert!(why.contains("cannot be undone: b/main"), "{why}");
         }
     }
 }
 
 #[test]
-fn a_corrected_output_runs_only_what_has_read_it() {
+fn a_corrected_output_reruns_only_its_dependents() {
     let mut world = start_task(diamond());
     ["a", "b", "c", "d"].into_iter().for_each(|step| world.work(step, done()));
     let output = Payload::Inline(12.into());
@@ -296,7 +296,7 @@ fn a_corrected_output_runs_only_what_has_read_it() {
 }
 
 #[test]
-fn a_corrected_input_may_concern_no_step_at_all() {
+fn a_corrected_input_reruns_only_steps_that_depend_on_it() {
     let mut world = start_task(diamond());
     ["a", "b", "c", "d"].into_iter().for_each(|step| world.work(step, done()));
     for (readers, again) in [(vec![], vec![]), (vec![id("c")], vec!["c", "d"])] {
@@ -326,7 +326,7 @@ fn outcomes(world: &mut DomainHarness, ends: &str) {
 fn rewind_tasks(world: &mut DomainHarness, choice: TasksChoice) -> RewoundTasks {
     let tasks = TasksSelection { all: choice, ..TasksSelection::default() };
     let wanted = RewindRequest { tasks, ..to(Some("a")) };
-    let plan = planned_as(world, wanted.clone()).expect("it can be taken back");
+    let plan = planned_as(world, wanted.clone()).expect("the task can be rewound");
     assert_eq!(rewind_as(world, wanted), ["a", "each"]);
     plan.tasks[0].clone()
 }
@@ -339,7 +339,7 @@ fn starts_tasks(join: Join) -> DomainHarness {
 }
 
 #[test]
-fn tasks_that_are_open_are_stopped_before_their_step_starts_them_anew() {
+fn open_children_are_stopped_before_their_step_restarts_them() {
     let mut world = starts_tasks(Join::All);
     outcomes(&mut world, "c..");
     let seen = rewind_tasks(&mut world, TasksChoice::Stop);
@@ -357,7 +357,7 @@ fn tasks_that_are_open_are_stopped_before_their_step_starts_them_anew() {
 }
 
 #[test]
-fn tasks_that_are_adopted_count_and_only_those_that_did_not_complete_run_again() {
+fn adopted_children_rerun_only_if_they_did_not_complete() {
     let mut world = starts_tasks(Join::All);
     outcomes(&mut world, "cf.");
     rewind_tasks(&mut world, TasksChoice::Adopt);
@@ -376,14 +376,14 @@ fn tasks_that_are_adopted_count_and_only_those_that_did_not_complete_run_again()
     world.drive();
 }
 
-/// The last one completes while its step waits for its release.
+/// Completes the last child while its step is waiting to be released.
 fn outcomes_of_late_ones(world: &mut DomainHarness) {
     let late = vec![ended(&id("each"), 2, 1, TaskOutcome::Completed)];
     assert_eq!(world.tell(&id("each"), ChildrenCommand::End(late)), Ok(true));
 }
 
 #[test]
-fn tasks_that_are_kept_go_on_alone_and_others_take_their_places() {
+fn kept_children_are_detached_and_replaced() {
     let mut world = starts_tasks(Join::All);
     outcomes(&mut world, "c..");
     rewind_tasks(&mut world, TasksChoice::Keep);
@@ -392,12 +392,12 @@ fn tasks_that_are_kept_go_on_alone_and_others_take_their_places() {
     let anew = world.children_of(&id("each"));
     assert_eq!((anew.open(), anew.detached), (3, 0));
     let late = vec![ended(&id("each"), 1, 1, TaskOutcome::Completed)];
-    assert_eq!(world.tell(&id("each"), ChildrenCommand::End(late)), Ok(false), "of the old one");
+    assert_eq!(world.tell(&id("each"), ChildrenCommand::End(late)), Ok(false), "a detached child");
     world.drive();
 }
 
 #[test]
-fn a_rewind_of_many_steps_is_finished_by_whoever_comes_next() {
+fn another_process_finishes_a_large_rewind() {
     let names: Vec<String> = (0..40).map(|n| format!("s{n:02}")).collect();
     let needs = |n: usize| if n == 0 { Vec::new() } else { vec![names[n - 1].as_str()] };
     let steps = (0..40).map(|n| step(&names[n], &needs(n))).collect();
@@ -408,11 +408,11 @@ fn a_rewind_of_many_steps_is_finished_by_whoever_comes_next() {
     let digest = Some(planned_as(&mut world, wanted.clone()).expect("a plan").digest);
     let confirmed = Command::Rewind(Box::new(RewindRequest { digest, ..wanted }));
     assert_eq!(world.run(0, confirmed.clone()), Ok(true));
-    assert_eq!(world.header().rewinding, 36, "three steps, half of what a commit has room for");
+    assert_eq!(world.header().rewinding, 36, "three steps, half of the commit limit");
     assert_eq!(world.status_name("s20"), "succeeded");
 
-    // The first process has died. Another one is asked for something else.
-    assert_eq!(world.run(1, confirmed), Ok(false), "the same once more");
+    // The first process has died. The other finishes the rewind when it runs its next command.
+    assert_eq!(world.run(1, confirmed), Ok(false), "idempotent");
     assert_eq!((world.header().rewinding, world.header().open), (0, 39));
     assert_eq!(world.status_name("s20"), "pending");
     world.soft_max = ROOM;

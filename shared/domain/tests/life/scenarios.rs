@@ -1,4 +1,4 @@
-//! Lives of single tasks, each around one rule that is easily broken.
+//! Single-task scenarios, each covering one rule that is easy to break.
 
 use crate::model::drive::{failure, success};
 use crate::model::harness::DomainHarness;
@@ -15,7 +15,7 @@ use standfast_domain::state::outcome::{FailureClass, Outcome};
 use standfast_domain::state::record::{Key, Record, StepStatus, StopMode, TaskState};
 use standfast_domain::time::Span;
 
-/// Room for all that follows, as the engine gives it.
+/// A limit on changes per commit that fits all follow-up work, as the engine's does.
 pub const ROOM: usize = 250;
 
 pub fn start_task(steps: Vec<StepPlan>) -> DomainHarness {
@@ -69,20 +69,20 @@ fn a_round_ends_the_attempts_of_an_overlapping_one_uncharged() {
     let (old, at) = (world.attempt_of("a"), world.attempt_of("c"));
     assert_eq!(world.complete(0, at, broken()), Ok(true));
     assert_eq!(world.claim_of("a"), None);
-    assert_eq!(world.complete(1, old.clone(), done()), Ok(true), "that it came is recorded");
+    assert_eq!(world.complete(1, old.clone(), done()), Ok(true), "the late result is recorded");
     assert!(matches!(world.complete(1, old, done()), Err(CommandRejection::Fenced { .. })));
     world.drive();
 }
 
 #[test]
-fn a_claim_that_another_process_gives_meanwhile_survives_no_new_round() {
+fn a_new_round_ends_a_claim_granted_by_another_process() {
     let checks = [redo("b", &["a"], "a", 2), redo("c", &["a"], "a", 2)];
     let mut world = start_task([vec![step("a", &[])], checks.to_vec()].concat());
     world.work("a", done());
     assert_eq!(world.claim(0, "c", "w2"), Ok(true));
     world.work("b", broken());
     let at = world.attempt_of("c");
-    // Process 0 still believes that nobody has claimed `a`.
+    // Process 0's cache still shows `a` as unclaimed.
     assert_eq!(world.claim(1, "a", "w3"), Ok(true));
     assert_eq!(world.complete(0, at, broken()), Ok(true));
     assert_eq!(world.claim_of("a"), None);
@@ -111,7 +111,7 @@ fn a_redo_within_a_redo_keeps_the_outer_one_waiting() {
 }
 
 #[test]
-fn a_step_outside_a_round_reads_how_its_needs_settled_before() {
+fn a_step_outside_a_round_reads_the_last_settled_state_of_its_needs() {
     let steps =
         vec![step("a", &[]), step("z", &[]), redo("b", &["a"], "a", 2), step("d", &["a", "z"])];
     let mut world = start_task(steps);
@@ -123,7 +123,7 @@ fn a_step_outside_a_round_reads_how_its_needs_settled_before() {
     };
     world.work("a", done());
     world.work("b", broken());
-    world.work("z", done()); // `d` was told by `a` in round one, and starts while `a` runs again
+    world.work("z", done()); // `a` notified `d` in round one, so `d` starts while `a` reruns
     assert_eq!((world.status_name("a"), world.status_name("d")), ("ready", "ready"));
     assert_eq!(seen(&mut world), (true, 1));
     world.work("a", done());
@@ -142,7 +142,8 @@ fn a_step_skipped_for_a_need_outside_the_round_stays_skipped() {
         seed.is_multiple_of(5)
             && crate::model::harness::seeded_number(*seed, &["z", "1"]).is_multiple_of(8)
     };
-    let mut world = DomainHarness::new(submitted, (0..).find(skips).expect("one of forty"), ROOM);
+    let mut world =
+        DomainHarness::new(submitted, (0..).find(skips).expect("a matching seed"), ROOM);
     world.work("a", done());
     assert_eq!((world.status_name("z"), world.status_name("w")), ("skipped", "skipped"));
     world.work("b", broken());
@@ -152,7 +153,7 @@ fn a_step_skipped_for_a_need_outside_the_round_stays_skipped() {
 }
 
 #[test]
-fn a_redone_adder_adds_other_steps_and_its_dependents_wait_for_them() {
+fn dependents_wait_for_the_new_steps_that_a_redone_step_adds() {
     let mut world =
         start_task(vec![step("a", &[]), redo("b", &["a"], "a", 2), redo("c", &["a"], "a", 2)]);
     world.work("a", success(vec![step("x1", &[])]));
@@ -160,7 +161,7 @@ fn a_redone_adder_adds_other_steps_and_its_dependents_wait_for_them() {
     world.work("b", broken());
     world.work("a", success(vec![step("x2", &[]), step("x3", &["x2"])]));
     assert_eq!(world.status_name("b"), "pending");
-    world.work("c", broken()); // `a` is settled and still owes
+    world.work("c", broken()); // `a` has settled, but its added steps are still open
     world.work("a", done());
     assert_eq!((world.status_name("b"), world.status_name("c")), ("pending", "pending"));
     world.work("x2", done());
@@ -170,7 +171,7 @@ fn a_redone_adder_adds_other_steps_and_its_dependents_wait_for_them() {
 }
 
 #[test]
-fn a_redone_adder_that_adds_the_same_steps_runs_them_again() {
+fn a_redone_step_that_adds_the_same_steps_reruns_them() {
     let then = || success(vec![step("x1", &[]), step("x2", &["x1"])]);
     let mut world = start_task(vec![step("a", &[]), redo("b", &["a"], "a", 2)]);
     world.work("a", then());
@@ -186,7 +187,7 @@ fn a_redone_adder_that_adds_the_same_steps_runs_them_again() {
     world.work("x2", done());
     assert_eq!(world.status_name("b"), "ready");
     world.work("b", broken());
-    world.work("a", success(vec![step("x1", &[]), step("y", &[])])); // fewer, and another
+    world.work("a", success(vec![step("x1", &[]), step("y", &[])])); // drops `x2` and adds `y`
     assert_eq!(
         (world.status_name("x1"), world.status_name("x2"), world.status_name("y")),
         ("ready", "succeeded", "ready")
@@ -200,7 +201,7 @@ fn a_redone_adder_that_adds_the_same_steps_runs_them_again() {
 }
 
 #[test]
-fn steps_that_are_added_again_while_they_run_begin_anew() {
+fn running_steps_restart_when_they_are_added_again() {
     let then = || success(vec![step("x", &[]), redo("y", &["x"], "x", 2)]);
     let mut world =
         start_task(vec![step("a", &[]), redo("b", &["a"], "a", 3), redo("c", &["a"], "a", 3)]);
@@ -210,13 +211,13 @@ fn steps_that_are_added_again_while_they_run_begin_anew() {
     world.work("x", done());
     assert_eq!(world.claim(0, "y", "w2"), Ok(true));
     let old = world.attempt_of("y");
-    assert_eq!(world.status_name("c"), "ready"); // told in round one
+    assert_eq!(world.status_name("c"), "ready"); // notified in round one
     world.work("c", broken());
     world.work("a", then()); // `y` still runs
-    assert_eq!(world.complete(0, old, done()), Ok(true)); // noted as late, and not used
+    assert_eq!(world.complete(0, old, done()), Ok(true)); // recorded as late and ignored
     assert_eq!((world.status_name("x"), world.status_name("y")), ("ready", "pending"));
     world.work("x", done());
-    world.work("y", broken()); // a loop within
+    world.work("y", broken()); // a nested redo
     assert_eq!((world.status_name("x"), world.status_name("y")), ("ready", "pending"));
     world.work("x", done());
     assert_eq!((world.status_name("b"), world.status_name("c")), ("pending", "pending"));
@@ -227,7 +228,7 @@ fn steps_that_are_added_again_while_they_run_begin_anew() {
 }
 
 #[test]
-fn another_step_under_a_name_that_is_taken_is_refused_by_name() {
+fn a_different_step_with_an_existing_id_is_rejected() {
     let mut other = step("x", &[]);
     other.with = serde_json::json!({ "other": 1 });
     let cases = [
@@ -257,7 +258,7 @@ fn another_step_under_a_name_that_is_taken_is_refused_by_name() {
 }
 
 #[test]
-fn dependents_of_an_adder_wait_for_what_its_steps_add() {
+fn dependents_wait_for_transitively_added_steps() {
     let mut world = start_task(vec![step("a", &[]), step("b", &["a"])]);
     world.work("a", success(vec![step("x", &[])]));
     world.work("x", success(vec![step("y", &[])]));
@@ -279,7 +280,7 @@ fn an_added_step_counts_the_adding_one_among_its_needs() {
 }
 
 #[test]
-fn an_added_step_cannot_redo_what_is_not_new() {
+fn an_added_step_cannot_redo_an_existing_step() {
     let mut world = start_task(vec![step("a", &[])]);
     world.work("a", success(vec![redo("x", &[], "a", 5)]));
     assert_eq!(world.status_name("a"), "held");
@@ -287,7 +288,7 @@ fn an_added_step_cannot_redo_what_is_not_new() {
 }
 
 #[test]
-fn a_round_that_begins_while_dependents_are_told_tells_each_once() {
+fn a_round_that_opens_during_notification_notifies_each_dependent_once() {
     let names = names(210);
     let dependents = names.iter().map(|name| {
         let needs = ["a", "z"];
@@ -299,7 +300,7 @@ fn a_round_that_begins_while_dependents_are_told_tells_each_once() {
     world.sweep_all();
     world.work("a", done());
     world.sweep(0, &release(&world, "b"));
-    world.work("b", broken()); // one list of the dependents of `a` has not been told yet
+    world.work("b", broken()); // one chunk of the dependents of `a` is not yet notified
     world.sweep(0, &release(&world, "a"));
     world.work("a", done());
     world.sweep_all();
@@ -327,7 +328,7 @@ fn more_than_two_hundred_dependents_are_released_in_several_commits() {
 }
 
 #[test]
-fn a_chain_of_skips_goes_on_over_commits() {
+fn a_chain_of_skips_continues_across_commits() {
     let mut steps = vec![step("s000", &[])];
     for n in 1..120 {
         let need = format!("s{:03}", n - 1);
@@ -339,7 +340,7 @@ fn a_chain_of_skips_goes_on_over_commits() {
         seed.is_multiple_of(5)
             && crate::model::harness::seeded_number(*seed, &["s000", "1"]).is_multiple_of(8)
     };
-    let mut world = DomainHarness::new(submitted, (0..).find(skips).expect("one of forty"), 10);
+    let mut world = DomainHarness::new(submitted, (0..).find(skips).expect("a matching seed"), 10);
     assert!(world.header().skipped < 20, "one commit does not walk the whole chain");
     assert_eq!(world.store.members(WORK).len(), 1, "the rest is left to the index");
     world.drive();
@@ -352,7 +353,7 @@ fn a_result_after_a_take_over_is_fenced() {
     assert_eq!(world.claim(0, "a", "w1"), Ok(true));
     let at = world.attempt_of("a");
     expire(&mut world, "a", true);
-    assert_eq!(world.complete(0, at.clone(), done()), Ok(true), "that it came is recorded");
+    assert_eq!(world.complete(0, at.clone(), done()), Ok(true), "the late result is recorded");
     assert!(matches!(world.history_checker.history.last(), Some(Change::LateResultRefused { .. })));
     assert!(matches!(world.complete(0, at.clone(), done()), Err(CommandRejection::Fenced { .. })));
     assert!(matches!(world.complete(0, at, broken()), Err(CommandRejection::Fenced { .. })));
@@ -380,24 +381,24 @@ fn a_step_that_is_handed_back_in_the_millisecond_of_its_start_stays_listed() {
 }
 
 #[test]
-fn a_success_leaves_no_expiry_of_a_claim_that_was_renewed_meanwhile() {
+fn a_success_removes_the_index_entry_of_a_concurrently_renewed_claim() {
     let mut world = start_task(vec![step("a", &[]), step("b", &["a"])]);
     assert_eq!(world.claim(0, "a", "w1"), Ok(true));
     let at = world.attempt_of("a");
     world.pass(5);
-    // Process 0 does not hear of the renewal; the world checks all entries after each commit.
+    // Process 0 does not see the renewal. The harness checks all index entries after each commit.
     assert_eq!(world.renew(1, &at, None), Ok(true));
     assert_eq!(world.complete(0, at, done()), Ok(true));
 }
 
 #[test]
-fn a_claim_and_giving_up_at_one_moment_do_not_both_happen() {
+fn the_total_timeout_does_not_fire_over_a_concurrent_claim() {
     let mut timed = step("a", &[]);
     timed.timeout.total = Some(Span::from_secs(10));
     let mut world = start_task(vec![timed]);
     assert_eq!(world.claim(1, "a", "w1"), Ok(true));
     world.pass(11);
-    // Process 0 believes that nobody has claimed it; the attempt ends, or its claim dies.
+    // Process 0's cache shows no claim. The timer must wait for the attempt to end or expire.
     assert_eq!(world.fire(Some("a"), TimerKind::GiveUp), Ok(false));
     expire(&mut world, "a", true);
     assert_eq!(world.held(), [(id("a"), HoldReason::WorkerDied)]);
@@ -405,7 +406,7 @@ fn a_claim_and_giving_up_at_one_moment_do_not_both_happen() {
 }
 
 #[test]
-fn telling_ends_with_the_task() {
+fn dependents_are_not_notified_after_a_stop() {
     let names = names(250);
     let dependents = names.iter().map(|name| step(name, &["a"]));
     let steps = [vec![step("a", &[])], dependents.collect()].concat();
@@ -416,7 +417,7 @@ fn telling_ends_with_the_task() {
     assert_eq!(world.stop(), Ok(true));
     let events = world.store.events.len();
     world.sweep(0, &member);
-    assert_eq!(world.store.events.len(), events, "nothing more is told");
+    assert_eq!(world.store.events.len(), events, "no dependent is notified");
     world.drive();
 }
 
@@ -445,7 +446,7 @@ fn twenty_generations_of_an_agent_loop_end() {
 }
 
 #[test]
-fn an_answer_with_many_outcomes_in_one_batch_is_one_commit() {
+fn a_batch_of_outcomes_ends_the_task_once() {
     let mut world = start_task(vec![step("a", &[]), step("b", &[])]);
     assert_eq!(world.claim(0, "a", "w1"), Ok(true));
     assert_eq!(world.claim(0, "b", "w2"), Ok(true));
@@ -466,23 +467,23 @@ fn an_answer_with_many_outcomes_in_one_batch_is_one_commit() {
 }
 
 #[test]
-fn what_a_birth_promises_is_stored_with_it_and_no_later_commit_touches_it() {
+fn outbox_messages_are_stored_at_submission_and_never_rewritten() {
     let mut submission = submission(plan(vec![step("a", &[]), step("b", &["a"])], Vec::new()));
     submission.outgoing.insert("m1".to_owned(), serde_json::json!({"to": "someone"}));
     let mut world = DomainHarness::new(submission, 0, ROOM);
     let entries = world.store.members(OUTBOX);
     let [member] = &entries[..] else { panic!("{entries:?}") };
-    let (at, task, id) = parse_outbox_member(member).expect("its own form");
+    let (at, task, id) = parse_outbox_member(member).expect("a valid outbox entry");
     assert_eq!((at, task, id.as_str()), (world.header().created_at, world.task.clone(), "m1"));
     let (_, version) = world.store.load(&Key::Outgoing(id.clone()));
     world.drive();
     assert_eq!(world.header().state, TaskState::Completed);
-    assert!(world.store.members(OUTBOX).contains(member), "whoever sends it clears it");
+    assert!(world.store.members(OUTBOX).contains(member), "only its sender removes it");
     assert_eq!(world.store.load(&Key::Outgoing(id)).1, version);
 }
 
 #[test]
-fn a_body_comes_again_under_its_key_and_no_other_does() {
+fn an_idempotency_key_accepts_only_the_same_body() {
     let body = |key: Option<&str>, sha256: &str| Submission {
         idempotency_key: key.map(str::to_owned),
         sha256: sha256.to_owned(),
@@ -498,7 +499,8 @@ fn a_body_comes_again_under_its_key_and_no_other_does() {
         }
         world.drive();
     }
-    // Without a key nobody else has the id: it is the submission whose answer was lost.
+    // Without a key, the task ID is private to the submitter, so this is a retry after a lost
+    // response.
     let mut world = DomainHarness::new(body(None, "one"), 0, ROOM);
     assert_eq!(world.run(1, submit(body(None, "one"))), Ok(false));
 }
@@ -512,8 +514,8 @@ fn a_claim_on_records_from_before_a_stop_is_refused() {
     assert_eq!(world.claim(0, "b", "w2"), Ok(true));
     let stop = Command::Stop { reason: None, mode: StopMode::Halt };
     assert_eq!(world.run(0, stop), Ok(true));
-    // Process 1 knows all that a claim needs, from before the stop; and the stop, which waits for
-    // `b` to end, has left the records of `a` as they were.
+    // Process 1 has cached every record that a claim needs, from before the stop. The stop is
+    // waiting for `b` to end, and has not changed the records of `a`.
     let said = world.claim(1, "a", "w1");
     assert!(matches!(said, Err(CommandRejection::NotClaimable { .. })), "{said:?}");
     world.drive();

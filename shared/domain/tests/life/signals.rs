@@ -1,4 +1,4 @@
-//! Signals: whenever one comes, a step takes it once, or its sender is told that none will.
+//! Signals: regardless of timing, a signal is consumed by one step or rejected to its sender.
 
 use std::collections::BTreeSet;
 
@@ -45,7 +45,7 @@ fn signals(world: &mut DomainHarness) -> Signals {
 }
 
 #[test]
-fn a_signal_reaches_its_step_whether_it_comes_before_or_at_the_wait() {
+fn a_signal_reaches_its_step_before_or_during_the_wait() {
     for early in [true, false] {
         let mut world = start_task(vec![step("a", &[]), awaiting("b", &["a"], AskPlan::default())]);
         if early {
@@ -62,12 +62,12 @@ fn a_signal_reaches_its_step_whether_it_comes_before_or_at_the_wait() {
         assert_eq!(world.header().state, TaskState::Completed, "early: {early}");
         let left = signals(&mut world);
         assert_eq!((left.waits.len(), left.kept.len()), (0, 0));
-        assert!(world.store.load(&Key::Signal(1)).0.is_none(), "what was taken is not kept");
+        assert!(world.store.load(&Key::Signal(1)).0.is_none(), "a consumed signal is deleted");
     }
 }
 
 #[test]
-fn a_repeated_signal_is_taken_once_and_others_stay_in_order() {
+fn a_duplicate_signal_is_ignored_and_others_stay_in_order() {
     let mut world = start_task(vec![
         step("a", &[]),
         awaiting("b", &["a"], AskPlan::default()),
@@ -97,7 +97,7 @@ fn only_the_signal_that_is_waited_for_ends_the_wait() {
 }
 
 #[test]
-fn a_signal_is_taken_only_from_whom_the_step_names() {
+fn a_signal_is_accepted_only_from_allowed_senders() {
     let bank = Principal::new("service:bank").unwrap();
     let plan = AskPlan { by: vec![bank.clone()], ..AskPlan::default() };
     for waits in [true, false] {
@@ -111,7 +111,7 @@ fn a_signal_is_taken_only_from_whom_the_step_names() {
         assert!(matches!(refused, Err(CommandRejection::NotAsked(_))), "{refused:?}");
         world.person = bank.clone();
         let said = send(&mut world, Signal { may_answer: false, ..paid(Some("1")) });
-        assert_eq!(said, Ok(true), "a refusal does not use up its id");
+        assert_eq!(said, Ok(true), "a rejection does not consume the ID");
         if !waits {
             world.work("a", done());
         }
@@ -121,7 +121,7 @@ fn a_signal_is_taken_only_from_whom_the_step_names() {
 }
 
 #[test]
-fn at_the_deadline_either_the_signal_or_the_time_decides() {
+fn a_signal_and_its_expiry_race_with_one_winner() {
     let plan = AskPlan {
         expires: Some(Span::from_secs(60)),
         on_expiry: OnExpiry::Skip,
@@ -144,7 +144,7 @@ fn at_the_deadline_either_the_signal_or_the_time_decides() {
 }
 
 #[test]
-fn a_task_that_ends_takes_no_signals() {
+fn an_ending_task_rejects_signals() {
     let mut world = start_task(vec![step("a", &[]), awaiting("b", &[], AskPlan::default())]);
     assert_eq!(world.claim(0, "a", "w1"), Ok(true));
     assert_eq!(world.stop(), Ok(true));
@@ -156,7 +156,7 @@ fn a_task_that_ends_takes_no_signals() {
 }
 
 #[test]
-fn a_task_keeps_only_so_many() {
+fn the_number_of_buffered_signals_is_limited() {
     let mut world = start_task(vec![step("a", &[])]);
     for _ in 0..SIGNALS_KEPT_MAX {
         assert_eq!(send(&mut world, paid(None)), Ok(true));

@@ -1,4 +1,4 @@
-//! What a stop would do, what its plan's digest is good for, and what it came to.
+//! Stop plans (previews of a stop), their digests, and settlements (the results of a stop).
 
 use crate::model::drive::{failure, success};
 use crate::model::harness::DomainHarness;
@@ -27,15 +27,15 @@ fn planned(world: &DomainHarness, mode: StopMode) -> Result<StopPlan, CommandRej
 }
 
 fn halt_plan(world: &DomainHarness) -> StopPlan {
-    planned(world, StopMode::Halt).expect("it can be stopped")
+    planned(world, StopMode::Halt).expect("the task can be stopped")
 }
 
 fn settlement_of(world: &DomainHarness) -> Settlement {
     let mut view = view_of(&world.task, &world.store.records());
-    evaluate_on(&mut view, settlement).expect("it was stopped")
+    evaluate_on(&mut view, settlement).expect("the task was stopped")
 }
 
-/// The basis of a halt's plan, with versions as a reader of the store knows them.
+/// Returns the basis of a `halt` plan, with the record versions that a reader would load.
 fn plan_basis(world: &mut DomainHarness) -> StopPlanBasis {
     let digest = halt_plan(world).digest;
     let mut view = standfast_domain::state::view::View::new(world.task.clone());
@@ -44,7 +44,7 @@ fn plan_basis(world: &mut DomainHarness) -> StopPlanBasis {
         view.load(key, record, version);
     }
     evaluate_on(&mut view, |view| basis(view, &digest))
-        .expect("it can be stopped")
+        .expect("the task can be stopped")
         .expect("versions")
 }
 
@@ -72,7 +72,7 @@ fn settled(world: &DomainHarness) -> Vec<(String, ItemOutcome)> {
     items.iter().map(|settled| (named(&settled.item.subject), settled.outcome)).collect()
 }
 
-/// One of each: landed, running while it sends, uncertain, held, pending.
+/// A task with one item of each kind: confirmed, running and in flight, uncertain, held, pending.
 fn task_with_every_item() -> DomainHarness {
     let mut world = start_task(vec![
         effect(EffectClass::Irreversible, step("reserve", &[])),
@@ -99,7 +99,7 @@ fn send(world: &mut DomainHarness, step: &str) {
 }
 
 #[test]
-fn a_plan_names_what_is_there_and_what_a_halt_does_with_it() {
+fn a_halt_plan_lists_each_item_and_its_action() {
     let world = task_with_every_item();
     let expected = [
         ("reserve/main/1", ItemState::Confirmed, PlannedAction::Stays),
@@ -117,7 +117,7 @@ fn a_plan_names_what_is_there_and_what_a_halt_does_with_it() {
 }
 
 #[test]
-fn a_settlement_says_what_became_of_each() {
+fn a_settlement_reports_the_outcome_of_each_item() {
     let mut world = task_with_every_item();
     let at = world.attempt_of("pay");
     assert_eq!(world.stop(), Ok(true));
@@ -142,7 +142,7 @@ fn a_settlement_says_what_became_of_each() {
 }
 
 #[test]
-fn a_settlement_remembers_what_was_uncertain_when_the_stop_was_asked_for() {
+fn a_settlement_records_which_effects_were_uncertain_at_the_stop() {
     for (answer, became) in [
         (Answer::Happened, ItemOutcome::ConfirmedLate),
         (Answer::NotHappened, ItemOutcome::NotApplied(NotAppliedReason::Answered)),
@@ -154,7 +154,7 @@ fn a_settlement_remembers_what_was_uncertain_when_the_stop_was_asked_for() {
         let report = settlement_of(&world);
         let mail =
             report.items.iter().find(|settled| named(&settled.item.subject) == "mail/main/1");
-        let mail = mail.expect("it is an item");
+        let mail = mail.expect("the effect is an item");
         assert_eq!(
             (mail.item.state, mail.item.action),
             (ItemState::Uncertain, PlannedAction::NeedsAnswer)
@@ -164,7 +164,7 @@ fn a_settlement_remembers_what_was_uncertain_when_the_stop_was_asked_for() {
 }
 
 #[test]
-fn what_was_known_not_to_have_happened_is_no_item_of_a_stop_that_it_lands_after() {
+fn a_retracted_effect_confirmed_after_the_stop_is_a_new_item() {
     let mut world = start_task(vec![effect(EffectClass::Irreversible, step("pay", &[]))]);
     send(&mut world, "pay");
     let at = world.attempt_of("pay");
@@ -176,7 +176,7 @@ fn what_was_known_not_to_have_happened_is_no_item_of_a_stop_that_it_lands_after(
     assert_eq!(world.confirm(0, &at, "main"), Ok(true));
     let report = settlement_of(&world);
     let pay = report.items.iter().find(|settled| named(&settled.item.subject) == "pay/main/1");
-    let pay = pay.expect("it has landed");
+    let pay = pay.expect("the effect is confirmed");
     assert_eq!((pay.since_stop, pay.outcome), (true, ItemOutcome::ConfirmedLate));
 }
 
@@ -205,11 +205,11 @@ fn neither_time_nor_a_heartbeat_changes_a_digest() {
     assert_eq!(world.renew(0, &at, Some("half way")), Ok(true));
     assert_eq!(halt_plan(&world).digest, before);
     let drain = planned(&world, StopMode::Drain).unwrap().digest;
-    assert_ne!(drain, before, "another mode is another plan");
+    assert_ne!(drain, before, "the digest depends on the mode");
 }
 
 #[test]
-fn a_stop_as_planned_is_refused_once_something_has_happened() {
+fn a_stop_as_planned_is_rejected_if_the_plan_is_outdated() {
     let mut world = start_task(vec![step("a", &[]), step("b", &[])]);
     let basis = plan_basis(&mut world);
     world.work("a", success(Vec::new()));
@@ -220,7 +220,7 @@ fn a_stop_as_planned_is_refused_once_something_has_happened() {
     assert_eq!(world.run(1, stop_by(&basis)), Ok(true));
     assert_eq!(world.header().state, TaskState::Cancelling);
     assert_eq!(settlement_of(&world).stop.plan_sha256, Some(basis.digest.clone()));
-    assert_eq!(world.run(0, stop_by(&basis)), Ok(false), "twice is once");
+    assert_eq!(world.run(0, stop_by(&basis)), Ok(false), "idempotent");
     world.drive();
 }
 
@@ -235,13 +235,13 @@ fn a_stop_as_planned_sees_claims_although_they_are_not_logged() {
     assert_eq!(world.run(0, stop_by(&basis)), Err(CommandRejection::StopPlanOutdated));
     assert_eq!(world.run(1, stop_by(&basis)), Err(CommandRejection::StopPlanOutdated));
     let basis = plan_basis(&mut world);
-    assert_eq!(world.renew(0, &at, None), Ok(true), "a heartbeat is no move");
+    assert_eq!(world.renew(0, &at, None), Ok(true), "a heartbeat keeps the plan valid");
     assert_eq!(world.run(1, stop_by(&basis)), Ok(true));
     world.drive();
 }
 
 #[test]
-fn a_stop_as_planned_sees_what_its_own_commit_has_changed() {
+fn a_stop_as_planned_detects_changes_in_its_own_commit() {
     let mut world = start_task(vec![step("a", &[]), step("b", &[])]);
     assert_eq!(world.claim(0, "a", "w1"), Ok(true));
     let basis = plan_basis(&mut world);
@@ -258,7 +258,7 @@ fn a_stop_as_planned_sees_what_its_own_commit_has_changed() {
 }
 
 #[test]
-fn a_stronger_stop_as_planned_sees_what_has_happened_since_the_weaker_one() {
+fn a_stronger_stop_as_planned_detects_changes_since_the_weaker_one() {
     let mut world = start_task(vec![step("a", &[]), step("b", &[])]);
     assert_eq!(world.claim(0, "a", "w1"), Ok(true));
     assert_eq!(world.claim(0, "b", "w2"), Ok(true));
@@ -271,19 +271,19 @@ fn a_stronger_stop_as_planned_sees_what_has_happened_since_the_weaker_one() {
         "the stop was logged"
     );
     let basis = plan_basis(&mut world);
-    assert_eq!(basis.digest, before.digest, "what a halt does is the same");
+    assert_eq!(basis.digest, before.digest, "the halt plan is unchanged");
     let at = world.attempt_of("b");
     assert_eq!(world.complete(0, at, failure(FailureClass::Cancelled)), Ok(true));
     assert_eq!(world.run(1, stop_by(&basis)), Err(CommandRejection::StopPlanOutdated));
     let basis = plan_basis(&mut world);
     assert_eq!(world.run(1, stop_by(&basis)), Ok(true));
     assert_eq!(settlement_of(&world).stop.mode, StopMode::Halt);
-    assert_eq!(world.run(0, stop_by(&basis)), Ok(false), "twice is once");
+    assert_eq!(world.run(0, stop_by(&basis)), Ok(false), "idempotent");
     world.drive();
 }
 
 #[test]
-fn there_is_no_plan_once_the_end_is_decided_and_no_settlement_without_a_stop() {
+fn a_plan_requires_an_undecided_outcome_and_a_settlement_requires_a_stop() {
     let mut world = start_task(vec![step("a", &[])]);
     let mut view = view_of(&world.task, &world.store.records());
     assert_eq!(evaluate_on(&mut view, settlement).unwrap_err(), CommandRejection::NotStopped);
@@ -301,7 +301,7 @@ fn there_is_no_plan_once_the_end_is_decided_and_no_settlement_without_a_stop() {
 }
 
 #[test]
-fn of_too_many_steps_that_may_run_a_digest_tells_not_apart_which_do() {
+fn the_digest_ignores_claims_if_too_many_steps_are_ready() {
     let names: Vec<String> = (0..401).map(|number| format!("s{number}")).collect();
     let mut world = start_task(names.iter().map(|name| step(name, &[])).collect());
     world.sweep_all();
@@ -312,11 +312,7 @@ fn of_too_many_steps_that_may_run_a_digest_tells_not_apart_which_do() {
     assert_eq!(basis.claims, []);
     assert_eq!(world.claim(0, "s1", "w1"), Ok(true));
     assert_eq!(halt_plan(&world).digest, before.digest);
-    assert_ne!(
-        halt_plan(&world).items,
-        before.items,
-        "what is shown tells them apart all the same"
-    );
+    assert_ne!(halt_plan(&world).items, before.items, "the items still show the claims");
     world.work("s2", success(Vec::new()));
     assert_ne!(halt_plan(&world).digest, before.digest);
     assert_eq!(world.run(0, stop_by(&basis)), Err(CommandRejection::StopPlanOutdated));

@@ -1,4 +1,4 @@
-//! Stops in their modes, and what undoes what has landed.
+//! Stop modes, and undoing confirmed effects.
 
 use crate::model::drive::success;
 use crate::model::harness::DomainHarness;
@@ -19,7 +19,7 @@ use standfast_domain::time::Span;
 
 const MAIN: &str = "main";
 
-/// A step that sends something irreversible which can be undone.
+/// A step with an irreversible effect and an undo.
 fn sends(name: &str, needs: &[&str]) -> StepPlan {
     undo(effect(EffectClass::Irreversible, step(name, needs)))
 }
@@ -29,7 +29,7 @@ fn chain(names: &[&str]) -> Vec<StepPlan> {
     names.iter().enumerate().map(|(n, name)| sends(name, &need(n))).collect()
 }
 
-/// Runs a step whose effect lands.
+/// Runs a step and confirms its effect.
 fn confirm_effect(world: &mut DomainHarness, name: &str) {
     assert_eq!(world.claim(0, name, "w1"), Ok(true), "`{name}` is claimed");
     let at = world.attempt_of(name);
@@ -37,7 +37,7 @@ fn confirm_effect(world: &mut DomainHarness, name: &str) {
     assert_eq!(world.complete(0, at, done()), Ok(true));
 }
 
-/// A task of which these effects have landed, in this order, and one more step is to come.
+/// A task whose steps `names` have confirmed their effects in order, with one step left to run.
 fn task_with_confirmed(names: &[&str]) -> DomainHarness {
     let mut steps = chain(names);
     steps.push(step("rest", &names[names.len() - 1..]));
@@ -46,7 +46,7 @@ fn task_with_confirmed(names: &[&str]) -> DomainHarness {
     world
 }
 
-/// Says which undos were begun, in order.
+/// Lists the undos that were added, in order.
 fn undone(world: &DomainHarness) -> Vec<String> {
     let added = world.history_checker.history.iter().filter_map(|change| match change {
         Change::UndoAdded { step, .. } => Some(step.to_string()),
@@ -79,7 +79,7 @@ fn happened(world: &mut DomainHarness, name: &str) {
 }
 
 #[test]
-fn a_drain_lets_attempts_send_and_succeed_and_their_followers_not_start() {
+fn a_drain_lets_attempts_finish_but_starts_no_dependents() {
     let mut world = start_task(vec![sends("a", &[]), step("b", &["a"])]);
     assert_eq!(world.claim(0, "a", "w1"), Ok(true));
     let at = world.attempt_of("a");
@@ -110,7 +110,7 @@ fn a_drained_attempt_that_fails_is_cancelled_and_never_tried_again() {
 }
 
 #[test]
-fn a_halt_refuses_an_intent_and_ends_the_attempt_there_and_then() {
+fn a_halt_rejects_an_intent_and_ends_the_attempt_immediately() {
     let mut world = start_task(vec![sends("a", &[])]);
     assert_eq!(world.claim(0, "a", "w1"), Ok(true));
     let at = world.attempt_of("a");
@@ -164,7 +164,7 @@ fn a_halt_and_a_drain_undo_nothing() {
 }
 
 #[test]
-fn what_has_no_undo_is_left() {
+fn effects_without_an_undo_are_left_in_place() {
     let bare = effect(EffectClass::Irreversible, step("b", &["a"]));
     let mut world = start_task(vec![sends("a", &[]), bare, step("c", &["b"])]);
     confirm_effect(&mut world, "a");
@@ -176,7 +176,7 @@ fn what_has_no_undo_is_left() {
 }
 
 #[test]
-fn a_failed_undo_waits_for_a_person_and_then_the_others_go_on() {
+fn a_failed_undo_blocks_the_others_until_an_operator_resolves_it() {
     for answer in [Answer::Skip, Answer::Retry] {
         let mut world = task_with_confirmed(&["a", "b", "c", "d", "e"]);
         stop(&mut world, StopMode::Undo);
@@ -199,10 +199,10 @@ fn a_failed_undo_waits_for_a_person_and_then_the_others_go_on() {
 }
 
 #[test]
-fn an_undo_is_tried_three_times_within_what_all_may_take() {
+fn an_undo_gets_three_attempts_within_the_allowance() {
     let again = Retry { max_attempts: 3, backoff: Span::from_secs(1), ..Retry::default() };
     let mut plan_of_a = sends("a", &[]);
-    plan_of_a.undo.as_mut().expect("it has one").retry = again;
+    plan_of_a.undo.as_mut().expect("the step has an undo").retry = again;
     let mut world = start_task(vec![plan_of_a, step("b", &["a"])]);
     confirm_effect(&mut world, "a");
     stop(&mut world, StopMode::Undo);
@@ -210,14 +210,14 @@ fn an_undo_is_tried_three_times_within_what_all_may_take() {
         assert_eq!(world.attempt_number("a~undo-1"), attempt);
         world.work("a~undo-1", crate::model::drive::failure(FailureClass::Retryable));
         world.pass(5);
-        let _ = world.fire(Some("a~undo-1"), TimerKind::Retry).expect("a timer is never refused");
+        let _ = world.fire(Some("a~undo-1"), TimerKind::Retry).expect("timers are never rejected");
     }
     assert_eq!(world.held(), [(id("a~undo-1"), HoldReason::UndoFailed)]);
     world.drive();
 }
 
 #[test]
-fn a_spent_allowance_is_a_hold_and_an_answer_begins_it_anew() {
+fn an_exhausted_undo_allowance_holds_until_a_retry_resets_it() {
     let mut world = task_with_confirmed(&["a", "b"]);
     stop(&mut world, StopMode::Undo);
     world.now = world.now.after(UNDO_ALLOWANCE);
@@ -227,14 +227,14 @@ fn a_spent_allowance_is_a_hold_and_an_answer_begins_it_anew() {
     assert_eq!(world.answer(Some("b~undo-2"), Answer::Retry), Ok(true));
     world.work("b~undo-2", done());
     world.pass(UNDO_ALLOWANCE.0 / 1000 - 1);
-    assert_eq!(world.claim(0, "a~undo-1", "w1"), Ok(true), "a second is left for all");
-    let claim = world.claim_of("a~undo-1").expect("it was claimed just now");
+    assert_eq!(world.claim(0, "a~undo-1", "w1"), Ok(true), "one second of allowance is left");
+    let claim = world.claim_of("a~undo-1").expect("the step is claimed");
     assert_eq!(claim.ends_at.since(world.now), Span::from_secs(1));
     world.drive();
 }
 
 #[test]
-fn a_passed_deadline_hinders_no_undo() {
+fn a_passed_deadline_does_not_block_undos() {
     let mut submitted = submission(plan(vec![sends("a", &[]), step("b", &["a"])], Vec::new()));
     let when = TimeSpec::In(Span::from_secs(60));
     submitted.plan.deadline = Some(Deadline { when, then: DeadlineAction::Pause });
@@ -249,10 +249,10 @@ fn a_passed_deadline_hinders_no_undo() {
 }
 
 #[test]
-fn an_undo_that_was_sent_and_fell_silent_is_uncertain_itself() {
+fn an_undo_whose_claim_expires_after_sending_is_uncertain() {
     for (answer, sends_again) in [(Answer::Happened, false), (Answer::NotHappened, true)] {
         let mut first = sends("a", &[]);
-        first.undo.as_mut().expect("it has one").effect = first.effect.clone();
+        first.undo.as_mut().expect("the step has an undo").effect = first.effect.clone();
         let mut world = start_task(vec![first, step("b", &["a"])]);
         confirm_effect(&mut world, "a");
         stop(&mut world, StopMode::Undo);
@@ -267,7 +267,7 @@ fn an_undo_that_was_sent_and_fell_silent_is_uncertain_itself() {
         assert_eq!(world.claim(0, "a~undo-1", "w2"), Ok(true));
         let at = world.attempt_of("a~undo-1");
         let intends = world.intend(0, &at, MAIN, EffectClass::Irreversible);
-        assert_eq!(intends, Ok(sends_again), "a kept receipt is not sent again");
+        assert_eq!(intends, Ok(sends_again), "a stored receipt prevents a resend");
         assert_eq!(world.complete(0, at, done()), Ok(true));
         world.drive();
         assert_eq!(undone(&world), ["a~undo-1"]);
@@ -277,7 +277,7 @@ fn an_undo_that_was_sent_and_fell_silent_is_uncertain_itself() {
 #[test]
 fn an_undo_whose_worker_dies_is_taken_over() {
     let mut first = sends("a", &[]);
-    first.undo.as_mut().expect("it has one").retry.max_attempts = 2;
+    first.undo.as_mut().expect("the step has an undo").retry.max_attempts = 2;
     let mut world = start_task(vec![first, step("b", &["a"])]);
     confirm_effect(&mut world, "a");
     stop(&mut world, StopMode::Undo);
@@ -285,14 +285,14 @@ fn an_undo_whose_worker_dies_is_taken_over() {
     let old = world.attempt_of("a~undo-1");
     expire(&mut world, "a~undo-1", true);
     world.pass(5);
-    world.fire(Some("a~undo-1"), TimerKind::Retry).expect("a timer is never refused");
+    world.fire(Some("a~undo-1"), TimerKind::Retry).expect("timers are never rejected");
     world.work("a~undo-1", done());
     assert!(matches!(world.complete(0, old, done()), Err(CommandRejection::Fenced { .. })));
     world.drive();
 }
 
 #[test]
-fn an_uncertain_effect_does_not_keep_a_stop_from_its_end() {
+fn an_uncertain_effect_does_not_block_a_stop() {
     for mode in StopMode::ALL {
         let mut world = start_task(vec![sends("a", &[]), step("b", &["a"])]);
         uncertain(&mut world, "a");
@@ -301,13 +301,13 @@ fn an_uncertain_effect_does_not_keep_a_stop_from_its_end() {
         assert_eq!(world.header().effects_unresolved, 1);
         happened(&mut world, "a");
         assert_eq!((world.header().effects_unresolved, world.header().effects_confirmed), (0, 1));
-        assert_eq!(undone(&world), Vec::<String>::new(), "it landed after the end");
+        assert_eq!(undone(&world), Vec::<String>::new(), "confirmed after the task ended");
         world.drive();
     }
 }
 
 #[test]
-fn an_uncertain_effect_that_turns_out_landed_is_undone_next() {
+fn an_effect_confirmed_during_the_undos_is_undone_next() {
     let mut world = start_task(vec![sends("a", &[]), sends("b", &["a"]), sends("c", &["a"])]);
     confirm_effect(&mut world, "a");
     confirm_effect(&mut world, "b");
@@ -316,7 +316,7 @@ fn an_uncertain_effect_that_turns_out_landed_is_undone_next() {
     assert_eq!(world.claim(0, "b~undo-2", "w1"), Ok(true));
     happened(&mut world, "c");
     let at = world.attempt_of("b~undo-2");
-    assert_eq!(undone(&world).len(), 1, "one after the other");
+    assert_eq!(undone(&world).len(), 1, "undos run sequentially");
     assert_eq!(world.complete(0, at, done()), Ok(true));
     world.work("c~undo-3", done());
     world.work("a~undo-1", done());
@@ -325,7 +325,7 @@ fn an_uncertain_effect_that_turns_out_landed_is_undone_next() {
 }
 
 #[test]
-fn one_that_turns_out_landed_while_finally_runs_is_undone_after_it() {
+fn an_effect_confirmed_during_finally_is_undone_afterwards() {
     let steps = vec![sends("a", &[]), step("b", &["a"])];
     let mut world = DomainHarness::new(submission(plan(steps, vec![step("f", &[])])), 0, ROOM);
     uncertain(&mut world, "a");
@@ -341,7 +341,7 @@ fn one_that_turns_out_landed_while_finally_runs_is_undone_after_it() {
 }
 
 #[test]
-fn a_receipt_that_comes_after_the_stop_is_taken_and_undone() {
+fn an_effect_confirmed_after_the_stop_is_undone() {
     let mut world = start_task(vec![sends("a", &[]), step("b", &["a"])]);
     assert_eq!(world.claim(0, "a", "w1"), Ok(true));
     let at = world.attempt_of("a");
@@ -356,7 +356,7 @@ fn a_receipt_that_comes_after_the_stop_is_taken_and_undone() {
 }
 
 #[test]
-fn a_stronger_stop_takes_the_place_of_a_weaker_one_while_attempts_run() {
+fn a_stronger_stop_replaces_a_weaker_one_while_attempts_run() {
     let mut world = task_with_confirmed(&["a"]);
     assert_eq!(world.claim(0, "rest", "w1"), Ok(true));
     let at = world.attempt_of("rest");
@@ -371,14 +371,14 @@ fn a_stronger_stop_takes_the_place_of_a_weaker_one_while_attempts_run() {
         assert_eq!(world.stop_as(mode), Ok(said), "{mode}");
     }
     assert_eq!(world.complete(0, at, done()), Ok(true));
-    assert_ne!(world.status_name("rest"), "succeeded", "it was to end");
+    assert_ne!(world.status_name("rest"), "succeeded", "the attempt was cancelled");
     world.sweep_all();
     world.work("a~undo-1", done());
     world.drive();
 }
 
 #[test]
-fn a_stronger_stop_that_comes_too_late_is_refused_by_name() {
+fn a_stronger_stop_is_rejected_once_the_outcome_is_decided() {
     let steps = vec![sends("a", &[]), step("b", &["a"])];
     let mut world = DomainHarness::new(submission(plan(steps, vec![step("f", &[])])), 0, ROOM);
     confirm_effect(&mut world, "a");
@@ -396,7 +396,7 @@ fn a_stronger_stop_that_comes_too_late_is_refused_by_name() {
 }
 
 #[test]
-fn a_step_that_adds_others_while_it_drains_starts_none_of_them() {
+fn steps_added_during_a_drain_do_not_start() {
     let mut world = start_task(vec![step("a", &[])]);
     assert_eq!(world.claim(0, "a", "w1"), Ok(true));
     stop(&mut world, StopMode::Drain);
@@ -415,20 +415,20 @@ fn messages_timers_and_late_results_of_a_stopped_task_do_nothing() {
     world.work("a", crate::model::drive::failure(FailureClass::Retryable));
     assert_eq!(world.claim(1, "b", "w2"), Ok(true));
     let late = world.attempt_of("b");
-    assert_eq!(world.stop_in(0), Ok(true)); // process 1 knows nothing of it
+    assert_eq!(world.stop_in(0), Ok(true)); // process 1's cache is now stale
     expire(&mut world, "b", true);
     world.sweep_all();
     assert_eq!(world.header().state, TaskState::Cancelled);
     world.pass(100);
     assert_eq!(world.fire(Some("a"), TimerKind::Retry), Ok(false));
     assert!(matches!(world.claim(0, "a", "w1"), Err(CommandRejection::NotClaimable { .. })));
-    assert_eq!(world.complete(0, late, done()), Ok(true), "only that it came is recorded");
+    assert_eq!(world.complete(0, late, done()), Ok(true), "the result is only recorded as late");
     assert!(matches!(world.history_checker.history.last(), Some(Change::LateResultRefused { .. })));
     assert_eq!(world.header().state, TaskState::Cancelled);
 }
 
 #[test]
-fn an_effect_that_was_sent_additionally_is_undone_as_often_as_it_landed() {
+fn an_effect_that_was_confirmed_twice_is_undone_twice() {
     let mut submitted = submission(plan(
         vec![sends("a", &[]), crate::model::plans::redo("b", &["a"], "a", 1), step("c", &["b"])],
         Vec::new(),
@@ -438,7 +438,7 @@ fn an_effect_that_was_sent_additionally_is_undone_as_often_as_it_landed() {
         let drawn = |round: &str| crate::model::harness::seeded_number(*seed, &["a", round]);
         drawn("1") % 8 > 1 && drawn("2") % 8 > 1 && drawn("1") % 2 != drawn("2") % 2
     };
-    let seed = (0..).find(|seed| rounds(seed) && seed % 5 != 1).expect("some seed fits");
+    let seed = (0..).find(|seed| rounds(seed) && seed % 5 != 1).expect("a matching seed");
     let mut world = DomainHarness::new(submitted, seed, ROOM);
     confirm_effect(&mut world, "a");
     world.work("b", broken());

@@ -116,7 +116,7 @@ impl State {
         commands
     }
 
-    /// Decides a command on the current records. Returns `None` if nothing follows from it.
+    /// Decides a command on the current records. Returns `None` if it changes nothing.
     fn decide(mut self, process: Process, command: Command) -> Option<Self> {
         let (mut view, actor) = (View::new(TaskId::random([7; 16])), &Principal::local());
         let batch =

@@ -1,4 +1,4 @@
-//! What people change of a running task: who does a step, and what is still to come.
+//! Operator changes to a running task: taking over a step, and amending inputs and deadlines.
 
 use serde_json::{Value, json};
 use standfast_domain::error::CommandRejection;
@@ -28,15 +28,15 @@ fn held_for(world: &DomainHarness) -> Vec<HoldReason> {
 }
 
 #[test]
-fn a_person_does_a_step_that_a_worker_was_running() {
+fn an_operator_can_take_over_a_running_step() {
     let mut world = start_task(vec![step("a", &[]), step("b", &["a"])]);
     assert_eq!(world.claim(0, "a", "w1"), Ok(true));
     let at = world.attempt_of("a");
     assert_eq!(take(&mut world, "a"), Ok(true));
-    assert_eq!(take(&mut world, "a"), Ok(false), "twice is once");
+    assert_eq!(take(&mut world, "a"), Ok(false), "idempotent");
     assert_eq!(held_for(&world), [HoldReason::Taken]);
     assert_eq!(world.header().state, TaskState::Blocked);
-    world.complete(0, at, done()).expect("what it cost is noted");
+    world.complete(0, at, done()).expect("the late cost is recorded");
     assert_eq!(held_for(&world), [HoldReason::Taken], "its result is not used");
     assert_eq!(respond(&mut world, "a"), Ok(true));
     world.work("b", done());
@@ -45,7 +45,7 @@ fn a_person_does_a_step_that_a_worker_was_running() {
 }
 
 #[test]
-fn a_taken_step_can_be_given_back() {
+fn a_taken_step_can_be_returned_to_workers() {
     let mut world = start_task(vec![step("a", &[])]);
     assert_eq!(take(&mut world, "a"), Ok(true));
     let refused = world.claim(0, "a", "w1");
@@ -56,7 +56,7 @@ fn a_taken_step_can_be_given_back() {
 }
 
 #[test]
-fn what_failed_for_good_can_be_done_by_hand() {
+fn a_permanently_failed_step_can_be_completed_manually() {
     let mut world = start_task(vec![step("a", &[]), step("b", &["a"])]);
     world.work("a", failure(FailureClass::Permanent));
     assert_eq!(held_for(&world), [HoldReason::Failures]);
@@ -68,7 +68,7 @@ fn what_failed_for_good_can_be_done_by_hand() {
 }
 
 #[test]
-fn only_a_step_that_moves_can_be_taken() {
+fn pending_settled_and_stopped_steps_cannot_be_taken() {
     let mut world = start_task(vec![step("a", &[]), step("b", &["a"])]);
     let refused = take(&mut world, "b");
     assert!(matches!(refused, Err(CommandRejection::StepNotSteerable { .. })), "{refused:?}");
@@ -86,7 +86,7 @@ fn amend(world: &mut DomainHarness, step: &str, input: Value) -> CommandResult {
 }
 
 #[test]
-fn a_step_that_still_waits_for_others_can_have_another_input() {
+fn only_a_pending_steps_input_can_be_amended() {
     let mut world = start_task(vec![step("a", &[]), step("b", &["a"])]);
     assert_eq!(amend(&mut world, "b", json!({ "n": 1 })), Ok(true));
     assert_eq!(amend(&mut world, "b", json!({ "n": 2 })), Ok(true));
@@ -95,19 +95,19 @@ fn a_step_that_still_waits_for_others_can_have_another_input() {
     let refused = amend(&mut world, "a", json!({}));
     assert!(matches!(refused, Err(CommandRejection::StepNotSteerable { .. })), "{refused:?}");
     world.work("a", done());
-    assert!(amend(&mut world, "b", json!({})).is_err(), "it is ready");
+    assert!(amend(&mut world, "b", json!({})).is_err(), "the step is ready");
     world.work("b", done());
     world.drive();
 }
 
 #[test]
-fn a_new_deadline_replaces_the_old_one_and_strikes() {
+fn an_amended_deadline_fires() {
     let mut world = start_task(vec![step("a", &[])]);
     let deadline_at = Some(world.now.after(Span::from_secs(60)));
     let request = AmendRequest { deadline_at, ..AmendRequest::default() };
     let amend = |world: &mut DomainHarness| world.run(0, Command::Amend(Box::new(request.clone())));
     assert_eq!(amend(&mut world), Ok(true));
-    assert_eq!(amend(&mut world), Ok(false), "twice is once");
+    assert_eq!(amend(&mut world), Ok(false), "idempotent");
     world.pass(60);
     assert_eq!(world.fire(None, TimerKind::Deadline), Ok(true));
     assert_eq!(world.header().state, TaskState::Blocked);
@@ -116,10 +116,10 @@ fn a_new_deadline_replaces_the_old_one_and_strikes() {
 }
 
 #[test]
-fn a_step_that_is_taken_while_it_sends_asks_first_what_became_of_that() {
+fn a_taken_step_requires_its_in_flight_effect_to_be_resolved_first() {
     for class in [EffectClass::Idempotent, EffectClass::Irreversible] {
         let mut world = start_paying(class);
-        world.claim(0, "pay", "w1").expect("it is ready");
+        world.claim(0, "pay", "w1").expect("the step is ready");
         let at = world.attempt_of("pay");
         if class == EffectClass::Irreversible {
             assert_eq!(world.intend(0, &at, MAIN, class), Ok(true));

@@ -1,4 +1,4 @@
-//! What anybody may do next, and what comes of it.
+//! The model's actions and their transitions.
 
 use std::collections::BTreeSet;
 
@@ -27,68 +27,68 @@ use super::state::{HandlerResult, ModelMessage, ModelState, WorkerAttempt};
 
 /// How long a claim lasts.
 const CLAIM: Span = Span::from_secs(30);
-/// The process through which people speak; worker 0 stands in it too.
+/// The process that runs operator commands. It also hosts worker 0.
 const PERSON: usize = 0;
-/// The process of the scheduler; worker 1 stands in it too.
+/// The process that runs the scheduler. It also hosts worker 1.
 const SCHEDULER: usize = 1;
 
-/// One thing that somebody does. A worker stands in the process of its number.
+/// One action of the model. Worker N runs in process N.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ModelAction {
-    /// A message reaches a worker, which claims the attempt and runs it. Twice: the message
-    /// stays under way.
+    /// A message reaches a worker, which claims the attempt and runs it. With `twice`, the message
+    /// stays queued for redelivery.
     Deliver { worker: usize, message: ModelMessage, twice: bool },
     /// A message is lost, or was never sent.
     LoseMessage(ModelMessage),
     /// The sweep sends a message for a ready step that has none.
     Publish(StepId),
-    /// A worker tells an outcome. Unheard: the answer to it is lost, and it will tell again.
+    /// A worker reports an outcome. Unless `heard`, the response is lost and it reports again.
     ReportOutcome { worker: usize, said: HandlerResult, heard: bool },
     /// A worker records that it is about to send.
     Intend { worker: usize },
-    /// A worker sends. Unheard: no answer comes.
+    /// A worker sends its effect. Unless `heard`, no response arrives.
     Send { worker: usize, heard: bool },
-    /// A worker tells the receipt of what it has sent, late.
+    /// A worker reports a late receipt.
     Confirm { worker: usize },
-    /// A worker asks the outside world whether an effect has happened.
+    /// A worker checks the external system for an effect.
     CheckEffect { worker: usize },
-    /// A worker gives its attempt back.
+    /// A worker hands back its attempt.
     HandBack { worker: usize },
-    /// A worker keeps its claim alive.
+    /// A worker renews its claim.
     Renew { worker: usize },
-    /// A process has read all records for a command and is slow to go on.
+    /// A process loads all records for a command and then stalls, so its cache may become stale.
     ReadRecords { process: usize },
-    /// A process ends at once and starts anew; what it and its worker knew is gone.
+    /// A process crashes and restarts, losing its cache and its worker's state.
     Crash { process: usize },
-    /// A claim's time passes and the scheduler takes the attempt over.
+    /// A claim expires and the scheduler ends the attempt.
     Expire(StepId),
-    /// A timer's time comes and it fires.
+    /// The clock advances to a timer, which fires.
     FireTimer { step: Option<StepId>, kind: TimerKind },
-    /// A process carries out what an entry of the `work` index calls for: it left the entry
-    /// itself, or it is the scheduler's and sweeps.
+    /// A process handles an entry of the `work` index, either as the continuation of its own commit
+    /// or in the scheduler's sweep.
     Sweep { process: usize, member: String },
-    /// A process tells a parent that a task of its has ended.
+    /// A process notifies the parent that a child task has ended.
     ChildEnds { process: usize, end: ChildEnd },
-    /// A person answers a hold.
+    /// An operator or approver resolves a hold.
     Answer { step: Option<StepId>, answer: Answer },
-    /// A program sends what steps of the task wait for, or the same again.
+    /// A program sends the awaited signal, possibly as a duplicate.
     Signal,
-    /// A person stops the task.
+    /// An operator stops the task.
     Stop(StopMode),
-    /// A person stops one attempt.
+    /// An operator stops one attempt.
     StopAttempt { step: StepId, attempt: u32 },
-    /// A person takes a step to do it by hand.
+    /// An operator takes over a step to complete it manually.
     TakeStep { step: StepId },
-    /// A person pauses the task.
+    /// An operator pauses the task.
     Pause,
-    /// A person ends the pause.
+    /// An operator resumes the task.
     Resume,
-    /// A person takes the task back to a step.
+    /// An operator rewinds the task to a step.
     Rewind { step: StepId },
 }
 
 impl ModelScenario {
-    /// Lists what may happen in a state.
+    /// Lists the actions that are enabled in a state.
     pub fn possible_actions(&self, state: &ModelState, deeds: &mut Vec<ModelAction>) {
         let faults = state.left.faults > 0;
         for worker in 0..state.workers.len() {
@@ -186,7 +186,7 @@ impl ModelScenario {
         }
     }
 
-    /// Gives the state that a deed leads to.
+    /// Returns the state after an action.
     pub fn apply_action(&self, state: &ModelState, deed: &ModelAction) -> ModelState {
         let mut next = state.clone();
         match deed {
@@ -214,7 +214,7 @@ impl ModelScenario {
                 next.left.faults -= 1;
                 let at = self.attempt(&mut next, *worker);
                 let command = Command::HandBack { at: at.clone(), why: String::new() };
-                let _ = self.report_attempt(&mut next, *worker, &at, &command); // it may be over
+                let _ = self.report_attempt(&mut next, *worker, &at, &command); // may be fenced
             }
             ModelAction::Renew { worker } => {
                 let kept = next.workers[*worker].clone();
@@ -222,7 +222,7 @@ impl ModelScenario {
                 let command =
                     Command::RenewClaim { at: at.clone(), details: None, alive: true, cost: None };
                 if self.report_attempt(&mut next, *worker, &at, &command).is_ok() {
-                    next.workers[*worker] = kept; // else it ends its attempt
+                    next.workers[*worker] = kept; // otherwise it abandons the attempt
                 }
             }
             ModelAction::ReadRecords { process } => {
@@ -253,7 +253,7 @@ impl ModelScenario {
         next
     }
 
-    /// A person looks at what going back does, and does that.
+    /// Previews a rewind and confirms it.
     fn rewind(&self, next: &mut ModelState, step: &StepId) {
         next.left.rewinds -= 1;
         let to = RewindTarget::Step(step.clone());
@@ -269,7 +269,7 @@ impl ModelScenario {
         self.submission.plan.steps.iter().any(|step| matches!(step.uses, Uses::Signal(_)))
     }
 
-    /// A person says something; it may come too late.
+    /// Runs an operator's command, which may be rejected as too late.
     fn apply_person_action(&self, next: &mut ModelState, deed: &ModelAction) {
         let command = match deed {
             ModelAction::Signal => {
@@ -280,7 +280,7 @@ impl ModelScenario {
                 next.left.answers -= 1;
                 let (step, answer) = (step.clone(), *answer);
                 if let (Some(step), Answer::NotHappened) = (&step, answer) {
-                    next.now = next.now.max(effects::settled_by(next, step)); // it is waited for
+                    next.now = next.now.max(effects::settled_by(next, step)); // rejected earlier
                 }
                 match (step, verdict(answer)) {
                     (Some(step), Some(verdict)) => answer_ask(next, step, verdict),
@@ -322,11 +322,11 @@ impl ModelScenario {
             permit: None,
         };
         if self.execute(next, worker, &command) != Ok(true) {
-            return; // the message has done its work
+            return; // the message is consumed
         }
         let claimed = next.claims().find(|(step, _)| **step == message.step);
         let Some((_, claim)) = claimed else {
-            return; // the lease has no room for it
+            return; // the lease has no budget left for it
         };
         let (attempt, epoch) = (claim.attempt, claim.epoch);
         let (step, stage, send_before) = (message.step.clone(), SendStage::Begun, Time(0));
@@ -341,7 +341,7 @@ impl ModelScenario {
         said: HandlerResult,
         heard: bool,
     ) {
-        let told = next.workers[worker].clone().expect("it runs an attempt");
+        let told = next.workers[worker].clone().expect("the worker has an attempt");
         let outcome = match said {
             HandlerResult::Success => {
                 let output = Payload::Inline(serde_json::Value::Null);
@@ -382,14 +382,15 @@ impl ModelScenario {
         }
     }
 
-    /// Names the attempt of a worker, which ends with what is said of it.
+    /// Removes and returns a worker's attempt, which is about to be reported.
     pub fn attempt(&self, next: &mut ModelState, worker: usize) -> Attempt {
-        let run = next.workers[worker].take().expect("it runs an attempt");
+        let run = next.workers[worker].take().expect("the worker has an attempt");
         let WorkerAttempt { step, attempt, epoch, .. } = run;
         Attempt { step, attempt, epoch, worker: name(worker) }
     }
 
-    /// Says something of an attempt, which is heard only while the worker holds it.
+    /// Runs a command for an attempt, and checks that it advances the step only if the worker holds
+    /// the claim.
     pub fn report_attempt(
         &self,
         next: &mut ModelState,
@@ -406,7 +407,7 @@ impl ModelScenario {
         let said = self.execute(next, worker, command);
         let late = said == Ok(true) && !held;
         if late && progress != self::step_progress(next, &at.step) {
-            let why = format!("{command:?} is taken under an old fence");
+            let why = format!("{command:?} was accepted from a fenced attempt");
             next.broken = Some(RuleViolation { rule: ModelRule::Fences, why });
         }
         if late || matches!(said, Err(CommandRejection::Fenced { .. })) {
@@ -437,25 +438,25 @@ impl ModelScenario {
     }
 }
 
-/// Gives where a step stands and who runs it: what a fence closes.
+/// Returns a step's status and claim, which a fenced command must not change.
 fn step_progress(state: &ModelState, step: &StepId) -> (Option<StepStatus>, Option<Claim>) {
     let status = state.statuses().find(|(own, _)| *own == step);
     let claim = state.claims().find(|(own, _)| *own == step);
     (status.map(|(_, status)| status.clone()), claim.map(|(_, claim)| claim.clone()))
 }
 
-/// Names a worker.
+/// Returns the ID of a worker.
 pub fn name(worker: usize) -> WorkerId {
     WorkerId::new(["w0", "w1"][worker]).expect("a name")
 }
 
-/// Lists the timers that a task still has, but the one of its removal.
+/// Lists the task's timers, except the one that deletes it.
 pub fn timers(state: &ModelState) -> impl Iterator<Item = TimerEntry> {
     let timers = state.members(TIMERS).filter_map(|member| TimerEntry::parse(member));
     timers.filter(|timer| timer.kind != TimerKind::Remove)
 }
 
-/// Lists ready steps that no message under way speaks of.
+/// Lists the ready steps that have no queued message.
 pub fn steps_without_message(state: &ModelState) -> Vec<StepId> {
     let ready = state.members("ready:default").filter_map(|member| parse_ready_member(member));
     let current = |step: &StepId| ModelMessage {
@@ -478,7 +479,7 @@ fn attempt_of(state: &ModelState, step: &StepId) -> u32 {
     }
 }
 
-/// True if time has passed since the claim was last renewed.
+/// Returns true if time has passed since the claim was last renewed.
 fn is_older(state: &ModelState, run: &WorkerAttempt) -> bool {
     state.claims().any(|(step, claim)| {
         *step == run.step
@@ -487,7 +488,7 @@ fn is_older(state: &ModelState, run: &WorkerAttempt) -> bool {
     })
 }
 
-/// Gives what an answer says to a question, if it is one.
+/// Converts an answer to a verdict, if it applies to an approval request or input request.
 fn verdict(answer: Answer) -> Option<Verdict> {
     match answer {
         Answer::Approve => Some(Verdict::Approve),
@@ -498,7 +499,7 @@ fn verdict(answer: Answer) -> Option<Verdict> {
     }
 }
 
-/// Answers what a step asks now.
+/// Builds a response to a step's current request.
 fn answer_ask(state: &ModelState, step: StepId, verdict: Verdict) -> Command {
     let digest = match state.get(&Key::Step(step.clone())) {
         Some(Record::Step(own)) => own.ask.as_ref().map(|ask| ask.digest.clone()),
@@ -520,7 +521,7 @@ fn signal() -> Command {
     }))
 }
 
-/// Lists what a person may answer: what the open holds take.
+/// Lists the answers that the open holds accept.
 fn answers(state: &ModelState, deeds: &mut Vec<ModelAction>) {
     if let Some(hold) = state.gate().holds.first() {
         let each = hold.reason.answers().iter();

@@ -1,4 +1,4 @@
-//! Tasks that a step runs: they end at any time, and their parent may hear of it late or twice.
+//! Child tasks: they can end at any time, and their parent may be notified late or twice.
 
 use standfast_domain::amounts::Amounts;
 use standfast_domain::ids::StepId;
@@ -12,19 +12,19 @@ use super::actions::ModelAction;
 use super::scenario::ModelScenario;
 use super::state::ModelState;
 
-/// The end of a task, as its parent hears of it.
+/// The notification that a child task has ended.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ChildEnd {
     pub step: StepId,
     pub index: u32,
-    /// How often a task was started in its place.
+    /// How many times a child has been started at this index.
     pub start: u32,
     pub outcome: TaskOutcome,
-    /// True if its parent has heard of it before.
+    /// Whether this is a duplicate notification.
     pub again: bool,
 }
 
-/// Lists what a parent may hear.
+/// Lists the notifications that the parent can receive next.
 pub fn ends(state: &ModelState) -> Vec<ChildEnd> {
     let mut ends = Vec::new();
     for (step, children) in families(state) {
@@ -61,7 +61,7 @@ fn outcomes(state: &ModelState, step: &StepId) -> ChildOutcomes {
     }
 }
 
-/// Says what is to be done about the tasks of a step.
+/// Returns the next follow-up command for a step's child tasks.
 pub fn next_command(state: &ModelState, step: &StepId) -> Option<Command> {
     let (_, children) = families(state).find(|(own, _)| *own == step)?;
     let command = match (&state.header().phase, children.join) {
@@ -76,7 +76,7 @@ pub fn next_command(state: &ModelState, step: &StepId) -> Option<Command> {
 }
 
 impl ModelScenario {
-    /// A parent hears of an end.
+    /// Delivers a child's notification to the parent.
     pub fn hear(&self, next: &mut ModelState, process: usize, end: &ChildEnd) {
         match (end.again, end.outcome) {
             (true, _) => next.left.faults -= 1,
@@ -93,11 +93,11 @@ impl ModelScenario {
         }];
         let (step, command) = (end.step.clone(), ChildrenCommand::End(ended));
         let said = self.execute(next, process, &Command::Children { step, command });
-        assert_eq!(said, Ok(!end.again), "an end counts once");
+        assert_eq!(said, Ok(!end.again), "a child's outcome counts once");
     }
 }
 
-/// Gives what a patient world does next: what was not stopped completes.
+/// Returns the next action under fair scheduling, in which open children complete.
 pub fn fair_action(state: &ModelState) -> Option<ModelAction> {
     let end = ends(state).into_iter().find(|end| !end.again)?;
     Some(ModelAction::ChildEnds { process: 1, end })

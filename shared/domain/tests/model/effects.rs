@@ -1,9 +1,9 @@
-//! Workers that change the outside world: they record an intent, send, and hear an answer or
-//! not; and what the outside world knows of it, which no rule can see.
+//! Side effects: workers record an intent, send the request, and may receive a response. The model
+//! also tracks the external system's state, which the domain's rules cannot see.
 //!
 //! ```text
 //! Begun ──intend──▶ Intended ──send──▶ Answered ──▶ a success, or a late receipt
-//!   ▲  └──intend──▶ Asking               Unanswered ──▶ a failure, nobody knows
+//!   ▲  └──intend──▶ Asking               Unanswered ──▶ a failure, outcome unknown
 //!   └───not there───┘  └──there──▶ Answered
 //! ```
 //!
@@ -27,40 +27,40 @@ use super::rules::{ModelRule, RuleViolation};
 use super::scenario::{ModelScenario, ObservedEvent};
 use super::state::{HandlerResult, ModelState, WorkerAttempt};
 
-/// How long an intent may be sent after: longer than a claim, so that a worker may still send
-/// when its attempt has been taken over.
+/// How long after its intent an effect may be sent. It is longer than a claim, so that a worker can
+/// still send after its claim has expired.
 const WINDOW: Span = Span::from_secs(40);
 /// How long a request may take.
 const REQUEST: Span = Span::from_secs(5);
 
-/// How far an attempt has come with its effect.
+/// An attempt's progress with its effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum SendStage {
-    /// Nothing was sent, and nothing may be before its intent is recorded.
+    /// Nothing was sent, and nothing may be sent before the intent is recorded.
     Begun,
-    /// The intent is recorded: it may be sent, for a while.
+    /// The intent is recorded, and the effect may be sent until its window closes.
     Intended,
-    /// It was sent and no answer came.
+    /// The effect was sent, but no response arrived.
     Unanswered,
-    /// It has happened: the worker has the receipt, or was told that there is one.
+    /// The effect happened: the worker has the receipt, or knows that one is stored.
     Answered,
-    /// An earlier attempt may have sent it: the outside world must be asked first.
+    /// An earlier attempt may have sent the effect, so it must be checked first.
     Asking,
 }
 
-/// What the outside world knows of a step's effect.
+/// The external system's record of a step's effect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ExternalState {
-    /// How often it was sent.
+    /// How many times it was sent.
     pub sent: u8,
-    /// How often a person has let it be sent once more.
+    /// How many resends an operator has allowed.
     pub resends_allowed: u8,
-    /// True once it has happened.
+    /// Whether the effect has happened.
     pub happened: bool,
 }
 
 impl ModelScenario {
-    /// Gives the class of a step's effect.
+    /// Returns the class of a step's effect.
     pub fn class(&self, step: &StepId) -> EffectClass {
         let plan = &self.submission.plan;
         if let Some((of, _)) = step.undo_target() {
@@ -127,7 +127,7 @@ impl ModelScenario {
         }
     }
 
-    /// Chooses what a patient worker does about its effect, if there is something.
+    /// Returns a worker's next effect action under fair scheduling, if any.
     pub fn fair_effect_action(
         &self,
         state: &ModelState,
@@ -139,9 +139,9 @@ impl ModelScenario {
         deeds.into_iter().next()
     }
 
-    /// A worker records that it is about to send, and reads what stands there then.
+    /// Records a worker's intent, and derives its next stage from the stored effect.
     pub fn intend(&self, next: &mut ModelState, worker: usize) {
-        let run = next.workers[worker].clone().expect("it runs an attempt");
+        let run = next.workers[worker].clone().expect("the worker has an attempt");
         let intent = Intent {
             name: MAIN_EFFECT.to_owned(),
             class: self.class(&run.step),
@@ -156,7 +156,7 @@ impl ModelScenario {
         let command = Command::RecordIntent { at: at.clone(), intent: Box::new(intent) };
         let said = self.report_attempt(next, worker, &at, &command);
         if said.is_err() || !is_held(next, worker, &run) {
-            return; // refused, or ended there and then
+            return; // rejected, or the attempt was ended immediately
         }
         let Some(effect) = effect(next, &run.step) else { return };
         let (stage, send_before) = match &effect.status {
@@ -172,16 +172,16 @@ impl ModelScenario {
         next.workers[worker] = Some(WorkerAttempt { stage, send_before, ..run });
     }
 
-    /// A worker sends, and it happens.
+    /// Sends a worker's effect, which always reaches the external system.
     pub fn send(&self, next: &mut ModelState, worker: usize, heard: bool) {
-        let run = next.workers[worker].as_mut().expect("it runs an attempt");
+        let run = next.workers[worker].as_mut().expect("the worker has an attempt");
         run.stage = if heard { SendStage::Answered } else { SendStage::Unanswered };
         let step = run.step.clone();
         next.left.faults -= u8::from(!heard);
         let outside = next.external_effects.entry(step.clone()).or_default();
         outside.happened = true;
         if self.class(&step) == EffectClass::Idempotent {
-            return; // it may be repeated under its key
+            return; // it may be resent with the same key
         }
         outside.sent += 1;
         let ExternalState { sent, resends_allowed: allowed, .. } = *outside;
@@ -194,9 +194,9 @@ impl ModelScenario {
         }
     }
 
-    /// A worker tells a receipt after its attempt was taken from it.
+    /// Reports a receipt after the worker has lost its claim.
     pub fn confirm(&self, next: &mut ModelState, worker: usize) {
-        let run = next.workers[worker].take().expect("it runs an attempt");
+        let run = next.workers[worker].take().expect("the worker has an attempt");
         let held = |state: &ModelState| {
             let mut steps = state.statuses().filter(|(step, _)| **step == run.step);
             steps.any(|(_, status)| match status {
@@ -212,9 +212,9 @@ impl ModelScenario {
         }
     }
 
-    /// A worker asks the outside world whether it has happened, and tells.
+    /// Checks whether an effect happened, and reports the result.
     pub fn check_effect(&self, next: &mut ModelState, worker: usize) {
-        let run = next.workers[worker].clone().expect("it runs an attempt");
+        let run = next.workers[worker].clone().expect("the worker has an attempt");
         let happened = next.external_effects.get(&run.step).is_some_and(|outside| outside.happened);
         let by = speaker(worker, &run);
         let receipt = Payload::Inline(serde_json::Value::Null);
@@ -229,7 +229,7 @@ impl ModelScenario {
     }
 }
 
-/// Gives when no request of a step's effects can be under way any more.
+/// Returns the time after which none of a step's effects can still be in flight.
 pub fn settled_by(state: &ModelState, step: &StepId) -> Time {
     match state.records.get(&Key::Effects(step.clone())).map(|kept| &kept.record) {
         Some(Record::Effects(effects)) => {
@@ -239,7 +239,7 @@ pub fn settled_by(state: &ModelState, step: &StepId) -> Time {
     }
 }
 
-/// What a person may say of effects of which nobody knows, in every phase.
+/// Lists an operator's answers for uncertain effects, which are accepted in every phase.
 pub fn answers(state: &ModelState, deeds: &mut Vec<ModelAction>) {
     for (key, kept) in state.records.iter() {
         let (Key::Effects(step), Record::Effects(effects)) = (key, &kept.record) else { continue };
@@ -251,19 +251,19 @@ pub fn answers(state: &ModelState, deeds: &mut Vec<ModelAction>) {
     }
 }
 
-/// What has landed stays so, in its generation.
+/// Checks that a confirmed effect stays confirmed within its generation.
 pub fn confirmed_is_final(state: &ModelState) -> Result<(), RuleViolation> {
     for (step, generation) in state.receipts.iter() {
         let Some(effect) = effect(state, step) else { continue };
         if effect.generation == *generation && !effect.is_confirmed() {
-            let why = format!("the effect of `{step}` had landed and is {:?}", effect.status);
+            let why = format!("the confirmed effect of `{step}` became {:?}", effect.status);
             return Err(RuleViolation { rule: ModelRule::Receipts, why });
         }
     }
     Ok(())
 }
 
-/// Notes that an effect is known to have happened.
+/// Records that an effect is confirmed, and checks that this happens only once.
 pub fn mark_confirmed(
     state: &mut ModelState,
     step: &StepId,
@@ -272,13 +272,13 @@ pub fn mark_confirmed(
     match Arc::make_mut(&mut state.receipts).insert((step.clone(), generation)) {
         true => Ok(()),
         false => {
-            let why = format!("the effect of `{step}` lands twice");
+            let why = format!("the effect of `{step}` is confirmed twice");
             Err(RuleViolation { rule: ModelRule::Receipts, why })
         }
     }
 }
 
-/// Notes that a person lets an effect be sent once more.
+/// Records that an operator has allowed one resend of an effect.
 pub fn mark_resend_allowed(state: &mut ModelState, step: &StepId) {
     state.external_effects.entry(step.clone()).or_default().resends_allowed += 1;
 }

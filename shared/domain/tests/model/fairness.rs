@@ -1,8 +1,8 @@
-//! From every state a task can still come to its end, or to somebody who is named.
+//! Liveness: from every state, the task can still end or reach an explicit wait for outside input.
 //!
-//! A patient world has no more faults: what is left to do is done, messages arrive, workers
-//! succeed, timers fire, claims of workers that are gone expire. It takes one deed after the
-//! other until none is left; then the task has ended or is blocked for a person.
+//! A fair run has no more faults: follow-up work is done, messages arrive, workers succeed, timers
+//! fire, and the claims of dead workers expire. It applies actions until none is left. The task
+//! must then have ended, or be waiting for an operator, an approver or a signal.
 
 use standfast_domain::ids::StepId;
 use standfast_domain::state::hold::HoldReason;
@@ -16,11 +16,11 @@ use super::effects::SendStage;
 use super::scenario::ModelScenario;
 use super::state::{HandlerResult, ModelState, WorkerAttempt};
 
-/// Deeds after which a patient world must have come to rest.
+/// The number of actions within which a fair run must finish.
 const DEEDS_MAX: usize = 300;
 
 impl ModelScenario {
-    /// True if a patient world brings the task to its end, or to a person.
+    /// Returns true if a fair run ends the task or leaves it waiting for outside input.
     pub fn reaches_rest(&self, state: &ModelState) -> bool {
         let mut trail = Vec::new();
         let mut now = state.clone();
@@ -29,7 +29,7 @@ impl ModelScenario {
             if now.broken.is_some() {
                 return false;
             }
-            if self.resting_states.lock().expect("no check panics").contains(&print) {
+            if self.resting_states.lock().expect("not poisoned").contains(&print) {
                 break;
             }
             trail.push(print);
@@ -43,14 +43,14 @@ impl ModelScenario {
         }
         let rests = trail.len() < DEEDS_MAX;
         if rests {
-            self.resting_states.lock().expect("no check panics").extend(trail);
+            self.resting_states.lock().expect("not poisoned").extend(trail);
         }
         rests
     }
 }
 
-/// Chooses what a patient world does next: first what is under way, then what is due, then what
-/// may start, and only then does time pass.
+/// Returns the next action of a fair run: first work in progress, then due timers, then steps that
+/// can start. Only then does the clock advance.
 fn next_fair_action(setting: &ModelScenario, state: &ModelState) -> Option<ModelAction> {
     for (worker, run) in state.workers.iter().enumerate() {
         if let Some(run) = run {
@@ -87,7 +87,7 @@ fn next_fair_action(setting: &ModelScenario, state: &ModelState) -> Option<Model
     unsent.map(ModelAction::Publish).or_else(|| timer.map(fire))
 }
 
-/// Says how an attempt ends that has nothing more to do.
+/// Returns the outcome of an attempt that has no actions left.
 fn fair_outcome(run: &WorkerAttempt) -> HandlerResult {
     match run.stage {
         SendStage::Begun | SendStage::Answered => HandlerResult::Success,
@@ -96,7 +96,7 @@ fn fair_outcome(run: &WorkerAttempt) -> HandlerResult {
     }
 }
 
-/// True if a task has ended, by its stop if there was one, or a person is to act.
+/// Returns true if the task has ended (as cancelled, if it was stopped) or needs outside input.
 fn is_at_rest(state: &ModelState) -> bool {
     let shown = state.header().state;
     match state.gate().stop {
@@ -105,7 +105,7 @@ fn is_at_rest(state: &ModelState) -> bool {
     }
 }
 
-/// True if people are to answer what a step asks, or a program is to send a signal.
+/// Returns true if a step is waiting for an approver or a signal.
 fn is_asked_about(state: &ModelState) -> bool {
     state.statuses().any(|(_, status)| match status {
         StepStatus::Held { hold } => {
@@ -115,7 +115,7 @@ fn is_asked_about(state: &ModelState) -> bool {
     })
 }
 
-/// True if a person is to say what becomes of what could not be undone.
+/// Returns true if an undo is held for an operator.
 fn is_undo_held(state: &ModelState) -> bool {
     let mut statuses = state.statuses();
     let undoing = matches!(state.header().phase, Phase::Undoing { .. });

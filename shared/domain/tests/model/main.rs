@@ -9,7 +9,7 @@
 //! every expected state. `STANDFAST_TEST_LONG=1` checks all of them exhaustively.
 //! `STANDFAST_MODEL_DEPTH=2` raises each limit by one and `3` by two, without pinned sizes.
 
-#[expect(dead_code, reason = "random lives draw their plans, this check names its own")]
+#[expect(dead_code, reason = "only the `life` tests generate random plans")]
 #[path = "../life/model/plans.rs"]
 mod plans;
 
@@ -29,7 +29,7 @@ use stateright::{Checker, Expectation, HasDiscoveries, Model};
 
 use scenario::{ModelScenario, expected_events};
 
-/// Says how much deeper than usual to look.
+/// Returns how much `STANDFAST_MODEL_DEPTH` raises the limits.
 #[expect(clippy::disallowed_methods, reason = "the depth is a setting of the run")]
 fn extra_depth() -> u8 {
     match std::env::var("STANDFAST_MODEL_DEPTH") {
@@ -41,7 +41,7 @@ fn extra_depth() -> u8 {
 /// The size of the largest scenario that the default run checks exhaustively.
 const DEFAULT_STATES_MAX: usize = 4_000;
 
-/// Says whether a long run is wanted.
+/// Returns true if `STANDFAST_TEST_LONG` is set.
 #[expect(clippy::disallowed_methods, reason = "the length is a setting of the run")]
 fn is_long() -> bool {
     std::env::var_os("STANDFAST_TEST_LONG").is_some_and(|value| !value.is_empty())
@@ -101,127 +101,127 @@ fn every_reachability_property_is_used_by_a_scenario() {
 }
 
 #[test]
-fn one_step_keeps_the_rules_under_crashes_failures_and_a_stop() {
+fn one_step_upholds_invariants_under_crashes_failures_and_a_stop() {
     check(scenarios::one_step, 7720);
 }
 
 #[test]
-fn a_chain_of_two_keeps_the_rules() {
+fn a_chain_of_two_upholds_invariants() {
     check(scenarios::chain, 4252);
 }
 
 #[test]
-fn a_chain_of_two_keeps_the_rules_with_a_commit_for_each_thing_that_follows() {
+fn a_chain_of_two_upholds_invariants_with_one_commit_per_follow_up() {
     check(scenarios::chain_without_room, 7788);
 }
 
 #[test]
-fn two_steps_and_a_join_keep_the_rules() {
+fn two_steps_and_a_join_uphold_invariants() {
     check(scenarios::join, 20_276);
 }
 
 #[test]
-fn two_steps_at_a_time_keep_the_rules_under_a_stop() {
+fn parallel_steps_uphold_invariants_under_a_stop() {
     check(scenarios::parallel_stopped, 2016);
 }
 
 #[test]
-fn a_step_that_is_tried_again_keeps_the_rules() {
+fn a_retried_step_upholds_invariants() {
     check(scenarios::retry, 11_127);
 }
 
 #[test]
-fn a_step_with_a_total_time_keeps_the_rules() {
+fn a_total_timeout_upholds_invariants() {
     check(scenarios::total_time, 2469);
 }
 
 #[test]
-fn a_failure_that_fails_its_task_keeps_the_rules() {
+fn on_failure_fail_upholds_invariants() {
     check(scenarios::fail, 4407);
 }
 
 #[test]
-fn a_failure_that_counts_as_settled_keeps_the_rules() {
+fn on_failure_continue_upholds_invariants() {
     check(scenarios::go_on, 6166);
 }
 
 #[test]
-fn a_failure_that_pauses_its_task_keeps_the_rules() {
+fn on_failure_pause_upholds_invariants() {
     check(scenarios::pause, 13_729);
 }
 
 #[test]
-fn a_redo_keeps_the_rules() {
+fn a_redo_upholds_invariants() {
     check(scenarios::redo_once, 3468);
 }
 
 #[test]
-fn two_redos_of_one_draft_keep_the_rules() {
+fn overlapping_redos_uphold_invariants() {
     check(scenarios::redo_overlapping, 13_383);
 }
 
 #[test]
-fn a_task_that_is_taken_back_keeps_the_rules() {
+fn a_rewind_upholds_invariants() {
     check(scenarios::rewound, 219_283);
 }
 
 #[test]
-fn a_task_that_is_taken_back_and_stopped_stays_stopped() {
+fn a_rewound_and_stopped_task_stays_stopped() {
     check(scenarios::rewound_stopped, 133_393);
 }
 
 #[test]
-fn a_step_that_is_taken_back_while_a_task_ends_keeps_the_rules() {
+fn a_rewind_while_a_child_task_ends_upholds_invariants() {
     check(scenarios::rewound_family, 81_146);
 }
 
 #[test]
-fn a_timer_keeps_the_rules() {
+fn a_timer_upholds_invariants() {
     check(scenarios::timer, 3103);
 }
 
 #[test]
-fn a_claim_that_is_renewed_keeps_the_rules() {
+fn a_renewed_claim_upholds_invariants() {
     check(scenarios::renewed, 1748);
 }
 
 #[test]
-fn a_finally_step_keeps_the_rules() {
+fn a_finally_step_upholds_invariants() {
     check(scenarios::finally, 10_457);
 }
 
 #[test]
-fn a_deadline_that_pauses_keeps_the_rules() {
+fn a_deadline_that_pauses_upholds_invariants() {
     check(scenarios::deadline_pauses, 1823);
 }
 
 #[test]
-fn attempts_stay_within_the_lease_whoever_dies() {
+fn attempts_stay_within_the_lease_despite_crashes() {
     check(scenarios::leased, 7254);
 }
 
 #[test]
-fn a_deadline_that_fails_its_task_keeps_the_rules() {
+fn a_deadline_that_fails_its_task_upholds_invariants() {
     check(scenarios::deadline_fails, 2721);
 }
 
 #[test]
-fn a_deadline_that_stops_its_task_keeps_the_rules() {
+fn a_deadline_that_stops_its_task_upholds_invariants() {
     check(scenarios::deadline_stops, 2604);
 }
 
 #[test]
-fn a_check_that_does_not_hold_keeps_the_rules() {
+fn a_failed_completion_check_upholds_invariants() {
     check(scenarios::verification, 2477);
 }
 
 #[test]
-fn an_irreversible_effect_is_sent_once_unless_a_person_says_otherwise() {
+fn an_irreversible_effect_is_resent_only_by_an_operators_decision() {
     check(scenarios::irreversible, 3393);
 }
 
 #[test]
-fn an_attempt_that_a_person_stops_keeps_the_rules() {
+fn a_stopped_attempt_upholds_invariants() {
     check(scenarios::attempt_stopped, 14_742);
 }
 
@@ -241,56 +241,56 @@ fn a_checkable_effect_is_sent_once() {
 }
 
 #[test]
-fn an_idempotent_effect_keeps_the_rules() {
+fn an_idempotent_effect_upholds_invariants() {
     check(scenarios::idempotent, 6384);
 }
 
 #[test]
-fn an_effect_whose_request_has_changed_is_sent_only_as_bidden() {
+fn a_changed_effect_is_sent_only_by_an_operators_decision() {
     check(scenarios::changed, 2510);
 }
 
 #[test]
-fn a_drain_lets_what_runs_land_and_gives_way_to_a_stronger_stop() {
+fn a_drain_lets_attempts_finish_and_yields_to_a_stronger_stop() {
     check(scenarios::drained, 1545);
 }
 
 #[test]
-fn what_has_landed_is_undone_in_reverse_and_once() {
+fn confirmed_effects_are_undone_once_in_reverse_order() {
     check(scenarios::undone, 5039);
 }
 
 #[test]
-fn an_undo_that_fails_waits_for_a_person() {
+fn a_failed_undo_waits_for_an_operator() {
     check(scenarios::undo_failed, 2950);
 }
 
 #[test]
-fn an_undo_that_fell_silent_is_uncertain_itself() {
+fn an_undo_with_an_unknown_outcome_is_uncertain() {
     check(scenarios::undo_uncertain, 20_467);
 }
 
 #[test]
-fn a_pause_stops_the_clocks_and_ends_with_a_stop() {
+fn a_pause_suspends_timers_and_is_ended_by_a_stop() {
     check(scenarios::paused, 1759);
 }
 
 #[test]
-fn tasks_of_a_step_join_once() {
+fn child_tasks_join_once() {
     check(scenarios::family, 1829);
 }
 
 #[test]
-fn a_stop_between_the_ends_of_tasks_keeps_the_rules() {
+fn a_stop_between_child_outcomes_upholds_invariants() {
     check(scenarios::family_stopped, 17_590);
 }
 
 #[test]
-fn nothing_runs_that_nobody_has_approved() {
+fn no_step_runs_without_approval() {
     check(scenarios::approval, 3464);
 }
 
 #[test]
-fn a_signal_is_taken_once_whenever_it_comes() {
+fn a_signal_is_consumed_once_regardless_of_timing() {
     check(scenarios::signal, 13_655);
 }

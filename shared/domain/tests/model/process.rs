@@ -1,5 +1,5 @@
-//! How a process carries out a command: decides on its cached view, loads what is missing,
-//! commits, and begins anew on fresh records when the store refuses; as the engine's lanes do.
+//! Runs commands as the engine's lanes do: a process decides on its cached view, loads missing
+//! records, commits, and retries on fresh records after a conflict.
 
 use std::sync::Arc;
 
@@ -21,14 +21,13 @@ use super::rules::{ModelRule, RuleViolation};
 use super::scenario::{ModelScenario, ObservedEvent};
 use super::state::{ModelMessage, ModelState};
 
-/// How often one command is decided: on cached records, on fresh ones, and in between for the
-/// records that deciding asks for.
+/// The maximum number of times that a command is decided while its missing records are loaded.
 const ROUNDS_MAX: usize = 100;
 /// How long a timer step of a plan waits.
 pub const TIMER_WAIT: Span = Span::from_secs(5);
 
 impl ModelScenario {
-    /// Carries out one command in one process.
+    /// Runs one command in one process.
     pub fn execute(
         &self,
         state: &mut ModelState,
@@ -46,7 +45,7 @@ impl ModelScenario {
                 }
             };
             let changed = decided.changed == [true];
-            let result = decided.results.into_iter().next().expect("one answer a command");
+            let result = decided.results.into_iter().next().expect("one result per command");
             let result = result.map(|()| changed);
             let doubtful = result != Ok(true);
             if doubtful && !fresh {
@@ -73,7 +72,7 @@ impl ModelScenario {
         };
         let ended = view.header().is_ok_and(|header| header.state.is_final());
         if ended {
-            view = View::new(self.task.clone()); // what has ended is not cached
+            view = View::new(self.task.clone()); // ended tasks are not cached
         }
         state.cache(process, view);
         said
@@ -102,12 +101,12 @@ impl ModelScenario {
                 Err(DecideError::Rejected(refusal)) => return Err(refusal.to_string()),
             }
         }
-        Err(format!("its records do not end: {command:?}"))
+        Err(format!("too many record loads: {command:?}"))
     }
 
-    /// Carries out what an entry of the `work` index calls for, as the sweep does.
+    /// Processes an entry of the `work` index, as the sweep does.
     pub fn sweep(&self, state: &mut ModelState, process: usize, member: &str) {
-        let (_, step) = parse_step_member(member).expect("an entry reads back");
+        let (_, step) = parse_step_member(member).expect("a valid index entry");
         let command = match step {
             Some(step) => self.of_step(state, step),
             None => self.of_header(state),
@@ -161,7 +160,7 @@ impl ModelScenario {
         }
     }
 
-    /// Reads all that a command could ask for.
+    /// Loads every record that a command could need.
     pub fn read(&self, state: &ModelState) -> View {
         let plan = &self.submission.plan;
         let steps = plan.steps.iter().chain(&plan.finally).map(|step| step.id.clone());
@@ -187,7 +186,7 @@ impl ModelScenario {
     }
 }
 
-/// Loads records, the header first in every load, to tell whether it has changed since.
+/// Loads records. The header is always loaded first, to detect a stale view.
 fn load(state: &ModelState, view: &mut View, mut keys: Vec<Key>) {
     keys.retain(|key| *key != Key::Header);
     keys.insert(0, Key::Header);
@@ -202,7 +201,7 @@ fn load(state: &ModelState, view: &mut View, mut keys: Vec<Key>) {
     }
 }
 
-/// Says what evaluating a step gives: a template names the round, and timers wait alike.
+/// Evaluates templates to the round number. All timers have the same duration.
 impl Evaluator for ModelScenario {
     fn resolve_step(
         &self,
@@ -218,7 +217,7 @@ impl Evaluator for ModelScenario {
         Ok(match definition.plan.uses {
             Uses::Timer => Resolution::Timer { due: now.after(TIMER_WAIT) },
             Uses::Task(_) => {
-                let input = ChildrenInput::read(&definition.plan.with).expect("a right `with`");
+                let input = ChildrenInput::read(&definition.plan.with).expect("a valid `with`");
                 Resolution::Children { with, count: input.count() }
             }
             _ => Resolution::Run { with, check: None, card: None },

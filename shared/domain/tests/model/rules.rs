@@ -1,4 +1,4 @@
-//! What must never happen, looked at with each commit.
+//! Safety properties, checked after each commit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,33 +18,32 @@ use super::state::{ModelRecord, ModelState};
 /// A rule, named after the property that states it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ModelRule {
-    /// An outcome is taken only of the attempt that is claimed, in the task's epoch.
+    /// Only the claimed attempt's outcome is accepted, and only in the task's current epoch.
     Fences,
     /// An attempt number starts at most once.
     Starts,
     /// A step that has settled does not start again in its round.
     Settled,
-    /// Nothing of the plan starts after a stop, or once the task is failing.
+    /// No main step starts after a stop, or once the task is failing.
     Stops,
-    /// A task that has ended changes no more.
+    /// An ended task no longer changes.
     Ends,
-    /// What the domain itself says must hold of all records.
+    /// The domain's own record invariants hold.
     Invariants,
-    /// The indexes hold the entries of the records.
+    /// The indexes match the records.
     Indexes,
-    /// Something or somebody can move the task on.
+    /// The task can make progress.
     Movers,
-    /// No effect is sent again unless its class or a person allows it.
+    /// No effect is resent unless its class or an operator allows it.
     Sends,
-    /// What is known to have landed stays so.
+    /// A confirmed effect stays confirmed.
     Receipts,
-    /// Each landed effect is undone at most once, and the last of them first.
+    /// Each confirmed effect is undone at most once, in reverse order.
     Undoes,
-    /// What follows from a command is never refused.
+    /// Follow-up work is never rejected.
     FollowUps,
 }
 
-/// A broken rule.
 #[derive(Clone, Debug)]
 pub struct RuleViolation {
     pub rule: ModelRule,
@@ -54,7 +53,7 @@ pub struct RuleViolation {
 type RecordsBefore = Arc<BTreeMap<Key, Arc<ModelRecord>>>;
 
 impl ModelScenario {
-    /// Looks at a commit that was just applied over the records `before`.
+    /// Checks a commit that was just applied over the records `before`.
     pub fn check_commit(&self, state: &mut ModelState, before: &RecordsBefore, events: &[Event]) {
         let found = self.of_events(state, before, events).err().or_else(|| self.of_records(state));
         state.broken = state.broken.take().or(found);
@@ -76,7 +75,7 @@ impl ModelScenario {
         let mut before = before;
         for event in events {
             if let Change::TaskRewound(_) = event.change {
-                before = &anew; // what follows begins anew
+                before = &anew; // earlier records do not constrain events after a rewind
             }
             if ended && !is_late(&event.change) {
                 return broken(ModelRule::Ends, format!("{:?}", event.change));
@@ -147,7 +146,7 @@ impl ModelScenario {
         }
     }
 
-    /// Nothing of the plan starts, or is made ready to, once the task is ending.
+    /// Checks that no main step starts or becomes ready once the task is ending.
     fn starts(&self, before: &RecordsBefore, step: &StepId) -> Result<(), RuleViolation> {
         let stopped = match before.get(&Key::Gate).map(|kept| &kept.record) {
             Some(Record::Gate(gate)) => gate.closed || gate.stop.is_some(),
@@ -163,9 +162,9 @@ impl ModelScenario {
         }
     }
 
-    /// What holds of a store depends on nothing else, so each store is looked at once.
+    /// Checks the invariants that depend only on the store. Valid stores are cached by fingerprint.
     fn of_records(&self, state: &ModelState) -> Option<RuleViolation> {
-        if self.valid_stores.lock().expect("no check panics").contains(&state.stored()) {
+        if self.valid_stores.lock().expect("not poisoned").contains(&state.stored()) {
             return None;
         }
         let found = self
@@ -177,13 +176,13 @@ impl ModelScenario {
                 Some(RuleViolation { rule: ModelRule::Invariants, why })
             });
         if found.is_none() {
-            self.valid_stores.lock().expect("no check panics").insert(state.stored());
+            self.valid_stores.lock().expect("not poisoned").insert(state.stored());
         }
         found
     }
 
-    /// The indexes hold the entries of the records; of a ready step that is claimed, or whose
-    /// attempt ended in an ending task, none in the ready index; after the end some are gone.
+    /// Checks that the indexes match the records. A ready step has no ready entry while it is
+    /// claimed, or after its attempt ended in an ending task. An ended task may lack some entries.
     fn indexes(&self, state: &ModelState) -> Option<RuleViolation> {
         let mut wanted = BTreeSet::new();
         for (key, kept) in state.records.iter() {
@@ -195,7 +194,7 @@ impl ModelScenario {
             wanted.extend(own.filter(|(index, _)| !claimed || !index.starts_with("ready:")));
         }
         if let Some(extra) = state.entries.difference(&wanted).next() {
-            let why = format!("an entry of nothing: {extra:?}");
+            let why = format!("orphaned index entry: {extra:?}");
             return Some(RuleViolation { rule: ModelRule::Indexes, why });
         }
         let missing =
@@ -204,7 +203,7 @@ impl ModelScenario {
         Some(RuleViolation { rule: ModelRule::Indexes, why })
     }
 
-    /// True for entries that may be missing: of steps that will not start any more.
+    /// Returns true for entries that may be missing because their step will never start.
     fn may_be_missing(&self, state: &ModelState, (index, member): &IndexEntry) -> bool {
         let header = state.header();
         let starts = !matches!(header.phase, Phase::Closing { .. } | Phase::Ended { .. });
@@ -218,18 +217,17 @@ impl ModelScenario {
         unstarted || (header.state.is_final() && !of_the_end)
     }
 
-    /// True for a step that runs once the task ends, whatever its end.
+    /// Returns true for `finally` steps and undos, which run while the task is ending.
     pub fn is_of_the_end(&self, step: &StepId) -> bool {
         self.is_finally(step) || step.undo_target().is_some()
     }
 
-    /// True for a step that runs at the task's end.
     pub fn is_finally(&self, step: &StepId) -> bool {
         self.submission.plan.finally.iter().any(|own| own.id == *step)
     }
 }
 
-/// True if attempts of the plan may finish, although the task is stopped.
+/// Returns true if the task is stopped but its running attempts may finish.
 fn is_draining(before: &RecordsBefore) -> bool {
     match before.get(&Key::Gate).map(|kept| &kept.record) {
         Some(Record::Gate(gate)) => gate.closed && !gate.cancels_attempts(),
@@ -237,7 +235,7 @@ fn is_draining(before: &RecordsBefore) -> bool {
     }
 }
 
-/// Of what has landed and was not undone, the last is undone.
+/// Checks that an undo is the only one for its effect, and that all later effects have theirs.
 fn undoes(state: &ModelState, landing: u32) -> Result<(), RuleViolation> {
     let begun = |number: u32| {
         let mut keys = state.records.keys();
@@ -258,14 +256,14 @@ fn undoes(state: &ModelState, landing: u32) -> Result<(), RuleViolation> {
     match (later, runs.count()) {
         (None, 1) => Ok(()),
         (later, runs) => {
-            let why = format!("landing {landing} is undone before {later:?}, {runs} runs");
+            let why = format!("effect {landing} is undone before {later:?}, {runs} runs");
             broken(ModelRule::Undoes, why)
         }
     }
 }
 
-/// True for facts that are taken of a task that has ended: what became of its effects, and
-/// results that came too late.
+/// Returns true for events that an ended task still accepts, such as effect outcomes and late
+/// results.
 fn is_late(change: &Change) -> bool {
     matches!(
         change,
@@ -280,7 +278,7 @@ fn is_late(change: &Change) -> bool {
     )
 }
 
-/// What was spent, and what attempts may still spend, is never more than the lease allows.
+/// Checks that spent plus reserved amounts never exceed the lease's limits.
 fn check_lease(state: &ModelState) -> Option<RuleViolation> {
     let Some(Record::Lease(lease)) = state.records.get(&Key::Lease).map(|kept| &kept.record) else {
         return None;
@@ -294,8 +292,8 @@ fn check_lease(state: &ModelState) -> Option<RuleViolation> {
     Some(RuleViolation { rule: ModelRule::Invariants, why })
 }
 
-/// In a task that has not ended, something is under way, due, ready or left to be done, or a
-/// person may answer.
+/// Checks that an unfinished task has running, due, ready or follow-up work, or a hold that an
+/// operator can resolve.
 fn check_progress(state: &ModelState) -> Option<RuleViolation> {
     let header = state.header();
     if header.state.is_final() {
@@ -318,11 +316,11 @@ fn check_progress(state: &ModelState) -> Option<RuleViolation> {
             StepStatus::Held { hold } => wanted(step) && !hold.reason.answers().is_empty(),
             _ => false,
         });
-    let why = "no worker, clock, sweep or person can move the task on".to_owned();
+    let why = "no worker, timer, sweep or operator can advance the task".to_owned();
     (!moves).then_some(RuleViolation { rule: ModelRule::Movers, why })
 }
 
-/// Only the attempt that is claimed ends, in the epoch of its task.
+/// Checks that only the claimed attempt ends, and only in the task's current epoch.
 fn fence(before: &RecordsBefore, step: &StepId, attempt: u32) -> Result<(), RuleViolation> {
     let epoch = match before.get(&Key::Gate).map(|kept| &kept.record) {
         Some(Record::Gate(gate)) => gate.epoch,
@@ -330,7 +328,9 @@ fn fence(before: &RecordsBefore, step: &StepId, attempt: u32) -> Result<(), Rule
     };
     match before.get(&Key::Claim(step.clone())).map(|kept| &kept.record) {
         Some(Record::Claim(claim)) if claim.attempt == attempt && claim.epoch == epoch => Ok(()),
-        _ => broken(ModelRule::Fences, format!("attempt {attempt} of `{step}` ends, not held")),
+        _ => {
+            broken(ModelRule::Fences, format!("attempt {attempt} of `{step}` ends without a claim"))
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! One setting of the check: a plan, how much may go wrong, and what must come to be seen.
+//! A model-checking scenario: a plan, limits on faults, and the states that must be reachable.
 
 #![expect(clippy::disallowed_types, reason = "a checker may use several threads")]
 
@@ -17,30 +17,30 @@ use super::actions::ModelAction;
 use super::rules::ModelRule;
 use super::state::{EventBudget, ModelState};
 
-/// What is seen in what happens rather than in a state.
+/// An event that is observed in a transition rather than in a state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ObservedEvent {
-    /// The store refused a commit that rested on records from before another one.
+    /// The store rejected a commit that was based on stale records.
     CommitRefused,
-    /// An outcome of an attempt that was over was refused.
+    /// The outcome of an attempt that had already ended was rejected.
     LateRefused,
-    /// An outcome was told again and changed nothing.
+    /// A duplicate outcome changed nothing.
     TakenOnce,
-    /// An attempt was taken from its worker.
+    /// The scheduler expired a claim.
     TakenOver,
-    /// A receipt came after its attempt was over, and ended the hold that waited for it.
+    /// A receipt arrived after its attempt had ended, and resolved the uncertain effect's hold.
     ReceiptEndsHold,
-    /// What has happened was sent again, as a person said.
+    /// An effect was resent by an operator's decision.
     SentAgain,
-    /// An attempt worked although its task was stopped: it drains.
+    /// An attempt succeeded while its task was draining.
     Drained,
-    /// It became known after the task's end that an effect had happened.
+    /// An effect was confirmed after the task had ended.
     ConfirmedLate,
-    /// A stronger stop took the place of a weaker one.
+    /// A stronger stop replaced a weaker one.
     Strengthened,
-    /// A clock struck while the task was paused.
+    /// A timer came due while the task was paused.
     Postponed,
-    /// A task that had ended was taken back.
+    /// An ended task was rewound.
     Reopened,
 }
 
@@ -49,28 +49,28 @@ pub struct ModelScenario {
     pub name: &'static str,
     pub submission: Submission,
     pub bounds: EventBudget,
-    /// Records that one commit changes before what follows waits.
+    /// The number of records that a commit may change before follow-up work is deferred.
     pub room: usize,
-    /// The check of completion that does not hold, if one does not.
+    /// The error of the completion check, if it is to fail.
     pub fault: Option<&'static str>,
-    /// How handlers fail.
+    /// The failure classes that handlers can report.
     pub fails: &'static [FailureClass],
-    /// How a person stops the task.
+    /// The stop modes that an operator can use.
     pub modes: &'static [StopMode],
-    /// True if workers renew their claims.
+    /// Whether workers renew their claims.
     pub renews: bool,
-    /// What must come to be seen, by the names of [`expected_events`].
+    /// The properties that must be reachable, by their names in [`expected_events`].
     pub expected_events: &'static [&'static str],
     pub task: TaskId,
-    /// Stores that keep the rules.
+    /// The fingerprints of stores that are known to satisfy the invariants.
     pub valid_stores: Mutex<BTreeSet<u64>>,
-    /// States from which a patient world comes to rest.
+    /// The fingerprints of states from which a fair run is known to finish.
     pub resting_states: Mutex<BTreeSet<u64>>,
     pub seen: Mutex<BTreeSet<ObservedEvent>>,
 }
 
 impl ModelScenario {
-    /// Makes a setting in which nothing goes wrong.
+    /// Creates a scenario without faults.
     pub fn new(name: &'static str, submission: Submission) -> Self {
         Self {
             name,
@@ -105,13 +105,13 @@ impl ModelScenario {
         Self { bounds: EventBudget { faults, failures, answers, ..self.bounds }, ..self }
     }
 
-    /// Notes that something was seen.
+    /// Records that an event occurred.
     pub fn observe(&self, sight: ObservedEvent) {
-        self.seen.lock().expect("no check panics").insert(sight);
+        self.seen.lock().expect("not poisoned").insert(sight);
     }
 
     fn has_seen(&self, sight: ObservedEvent) -> bool {
-        self.seen.lock().expect("no check panics").contains(&sight)
+        self.seen.lock().expect("not poisoned").contains(&sight)
     }
 }
 
@@ -151,10 +151,10 @@ fn upholds(state: &ModelState, rule: ModelRule) -> bool {
     state.broken.as_ref().is_none_or(|broken| broken.rule != rule)
 }
 
-/// What holds always.
+/// The properties that must hold in every state.
 fn rules() -> Vec<Property<ModelScenario>> {
     vec![
-        Property::always("an outcome is taken only of the attempt that is claimed", |_, state| {
+        Property::always("only the claimed attempt's outcome is accepted", |_, state| {
             upholds(state, ModelRule::Fences)
         }),
         Property::always("an attempt number starts at most once", |_, state| {
@@ -163,35 +163,35 @@ fn rules() -> Vec<Property<ModelScenario>> {
         Property::always("no settled step starts again in its round", |_, state| {
             upholds(state, ModelRule::Settled)
         }),
-        Property::always("nothing of the plan starts after a stop", |_, state| {
+        Property::always("no main step starts after a stop", |_, state| {
             upholds(state, ModelRule::Stops)
         }),
-        Property::always("a task that has ended changes no more", |_, state| {
+        Property::always("an ended task no longer changes", |_, state| {
             upholds(state, ModelRule::Ends)
         }),
         Property::always("the invariants of the records hold", |_, state| {
             upholds(state, ModelRule::Invariants)
         }),
-        Property::always("the indexes hold the entries of the records", |_, state| {
+        Property::always("the indexes match the records", |_, state| {
             upholds(state, ModelRule::Indexes)
         }),
-        Property::always("somebody or something can move the task on", |_, state| {
+        Property::always("the task can make progress", |_, state| {
             upholds(state, ModelRule::Movers)
         }),
-        Property::always("no effect is sent again unbidden", |_, state| {
+        Property::always("no effect is resent without permission", |_, state| {
             upholds(state, ModelRule::Sends)
         }),
-        Property::always("what has landed stays so", |_, state| {
+        Property::always("a confirmed effect stays confirmed", |_, state| {
             upholds(state, ModelRule::Receipts)
         }),
         Property::always(
-            "each landed effect is undone at most once, the last first",
+            "each confirmed effect is undone at most once, in reverse order",
             |_, state| upholds(state, ModelRule::Undoes),
         ),
-        Property::always("what follows from a command is not refused", |_, state| {
+        Property::always("follow-up work is never rejected", |_, state| {
             upholds(state, ModelRule::FollowUps)
         }),
-        Property::always("a patient world ends the task or names a person", |setting, state| {
+        Property::always("a fair run ends the task or waits for input", |setting, state| {
             setting.reaches_rest(state)
         }),
     ]
@@ -205,7 +205,7 @@ fn any(state: &ModelState, is: fn(&StepStatus) -> bool) -> bool {
     state.statuses().any(|(_, status)| is(status))
 }
 
-/// Counts the runs of undos that stand so.
+/// Counts the undo steps whose status matches `is`.
 fn undos(state: &ModelState, is: impl Fn(&StepStatus) -> bool) -> usize {
     state.statuses().filter(|(step, status)| step.undo_target().is_some() && is(status)).count()
 }
@@ -226,7 +226,7 @@ fn holds(state: &ModelState, reason: HoldReason) -> bool {
     of_step || state.gate().holds.iter().any(|hold| hold.reason == reason)
 }
 
-/// What holds a task or a step.
+/// The reachability properties for hold reasons.
 fn expected_holds() -> Vec<Property<ModelScenario>> {
     let is = Property::<ModelScenario>::sometimes;
     vec![
@@ -245,7 +245,7 @@ fn expected_holds() -> Vec<Property<ModelScenario>> {
     ]
 }
 
-/// What is seen sometimes, in one setting or the other.
+/// All reachability properties. Each scenario selects some of them.
 pub fn expected_events() -> Vec<Property<ModelScenario>> {
     let is = Property::<ModelScenario>::sometimes;
     let mut all = expected_holds();
@@ -269,7 +269,7 @@ pub fn expected_events() -> Vec<Property<ModelScenario>> {
         is("a step that failed", |_, state| any(state, |s| matches!(s, StepStatus::Failed { .. }))),
         is("a skipped step", |_, state| any(state, |s| matches!(s, StepStatus::Skipped { .. }))),
         is("a signal kept", |_, state| keeps_signals(state)),
-        is("what has landed is being undone", |_, state| {
+        is("an effect is being undone", |_, state| {
             matches!(state.header().phase, Phase::Undoing { .. })
         }),
         is("two effects are undone", |_, state| undos(state, done) == 2),
@@ -283,20 +283,18 @@ pub fn expected_events() -> Vec<Property<ModelScenario>> {
             };
             undos(state, uncertain) > 0
         }),
-        is("an effect lands after the end", |setting, _| {
+        is("an effect is confirmed late", |setting, _| {
             setting.has_seen(ObservedEvent::ConfirmedLate)
         }),
         is("a step succeeds under a drain", |setting, _| setting.has_seen(ObservedEvent::Drained)),
         is("a stop is strengthened", |setting, _| setting.has_seen(ObservedEvent::Strengthened)),
         is("a pause", |_, state| state.header().paused),
-        is("a clock struck in a pause", |setting, _| setting.has_seen(ObservedEvent::Postponed)),
+        is("a timer is due in a pause", |setting, _| setting.has_seen(ObservedEvent::Postponed)),
         is("a late receipt ends its hold", |setting, _| {
             setting.has_seen(ObservedEvent::ReceiptEndsHold)
         }),
-        is("an effect is sent again as bidden", |setting, _| {
-            setting.has_seen(ObservedEvent::SentAgain)
-        }),
-        is("taken back after its end", |setting, _| setting.has_seen(ObservedEvent::Reopened)),
+        is("an operator allows a resend", |setting, _| setting.has_seen(ObservedEvent::SentAgain)),
+        is("rewound after its end", |setting, _| setting.has_seen(ObservedEvent::Reopened)),
         is("a second round", |_, state| state.header().round > 1),
         is("a second epoch", |_, state| state.gate().epoch > 1),
         is("a stale commit is refused", |setting, _| {

@@ -1,4 +1,4 @@
-//! The settings that are checked: small plans, each with enough trouble for one question.
+//! The model-checked scenarios: small plans, each with enough faults to exercise one feature.
 
 use serde_json::json;
 use standfast_domain::amounts::USD;
@@ -17,7 +17,7 @@ use super::plans::{effect, id, plan, redo, step, submission, tasks, undo};
 use super::scenario::ModelScenario;
 use super::state::EventBudget;
 
-/// Handlers fail for good.
+/// Handlers fail permanently.
 const BROKEN: &[FailureClass] = &[FailureClass::Permanent];
 
 fn of(steps: Vec<StepPlan>) -> Submission {
@@ -32,7 +32,7 @@ fn with(on_failure: OnFailure, plan: StepPlan) -> StepPlan {
     StepPlan { on_failure: Some(on_failure), ..plan }
 }
 
-/// One step, and more trouble than anywhere else.
+/// One step, with the largest fault budget.
 pub fn one_step() -> ModelScenario {
     ModelScenario {
         bounds: bounds(2, 1, 0, 1),
@@ -61,7 +61,7 @@ pub fn one_step() -> ModelScenario {
     }
 }
 
-/// Two steps, one after the other; what follows a success is in its commit.
+/// Two sequential steps. Follow-up work is done in the commit of each success.
 pub fn chain() -> ModelScenario {
     ModelScenario {
         bounds: bounds(1, 0, 0, 1),
@@ -75,16 +75,16 @@ pub fn chain() -> ModelScenario {
     }
 }
 
-/// The same, with a commit for each thing that follows.
+/// Like `chain`, with a separate commit for each follow-up.
 pub fn chain_without_room() -> ModelScenario {
     ModelScenario {
         room: 1,
         expected_events: &["a pending step", "completed", "cancelled", "a late outcome is refused"],
-        ..ModelScenario { name: "chain of two, one thing a commit", ..chain() }
+        ..ModelScenario { name: "chain of two, one follow-up per commit", ..chain() }
     }
 }
 
-/// Two steps at a time, and one that needs both.
+/// Two parallel steps, and one that needs both.
 pub fn join() -> ModelScenario {
     let steps = vec![step("a", &[]), step("b", &[]), step("c", &["a", "b"])];
     ModelScenario {
@@ -94,7 +94,7 @@ pub fn join() -> ModelScenario {
     }
 }
 
-/// Two steps at a time under a stop.
+/// Two parallel steps and a stop.
 pub fn parallel_stopped() -> ModelScenario {
     ModelScenario {
         bounds: bounds(0, 0, 0, 1),
@@ -103,7 +103,7 @@ pub fn parallel_stopped() -> ModelScenario {
     }
 }
 
-/// A step with two attempts and a wait between.
+/// A step with two attempts and a backoff.
 pub fn retry() -> ModelScenario {
     let mut again = step("a", &[]);
     again.retry.max_attempts = 2;
@@ -122,7 +122,7 @@ pub fn retry() -> ModelScenario {
     }
 }
 
-/// A step whose attempts have a total time.
+/// A step with a total timeout.
 pub fn total_time() -> ModelScenario {
     let mut timed = step("a", &[]);
     timed.retry.max_attempts = 2;
@@ -175,7 +175,7 @@ pub fn pause() -> ModelScenario {
     }
 }
 
-/// A check that has its draft made anew.
+/// A check that redoes its draft when it fails.
 pub fn redo_once() -> ModelScenario {
     let steps = vec![step("a", &[]), redo("b", &["a"], "a", 1)];
     ModelScenario {
@@ -191,7 +191,7 @@ pub fn redo_once() -> ModelScenario {
     }
 }
 
-/// Two checks that have one draft made anew, at the same time.
+/// Two checks that redo the same draft concurrently.
 pub fn redo_overlapping() -> ModelScenario {
     let steps = vec![step("a", &[]), redo("b", &["a"], "a", 1), redo("c", &["a"], "a", 1)];
     ModelScenario {
@@ -207,40 +207,40 @@ pub fn redo_overlapping() -> ModelScenario {
     }
 }
 
-/// Two people who take a task back, against its end and against each other.
+/// Two rewinds that race with each other and with the task's end.
 pub fn rewound() -> ModelScenario {
     ModelScenario {
         bounds: EventBudget { rewinds: 2, ..bounds(1, 0, 0, 0) },
         expected_events: &[
-            "taken back after its end",
+            "rewound after its end",
             "a second round",
             "completed",
             "a late outcome is refused",
         ],
-        ..ModelScenario::new("taken back", of(vec![step("a", &[]), step("b", &["a"])]))
+        ..ModelScenario::new("rewound", of(vec![step("a", &[]), step("b", &["a"])]))
     }
 }
 
-/// A task that is taken back, and stopped.
+/// A task that is rewound and stopped.
 pub fn rewound_stopped() -> ModelScenario {
     ModelScenario {
         bounds: EventBudget { rewinds: 1, ..bounds(1, 0, 0, 1) },
-        expected_events: &["taken back after its end", "completed", "cancelled"],
-        ..ModelScenario { name: "taken back and stopped", ..rewound() }
+        expected_events: &["rewound after its end", "completed", "cancelled"],
+        ..ModelScenario { name: "rewound and stopped", ..rewound() }
     }
 }
 
-/// A step that is taken back while the task of another one ends.
+/// A step that is rewound while another step's child task ends.
 pub fn rewound_family() -> ModelScenario {
     let steps = vec![tasks("t", 1, Join::All, OnChildFailure::Continue), step("b", &[])];
     ModelScenario {
         bounds: EventBudget { rewinds: 1, ..bounds(1, 0, 0, 0) },
         expected_events: &["a second round", "held: task", "completed"],
-        ..ModelScenario::new("taken back beside a task", of(steps))
+        ..ModelScenario::new("rewound beside a child task", of(steps))
     }
 }
 
-/// A step that waits, and one after it.
+/// A timer step and its dependent.
 pub fn timer() -> ModelScenario {
     let timer = StepPlan { uses: Uses::Timer, ..step("t", &[]) };
     ModelScenario {
@@ -250,7 +250,7 @@ pub fn timer() -> ModelScenario {
     }
 }
 
-/// A claim that is renewed while a timer makes time pass.
+/// A claim that is renewed while a timer advances the clock.
 pub fn renewed() -> ModelScenario {
     let timer = StepPlan { uses: Uses::Timer, ..step("t", &[]) };
     ModelScenario {
@@ -266,7 +266,7 @@ pub fn renewed() -> ModelScenario {
     }
 }
 
-/// A step that runs at every end.
+/// A `finally` step.
 pub fn finally() -> ModelScenario {
     let submission = submission(plan(vec![step("a", &[])], vec![step("f", &[])]));
     ModelScenario {
@@ -292,7 +292,7 @@ pub fn deadline_pauses() -> ModelScenario {
     }
 }
 
-/// Two steps at once, of which the lease pays one. What a lost attempt may have cost counts.
+/// Two parallel steps with budget for only one. A lost attempt is charged its estimate.
 pub fn leased() -> ModelScenario {
     let usd = Meter::new(USD).expect("a name");
     let costing =
@@ -325,7 +325,7 @@ pub fn deadline_stops() -> ModelScenario {
     }
 }
 
-/// A check of completion that does not hold.
+/// A completion check that fails.
 pub fn verification() -> ModelScenario {
     ModelScenario {
         bounds: bounds(1, 0, 2, 1),
@@ -342,7 +342,7 @@ fn effect_of(class: EffectClass, max_attempts: u32) -> Submission {
     of(vec![own])
 }
 
-/// An effect that only a person can find out about.
+/// An irreversible effect, whose uncertain outcome an operator must resolve.
 pub fn irreversible() -> ModelScenario {
     ModelScenario {
         bounds: bounds(1, 1, 1, 0),
@@ -350,14 +350,14 @@ pub fn irreversible() -> ModelScenario {
         expected_events: &[
             "held: uncertain_effect",
             "a late receipt ends its hold",
-            "an effect is sent again as bidden",
+            "an operator allows a resend",
             "completed",
         ],
         ..ModelScenario::new("irreversible effect", effect_of(EffectClass::Irreversible, 2))
     }
 }
 
-/// One step whose attempt a person stops, while its worker may be slow to hear of it.
+/// An operator stops an attempt, and its worker may be notified late.
 pub fn attempt_stopped() -> ModelScenario {
     ModelScenario {
         bounds: EventBudget { attempt_stops: 2, ..bounds(1, 0, 0, 1) },
@@ -366,7 +366,7 @@ pub fn attempt_stopped() -> ModelScenario {
     }
 }
 
-/// A person stops an attempt that may be sending.
+/// An operator stops an attempt that may be sending an effect.
 pub fn irreversible_attempt_stopped() -> ModelScenario {
     ModelScenario {
         bounds: EventBudget { attempt_stops: 1, ..bounds(1, 0, 1, 0) },
@@ -375,21 +375,21 @@ pub fn irreversible_attempt_stopped() -> ModelScenario {
     }
 }
 
-/// The same under a stop.
+/// An irreversible effect in a task that is stopped.
 pub fn irreversible_stopped() -> ModelScenario {
     ModelScenario {
         bounds: bounds(1, 0, 1, 1),
         expected_events: &[
             "held: uncertain_effect",
             "a late receipt ends its hold",
-            "an effect lands after the end",
+            "an effect is confirmed late",
             "cancelled",
         ],
         ..ModelScenario { name: "irreversible effect, stopped", ..irreversible() }
     }
 }
 
-/// An effect that the outside world can be asked about.
+/// An effect that can be checked in the external system.
 pub fn checkable() -> ModelScenario {
     ModelScenario {
         bounds: bounds(1, 1, 1, 0),
@@ -399,7 +399,7 @@ pub fn checkable() -> ModelScenario {
     }
 }
 
-/// An effect that may be sent again under its key.
+/// An effect that may be resent with the same key.
 pub fn idempotent() -> ModelScenario {
     ModelScenario {
         bounds: bounds(1, 1, 0, 1),
@@ -409,7 +409,7 @@ pub fn idempotent() -> ModelScenario {
     }
 }
 
-/// An effect that has happened, and whose step is redone with another input.
+/// A confirmed effect whose step is redone with a different input.
 pub fn changed() -> ModelScenario {
     let steps = vec![effect(EffectClass::Irreversible, step("a", &[])), redo("b", &["a"], "a", 1)];
     let mut submission = of(steps);
@@ -417,21 +417,17 @@ pub fn changed() -> ModelScenario {
     ModelScenario {
         bounds: bounds(0, 2, 2, 0),
         fails: BROKEN,
-        expected_events: &[
-            "held: effect_changed",
-            "an effect is sent again as bidden",
-            "completed",
-        ],
+        expected_events: &["held: effect_changed", "an operator allows a resend", "completed"],
         ..ModelScenario::new("changed effect", submission)
     }
 }
 
-/// A step whose effect can be undone, by something that changes nothing itself.
+/// A step whose undo has no side effect of its own.
 fn undoable(class: EffectClass, name: &str) -> StepPlan {
     undo(effect(class, step(name, &[])))
 }
 
-/// An effect under a stop that lets it land, and perhaps a stronger one after that.
+/// An effect under a drain, which a stronger stop may replace.
 pub fn drained() -> ModelScenario {
     ModelScenario {
         bounds: bounds(0, 0, 0, 2),
@@ -440,29 +436,25 @@ pub fn drained() -> ModelScenario {
             "cancelled",
             "a step succeeds under a drain",
             "a stop is strengthened",
-            "what has landed is being undone",
+            "an effect is being undone",
         ],
         ..ModelScenario::new("drained", of(vec![undoable(EffectClass::Irreversible, "a")]))
     }
 }
 
-/// Two effects, undone in the reverse of the order in which they landed.
+/// Two effects, undone in reverse order of confirmation.
 pub fn undone() -> ModelScenario {
     let [a, b] = ["a", "b"].map(|name| undoable(EffectClass::Idempotent, name));
     let steps = [a, StepPlan { needs: vec![id("a")], ..b }];
     ModelScenario {
         bounds: bounds(0, 0, 0, 1),
         modes: &[StopMode::Undo],
-        expected_events: &[
-            "cancelled",
-            "what has landed is being undone",
-            "two effects are undone",
-        ],
+        expected_events: &["cancelled", "an effect is being undone", "two effects are undone"],
         ..ModelScenario::new("two undone", of(steps.to_vec()))
     }
 }
 
-/// An undo that fails until a person has settled it.
+/// An undo that fails and is held for an operator.
 pub fn undo_failed() -> ModelScenario {
     ModelScenario {
         bounds: bounds(0, 1, 1, 1),
@@ -473,10 +465,10 @@ pub fn undo_failed() -> ModelScenario {
     }
 }
 
-/// An effect that is undone by another one, of which nobody may know.
+/// An undo with its own effect, which may become uncertain.
 pub fn undo_uncertain() -> ModelScenario {
     let mut own = undoable(EffectClass::Idempotent, "a");
-    own.undo.as_mut().expect("it has one").effect =
+    own.undo.as_mut().expect("the step has an undo").effect =
         effect(EffectClass::Irreversible, step("a", &[])).effect;
     ModelScenario {
         bounds: bounds(1, 0, 0, 1),
@@ -486,18 +478,18 @@ pub fn undo_uncertain() -> ModelScenario {
     }
 }
 
-/// A step with a total time, paused and stopped at every point.
+/// A step with a total timeout, paused and stopped at every point.
 pub fn paused() -> ModelScenario {
     let mut timed = step("a", &[]);
     timed.timeout.total = Some(Span::from_secs(20));
     ModelScenario {
         bounds: EventBudget { pauses: 1, ..bounds(0, 0, 0, 1) },
-        expected_events: &["a pause", "a clock struck in a pause", "completed", "cancelled"],
+        expected_events: &["a pause", "a timer is due in a pause", "completed", "cancelled"],
         ..ModelScenario::new("paused", of(vec![timed]))
     }
 }
 
-/// A step that runs two tasks, and one that needs both: ends are told late and twice.
+/// A step with two child tasks, and its dependent. Notifications arrive late and twice.
 pub fn family() -> ModelScenario {
     let tasks = tasks("a", 2, Join::All, OnChildFailure::Continue);
     ModelScenario {
@@ -507,7 +499,7 @@ pub fn family() -> ModelScenario {
     }
 }
 
-/// The first of two tasks is enough; a stop comes between any two ends.
+/// Two child tasks with `join: any`, and a stop at any point.
 pub fn family_stopped() -> ModelScenario {
     let tasks = tasks("a", 2, Join::Any, OnChildFailure::StopSiblings);
     ModelScenario {
@@ -518,8 +510,7 @@ pub fn family_stopped() -> ModelScenario {
     }
 }
 
-/// A step that people must approve: they answer, change its input or say nothing, while workers
-/// die and a stop comes.
+/// An approval request that is decided, modified or left to expire, amid crashes and a stop.
 pub fn approval() -> ModelScenario {
     let expires = Some(Span::from_secs(60));
     let ask = AskPlan { expires, on_expiry: OnExpiry::Skip, ..AskPlan::default() };
@@ -531,8 +522,8 @@ pub fn approval() -> ModelScenario {
     }
 }
 
-/// A step that waits for a signal: it comes before, at or after the wait, or twice, while workers
-/// die, the time runs out and a stop comes.
+/// A signal that arrives before, during or after the wait, or twice, amid crashes, an expiry and a
+/// stop.
 pub fn signal() -> ModelScenario {
     let expires = Some(Span::from_secs(60));
     let plan =
@@ -549,7 +540,6 @@ pub fn signal() -> ModelScenario {
     }
 }
 
-/// All of them.
 pub fn all() -> Vec<ModelScenario> {
     vec![
         one_step(),

@@ -1,13 +1,13 @@
-//! What one state of the check consists of, and what of it tells states apart.
+//! The model's state and its fingerprint.
 //!
-//! A state is all that exists: the store, the caches of two processes, what two workers know,
-//! the messages under way, the time, and ledgers of what has happened. Its fingerprint leaves
-//! out what no rule reads, so that states that can only behave alike are one:
+//! A state consists of the store, the caches of two processes, the attempts of two workers, the
+//! queued messages, the time, and ledgers of past events. The fingerprint omits what no rule reads,
+//! so that equivalent states are merged:
 //!
-//! - the ids of commits. Of a cached record only one thing matters: whether its version is
-//!   still the store's. Ids never come back, so all versions that are not are alike.
-//! - the log's envelope in the header, which `decide` and `evolve` never read.
-//! - words for people, and the times at which things ended.
+//! - Commit IDs. All that matters about a cached version is whether it is still current. IDs are
+//!   never reused, so all stale versions are equivalent.
+//! - The header's event counter and hash, which `decide` and `evolve` never read.
+//! - Human-readable messages, and the times at which things ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -31,10 +31,10 @@ use super::rules::RuleViolation;
 /// A record as the store holds it.
 pub struct ModelRecord {
     pub record: Record,
-    /// The name it is stored under.
+    /// The record's field name in the store.
     pub field: String,
     pub version: CommitId,
-    /// What tells it from other records, in a number.
+    /// A hash of the parts that the rules read.
     pub fingerprint: u64,
 }
 
@@ -46,48 +46,46 @@ pub struct ModelMessage {
     pub epoch: u32,
 }
 
-/// What a handler said at its end.
+/// A handler's outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HandlerResult {
     Success,
     Failure(FailureClass),
 }
 
-/// An attempt that a worker believes to be its own.
+/// An attempt that a worker believes it holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WorkerAttempt {
     pub step: StepId,
     pub attempt: u32,
     pub epoch: u32,
-    /// How far it has come with its effect.
     pub stage: SendStage,
-    /// When it may not send any more.
+    /// The end of the window for sending the effect.
     pub send_before: Time,
-    /// What it has told already, if the answer to that was lost.
+    /// The outcome that the worker already reported, if the response was lost.
     pub reported: Option<HandlerResult>,
 }
 
-/// How much may still happen that could happen for ever.
+/// The remaining budget for events that could otherwise repeat forever.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct EventBudget {
-    /// Crashes, lost and repeated messages, lost answers, hand-backs, takings-over of workers
-    /// that live.
+    /// Crashes, lost and duplicate messages, lost responses, hand-backs, and expiries of live
+    /// workers' claims.
     pub faults: u8,
-    /// Failures of handlers.
+    /// Handler failures.
     pub failures: u8,
-    /// Answers of a person.
+    /// Answers to holds, and signals.
     pub answers: u8,
-    /// Stops that a person asks for.
+    /// Stops of the task.
     pub stops: u8,
-    /// Stops of single attempts that a person asks for.
+    /// Stops of single attempts, and manual takeovers of steps.
     pub attempt_stops: u8,
-    /// Pauses that a person asks for; each may be ended.
+    /// Pauses. Each may be followed by a resume.
     pub pauses: u8,
-    /// How often a person takes the task back.
     pub rewinds: u8,
 }
 
-/// All that exists.
+/// The complete state of the model.
 #[derive(Clone)]
 pub struct ModelState {
     pub records: Arc<BTreeMap<Key, Arc<ModelRecord>>>,
@@ -97,15 +95,15 @@ pub struct ModelState {
     pub messages: BTreeSet<ModelMessage>,
     pub now: Time,
     pub left: EventBudget,
-    /// Which attempts have started.
+    /// The attempts that have started, by step and number.
     pub started: Arc<BTreeSet<(StepId, u32)>>,
-    /// Which steps have settled, and in which round.
+    /// The steps that have settled, with their rounds.
     pub settled: Arc<BTreeSet<(StepId, u32)>>,
-    /// What the outside world knows of steps' effects.
+    /// The external system's record of each step's effect.
     pub external_effects: BTreeMap<StepId, ExternalState>,
-    /// Which effects are known to have happened, by generation.
+    /// The confirmed effects, by step and generation.
     pub receipts: Arc<BTreeSet<(StepId, u32)>>,
-    /// The rule that was broken on the way here.
+    /// The rule that was violated on the path to this state.
     pub broken: Option<RuleViolation>,
     commits: u64,
     stored: u64,
@@ -113,7 +111,7 @@ pub struct ModelState {
 }
 
 impl ModelState {
-    /// Makes the state in which nothing is stored.
+    /// Creates a state with an empty store.
     pub fn new(task: &TaskId, now: Time, left: EventBudget) -> Self {
         let view = Arc::new(View::new(task.clone()));
         Self {
@@ -135,12 +133,11 @@ impl ModelState {
         }
     }
 
-    /// Gives the id of the next commit.
     pub fn next_commit(&self) -> CommitId {
         CommitId(self.commits + 1)
     }
 
-    /// Writes a commit wholly or not at all, as a store does.
+    /// Applies a commit atomically, as a store does. Returns false on a conflict.
     pub fn commit(&mut self, commit: &Commit, view: &View) -> bool {
         let stored = |field: &str| self.records.values().find(|kept| kept.field == field);
         let holds = |guard: &Guard| stored(&guard.field).map(|kept| kept.version) == guard.version;
@@ -185,9 +182,9 @@ impl ModelState {
         true
     }
 
-    /// Sets the cache of a process, and finds anew what caches know that the store does not.
+    /// Sets the cache of a process, and recomputes the fingerprints of both caches.
     pub fn cache(&mut self, process: usize, mut view: View) {
-        view.forget(&Key::Owner); // no command of any setting looks at it
+        view.forget(&Key::Owner); // no scenario's commands read it
         self.views[process] = Arc::new(view);
         self.cached = [0, 1].map(|process| self.print_of_cache(process));
     }
@@ -208,45 +205,43 @@ impl ModelState {
         cached.finish()
     }
 
-    /// True if a process knows all records as they are stored.
+    /// Returns true if a process has cached the current version of every record.
     pub fn is_current(&self, process: usize) -> bool {
         let view = &self.views[process];
         let same = |(key, kept): (&Key, &Arc<ModelRecord>)| view.version(key) == Some(kept.version);
         self.records.iter().filter(|(key, _)| **key != Key::Owner).all(same)
     }
 
-    /// True if a process knows the last logged commit, as the one that made it does.
+    /// Returns true if a process has cached the current header, as the last one to log a commit
+    /// has.
     pub fn has_last_commit(&self, process: usize) -> bool {
         let stored = self.records.get(&Key::Header).map(|kept| kept.version);
         self.views[process].version(&Key::Header) == stored
     }
 
-    /// Gives the number that tells apart what is stored.
+    /// Returns the fingerprint of the store.
     pub fn stored(&self) -> u64 {
         self.stored
     }
 
-    /// Gives the number that tells states apart.
+    /// Returns the fingerprint of the whole state.
     pub fn fingerprint(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
         self.hash(&mut hasher);
         hasher.finish()
     }
 
-    /// Gives a record.
     pub fn get(&self, key: &Key) -> Option<&Record> {
         self.records.get(key).map(|kept| &kept.record)
     }
 
-    /// Gives the header.
     pub fn header(&self) -> &Header {
         match self.get(&Key::Header) {
             Some(Record::Header(header)) => header,
-            _ => panic!("the task is not born"),
+            _ => panic!("the task has no header"),
         }
     }
 
-    /// Gives the gate.
     pub fn gate(&self) -> Gate {
         match self.get(&Key::Gate) {
             Some(Record::Gate(gate)) => gate.clone(),
@@ -254,7 +249,6 @@ impl ModelState {
         }
     }
 
-    /// Lists the claims.
     pub fn claims(&self) -> impl Iterator<Item = (&StepId, &Claim)> {
         self.records.iter().filter_map(|(key, kept)| match (key, &kept.record) {
             (Key::Claim(step), Record::Claim(claim)) => Some((step, claim)),
@@ -262,7 +256,7 @@ impl ModelState {
         })
     }
 
-    /// Lists the steps that have a state, and what they are doing.
+    /// Lists the steps that have a state record, with their statuses.
     pub fn statuses(&self) -> impl Iterator<Item = (&StepId, &StepStatus)> {
         self.records.iter().filter_map(|(key, kept)| match (key, &kept.record) {
             (Key::Step(step), Record::Step(state)) => Some((step, &state.status)),
@@ -275,7 +269,6 @@ impl ModelState {
         self.entries.iter().filter(move |(name, _)| name == index).map(|(_, member)| member)
     }
 
-    /// Gives all records.
     pub fn all(&self) -> Records {
         self.records.iter().map(|(key, kept)| (key.clone(), kept.record.clone())).collect()
     }
@@ -311,7 +304,7 @@ impl PartialEq for ModelState {
     }
 }
 
-/// Shows what one looks for in the trail to a broken rule.
+/// Shows the fields that help to read a counterexample.
 impl fmt::Debug for ModelState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let steps: Vec<_> = self.statuses().collect();
@@ -331,7 +324,7 @@ impl fmt::Debug for ModelState {
     }
 }
 
-/// Gives a number for what rules read of a record.
+/// Hashes the parts of a record that the rules read.
 fn record_fingerprint(key: &Key, record: &Record) -> u64 {
     let mut plain = record.clone();
     match &mut plain {

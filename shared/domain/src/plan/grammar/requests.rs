@@ -49,7 +49,7 @@ pub(in crate::plan) const APPROVAL: ObjectSpec = ObjectSpec {
     required: &[],
 };
 
-/// The `with` of a step that is an approval.
+/// The `with` of an `approval` step.
 pub(in crate::plan) const APPROVAL_STEP: ObjectSpec = ObjectSpec {
     what: "an approval",
     fields: &[
@@ -75,7 +75,7 @@ pub(in crate::plan) const APPROVAL_STEP: ObjectSpec = ObjectSpec {
     required: &["says"],
 };
 
-/// The `with` of a step that asks for input.
+/// The `with` of an `input` step.
 pub(in crate::plan) const INPUT_STEP: ObjectSpec = ObjectSpec {
     what: "an input request",
     fields: &[
@@ -99,7 +99,7 @@ pub(in crate::plan) const INPUT_STEP: ObjectSpec = ObjectSpec {
     required: &["says"],
 };
 
-/// The `with` of a step that waits for a signal.
+/// The `with` of a `signal` step.
 pub(in crate::plan) const SIGNAL_STEP: ObjectSpec = ObjectSpec {
     what: "a signal",
     fields: &[
@@ -122,7 +122,7 @@ pub(in crate::plan) const SIGNAL_STEP: ObjectSpec = ObjectSpec {
     required: &["name"],
 };
 
-/// What an approval may lead to.
+/// The `consequences` of an approval request or input request.
 pub(in crate::plan) const CONSEQUENCES: ObjectSpec = ObjectSpec {
     what: "consequences",
     fields: &[

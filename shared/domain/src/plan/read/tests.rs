@@ -13,7 +13,7 @@ use crate::plan::{OnFailure, Retry, Timeouts, Uses};
 use crate::state::record::EffectClass;
 use crate::time::{Span, Time};
 
-/// Reads a plan and gives `pointer: message`, a line each.
+/// Parses a plan and returns one `pointer: message` line per error.
 fn faults_of(value: &Value) -> String {
     let faults = read(value).faults;
     let lines: Vec<String> =
@@ -21,14 +21,14 @@ fn faults_of(value: &Value) -> String {
     lines.join("\n")
 }
 
-/// Puts fields into a plan that is right without them.
+/// Merges `fields` into a valid plan.
 fn with_fields(fields: Value) -> Value {
     let mut plan = json!({"kind": "k", "steps": [{"id": "a", "uses": "exec"}]});
     merge(&mut plan, fields);
     plan
 }
 
-/// Puts fields into the second step of a plan that is right without them.
+/// Merges `fields` into the second step of a valid plan.
 fn with_step(fields: Value) -> Value {
     let mut step = json!({"id": "b", "uses": "exec", "needs": ["a"]});
     merge(&mut step, fields);
@@ -37,7 +37,7 @@ fn with_step(fields: Value) -> Value {
 
 fn merge(into: &mut Value, fields: Value) {
     let (Value::Object(into), Value::Object(fields)) = (into, fields) else {
-        panic!("a test merges objects");
+        panic!("expected two objects");
     };
     into.extend(fields);
 }
@@ -101,7 +101,7 @@ fn a_plan_is_read_with_all_its_parts() {
 }
 
 #[test]
-fn what_is_not_given_has_its_default() {
+fn omitted_fields_get_defaults() {
     let plan = accepted(with_fields(json!({})));
     let step = &plan.steps[0];
     assert_eq!((plan.goal.as_str(), &plan.input), ("", &json!({})));
@@ -111,7 +111,7 @@ fn what_is_not_given_has_its_default() {
 }
 
 #[test]
-fn one_wait_makes_room_for_the_other() {
+fn the_default_backoff_adjusts_to_the_configured_one() {
     let retry = |rules: Value| accepted(with_step(json!({"retry": rules}))).steps[1].retry;
     let long = retry(json!({"backoff": "5m"}));
     assert_eq!((long.backoff, long.max_backoff), (Span::from_secs(300), Span::from_secs(300)));
@@ -135,7 +135,7 @@ fn six_faults_are_six_faults() {
 }
 
 #[test]
-fn what_is_no_object_is_refused_as_such() {
+fn values_of_the_wrong_type_are_rejected() {
     refused(json!([]), ": expected a plan as an object, found an array");
     refused(
         with_fields(json!({"steps": {}})),
@@ -161,7 +161,7 @@ fn what_is_no_object_is_refused_as_such() {
 }
 
 #[test]
-fn the_people_of_a_task_are_principals_and_few() {
+fn principal_lists_are_parsed_and_limited() {
     let many: Vec<String> = (0..=PEOPLE_MAX).map(|n| format!("user:u{n}")).collect();
     for part in ["approvers", "operators", "viewers"] {
         let fault = format!("/{part}: expected at most 32 principals, found 33");
@@ -183,7 +183,7 @@ fn a_workspace_step_cannot_have_its_own_concurrency_limit() {
 }
 
 #[test]
-fn an_effect_says_what_may_be_repeated() {
+fn effect_class_and_check_are_validated() {
     refused(
         with_step(json!({"effect": {"class": "risky"}})),
         "/steps/1/effect/class: expected `none`, `idempotent`, `checkable` or `irreversible`, \
@@ -199,13 +199,13 @@ fn an_effect_says_what_may_be_repeated() {
         "/steps/1/effect/check/with: missing field `with`",
     );
     let plan = accepted(with_step(json!({"effect": {"class": "checkable", "check": check}})));
-    let effect = plan.steps[1].effect.clone().expect("it was read");
+    let effect = plan.steps[1].effect.clone().expect("the step has an effect");
     assert_eq!(effect.class, EffectClass::Checkable);
     assert!(effect.check.is_some(), "{effect:?}");
 }
 
 #[test]
-fn all_four_time_limits_are_read() {
+fn all_four_timeouts_are_parsed() {
     let spans = json!({"queue": "1m", "attempt": "2m", "heartbeat": "3s", "total": "1h"});
     let read = accepted(with_step(json!({"timeout": spans})));
     let wanted = Timeouts {
@@ -262,7 +262,7 @@ fn values_of_a_step_are_checked() {
 }
 
 #[test]
-fn paths_of_artifacts_stay_inside() {
+fn artifact_paths_cannot_escape_the_attempt_directory() {
     for path in ["a", "out/notes.md", ".hidden", "a..b", "é"] {
         accepted(with_step(json!({"artifact": path})));
     }
@@ -284,7 +284,7 @@ fn a_required_artifact_is_one_that_its_step_declares() {
 }
 
 #[test]
-fn numbers_that_only_look_whole_are_refused() {
+fn max_attempts_must_be_an_integer_in_range() {
     for value in [json!(3.0), json!("3"), json!(1001), json!(u64::MAX), json!(-1), json!(null)] {
         let text = faults_of(&with_step(json!({"retry": {"max_attempts": value}})));
         assert!(text.contains("expected an integer from 1 to 1000, found"), "{text}");
@@ -312,7 +312,7 @@ fn steps_and_finally_do_not_need_each_other() {
 }
 
 #[test]
-fn every_cycle_is_named() {
+fn every_cycle_is_reported() {
     let step = |id: &str, needs: &[&str]| json!({"id": id, "uses": "exec", "needs": needs});
     refused(
         with_fields(json!({"steps": [
@@ -332,7 +332,7 @@ fn every_cycle_is_named() {
 }
 
 #[test]
-fn a_redo_goes_upstream() {
+fn a_redo_target_must_be_upstream() {
     let redo = |step: &str| with_step(json!({"on_failure": {"redo": step, "max": 1}}));
     accepted(redo("a"));
     for step in ["b", "nobody"] {
@@ -365,7 +365,7 @@ fn a_redo_runs_at_most_200_steps() {
 }
 
 #[test]
-fn ten_thousand_steps_are_read_and_one_more_is_not() {
+fn a_plan_has_at_most_ten_thousand_steps() {
     assert_eq!(accepted(chain(10_000, json!({}))).steps.len(), 10_000);
     refused(
         chain(10_001, json!({})),
@@ -374,7 +374,7 @@ fn ten_thousand_steps_are_read_and_one_more_is_not() {
 }
 
 #[test]
-fn a_hundred_finally_steps_are_read_and_one_more_is_not() {
+fn a_plan_has_at_most_a_hundred_finally_steps() {
     let with_finally = |count: usize| {
         let mut plan = chain(1, json!({}));
         let step = |n| json!({"id": format!("f{n}"), "uses": "exec"});
@@ -387,7 +387,7 @@ fn a_hundred_finally_steps_are_read_and_one_more_is_not() {
 }
 
 #[test]
-fn ten_thousand_redos_of_the_whole_chain_are_all_judged() {
+fn ten_thousand_redos_are_all_validated() {
     let mut plan = chain(10_000, json!({}));
     for step in plan["steps"].as_array_mut().expect("a list").iter_mut().skip(1) {
         merge(step, json!({"on_failure": {"redo": "s0", "max": 1}}));
@@ -415,14 +415,14 @@ fn a_timer_waits_and_no_worker_runs_it() {
 }
 
 #[test]
-fn a_faulty_step_keeps_what_could_be_read() {
+fn an_invalid_step_keeps_its_valid_fields() {
     let plan = json!({"kind": "k", "steps": [
         {"id": "a b", "uses": "exec", "if": "input.go", "with": {"x": "${{ input.y }}"}},
         {"id": "b", "uses": 7, "needs": ["a", 7]},
         "nothing"
     ], "finally": [{"uses": "exec"}]});
     let draft = read(&plan);
-    let [a, b, nothing] = draft.plan.steps.as_slice() else { panic!("three steps stay three") };
+    let [a, b, nothing] = draft.plan.steps.as_slice() else { panic!("expected three steps") };
     assert_eq!(a.condition.as_deref(), Some("input.go"));
     assert_eq!(a.with, json!({"x": "${{ input.y }}"}));
     assert_eq!((&b.uses, b.needs.len()), (&Uses::Timer, 1));
@@ -457,7 +457,7 @@ fn added_steps_may_need_steps_that_are_not_known_here() {
 }
 
 #[test]
-fn faults_of_added_steps_stand_within_the_outcome() {
+fn errors_in_added_steps_point_into_the_outcome() {
     let (_, faults) = read_added_steps(
         &json!([
             {"id": "x", "uses": "exec", "needs": ["y"]},
@@ -474,7 +474,7 @@ fn faults_of_added_steps_stand_within_the_outcome() {
 }
 
 #[test]
-fn hostile_plans_are_answered_within_bounds() {
+fn errors_for_hostile_plans_are_bounded() {
     let steps: Vec<Value> = (0..9_000)
         .map(|i| json!({"id": format!("s{i}"), "uses": "x", "needs": [format!("t{i}")]}))
         .collect();
@@ -483,7 +483,7 @@ fn hostile_plans_are_answered_within_bounds() {
     assert!(draft.faults.len() >= 9_000 && bytes < 2 * 1024 * 1024, "{bytes}");
 }
 
-/// JSON that uses the grammar's names, so that all of the reader is reached.
+/// Generates JSON with the grammar's field names, to reach all parts of the parser.
 fn plan_like() -> impl Strategy<Value = Value> {
     let words = [
         "kind",
@@ -541,7 +541,7 @@ fn plan_like() -> impl Strategy<Value = Value> {
     })
 }
 
-/// A list of steps with random needs and redos among few names.
+/// Generates steps with random dependencies and redos over a small set of IDs.
 fn step_lists() -> impl Strategy<Value = Value> {
     let name = || prop::sample::select(vec!["a", "b", "c", "d", "e"]);
     let step = (name(), prop::collection::vec(name(), 0..3), prop::option::of(name())).prop_map(
@@ -558,7 +558,7 @@ fn step_lists() -> impl Strategy<Value = Value> {
 
 proptest! {
     #[test]
-    fn no_json_makes_it_panic(value in plan_like(), steps in plan_like()) {
+    fn parsing_never_panics(value in plan_like(), steps in plan_like()) {
         let _ = read(&value);
         let _ = read(&with_fields(json!({"steps": [steps.clone()], "finally": steps.clone()})));
         let _ = read_added_steps(&json!([steps.clone()]), "");
@@ -566,7 +566,7 @@ proptest! {
     }
 
     #[test]
-    fn a_plan_without_faults_has_no_cycle_and_only_upstream_redos(steps in step_lists()) {
+    fn a_valid_plan_has_no_cycle_and_only_upstream_redos(steps in step_lists()) {
         if let Ok(plan) = read(&with_fields(json!({"steps": steps}))).into_plan() {
             for step in &plan.steps {
                 let upstream = crate::plan::graph::upstream(&plan.steps, &step.id);

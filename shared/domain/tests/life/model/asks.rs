@@ -1,4 +1,4 @@
-//! People who are asked, and answer.
+//! Helpers for approval requests and input requests.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use super::harness::{CommandResult, DomainHarness};
 use super::plans::id;
 
 impl DomainHarness {
-    /// Gives the digest of what a step asks, or asked last.
+    /// Returns the digest of a step's current or most recent request.
     pub fn asked_digest(&mut self, step: &StepId) -> Option<String> {
         match self.store.load(&Key::Step(step.clone())).0 {
             Some(Record::Step(state)) => state.ask.map(|ask| ask.digest),
@@ -20,7 +20,7 @@ impl DomainHarness {
     }
 }
 
-/// Makes what somebody says who may answer for the task.
+/// Builds a response to a request, from a caller who may answer for the task.
 pub fn answer_to(step: StepId, verdict: Verdict, digest: Option<String>) -> Command {
     let groups = Groups::Named(BTreeSet::new());
     let note = None;
@@ -34,21 +34,21 @@ pub fn answer_to(step: StepId, verdict: Verdict, digest: Option<String>) -> Comm
     }))
 }
 
-/// Makes the wish that somebody else is asked too.
+/// Builds a command that adds an approver to a request.
 pub fn escalation(step: StepId, to: Principal, is_admin: bool) -> Command {
     let groups = Groups::Named(BTreeSet::new());
     let (reason, may_answer) = (None, true);
     Command::Escalate(Box::new(Escalation { step, to, reason, groups, may_answer, is_admin }))
 }
 
-/// Says something to what a step asks now.
+/// Responds to a step's current request as `who`.
 pub fn say(world: &mut DomainHarness, step: &str, who: &str, verdict: Verdict) -> CommandResult {
     let digest = world.asked_digest(&id(step));
     world.person = Principal::new(who).expect("a principal");
     world.run(0, answer_to(id(step), verdict, digest))
 }
 
-/// Approves what a step asks now.
+/// Approves a step's current request as `who`.
 pub fn approve(world: &mut DomainHarness, step: &str, who: &str) -> CommandResult {
     say(world, step, who, Verdict::Approve)
 }

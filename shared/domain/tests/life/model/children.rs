@@ -1,4 +1,4 @@
-//! Tasks that steps run, as their parent hears of them.
+//! Simulates child tasks from their parent's point of view.
 
 use serde_json::json;
 use standfast_domain::amounts::Amounts;
@@ -12,7 +12,7 @@ use standfast_domain::time::Time;
 
 use super::harness::{CommandResult, DomainHarness};
 
-/// Makes word of a task that has ended.
+/// Builds the report that a child task has ended.
 pub fn ended(step: &StepId, index: u32, start: u32, outcome: TaskOutcome) -> EndedChild {
     EndedChild {
         is_steered: false,
@@ -25,7 +25,7 @@ pub fn ended(step: &StepId, index: u32, start: u32, outcome: TaskOutcome) -> End
 }
 
 impl DomainHarness {
-    /// Tells a parent something of the tasks of a step.
+    /// Runs a command about the children of `step`.
     pub fn tell(&mut self, step: &StepId, command: ChildrenCommand) -> CommandResult {
         self.run(0, Command::Children { step: step.clone(), command })
     }
@@ -45,7 +45,7 @@ impl DomainHarness {
         }
     }
 
-    /// Lists the steps that have run tasks.
+    /// Lists the steps that have started child tasks.
     pub fn steps_with_children(&self) -> Vec<StepId> {
         let records = self.store.records();
         let each = records.iter().filter_map(|(key, record)| match (key, record) {
@@ -55,7 +55,7 @@ impl DomainHarness {
         each.collect()
     }
 
-    /// Gives how far the tasks of a step are.
+    /// Returns the progress of a step's child tasks.
     pub fn children_of(&mut self, step: &StepId) -> ChildrenState {
         match self.store.load(&Key::Step(step.clone())).0 {
             Some(Record::Step(state)) => state.children.map(|children| *children),
@@ -64,7 +64,7 @@ impl DomainHarness {
         .unwrap_or_else(|| ChildrenState::new(0))
     }
 
-    /// Does what the engine does about tasks that steps run; those that run complete.
+    /// Advances `task` steps as the engine does, and completes all open children.
     pub fn move_children(&mut self) {
         for step in self.steps_with_children() {
             let children = self.children_of(&step);
@@ -89,7 +89,7 @@ impl DomainHarness {
 
     fn open_children(&mut self, step: &StepId) -> Vec<EndedChild> {
         let total = self.children_of(step).total;
-        assert!(total <= CHILDREN_CHUNK, "one record knows them all");
+        assert!(total <= CHILDREN_CHUNK, "all children fit in one chunk");
         let outcomes = match self.store.load(&Key::Children(step.clone(), 0)).0 {
             Some(Record::Children(outcomes)) => outcomes,
             _ => Default::default(),

@@ -1,4 +1,5 @@
-//! What a patient world does: workers claim and complete, timers fire, holds are answered.
+//! Drives a task under fair scheduling: workers claim and complete, timers fire, and holds are
+//! resolved.
 
 use standfast_domain::amounts::{Amounts, USD};
 use standfast_domain::error::CommandRejection;
@@ -19,10 +20,10 @@ use super::asks::{answer_to, escalation};
 use super::harness::{CommandResult, DomainHarness};
 use super::plans::id;
 
-/// Rounds of fairness after which a task must have ended.
+/// The number of scheduling rounds within which a task must end.
 const ROUNDS_MAX: usize = 400;
 
-/// Makes a success that adds steps.
+/// Builds a successful outcome that adds the steps `then`.
 pub fn success(then: Vec<StepPlan>) -> Outcome {
     let output = Payload::Inline(serde_json::json!({ "ok": true }));
     Outcome::Succeeded(Success {
@@ -34,7 +35,6 @@ pub fn success(then: Vec<StepPlan>) -> Outcome {
     })
 }
 
-/// Makes a failure.
 pub fn failure(class: FailureClass) -> Outcome {
     Outcome::Failed(Failure::new(class, format!("it failed: {}", class.as_str())))
 }
@@ -45,7 +45,6 @@ impl DomainHarness {
         self.run(process, claim_command(step, worker))
     }
 
-    /// Gives the claim on a step.
     pub fn claim_of(&mut self, step: &str) -> Option<Claim> {
         match self.store.load(&Key::Claim(id(step))).0 {
             Some(Record::Claim(claim)) => Some(claim),
@@ -53,21 +52,20 @@ impl DomainHarness {
         }
     }
 
-    /// Names the attempt that runs.
+    /// Returns the running attempt of a step.
     pub fn attempt_of(&mut self, step: &str) -> Attempt {
         let claim = self.claim_of(step).unwrap_or_else(|| panic!("`{step}` is not claimed"));
         let Claim { attempt, epoch, worker, .. } = claim;
         Attempt { step: id(step), attempt, epoch, worker }
     }
 
-    /// Completes an attempt.
     pub fn complete(&mut self, process: usize, at: Attempt, outcome: Outcome) -> CommandResult {
         let (outcome, added) = (Box::new(outcome), Vec::new());
         let command = Command::CompleteAttempt { at, outcome, added, cost: Amounts::of(USD, 1) };
         self.run(process, command)
     }
 
-    /// Renews a claim; with details, its handler has given a sign of life.
+    /// Renews a claim. Passing `details` also reports progress by the handler.
     pub fn renew(&mut self, process: usize, at: &Attempt, details: Option<&str>) -> CommandResult {
         let (at, alive) = (at.clone(), details.is_some());
         self.run(
@@ -84,7 +82,7 @@ impl DomainHarness {
         assert_eq!(self.complete(0, at, outcome), Ok(true), "`{step}` is completed");
     }
 
-    /// Answers a step or the task.
+    /// Resolves a hold of a step, or of the task if `step` is `None`.
     pub fn answer(&mut self, step: Option<&str>, answer: Answer) -> CommandResult {
         let (effect, receipt) = (None, None);
         let step = step.map(id);
@@ -104,7 +102,6 @@ impl DomainHarness {
         self.run(process, command)
     }
 
-    /// Gives an effect of a step.
     pub fn effect(&mut self, step: &str, name: &str) -> Option<Effect> {
         match self.store.load(&Key::Effects(id(step))).0 {
             Some(Record::Effects(mut effects)) => effects.remove(name),
@@ -112,13 +109,13 @@ impl DomainHarness {
         }
     }
 
-    /// Tells that an effect has happened.
+    /// Reports that an effect happened.
     pub fn confirm(&mut self, process: usize, at: &Attempt, name: &str) -> CommandResult {
         let receipt = Payload::Inline(serde_json::json!({ "id": 1 }));
         self.run(process, Command::ConfirmEffect { by: speaker(at, name), receipt })
     }
 
-    /// Tells that an effect has not happened.
+    /// Reports that a check found that an effect did not happen.
     pub fn retract(&mut self, process: usize, at: &Attempt, name: &str) -> CommandResult {
         let how = NotAppliedReason::Checked;
         self.run(process, Command::RetractEffect { by: speaker(at, name), how })
@@ -129,22 +126,19 @@ impl DomainHarness {
         self.stop_as(StopMode::Halt)
     }
 
-    /// Stops the task.
     pub fn stop_as(&mut self, mode: StopMode) -> CommandResult {
         self.run(1, Command::Stop { reason: None, mode })
     }
 
-    /// Stops the task in one process; the other one goes on from what it knew before.
+    /// Stops the task in one process, which leaves the other's cache stale.
     pub fn stop_in(&mut self, process: usize) -> CommandResult {
         self.run(process, Command::Stop { reason: None, mode: StopMode::Halt })
     }
 
-    /// Pauses the task.
     pub fn pause(&mut self) -> CommandResult {
         self.run(0, Command::Pause { reason: None })
     }
 
-    /// Resumes the task.
     pub fn resume(&mut self) -> CommandResult {
         self.run(1, Command::Resume { reason: None })
     }
@@ -154,12 +148,12 @@ impl DomainHarness {
         self.run(0, Command::FireTimer { step: step.map(id), kind, why: None })
     }
 
-    /// Lets time pass.
+    /// Advances the clock.
     pub fn pass(&mut self, secs: u64) {
         self.now = self.now.after(Span::from_secs(secs));
     }
 
-    /// Carries out all that the `work` index calls for, until it calls for no more.
+    /// Processes the `work` index until it produces no more events.
     pub fn sweep_all(&mut self) {
         for _ in 0..ROUNDS_MAX {
             let events = self.store.events.len();
@@ -170,15 +164,14 @@ impl DomainHarness {
                 return;
             }
         }
-        panic!("the work index never rests: {:#?}", self.history_checker.history);
+        panic!("the work index never drains: {:#?}", self.history_checker.history);
     }
 
-    /// Gives the header.
     pub fn header(&mut self) -> Header {
         self.store.header()
     }
 
-    /// Gives the word for a step's status.
+    /// Returns the name of a step's status.
     pub fn status_name(&mut self, step: &str) -> &'static str {
         match super::history_checker::status(&mut self.store, &id(step)) {
             None | Some(StepStatus::Pending) => "pending",
@@ -191,7 +184,7 @@ impl DomainHarness {
         }
     }
 
-    /// Gives the number that the next attempt of a step gets, or the one that runs has.
+    /// Returns the number of a step's running attempt, or else of its next one.
     pub fn attempt_number(&mut self, step: &str) -> u32 {
         match self.store.load(&Key::Step(id(step))).0 {
             Some(Record::Step(state)) => state.attempt,
@@ -199,13 +192,13 @@ impl DomainHarness {
         }
     }
 
-    /// Lists the ready steps of all queues that nobody has claimed.
+    /// Lists the unclaimed ready steps of the default queue.
     pub fn ready(&self) -> Vec<StepId> {
         let members = self.store.members("ready:default");
         members.iter().filter_map(|member| Some(parse_ready_member(member)?.2)).collect()
     }
 
-    /// Lists the steps that are held, and why.
+    /// Lists the held steps and their hold reasons.
     pub fn held(&self) -> Vec<(StepId, HoldReason)> {
         let records = self.store.records();
         let each = records.iter().filter_map(|(key, record)| match (key, record) {
@@ -218,7 +211,7 @@ impl DomainHarness {
         each.collect()
     }
 
-    /// Lists the attempts that run.
+    /// Lists the running attempts.
     pub fn running(&self) -> Vec<Attempt> {
         let records = self.store.records();
         let each = records.iter().filter_map(|(key, record)| match (key, record) {
@@ -233,7 +226,7 @@ impl DomainHarness {
         each.collect()
     }
 
-    /// Names what a running attempt has in flight.
+    /// Returns the names of the open effects of an attempt's step.
     pub fn in_flight(&mut self, at: &Attempt) -> Vec<String> {
         let Some(Record::Effects(effects)) = self.store.load(&Key::Effects(at.step.clone())).0
         else {
@@ -253,7 +246,7 @@ impl DomainHarness {
             if self.header().state.is_final() {
                 break;
             }
-            // All this before the next timer, which may end a lease that was just granted.
+            // Do all of this before the next timer, which may expire a lease that was just granted.
             self.answer_all();
             self.sweep_all();
             for step in self.ready() {
@@ -264,7 +257,7 @@ impl DomainHarness {
             }
             for at in self.running() {
                 for name in self.in_flight(&at) {
-                    assert_eq!(self.confirm(0, &at, &name), Ok(true), "a receipt is taken");
+                    assert_eq!(self.confirm(0, &at, &name), Ok(true), "the receipt is accepted");
                 }
                 let said = self.complete(0, at, success(Vec::new()));
                 let trail = &self.history_checker.history;
@@ -276,11 +269,11 @@ impl DomainHarness {
         self.sweep_all();
         let header = self.header();
         let trail = &self.history_checker.history;
-        assert!(header.state.is_final(), "it does not end: {header:#?}\n{trail:#?}");
+        assert!(header.state.is_final(), "the task did not end: {header:#?}\n{trail:#?}");
         let work = self.store.members(WORK);
         assert!(work.is_empty(), "work is left after the end: {work:?}\n{trail:#?}");
         if self.history_checker.stop.is_some() {
-            assert_eq!(header.state.as_str(), "cancelled", "a stop ends otherwise: {trail:#?}");
+            assert_eq!(header.state.as_str(), "cancelled", "a stop did not cancel: {trail:#?}");
         }
         self.history_checker.fold(&self.task, &mut self.store);
     }
@@ -310,10 +303,10 @@ impl DomainHarness {
                     let digest = self.asked_digest(&step);
                     for who in ["user:ana", "user:ben"] {
                         self.person = Principal::new(who).expect("a principal");
-                        // Others alone may be asked by now.
+                        // The request may have been escalated to other approvers.
                         let _ = self.run(0, escalation(step.clone(), self.person.clone(), true));
                         let yes = answer_to(step.clone(), Verdict::Approve, digest.clone());
-                        // One may be enough, or have said so before.
+                        // May be rejected if the quorum is already met, or be a duplicate.
                         let _ = self.run(0, yes);
                     }
                     continue;
@@ -330,7 +323,7 @@ impl DomainHarness {
         }
     }
 
-    /// Finds out about each effect of which nobody knows.
+    /// Resolves each uncertain effect as not having happened.
     fn resolve_uncertain(&mut self) {
         for (key, record) in self.store.records() {
             let (Key::Effects(step), Record::Effects(effects)) = (key, record) else { continue };
@@ -338,7 +331,7 @@ impl DomainHarness {
                 continue;
             }
             for (name, effect) in effects.iter().filter(|(_, effect)| effect.is_open()) {
-                self.now = self.now.max(effect.settled_by); // nobody can know before
+                self.now = self.now.max(effect.settled_by); // rejected before this time
                 let command = Command::Answer {
                     step: Some(step.clone()),
                     answer: Answer::NotHappened,
@@ -346,7 +339,7 @@ impl DomainHarness {
                     effect: Some(name.clone()),
                     receipt: None,
                 };
-                assert_eq!(self.run(0, command), Ok(true), "an effect is settled");
+                assert_eq!(self.run(0, command), Ok(true), "the effect is resolved");
             }
         }
     }
@@ -358,12 +351,11 @@ impl DomainHarness {
         for timer in due.collect::<Vec<_>>() {
             self.now = self.now.max(timer.due);
             let step = timer.step.as_ref().map(StepId::as_str);
-            assert!(self.fire(step, timer.kind).is_ok(), "a timer is refused: {timer:?}");
+            assert!(self.fire(step, timer.kind).is_ok(), "a timer was rejected: {timer:?}");
         }
     }
 }
 
-/// Makes an intent.
 pub fn intent(name: &str, class: EffectClass) -> Intent {
     let request = (name != MAIN_EFFECT).then(|| Payload::Inline(serde_json::json!({ "to": name })));
     Intent {
@@ -378,13 +370,12 @@ pub fn intent(name: &str, class: EffectClass) -> Intent {
     }
 }
 
-/// Names an attempt as one that speaks of its effect.
+/// Identifies an attempt as the reporter of the effect `name`.
 pub fn speaker(at: &Attempt, name: &str) -> EffectReporter {
     let Attempt { step, attempt, epoch, worker } = at.clone();
     EffectReporter { step, name: name.to_owned(), attempt, epoch, worker }
 }
 
-/// Makes the command that claims a step.
 pub fn claim_command(step: &str, worker: &str) -> Command {
     Command::ClaimStep {
         step: id(step),

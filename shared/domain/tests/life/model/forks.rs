@@ -1,4 +1,4 @@
-//! Tasks that are forked from the one of a harness, as it stands.
+//! Forks the harness's task from its current state.
 
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::TaskId;
@@ -13,12 +13,12 @@ use super::plans;
 use super::stop_plan_checker::{evaluate_on, view_of};
 
 impl DomainHarness {
-    /// Forks the task, with a plan that may be changed.
+    /// Forks the task, applying `edit` to its plan.
     pub fn fork(&mut self, edit: impl FnOnce(&mut Plan)) -> Result<Self, CommandRejection> {
         self.fork_from(edit, true)
     }
 
-    /// The same from before its first step: only what was sent is known.
+    /// Forks the task from before its first step, so that only effects are inherited.
     pub fn fork_at_beginning(&mut self) -> Result<Self, CommandRejection> {
         self.fork_from(|_| {}, false)
     }

@@ -1,4 +1,4 @@
-//! Two processes with cached views on one store, driven as the engine's lanes drive theirs.
+//! Two processes with cached views of one store. They run commands as the engine's lanes do.
 
 use serde_json::json;
 use standfast_domain::commit::batch::{
@@ -19,26 +19,26 @@ use standfast_domain::time::{Span, Time};
 use super::history_checker::HistoryChecker;
 use super::store::ModelStore;
 
-/// What one command came to: whether it changed something, or why it was refused.
+/// Whether a command changed anything, or why it was rejected.
 pub type CommandResult = Result<bool, CommandRejection>;
 
-/// The store, the processes and what is watched.
+/// One task with its store, two processes and the history checker.
 pub struct DomainHarness {
     pub task: TaskId,
     pub store: ModelStore,
     pub now: Time,
     pub history_checker: HistoryChecker,
-    /// Decides what templates and checks give.
+    /// Determines the results of templates and completion checks.
     pub seed: u64,
-    /// Records that one commit changes before what follows waits.
+    /// The number of records that a commit may change before follow-up work is deferred.
     pub soft_max: usize,
-    /// Who answers what people are asked, and sends signals; all else the local person does.
+    /// The actor for decisions, escalations and signals. Other commands use the local principal.
     pub person: Principal,
     views: [View; 2],
     commits: u64,
 }
 
-/// Draws a number from a seed and names.
+/// Derives a deterministic pseudorandom number from a seed and strings.
 pub fn seeded_number(seed: u64, parts: &[&str]) -> u64 {
     let bytes = parts.iter().flat_map(|part| part.bytes().chain([0]));
     let hash = bytes.fold(seed ^ 0xcbf2_9ce4_8422_2325, |hash, byte| {
@@ -54,7 +54,7 @@ impl DomainHarness {
         Self::watched(TaskId::random([7; 16]), submission, watch, seed, soft_max)
     }
 
-    /// The same, with an id and what happened before.
+    /// Like `new`, with a given task ID and history checker.
     pub fn watched(
         task: TaskId,
         submission: Submission,
@@ -80,13 +80,13 @@ impl DomainHarness {
         world
     }
 
-    /// Carries out one command in one process.
+    /// Runs one command in one process.
     pub fn run(&mut self, process: usize, command: Command) -> CommandResult {
-        self.execute(process, &[command]).pop().expect("one answer a command")
+        self.execute(process, &[command]).pop().expect("one result per command")
     }
 
-    /// Carries out a batch: decides on the cached view, loads what is missing, commits, and
-    /// begins anew when the store refuses.
+    /// Runs a batch: decides on the cached view, loads missing records, commits, and retries on a
+    /// conflict.
     pub fn execute(&mut self, process: usize, batch: &[Command]) -> Vec<CommandResult> {
         let mut results = Vec::with_capacity(batch.len());
         while results.len() < batch.len() {
@@ -95,7 +95,7 @@ impl DomainHarness {
         results
     }
 
-    /// Carries out as many commands of a batch as one commit has room for.
+    /// Runs as many commands of a batch as fit in one commit.
     fn commit(&mut self, process: usize, batch: &[Command]) -> Vec<CommandResult> {
         let mut fresh = self.views[process].is_empty();
         for _ in 0..200 {
@@ -137,10 +137,10 @@ impl DomainHarness {
             fresh = true;
             self.views[process] = view;
         }
-        panic!("the store refuses for ever: {batch:?}");
+        panic!("too many commit conflicts: {batch:?}");
     }
 
-    /// A view of all records decides as one of a few did.
+    /// Asserts that a view of all records produces the same commit as the partial view.
     fn same_on_full_view(
         &mut self,
         snapshot: &mut ModelStore,
@@ -155,7 +155,9 @@ impl DomainHarness {
         }
         std::mem::swap(&mut self.store, snapshot);
         let full = self.decide(&mut view, batch, id).staged;
-        let Some(full) = full else { panic!("only the partial view acts: {batch:?} {staged:?}") };
+        let Some(full) = full else {
+            panic!("only the partial view commits: {batch:?} {staged:?}")
+        };
         std::mem::swap(&mut self.store, snapshot);
         assert_eq!(full.commit.writes, staged.commit.writes, "full and partial views differ");
         assert_eq!(full.commit.events, staged.commit.events, "full and partial views differ");
@@ -190,13 +192,13 @@ impl DomainHarness {
             match decided {
                 Ok(decided) => return decided,
                 Err(DecideError::MissingRecords(keys)) => self.load(view, keys),
-                Err(DecideError::Rejected(refusal)) => panic!("a follow-up was refused: {refusal}"),
+                Err(DecideError::Rejected(refusal)) => panic!("follow-up rejected: {refusal}"),
             }
         }
-        panic!("its records do not end: {batch:?}");
+        panic!("too many record loads: {batch:?}");
     }
 
-    /// Loads records, the header first in every load, to tell whether it has changed since.
+    /// Loads records. The header is always loaded first, to detect a stale view.
     fn load(&mut self, view: &mut View, mut keys: Vec<Key>) {
         keys.retain(|key| *key != Key::Header);
         keys.insert(0, Key::Header);
@@ -210,9 +212,9 @@ impl DomainHarness {
         }
     }
 
-    /// Carries out what an entry of the `work` index calls for, as the sweep does.
+    /// Processes an entry of the `work` index, as the sweep does.
     pub fn sweep(&mut self, process: usize, member: &str) {
-        let (_, step) = parse_step_member(member).expect("an entry reads back");
+        let (_, step) = parse_step_member(member).expect("a valid index entry");
         let Some(step) = step else { return self.settle(process) };
         let mut view = View::new(self.task.clone());
         let telling = match self.store.load(&Key::Step(step.clone())).0 {
@@ -224,14 +226,14 @@ impl DomainHarness {
             match command_for(&view, &todo, self.now, &self.evaluator()) {
                 Ok(command) => break command,
                 Err(DecideError::MissingRecords(keys)) => self.load(&mut view, keys),
-                Err(DecideError::Rejected(refusal)) => panic!("a follow-up was refused: {refusal}"),
+                Err(DecideError::Rejected(refusal)) => panic!("follow-up rejected: {refusal}"),
             }
         };
         let said = self.run(process, command);
-        assert!(said.is_ok(), "a follow-up was refused: {said:?}");
+        assert!(said.is_ok(), "follow-up rejected: {said:?}");
     }
 
-    /// Goes on with what the header calls for.
+    /// Runs the follow-up work that the header requires.
     pub fn settle(&mut self, process: usize) {
         self.finish_tree_work(process);
         let header = self.store.header();
@@ -252,7 +254,7 @@ impl DomainHarness {
             Some(FollowUp::Release(_) | FollowUp::NotifyDependents(_)) | None => return,
         };
         let said = self.run(process, command);
-        assert!(said.is_ok(), "a follow-up was refused: {said:?}");
+        assert!(said.is_ok(), "follow-up rejected: {said:?}");
     }
 
     fn claimed(&self) -> Vec<StepId> {
@@ -272,7 +274,7 @@ impl DomainHarness {
     }
 }
 
-/// Decides by a seed what templates and checks give.
+/// Derives the results of templates and completion checks from a seed.
 pub struct SeededEvaluator {
     pub seed: u64,
 }
@@ -297,7 +299,8 @@ impl Evaluator for SeededEvaluator {
         let drawn = seeded_number(self.seed, &[step.as_str(), &round.to_string()]);
         if definition.templated {
             match drawn % 8 {
-                // An undo has no condition; its input may not resolve, but in no single scenario.
+                // An undo is never skipped. Its input fails to evaluate only with seeds above 1,
+                // which the scenario tests avoid.
                 0 if step.undo_target().is_none() => return Ok(Resolution::Skip),
                 1 if step.undo_target().is_none() || self.seed > 1 => {
                     return Ok(Resolution::Fault { message: "no such value".to_owned() });
@@ -308,11 +311,11 @@ impl Evaluator for SeededEvaluator {
         Ok(match definition.plan.uses {
             Uses::Timer => Resolution::Timer { due: now.after(Span::from_secs(drawn % 30)) },
             Uses::Task(_) => {
-                let input = ChildrenInput::read(&definition.plan.with).expect("a right `with`");
+                let input = ChildrenInput::read(&definition.plan.with).expect("a valid `with`");
                 Resolution::Children { with: None, count: input.count() }
             }
             Uses::Handler(_) if definition.templated => {
-                // Some rounds send what an earlier one has sent, some something else.
+                // Some rounds repeat an earlier request, and others change it.
                 let with = Some(json!({ "round": drawn % 2 }));
                 Resolution::Run { with, check: None, card: None }
             }

@@ -1,4 +1,4 @@
-//! What is watched over the whole life of a task, and checked after each commit.
+//! Checks invariants over a task's whole history after each commit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ use super::result_checker::ResultChecker;
 use super::stop_plan_checker::StopPlanChecker;
 use super::store::ModelStore;
 
-/// What may have become of an effect in its newest generation.
+/// The possible external state of an effect's newest generation.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum ExternalEffect {
     #[default]
@@ -28,7 +28,7 @@ enum ExternalEffect {
     Confirmed,
 }
 
-/// What has happened so far.
+/// The task's history so far.
 pub struct HistoryChecker {
     finally: BTreeSet<StepId>,
     charged: BTreeMap<StepId, u32>,
@@ -39,11 +39,11 @@ pub struct HistoryChecker {
     last: Time,
     planned: StopPlanChecker,
     results: ResultChecker,
-    /// The stop that was asked for, if one was.
+    /// The mode of the requested stop, if any.
     pub stop: Option<StopMode>,
-    /// True once attempts of the plan have ended for good.
+    /// Whether the epoch was raised, which fences all attempts of the main steps.
     raised: bool,
-    /// What has landed, can be undone and is not yet: each by its number.
+    /// The confirmation numbers of effects that can be undone and have no undo yet.
     to_undo: BTreeSet<u32>,
     landings: u32,
     pub history: Vec<Change>,
@@ -70,7 +70,7 @@ impl HistoryChecker {
         }
     }
 
-    /// Begins with what another task has changed outside, but for what its `finally` steps have.
+    /// Starts with the side effects of the source task, except those of its `finally` steps.
     pub fn inheriting(submission: &Submission, from: &Self) -> Self {
         let mut effects = from.effects.clone();
         effects.retain(|(step, _), _| from.part(step) == StepGroup::Main);
@@ -99,7 +99,7 @@ impl HistoryChecker {
         self.planned.commit(task, before, &now, events);
     }
 
-    /// Forgets what may run once more.
+    /// Forgets the settled state and charged attempts of the steps that `change` reopens.
     fn run_again(&mut self, change: &Change) {
         let (steps, ends_again) = match change {
             Change::RoundOpened { steps, .. } | Change::StepsRepeated { steps, .. } => {
@@ -122,7 +122,7 @@ impl HistoryChecker {
         self.history.push(event.change.clone());
         let trail = &self.history;
         if event.change.is_logged() {
-            assert!(event.at >= self.last, "time goes back: {trail:#?}");
+            assert!(event.at >= self.last, "time went backwards: {trail:#?}");
             self.last = event.at;
         }
         match &event.change {
@@ -193,12 +193,12 @@ impl HistoryChecker {
             assert!(self.to_undo.remove(&confirmation), "undone twice: {trail:#?}");
             return;
         }
-        assert_eq!(self.stop, Some(StopMode::Undo), "undone unasked: {trail:#?}");
+        assert_eq!(self.stop, Some(StopMode::Undo), "unrequested undo: {trail:#?}");
         let last = self.to_undo.pop_last();
         assert_eq!(last, Some(confirmation), "undone out of order: {trail:#?}");
     }
 
-    /// What a rewind has undone is sent anew. What a stop has undone stays so.
+    /// Allows an effect that a rewind undid to be sent again. One that a stop undid stays final.
     fn undone(&mut self, run: &StepId, before: &Records) {
         let confirmation = run.undo_target().map(|(_, number)| Key::Confirmation(number));
         if self.stop.is_none()
@@ -209,7 +209,7 @@ impl HistoryChecker {
         }
     }
 
-    /// Says when in its task's life a step runs.
+    /// Returns whether a step is a main step, an undo or a `finally` step.
     pub fn part(&self, step: &StepId) -> StepGroup {
         match (self.finally.contains(step), step.undo_target()) {
             (true, _) => StepGroup::Finally,
@@ -222,8 +222,8 @@ impl HistoryChecker {
         self.finally.contains(step) || (self.raised && step.undo_target().is_some())
     }
 
-    /// What may have been sent is sent again only where its class or a person allows it; what
-    /// has landed stays so.
+    /// Checks that a possibly sent effect is resent only if its class or an operator allows it, and
+    /// that a confirmed effect stays confirmed.
     fn effect(&mut self, change: &Change) {
         let trail = &self.history;
         let (step, name) = match change {
@@ -240,44 +240,44 @@ impl HistoryChecker {
             Change::EffectIntended { intent, .. } => {
                 assert!(
                     *outside != ExternalEffect::Confirmed,
-                    "what has landed is sent: {trail:#?}"
+                    "a confirmed effect was resent: {trail:#?}"
                 );
                 let free = intent.class != EffectClass::Irreversible;
                 assert!(
                     free || *outside == ExternalEffect::Nothing,
-                    "it is sent twice: {trail:#?}"
+                    "an irreversible effect was sent twice: {trail:#?}"
                 );
-                assert!(may_send, "it is sent after a stop: {trail:#?}");
+                assert!(may_send, "effect sent after a stop: {trail:#?}");
                 *outside = ExternalEffect::Sent;
             }
             Change::EffectConfirmed { .. } => {
-                assert!(*outside != ExternalEffect::Confirmed, "it lands twice: {trail:#?}");
+                assert!(*outside != ExternalEffect::Confirmed, "confirmed twice: {trail:#?}");
                 *outside = ExternalEffect::Confirmed;
             }
             Change::EffectNotApplied { .. } => {
                 assert!(
                     *outside != ExternalEffect::Confirmed,
-                    "a landed effect vanishes: {trail:#?}"
+                    "a confirmed effect was retracted: {trail:#?}"
                 );
                 *outside = ExternalEffect::Nothing;
             }
             _ => {
                 assert!(
                     *outside == ExternalEffect::Confirmed,
-                    "it is sent also, unsent: {trail:#?}"
+                    "an unconfirmed effect was reopened: {trail:#?}"
                 );
                 *outside = ExternalEffect::Nothing;
             }
         }
     }
 
-    /// An attempt ends once, and only by what stands in its claim.
+    /// Checks that an attempt ends only once, and only while it holds the claim.
     fn attempt_ends(&mut self, step: &StepId, attempt: u32, before: &Records) {
         let held = match before.get(&Key::Claim(step.clone())) {
             Some(Record::Claim(claim)) => claim.attempt == attempt,
             _ => self.claimed.contains(&(step.clone(), attempt)), // claimed in the same batch
         };
-        assert!(held, "attempt {attempt} of `{step}` ends, not held: {:#?}", self.history);
+        assert!(held, "attempt {attempt} of `{step}` ends without a claim: {:#?}", self.history);
         let new = self.ended.insert((step.clone(), attempt));
         assert!(new, "attempt {attempt} of `{step}` ends twice: {:#?}", self.history);
     }
@@ -294,8 +294,8 @@ impl HistoryChecker {
         }
     }
 
-    /// The indexes hold the entries of the records; of a ready step that is claimed, or whose
-    /// attempt ended in an ending task, none in the ready index; after the end some are gone.
+    /// Checks that the indexes match the records. A ready step has no ready entry while it is
+    /// claimed, or after its attempt ended in an ending task. An ended task may lack some entries.
     fn indexes(&self, task: &TaskId, store: &mut ModelStore, now: &Records) {
         let mut wanted = BTreeSet::new();
         for (key, record) in now {
@@ -308,11 +308,11 @@ impl HistoryChecker {
         }
         let header = store.header();
         if header.rewinding > 0 {
-            return; // of a task that had ended, some entries are still gone
+            return; // a rewound task that had ended still lacks some entries
         }
         let starts = !matches!(header.phase, Phase::Closing { .. } | Phase::Ended { .. });
         let extra: Vec<_> = store.indexes.difference(&wanted).collect();
-        assert!(extra.is_empty(), "entries of nothing: {extra:?}\nafter {:#?}", self.history);
+        assert!(extra.is_empty(), "orphaned entries: {extra:?}\nafter {:#?}", self.history);
         let missing = wanted.difference(&store.indexes).filter(|entry @ (index, member)| {
             let ready = is_startable(entry);
             let member_step = member.trim_end_matches("|queue");
@@ -326,17 +326,17 @@ impl HistoryChecker {
         assert!(missing.is_empty(), "entries are missing: {missing:?}\nafter {:#?}", self.history);
     }
 
-    /// Folding the log over the immutable records gives the mutable ones.
+    /// Checks that replaying the log over the immutable records reproduces the mutable ones.
     pub fn fold(&self, task: &TaskId, store: &mut ModelStore) {
         let mut view = View::new(task.clone());
         let mut hash = FIRST_HASH.to_owned();
         for (number, bytes) in (0..).zip(store.events.clone()) {
-            hash = verify_event(number, &bytes, &hash).expect("the chain is whole");
-            let event = decode_event(number, &bytes).expect("an event reads back").event;
+            hash = verify_event(number, &bytes, &hash).expect("the hash chain is intact");
+            let event = decode_event(number, &bytes).expect("the event decodes").event;
             fold_one(&mut view, store, &event);
         }
         let stored = store.header();
-        assert_eq!(stored.hash, hash, "the header names the last event");
+        assert_eq!(stored.hash, hash, "the header has the last event's hash");
         for (key, record) in store.records() {
             let folded = match (&key, view.get(&key).ok().flatten()) {
                 (Key::Header, Some(Record::Header(header))) => {
@@ -354,17 +354,17 @@ impl HistoryChecker {
                 ) => folded.cloned(),
                 _ => continue,
             };
-            assert_eq!(folded, Some(record), "{key:?} is not what the log gives");
+            assert_eq!(folded, Some(record), "{key:?} differs from the replayed log");
         }
     }
 }
 
-/// True for entries that a ready step has only while nobody has claimed it.
+/// Returns true for entries that a ready step has only while it is unclaimed.
 fn is_startable((index, member): &(String, String)) -> bool {
     index.starts_with("ready:") || (index == "timers" && member.ends_with("|queue"))
 }
 
-/// True for entries that a task keeps after its end.
+/// Returns true for entries that remain after the task has ended.
 fn of_the_end(index: &str, member: &str) -> bool {
     index.starts_with("state:") || index == "tasks" || member.ends_with("|remove")
 }
@@ -403,12 +403,11 @@ fn fold_one(view: &mut View, store: &mut ModelStore, event: &Event) {
                     }
                 }
             }
-            Err(DecideError::Rejected(refusal)) => panic!("an event does not follow: {refusal}"),
+            Err(DecideError::Rejected(refusal)) => panic!("replay rejected an event: {refusal}"),
         }
     }
 }
 
-/// Gives the status of a step.
 pub fn status(store: &mut ModelStore, step: &StepId) -> Option<StepStatus> {
     match store.load(&Key::Step(step.clone())).0 {
         Some(Record::Step(state)) => Some(state.status),

@@ -1,5 +1,5 @@
-//! A task as two processes and a store live it, without any of them: a store of the few rules
-//! that `commit.rs` states, and a world that decides, commits, follows up and checks.
+//! An in-memory test harness: a store that follows the contract of `Commit`, and two simulated
+//! processes that decide, commit, run follow-up work and check invariants.
 
 pub mod asks;
 pub mod children;

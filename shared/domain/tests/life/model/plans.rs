@@ -1,4 +1,4 @@
-//! Plans from a few numbers.
+//! Plan builders, and strategies that generate random plans.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,12 +17,11 @@ use standfast_domain::state::lease::{Lease, Limit};
 use standfast_domain::state::record::{EffectClass, ResultQueue};
 use standfast_domain::time::Span;
 
-/// A step's name.
 pub fn id(text: &str) -> StepId {
-    StepId::new(text).expect("a test names steps rightly")
+    StepId::new(text).expect("a valid step ID")
 }
 
-/// A step that a handler runs once, with nothing special.
+/// A plain `exec` step with one attempt.
 pub fn step(name: &str, needs: &[&str]) -> StepPlan {
     StepPlan {
         id: id(name),
@@ -48,13 +47,13 @@ pub fn step(name: &str, needs: &[&str]) -> StepPlan {
     }
 }
 
-/// The same step with one declared effect.
+/// Adds a declared effect to a step.
 pub fn effect(class: EffectClass, plan: StepPlan) -> StepPlan {
     let effect = EffectPlan::new(class);
     StepPlan { effect: Some(effect), ..plan }
 }
 
-/// The same step, whose effects can be undone.
+/// Adds an undo to a step.
 pub fn undo(plan: StepPlan) -> StepPlan {
     let undo = UndoPlan {
         uses: HandlerName::new("exec").expect("a name"),
@@ -67,12 +66,12 @@ pub fn undo(plan: StepPlan) -> StepPlan {
     StepPlan { undo: Some(undo), ..plan }
 }
 
-/// A step that runs so many tasks.
+/// A step that starts `count` child tasks.
 pub fn tasks(name: &str, count: usize, join: Join, policy: OnChildFailure) -> StepPlan {
     tasks_with(name, count, (join, policy, OnStop::Stop))
 }
 
-/// The same, with what becomes of the tasks when theirs is stopped.
+/// Like `tasks`, with an `on_stop` policy.
 pub fn tasks_with(
     name: &str,
     count: usize,
@@ -96,7 +95,6 @@ pub fn redo(name: &str, needs: &[&str], from: &str, max: u32) -> StepPlan {
     StepPlan { on_failure, ..step(name, needs) }
 }
 
-/// A plan of these steps.
 pub fn plan(steps: Vec<StepPlan>, finally: Vec<StepPlan>) -> Plan {
     Plan {
         kind: TaskKind::new("test").expect("a name"),
@@ -122,7 +120,7 @@ pub fn plan(steps: Vec<StepPlan>, finally: Vec<StepPlan>) -> Plan {
     }
 }
 
-/// A submission of a plan whose `templated` steps are to be resolved.
+/// A submission of `plan` with no templated steps.
 pub fn submission(plan: Plan) -> Submission {
     Submission {
         plan,
@@ -143,7 +141,7 @@ pub fn submission(plan: Plan) -> Submission {
     }
 }
 
-/// The numbers that one step is made of.
+/// The random values from which one step is generated.
 #[derive(Clone, Debug)]
 pub struct StepSeed {
     pub needs: u16,
@@ -183,7 +181,7 @@ fn on_failure(draw: &StepSeed, upstream: &BTreeSet<StepId>) -> Option<OnFailure>
     }
 }
 
-/// Makes the steps of a draw, and says which are templated and what their `if`s name.
+/// Generates steps from seeds. Also returns which are templated and what their `if`s reference.
 pub fn steps(draws: &[StepSeed], prefix: &str) -> (Vec<StepPlan>, Vec<AddedStepInfo>) {
     let mut steps: Vec<StepPlan> = Vec::new();
     let mut additions = Vec::new();
@@ -200,7 +198,7 @@ pub fn steps(draws: &[StepSeed], prefix: &str) -> (Vec<StepPlan>, Vec<AddedStepI
             new = effect(class, new);
             if class != EffectClass::None && draw.named % 3 > 0 && prefix != "f" {
                 new = undo(new);
-                let of = new.undo.as_mut().expect("it was set just now");
+                let of = new.undo.as_mut().expect("the step has an undo");
                 of.effect = new.effect.clone().filter(|_| draw.named % 3 == 1);
                 of.retry.max_attempts = 1 + u32::from(draw.attempts % 3);
             }
@@ -244,7 +242,7 @@ pub fn steps(draws: &[StepSeed], prefix: &str) -> (Vec<StepPlan>, Vec<AddedStepI
     (steps, additions)
 }
 
-/// Lets some steps run tasks; a redo would not repeat them.
+/// Turns some steps into `task` steps. Removes all redos, which cannot repeat child tasks.
 fn run_tasks(steps: &mut [StepPlan], draws: &[StepSeed]) {
     for (step, draw) in steps.iter_mut().zip(draws) {
         if matches!(step.on_failure, Some(OnFailure::Redo { .. })) {
@@ -268,14 +266,14 @@ fn run_tasks(steps: &mut [StepPlan], draws: &[StepSeed]) {
     }
 }
 
-/// Makes a lease that is soon spent.
+/// Builds a lease with small limits.
 fn lease(limits: &[(&str, u64)], span: Option<Span>) -> Lease {
     let limit =
         |(name, limit): &(&str, u64)| (Meter::new(name).expect("a name"), Limit::of(limit * ONE));
     Lease { span, limits: limits.iter().map(limit).collect(), ..Lease::default() }
 }
 
-/// Submissions of up to 12 steps; those of a fourth run tasks.
+/// Generates submissions of up to 12 main steps. A quarter of them may start child tasks.
 pub fn submissions() -> impl Strategy<Value = Submission> {
     let main = prop::collection::vec(draw(), 1..=12);
     let finally = prop::collection::vec(draw(), 0..=2);

@@ -1,5 +1,5 @@
-//! Stop plans and settlements over a whole life: what a plan's digest changes with and what not,
-//! and that the last plan before a stop and the settlement after it name the same.
+//! Checks stop plans and settlements over a task's whole history: which events change a plan's
+//! digest, and that the last plan before a stop has the same items as the settlement after it.
 
 use std::collections::BTreeSet;
 
@@ -15,18 +15,18 @@ use standfast_domain::state::invariants::Records;
 use standfast_domain::state::record::{Key, Phase, Record, StepGroup, StopMode};
 use standfast_domain::state::view::View;
 
-/// Steps of a task up to which each commit is looked at: a look reads all of them.
+/// The largest task, in steps, whose commits are checked. Each check reads every step.
 const STEPS_MAX: u32 = 60;
 
-/// The items of the last plan before the stop, once it was asked for.
+/// Holds the items of the last plan before the stop, once a stop was requested.
 #[derive(Default)]
 pub struct StopPlanChecker {
     items: Option<Vec<PlanItem>>,
-    /// True once a stronger stop has taken the place of a weaker one.
+    /// Whether a stronger stop has replaced a weaker one.
     strengthened: bool,
 }
 
-/// A view of these records and no others.
+/// Builds a view of exactly these records.
 pub fn view_of(task: &TaskId, records: &Records) -> View {
     let mut view = View::new(task.clone());
     for (key, record) in records {
@@ -35,7 +35,7 @@ pub fn view_of(task: &TaskId, records: &Records) -> View {
     view
 }
 
-/// Computes over a view; what it does not know is absent.
+/// Runs `compute` on a view, treating missing records as absent.
 pub fn evaluate_on<T>(
     view: &mut View,
     compute: impl Fn(&View) -> Result<T, DecideError>,
@@ -56,7 +56,7 @@ fn planned(view: &mut View, mode: StopMode) -> Result<StopPlan, CommandRejection
 }
 
 impl StopPlanChecker {
-    /// Looks at a commit that was applied over the records `before`.
+    /// Checks a commit that was applied over the records `before`.
     pub fn commit(&mut self, task: &TaskId, before: &Records, now: &Records, events: &[Event]) {
         let small = match before.get(&Key::Header) {
             Some(Record::Header(header)) => header.steps <= STEPS_MAX,
@@ -75,7 +75,7 @@ impl StopPlanChecker {
             None => digests(task, before, now, events),
             Some(items) => {
                 let came_to =
-                    evaluate_on(&mut view_of(task, now), settlement).expect("it was stopped");
+                    evaluate_on(&mut view_of(task, now), settlement).expect("the task was stopped");
                 same_items(items, &came_to);
                 if came_to.ended_at.is_some() {
                     let finished = |settled: &SettledItem| {
@@ -100,7 +100,7 @@ fn is_stop(change: &Change) -> bool {
     matches!(change, Change::StopRequested { .. })
 }
 
-/// The plan as it was in the midst of a commit, just before the stop.
+/// Returns the stop plan just before the stop, after the earlier `events` of the same commit.
 fn last_plan(
     task: &TaskId,
     before: &Records,
@@ -114,7 +114,7 @@ fn last_plan(
     for event in events {
         over_mut(&mut view, |view| evolve(view, event));
     }
-    Some(planned(&mut view, StopMode::Halt).expect("it can be stopped").items)
+    Some(planned(&mut view, StopMode::Halt).expect("the task can be stopped").items)
 }
 
 fn over_mut(view: &mut View, change: impl Fn(&mut View) -> Result<(), DecideError>) {
@@ -122,7 +122,7 @@ fn over_mut(view: &mut View, change: impl Fn(&mut View) -> Result<(), DecideErro
         let savepoint = view.savepoint();
         match change(view) {
             Ok(()) => return,
-            Err(DecideError::Rejected(refusal)) => panic!("an event does not follow: {refusal}"),
+            Err(DecideError::Rejected(refusal)) => panic!("replay rejected an event: {refusal}"),
             Err(DecideError::MissingRecords(keys)) => {
                 view.rollback(savepoint);
                 keys.into_iter().for_each(|key| view.load_absent(key));
@@ -131,10 +131,10 @@ fn over_mut(view: &mut View, change: impl Fn(&mut View) -> Result<(), DecideErro
     }
 }
 
-/// The settlement names each item of the plan, and nothing else but what came later.
+/// Checks that the settlement has exactly the plan's items, apart from those added after the stop.
 fn same_items(items: &[PlanItem], came_to: &Settlement) {
     let planned: BTreeSet<&StopSubject> = items.iter().map(|item| &item.subject).collect();
-    assert_eq!(planned.len(), items.len(), "an item is named twice: {items:#?}");
+    assert_eq!(planned.len(), items.len(), "duplicate item: {items:#?}");
     let settled = came_to.items.iter().filter(|settled| !settled.since_stop);
     let settled: Vec<&StopSubject> = settled.map(|settled| &settled.item.subject).collect();
     let named: BTreeSet<&StopSubject> = settled.iter().copied().collect();
@@ -145,11 +145,11 @@ fn same_items(items: &[PlanItem], came_to: &Settlement) {
     for settled in came_to.items.iter().filter(|settled| !settled.since_stop) {
         let was = items.iter().find(|item| item.subject == settled.item.subject);
         let was = was.map(|item| item.state);
-        assert_eq!(was, Some(settled.item.state), "it was something else: {settled:#?}");
+        assert_eq!(was, Some(settled.item.state), "the item's state changed: {settled:#?}");
     }
 }
 
-/// After the end nothing is under way, and what was to be done with an item was done.
+/// Checks that an item of an ended task has a final outcome that matches its planned action.
 fn assert_final(settled: &SettledItem) {
     let right = match settled.item.action {
         PlannedAction::Undone { .. } => {
@@ -167,7 +167,7 @@ fn assert_final(settled: &SettledItem) {
                 ItemOutcome::Succeeded | ItemOutcome::Failed(_) | ItemOutcome::Cancelled
             )
         }
-        // What a rewind had begun to undo may be undone all the same.
+        // An undo that a rewind had already started may still finish.
         PlannedAction::Stays => match settled.item.undo {
             Some(_) => matches!(
                 settled.outcome,
@@ -193,31 +193,31 @@ fn assert_final(settled: &SettledItem) {
                 | ItemOutcome::UndoHeld
         ),
     };
-    assert!(right, "it does not rest: {settled:#?}");
+    assert!(right, "unexpected final outcome: {settled:#?}");
 }
 
-/// A digest changes with what changes an item, and with nothing else.
+/// Checks that the digest changes if and only if the items change.
 fn digests(task: &TaskId, before: &Records, now: &Records, events: &[Event]) {
     let was = planned(&mut view_of(task, before), StopMode::Halt);
     let is = planned(&mut view_of(task, now), StopMode::Halt);
     let (Ok(was), Ok(is)) = (was, is) else { return };
     let same = was.digest == is.digest;
-    assert_eq!(same, was.items == is.items, "a digest is of its items: {events:#?}");
+    assert_eq!(same, was.items == is.items, "digest and items disagree: {events:#?}");
     let logged = events.iter().any(|event| event.change.is_logged());
     let claims = events.iter().any(|event| matches!(event.change, Change::StepClaimed { .. }));
     if !logged && !claims {
         assert!(same, "a heartbeat changes a plan: {events:#?}");
     }
-    // What a rewind lets run again may be skipped again in the same commit.
+    // A step that a rewind reopens may be skipped again in the same commit.
     let goes_back = events
         .iter()
         .any(|event| matches!(event.change, Change::TaskRewound(_) | Change::StepsRewound(_)));
     if !goes_back && events.iter().any(|event| changes_items(event, before, now)) {
-        assert!(!same, "a plan stays as it is: {events:#?}");
+        assert!(!same, "the digest did not change: {events:#?}");
     }
 }
 
-/// True for what changes an item whatever else happens in its commit.
+/// Returns true if the event changes an item, regardless of the rest of its commit.
 fn changes_items(event: &Event, before: &Records, now: &Records) -> bool {
     let Some(Record::Header(header)) = now.get(&Key::Header) else { return false };
     let of_plan = |step| match now.get(&Key::Definition(step)) {

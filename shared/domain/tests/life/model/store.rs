@@ -8,19 +8,18 @@ use standfast_domain::state::index::IndexEntry;
 use standfast_domain::state::invariants::Records;
 use standfast_domain::state::record::{Gate, Header, Key, Record};
 
-/// What is stored.
 #[derive(Clone, Default)]
 pub struct ModelStore {
     fields: BTreeMap<String, StoredRecord>,
     keys: BTreeMap<String, Key>,
-    /// Gates of the tasks above.
+    /// The gates of ancestor tasks.
     above: BTreeMap<TaskId, StoredRecord>,
     pub events: Vec<Vec<u8>>,
     pub indexes: BTreeSet<IndexEntry>,
 }
 
 impl ModelStore {
-    /// Reads a record and its version, and learns how the field is named.
+    /// Reads a record and its version, and remembers the key of its field.
     pub fn load(&mut self, key: &Key) -> (Option<Record>, Option<CommitId>) {
         let stored = match key.other_task() {
             Some(task) => self.above.get(task),
@@ -34,19 +33,19 @@ impl ModelStore {
         (Some(record), Some(stored.version))
     }
 
-    /// Writes the gate of a task above.
+    /// Writes the gate of an ancestor task.
     pub fn set_gate_above(&mut self, task: &TaskId, gate: Gate) {
         let version = CommitId(self.above.get(task).map_or(1, |stored| stored.version.0 + 1));
         let stored = StoredRecord { version, bytes: Record::Gate(gate).encode() };
         self.above.insert(task.clone(), stored);
     }
 
-    /// Notes which key a field name stands for.
+    /// Remembers which key a field name belongs to.
     pub fn learn(&mut self, key: &Key) {
         self.keys.insert(key.field(), key.clone());
     }
 
-    /// Writes a commit wholly or not at all.
+    /// Applies a commit atomically. Returns false on a conflict.
     pub fn commit(&mut self, commit: &Commit) -> bool {
         let holds = commit.guards.iter().all(|guard| {
             let stored = match &guard.task {
@@ -75,7 +74,6 @@ impl ModelStore {
         true
     }
 
-    /// Changes index entries.
     pub fn change(&mut self, changes: &[IndexChange]) {
         for change in changes {
             let entry = (change.index.clone(), change.member.clone());
@@ -86,13 +84,12 @@ impl ModelStore {
         }
     }
 
-    /// Gives the members of one index in order.
+    /// Returns the members of an index in order.
     pub fn members(&self, index: &str) -> Vec<String> {
         let own = self.indexes.iter().filter(|(name, _)| name == index);
         own.map(|(_, member)| member.clone()).collect()
     }
 
-    /// Gives all records.
     pub fn records(&self) -> Records {
         let each = self.fields.iter().map(|(field, stored)| {
             let key = self.keys.get(field).unwrap_or_else(|| panic!("unknown field {field}"));
@@ -102,18 +99,17 @@ impl ModelStore {
         each.collect()
     }
 
-    /// Gives the header.
     pub fn header(&mut self) -> Header {
         match self.load(&Key::Header).0 {
             Some(Record::Header(header)) => header,
-            _ => panic!("the task is not born"),
+            _ => panic!("the task has no header"),
         }
     }
 }
 
-/// Reads a record back. Written again it must be the same: digests are of what is written.
+/// Decodes a record and checks that it encodes to the same bytes, because digests depend on them.
 fn decode(key: &Key, bytes: &[u8]) -> Record {
     let record = Record::decode(key, bytes).expect("what was encoded decodes");
-    assert_eq!(record.encode(), bytes, "{key:?} reads as something else");
+    assert_eq!(record.encode(), bytes, "{key:?} does not round-trip");
     record
 }

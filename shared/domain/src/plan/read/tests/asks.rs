@@ -6,19 +6,19 @@ use crate::plan::OnExpiry;
 #[test]
 fn an_approval_has_its_defaults() {
     let plan = accepted(with_step(json!({"approval": {}})));
-    let ask = plan.steps[1].ask().expect("it asks");
+    let ask = plan.steps[1].ask().expect("the step has a request");
     assert_eq!((ask.quorum, ask.by.len(), ask.without_owner), (1, 0, false));
     let one = accepted(with_step(json!({"approval": {"by": "ana", "owner": false}})));
-    let ask = one.steps[1].ask().expect("it asks");
+    let ask = one.steps[1].ask().expect("the step has a request");
     assert_eq!((ask.by[0].as_str(), ask.without_owner), ("user:ana", true));
 }
 
 #[test]
-fn silence_may_ask_somebody_else() {
+fn on_expiry_can_escalate_and_requires_expires() {
     let on_expiry = json!({"escalate": "user:boss"});
     let plan = accepted(with_step(json!({"approval": {"expires": "1h", "on_expiry": on_expiry}})));
     let boss = Principal::new("user:boss").expect("a principal");
-    let ask = plan.steps[1].ask().expect("it asks");
+    let ask = plan.steps[1].ask().expect("the step has a request");
     assert_eq!(ask.on_expiry, OnExpiry::Escalate(boss.clone()));
     assert!(ask.people().any(|one| *one == boss));
     refused(
@@ -28,7 +28,7 @@ fn silence_may_ask_somebody_else() {
 }
 
 #[test]
-fn a_question_must_say_what_it_asks_and_no_worker_runs_it() {
+fn request_steps_require_says_and_reject_worker_fields() {
     let ask = json!({"uses": "approval", "with": {}});
     refused(with_step(ask), "/steps/1/with/says: missing field `says`");
     let queued = json!({"uses": "input", "with": {"says": "Where?"}, "queue": "q"});
@@ -40,7 +40,7 @@ fn a_question_must_say_what_it_asks_and_no_worker_runs_it() {
 }
 
 #[test]
-fn what_cleans_up_asks_nobody() {
+fn a_finally_step_cannot_require_approval() {
     let mut plan = with_fields(json!({}));
     plan["finally"] = json!([{"id": "tidy", "uses": "exec", "approval": {}}]);
     refused(

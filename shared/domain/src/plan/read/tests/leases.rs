@@ -6,7 +6,7 @@ use super::{accepted, faults_of, refused, with_fields, with_step};
 use crate::ids::Meter;
 
 #[test]
-fn a_lease_says_what_the_task_may_do() {
+fn leases_and_estimates_are_parsed_and_validated() {
     let plan = accepted(with_fields(json!({"lease": {
         "for": "48h",
         "tools": ["exec", "search.*", "queue:gpu"],

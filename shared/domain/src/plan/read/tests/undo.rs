@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn an_undo_says_how_an_effect_is_undone() {
+fn invalid_undos_are_rejected() {
     let (undo, with) = (|undo: Value| with_step(json!({"undo": undo})), json!({"command": ["x"]}));
     refused(undo(json!({"uses": "x"})), "/steps/1/undo/with: missing field `with`");
     refused(
