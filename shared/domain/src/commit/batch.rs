@@ -27,15 +27,15 @@ pub use self::prefetch::claim_keys;
 pub use self::prefetch::input_keys;
 use self::prefetch::{dependent_keys, records_to_return, with_releases};
 
-/// Records that one batch may change before what follows waits for the next: with room for the
-/// last command, and mostly within what a commit may hold. Where it is not, since guards and index
-/// entries count too, the batch is decided anew with half the room.
+/// The number of changed records after which remaining work is deferred to the next batch. It
+/// leaves headroom for the last command, so a batch usually fits into one commit. If it does not,
+/// because guards and index entries count too, it is decided again with half the limit.
 pub const BATCH_CHANGES_MAX: usize = 250;
 
-/// Evaluates the expressions of a plan. Reads only the view, so it asks for records like a
-/// decision does.
+/// Evaluates the expressions of a plan. It reads only the view, and reports missing records as
+/// `decide` does.
 pub trait Evaluator {
-    /// Evaluates what a step leaves open, when it is about to be released.
+    /// Evaluates the condition and templates of a step that is about to be released.
     fn resolve_step(
         &self,
         view: &View,
@@ -46,13 +46,13 @@ pub trait Evaluator {
     /// Returns what a step's expressions read.
     fn reads(&self, step: &StepPlan) -> StepReads;
 
-    /// Checks whether the task may complete; gives what speaks against it.
+    /// Runs the completion checks. Returns the reason if the task may not complete.
     fn completion_fault(&self, view: &View) -> Result<Option<String>, DecideError>;
 
-    /// Evaluates the plan's `output`, if it has one. The inner error describes a faulty template.
+    /// Evaluates the plan's `output`, if it has one. The inner error describes an invalid template.
     fn task_output(&self, view: &View) -> Result<Option<Result<Payload, String>>, DecideError>;
 
-    /// Evaluates the limits of a ready step. The inner error describes a faulty template. By
+    /// Evaluates the limits of a ready step. The inner error describes an invalid template. By
     /// default, keys and weights are taken literally.
     fn limits(
         &self,
@@ -74,17 +74,16 @@ pub trait Evaluator {
     }
 }
 
-/// What a batch is decided with besides its view.
+/// The inputs to a batch other than its view.
 #[derive(Clone, Copy)]
 pub struct BatchContext<'a> {
     /// The store's time.
     pub now: Time,
-    /// Records that the batch may change before what follows waits; with one, only the first
-    /// command is decided, or the first thing that was left.
+    /// The number of changed records after which remaining work is deferred. With 1, only the first
+    /// command or the first deferred follow-up is decided.
     pub changes_max: usize,
-    /// Evaluates expressions.
     pub evaluator: &'a dyn Evaluator,
-    /// True if others are told what happens.
+    /// Whether to write notifications to the outbox.
     pub notifies: bool,
 }
 
@@ -98,25 +97,22 @@ impl BatchContext<'_> {
 /// One command of a batch.
 #[derive(Clone, Copy)]
 pub struct BatchCommand<'a> {
-    /// What is to be done.
     pub command: &'a Command,
-    /// Who asks for it.
+    /// The caller.
     pub actor: &'a Principal,
-    /// Records that whoever asks wants back.
+    /// Records that the caller needs for its response.
     pub wanted_keys: &'a [Key],
-    /// What its worker would go on with.
+    /// Set if the calling worker wants to claim its next step in the same commit.
     pub chained_claim: Option<&'a ChainedClaim>,
 }
 
-/// What a worker would go on with once its outcome is taken: a step that this releases, of the
-/// same queue.
+/// A worker's request to claim its next step in the commit that stores its outcome. Only a step
+/// that the batch releases on the same queue qualifies.
 #[derive(Clone, Debug)]
 pub struct ChainedClaim {
-    /// The queue.
     pub queue: Queue,
-    /// The worker.
     pub worker: WorkerId,
-    /// As whom it acts.
+    /// The principal that the worker acts as.
     pub principal: Principal,
     /// How long the claim lasts unless renewed.
     pub length: Span,
@@ -127,7 +123,7 @@ pub struct ChainedClaim {
 }
 
 impl ChainedClaim {
-    /// Makes the command that claims a step for the worker.
+    /// Returns the command that claims a step for the worker.
     pub fn claim(&self, step: StepId, attempt: u32) -> Command {
         Command::ClaimStep {
             step,
@@ -141,39 +137,39 @@ impl ChainedClaim {
     }
 }
 
-/// What deciding a batch gave. Handed on in a box, since it is large and moved often.
+/// The result of deciding a batch. It is passed in a `Box`, because it is large and moved often.
 pub struct DecidedBatch {
-    /// For each command, in order: accepted or refused. Fewer than there were commands if the
-    /// rest had no room in this commit.
+    /// Whether each command was accepted or rejected, in order. Commands that did not fit into this
+    /// commit have no entry.
     pub results: Vec<Result<(), CommandRejection>>,
     /// True for commands that changed something.
     pub changed: Vec<bool>,
-    /// The steps that workers stay with: by the command's place, the command that claims it.
+    /// The chained claims that succeeded, by the index of the command that requested them.
     pub chained_claims: BTreeMap<usize, Command>,
-    /// What is to be stored, once it is staged; `None`: nothing changed.
+    /// The commit to store. `None` before staging, or if nothing changed.
     pub staged: Option<StagedCommit>,
-    /// The records that the commit is to give back, in order.
+    /// The records that the store returns with the commit's result, in order.
     pub returned_keys: Vec<Key>,
     /// Records that commands relied on and that may change without the header.
     relied_keys: Vec<Key>,
-    /// What follows and had no room.
+    /// Follow-ups that did not fit into this commit.
     pub remaining: Vec<FollowUp>,
-    /// True if a hold of the whole task ended: steps that were ready meanwhile may start.
+    /// True if a task-level hold ended, so that steps which became ready during it may start.
     pub hold_released: bool,
-    /// What happened, in order; numbered once the batch is staged.
+    /// The batch's events, in order. Staging assigns their sequence numbers.
     pub events: Vec<Event>,
-    /// True if others are told what happens.
+    /// Whether to write notifications to the outbox.
     notifies: bool,
-    /// Where the view stood before.
+    /// The state of the view before the batch.
     start: Savepoint,
-    /// The store's time: by which it was decided, then that of its commit.
+    /// The store's time: first the time of the decision, later that of the commit.
     pub now: Time,
 }
 
 impl DecidedBatch {
-    /// Makes what is to be stored. On `Err`, the view is as before the batch. Apart from deciding,
-    /// so that a lane does each for many batches in a row: the code of both does not fit into a
-    /// processor's first cache.
+    /// Builds the commit. On `Err`, the view is rolled back to before the batch. Staging is
+    /// separate from deciding so that a lane can run each for many batches in a row: the code of
+    /// both does not fit into the CPU's L1 cache.
     pub fn stage(&mut self, view: &mut View, id: CommitId) -> Result<(), DecideError> {
         let keys = (&self.relied_keys[..], &self.returned_keys[..]);
         match stage(view, &mut self.events, keys, id, self.notifies) {
@@ -188,8 +184,8 @@ impl DecidedBatch {
         }
     }
 
-    /// Says what of the staged commit is more than a store takes, which is `most` of each kind, if
-    /// anything is. The view is then as before the batch.
+    /// Checks the staged commit against the store's limit of `most` guards, records, events and
+    /// index changes each. If one is exceeded, rolls the view back and returns the reason.
     pub fn excess_reason(&self, view: &mut View, most: usize) -> Option<String> {
         let commit = &self.staged.as_ref()?.commit;
         let parts = [
@@ -209,9 +205,9 @@ fn revert(view: &mut View, start: Savepoint) {
     view.follow_ups.clear();
 }
 
-/// Decides a batch, and what an earlier commit had no room for. On `Err`, the view is as before:
-/// records must be loaded, or what followed was refused. A command's own refusal is an answer; the
-/// refusal of what followed means that the view broke.
+/// Decides a batch of commands and the follow-ups that an earlier commit deferred. A rejected
+/// command is reported in the results. `Err` means that records must be loaded, or that a follow-up
+/// was rejected, which indicates an inconsistent view. The view is then rolled back.
 pub fn decide_batch(
     view: &mut View,
     batch: &[BatchCommand<'_>],
@@ -289,7 +285,7 @@ fn decide_commands(
     }
     view.follow_ups.extend(left.iter().cloned());
     let left = follow_up(view, context, &mut events).map_err(|halt| with_releases(view, halt))?;
-    // Whose result came too late has nothing to stay with.
+    // A worker whose result came too late gets no chained claim.
     let ended = ended.iter().zip(batch).enumerate().filter(|(_, (ended, _))| **ended);
     let stays = ended.filter_map(|(place, (_, asked))| Some((place, asked.chained_claim?)));
     let stayed = claim_chained_steps(view, stays, context, &mut events)?;
@@ -334,8 +330,8 @@ fn with_limits(
     Ok(error)
 }
 
-/// Evaluates anew what a follow-up was told from outside: its sender evaluated it on records
-/// that may have moved on since, to a new round for instance.
+/// Re-evaluates the expression results that a command carries. Its sender evaluated them on records
+/// that may have changed since, for example because a new round began.
 fn reevaluate(
     view: &View,
     command: &Command,
@@ -375,7 +371,7 @@ fn add_input_readers(
     Ok(())
 }
 
-/// Decides one command and carries out what happens.
+/// Decides one command and applies its events.
 fn apply_command(
     view: &mut View,
     command: &Command,
@@ -404,7 +400,7 @@ fn apply_command(
     Ok(())
 }
 
-/// Carries out what the batch has made necessary, as far as one commit has room.
+/// Runs the pending follow-ups that fit into this commit, and returns the rest.
 fn follow_up(
     view: &mut View,
     context: &BatchContext<'_>,
@@ -417,7 +413,7 @@ fn follow_up(
         view.follow_ups.push_front(FollowUp::Rewind);
     }
     while let Some(todo) = view.follow_ups.pop_front() {
-        // All waits for a rewind that is under way, which goes on once in a commit.
+        // A rewind in progress blocks all other follow-ups, and advances once per commit.
         let fits = match is_rewinding(view) {
             true => todo == FollowUp::Rewind && view.changes_len() == 0,
             false => context.has_room(view),
@@ -440,7 +436,7 @@ fn follow_up(
     Ok(left)
 }
 
-/// True while a rewind lets more steps run again than one commit takes.
+/// True while a rewind that spans several commits is in progress.
 fn is_rewinding(view: &View) -> bool {
     view.knows(&Key::Header) && view.header().is_ok_and(|header| header.rewinding > 0)
 }
@@ -449,8 +445,8 @@ fn ends_attempt(event: &Event) -> bool {
     matches!(event.change, Change::StepSucceeded { .. } | Change::AttemptFailed { .. })
 }
 
-/// Claims steps that the batch has released for workers who stay; a step that may not start, or
-/// that no worker stays for, wakes as usual.
+/// Claims steps that the batch released for workers that requested a chained claim. A step that is
+/// not claimed here gets a wake message as usual.
 fn claim_chained_steps<'s>(
     view: &mut View,
     stays: impl Iterator<Item = (usize, &'s ChainedClaim)>,
@@ -517,8 +513,8 @@ fn claim_calls(
     Ok(())
 }
 
-/// Gives the command that a follow-up means, with what it must be told from outside.
-/// `AdvanceEnding` is told that nothing is claimed: so it is right only in the `finally` phase.
+/// Returns the command for a follow-up, with its expressions evaluated. `AdvanceEnding` assumes
+/// that no step is claimed, so it is valid only in the `finally` phase.
 pub fn command_for(
     view: &View,
     todo: &FollowUp,

@@ -8,23 +8,24 @@ use std::fmt;
 
 use crate::ids::{Partition, TaskId};
 
-/// Stamps a commit and every record it writes; random, so a version never comes back.
+/// Identifies a commit, and is the version of every record that it writes. IDs are random, so a
+/// version is never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CommitId(pub u64);
 
 impl CommitId {
-    /// Characters of the text form.
+    /// The length of the string form.
     pub const CHARS: usize = 16;
 
-    /// Gives the text form: 16 lower-case hex digits.
+    /// Returns the string form: 16 lowercase hex digits.
     pub fn text(self) -> [u8; Self::CHARS] {
         let mut text = [0; Self::CHARS];
         hex::encode_to_slice(self.0.to_be_bytes(), &mut text).expect("two digits per byte");
         text
     }
 
-    /// Reads the text form from the start of a stored record or event. Only what [`Self::text`]
-    /// writes counts: a store compares the text, so no guard would hold over another spelling.
+    /// Parses the ID at the start of a stored record or event. Only the form that [`Self::text`]
+    /// writes is accepted: stores compare strings, so a guard would never match another spelling.
     pub fn parse_prefix(bytes: &[u8]) -> Option<(Self, &[u8])> {
         let (head, rest) = bytes.split_at_checked(Self::CHARS)?;
         if !head.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')) {
@@ -41,14 +42,14 @@ impl fmt::Display for CommitId {
     }
 }
 
-/// Whose records, events and index entries are meant.
+/// The owner of a set of records, events and index entries.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Scope {
     /// One task: its records and events live in its partition.
     Task(TaskId),
-    /// What belongs to one partition as a whole: locks of its duties.
+    /// Partition-wide records, such as limits and singleton keys.
     Partition(Partition),
-    /// What belongs to the installation: format, tokens, announced handlers, workers.
+    /// Installation-wide records: format, tokens, announced handlers and workers.
     Installation,
 }
 
@@ -62,7 +63,7 @@ pub enum IndexScope {
 }
 
 impl Scope {
-    /// Gives where the scope's records and index entries live.
+    /// Returns where the scope's records and index entries are stored.
     pub fn index_scope(&self) -> IndexScope {
         match self {
             Self::Task(task) => IndexScope::Partition(task.partition()),
@@ -81,67 +82,64 @@ pub struct StoredRecord {
     pub bytes: Vec<u8>,
 }
 
-/// Demands that a record still has the version that was read.
+/// A precondition of a commit: a record must still have the version that was read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Guard {
-    /// Whose record it is, if it is not of the commit's scope: a task of the same partition.
+    /// Set if the record belongs to another task, which must be in the same partition.
     pub task: Option<TaskId>,
     /// The record's field name within the scope.
     pub field: String,
-    /// The version that was read; `None` demands that the record is absent.
+    /// The version that was read; `None` requires the record to be absent.
     pub version: Option<CommitId>,
     /// With `task`: the record's new content, written atomically with the commit.
     pub replacement: Option<Vec<u8>>,
 }
 
 impl Guard {
-    /// Makes a guard.
     pub fn new(field: impl Into<String>, version: Option<CommitId>) -> Self {
         Self { task: None, field: field.into(), version, replacement: None }
     }
 }
 
-/// Adds or removes one entry of an index; adding twice and removing what is absent are fine.
+/// Adds or removes one index entry. Both operations are idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct IndexChange {
     /// The index's name within the scope's [`IndexScope`].
     pub index: String,
-    /// The entry: a text whose byte order is the index's order.
+    /// The entry. An index sorts its members in byte order.
     pub member: String,
     /// True adds, false removes.
     pub add: bool,
 }
 
 impl IndexChange {
-    /// Makes the change that adds an entry.
+    /// Creates a change that adds an entry.
     pub fn add((index, member): (impl Into<String>, impl Into<String>)) -> Self {
         Self { index: index.into(), member: member.into(), add: true }
     }
 
-    /// Makes the change that removes an entry.
+    /// Creates a change that removes an entry.
     pub fn remove((index, member): (impl Into<String>, impl Into<String>)) -> Self {
         Self { index: index.into(), member: member.into(), add: false }
     }
 }
 
-/// One atomic write to one scope and the indexes of its home.
+/// An atomic write to one scope and the indexes of its [`IndexScope`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Commit {
-    /// The version of all that is written.
+    /// Becomes the version of every record written.
     pub id: CommitId,
-    /// Whose records are written.
     pub scope: Scope,
-    /// All must hold, else nothing is written.
+    /// If any guard fails, nothing is written.
     pub guards: Vec<Guard>,
     /// Records to write (`Some`) or to remove (`None`), by field name.
     pub writes: Vec<(String, Option<Vec<u8>>)>,
     /// The number of the first event of `events`; events are numbered from 0.
     pub first_event: u64,
-    /// Events to append, in order, each starting with the commit's id in text form.
+    /// Events to append, in order. Each starts with the commit ID in string form.
     pub events: Vec<Vec<u8>>,
-    /// Index changes.
     pub indexes: Vec<IndexChange>,
-    /// Fields whose records come back with the answer, whether applied or refused.
+    /// Fields whose records are returned in the result, whether or not the commit is applied.
     pub returns: Vec<String>,
     /// True if a store that has reached its memory limit should still accept it, because it helps
     /// to end or delete a task.
@@ -149,7 +147,7 @@ pub struct Commit {
 }
 
 impl Commit {
-    /// Makes a commit that demands and writes nothing yet.
+    /// Creates a commit without guards or writes.
     pub fn new(id: CommitId, scope: Scope) -> Self {
         Self {
             id,
@@ -164,15 +162,15 @@ impl Commit {
         }
     }
 
-    /// Demands that a record still has the version that was read; `None`: that it is absent.
+    /// Requires a record to still have the version that was read, or to be absent if `None`.
     #[must_use]
     pub fn guard(mut self, field: impl Into<String>, version: Option<CommitId>) -> Self {
         self.guards.push(Guard::new(field, version));
         self
     }
 
-    /// Writes a record. By the first one a store knows a commit without events again, so that is
-    /// the one which other commits are least likely to write.
+    /// Writes a record. A store recognises a resent commit without events by its first record, so
+    /// write first the one that other commits are least likely to overwrite.
     #[must_use]
     pub fn put(mut self, field: impl Into<String>, bytes: impl Into<Vec<u8>>) -> Self {
         self.writes.push((field.into(), Some(bytes.into())));
@@ -201,11 +199,11 @@ impl Commit {
     }
 }
 
-/// The scope-less part of an answer: what the store said to one commit.
+/// The store's response to a commit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommitResult {
-    /// True if the commit is stored, by this call or by an earlier one with the same id.
+    /// True if the commit is stored, by this call or by an earlier one with the same ID.
     pub applied: bool,
-    /// The records of `returns`, in their order, after the commit (or as they are, if refused).
+    /// The records requested in `returns`, in order: after the commit, or unchanged on a conflict.
     pub records: Vec<Option<StoredRecord>>,
 }

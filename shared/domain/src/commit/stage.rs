@@ -20,60 +20,57 @@ use crate::state::record::{
 };
 use crate::state::view::View;
 
-/// A step that became ready: its worker's queue is to be woken.
+/// A message that tells a queue's workers that a step is ready.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wake {
-    /// Where.
     pub queue: Queue,
-    /// The task.
     pub task: TaskId,
-    /// The step.
     pub step: StepId,
-    /// The epoch at that time.
+    /// The task's epoch at the time of the commit.
     pub epoch: u32,
     /// The attempt that may start.
     pub attempt: u32,
 }
 
-/// A word to all workers: attempts that one of them may be running are to end. Whoever hears it
-/// looks at the store, which decides.
+/// A broadcast hint that running attempts must end. Receivers check the store, which is
+/// authoritative.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CancelNotice {
-    /// The task.
     pub task: TaskId,
-    /// The epoch at that time.
+    /// The task's epoch at the time of the commit.
     pub epoch: u32,
-    /// Which attempt was taken from its worker; `None`: the task is ending, and all are to end.
+    /// The attempt whose claim was revoked; `None` if the task is ending and all attempts must end.
     pub attempt: Option<(StepId, u32)>,
 }
 
 /// A batch, ready to be stored.
 #[derive(Clone, Debug, PartialEq)]
 pub struct StagedCommit {
-    /// What the store is asked to do.
     pub commit: Commit,
-    /// Whom to wake once it is stored.
+    /// Wake messages to publish once it is stored.
     pub wakes: Vec<Wake>,
-    /// Whom to tell then that attempts are to end.
+    /// Cancel notices to broadcast once it is stored.
     pub cancel_notices: Vec<CancelNotice>,
-    /// What it promises to send, by the message's id within the task.
+    /// The outbox messages that it writes, with their IDs within the task.
     pub outgoing: Vec<(String, Outgoing)>,
     /// The concurrency slots to free once it is stored, because their claims have ended.
     pub freed_slots: Vec<(LimitId, Ticket)>,
 }
 
 impl StagedCommit {
-    /// Takes the commit out; what stays has its id and nothing to write.
+    /// Takes the commit, leaving an empty one with the same ID.
     pub fn take_commit(&mut self) -> Commit {
         let (id, scope) = (self.commit.id, self.commit.scope.clone());
         std::mem::replace(&mut self.commit, Commit::new(id, scope))
     }
 }
 
-/// Stages the changes of a view. `events` are those that brought them about, in order, and get
-/// their numbers in the log; `relied` names what their commands rely on besides
-/// ([`guarded_keys`](crate::rules::guarded_keys)); `returns` names records that the next command
-/// will want. `notifies` is true if others are told what happens. Gives `None` if nothing changed.
+/// Builds a commit from the changes in a view. Returns `None` if nothing changed.
+///
+/// `events` are the events that caused the changes, in order; they receive their sequence numbers
+/// here. `relied` lists further records that their commands depend on
+/// ([`guarded_keys`](crate::rules::guarded_keys)), and `returns` the records to prefetch for the
+/// next command. If `notifies` is true, notifications are written to the outbox.
 pub fn stage(
     view: &mut View,
     events: &mut [Event],
@@ -122,12 +119,13 @@ fn freed_slots(task: &TaskId, changes: &[RecordChange<'_>]) -> Vec<(LimitId, Tic
     freed.collect()
 }
 
-/// A record that a batch has changed: its key, what stood there before, what stands there now.
+/// A changed record: its key, its old value and its new value.
 type RecordChange<'v> = (&'v Key, Option<&'v Record>, Option<&'v Record>);
 
-/// A logged commit guards the header alone. What is not logged guards the records it relied
-/// on. Taking a claim away guards the claim, which its worker may be renewing; so does taking
-/// away a step that nobody had claimed, which a worker may be claiming.
+/// Returns a commit's guards. For logged changes, the header covers all records that change only
+/// with it. Unlogged changes guard the records that they relied on. Revoking a claim guards the
+/// claim, which its worker may be renewing. So does withdrawing an unclaimed step, which a worker
+/// may be claiming.
 fn guards(view: &View, events: &[Event], relied: &[Key], logged: bool) -> Vec<Guard> {
     let mut keys = relied.to_vec();
     if logged {
@@ -136,7 +134,7 @@ fn guards(view: &View, events: &[Event], relied: &[Key], logged: bool) -> Vec<Gu
     for event in events {
         add_guarded_keys(view, &event.change, &mut keys);
     }
-    // Attempts that start rely on it, and change it without the header.
+    // Claims depend on the lease, and change it without writing the header.
     let starts = |event: &Event| matches!(event.change, Change::StepClaimed { .. });
     let relies = events.iter().any(starts) && matches!(view.lease(), Ok(Some(_)));
     if relies || view.has_changed(&Key::Lease) {
@@ -161,8 +159,9 @@ fn replacement(view: &View, key: &Key) -> Option<Vec<u8>> {
     now.filter(|_| before != now).map(Record::encode)
 }
 
-/// Names what the commit of a change guards besides the header. Of a submission, what was written
-/// ahead must still be its body's; of a renewal the gate, so that the answer tells of a stop.
+/// Adds the keys that a change guards besides the header. A submission guards the prewrite marker,
+/// so that the prewritten records still belong to its body. A renewal guards the gate, so that its
+/// response reports a stop.
 fn add_guarded_keys(view: &View, change: &Change, keys: &mut Vec<Key>) {
     match change {
         Change::StepClaimed { step, .. } => keys.extend(claim_guards(view, step)),
@@ -263,7 +262,7 @@ fn known_claims<'v>(view: &'v View, steps: &'v [(StepId, u32)]) -> impl Iterator
     steps.iter().filter_map(|(step, _)| known_claim(view, step))
 }
 
-/// Names the gates above that a step heeds: none if it undoes or cleans up.
+/// Returns the ancestor gates that apply to a step. None apply to undo and `finally` steps.
 fn gates_above_step(view: &View, step: &StepId) -> impl Iterator<Item = Key> {
     let definition = view.definition(step);
     let is_main = definition.is_ok_and(|found| found.step_group() == StepGroup::Main);
@@ -271,13 +270,14 @@ fn gates_above_step(view: &View, step: &StepId) -> impl Iterator<Item = Key> {
     gates_above(view).filter(move |_| heeds)
 }
 
-/// Names the gates above a task: what starts or is sent must not slip past a stop of one of them.
+/// Returns the gates of a task's ancestors. Guarding them keeps claims and effects from racing with
+/// an ancestor's stop.
 fn gates_above(view: &View) -> impl Iterator<Item = Key> {
     let parent = view.meta().ok().and_then(|meta| meta.parent.as_ref());
     parent.into_iter().flat_map(|parent| parent.ancestors.iter().cloned().map(Key::AncestorGate))
 }
 
-/// Advances the log's envelope over the events that are logged, numbers and encodes them.
+/// Numbers and encodes the logged events, and updates the header's next event number and hash.
 fn append(
     view: &mut View,
     events: &mut [Event],
@@ -317,7 +317,7 @@ fn index_changes(view: &View, changes: &[RecordChange<'_>]) -> Vec<IndexChange> 
         let stood = before.filter(|_| !(is_reopened && matches!(key, Key::Step(_))));
         let old = stood.map(|record| entries(task, key, record)).unwrap_or_default();
         let gone = match (key, before) {
-            // They went when it was claimed.
+            // The claim already removed these entries.
             (Key::Step(step), Some(Record::Step(before))) if had_claim(view, changes, step) => {
                 startable_entries(task, step, before)
             }
@@ -336,13 +336,13 @@ fn index_changes(view: &View, changes: &[RecordChange<'_>]) -> Vec<IndexChange> 
         for entry in startable_entries(task, step, &state) {
             match (before, now) {
                 (None, Some(_)) => match added.iter().position(|other| *other == entry) {
-                    // Ready and claimed in one commit: it has never stood there.
+                    // Ready and claimed in the same commit, so the entry was never stored.
                     Some(place) => drop(added.swap_remove(place)),
                     None => removed.push(entry),
                 },
                 (Some(_), Some(_)) => added.retain(|other| *other != entry),
-                // Ready again in the very millisecond: the step's own difference has no entry
-                // then.
+                // Ready again within the same millisecond, so the diff of the step record adds no
+                // entry.
                 (Some(_), None) if may_start(view, step) => {
                     added.push(entry);
                 }
@@ -359,7 +359,7 @@ fn index_changes(view: &View, changes: &[RecordChange<'_>]) -> Vec<IndexChange> 
     removed.into_iter().map(change(false)).chain(added.into_iter().map(change(true))).collect()
 }
 
-/// True if the task had ended and goes on: the entries of its steps were cleared then.
+/// True if the batch reopens an ended task, whose step entries were cleared when it ended.
 fn is_reopened(changes: &[RecordChange<'_>]) -> bool {
     changes.iter().any(|(_, before, now)| match (before, now) {
         (Some(Record::Header(before)), Some(Record::Header(now))) => {
@@ -369,8 +369,8 @@ fn is_reopened(changes: &[RecordChange<'_>]) -> bool {
     })
 }
 
-/// True if a rewind was under way. The task may have ended before it, so that entries of steps may
-/// be gone.
+/// True if a rewind was in progress before the batch. The task may have ended before the rewind, so
+/// its step entries may be missing.
 fn goes_on_rewinding(changes: &[RecordChange<'_>]) -> bool {
     changes.iter().any(|(_, before, _)| match before {
         Some(Record::Header(before)) => before.rewinding > 0,
@@ -378,7 +378,7 @@ fn goes_on_rewinding(changes: &[RecordChange<'_>]) -> bool {
     })
 }
 
-/// True if a worker is known to have had a step before the batch.
+/// True if the view shows that the step was claimed before the batch.
 fn had_claim(view: &View, changes: &[RecordChange<'_>], step: &StepId) -> bool {
     let claim = Key::Claim(step.clone());
     match changes.binary_search_by(|(key, ..)| (*key).cmp(&claim)) {
@@ -387,15 +387,15 @@ fn had_claim(view: &View, changes: &[RecordChange<'_>], step: &StepId) -> bool {
     }
 }
 
-/// True if a worker is known to have a step, before the batch as after it.
+/// True if the view shows that the step is claimed both before and after the batch.
 fn is_still_claimed(view: &View, changes: &[RecordChange<'_>], step: &StepId) -> bool {
     let claim = Key::Claim(step.clone());
     changes.binary_search_by(|(key, ..)| (*key).cmp(&claim)).is_err()
         && view.claim(step).is_ok_and(|claim| claim.is_some())
 }
 
-/// False once nothing of the plan starts any more. What a rewind had begun to undo may go on after
-/// a stop.
+/// Returns false once the task's phase no longer lets the step start. An undo that a rewind began
+/// may continue after a stop.
 fn may_start(view: &View, step: &StepId) -> bool {
     view.header().is_ok_and(|header| match header.phase {
         Phase::Main | Phase::Undoing { .. } | Phase::Finally { .. } => true,
@@ -404,7 +404,7 @@ fn may_start(view: &View, step: &StepId) -> bool {
     })
 }
 
-/// Promises to tell others what has happened.
+/// Adds the notifications for the events to the outbox.
 fn promise_notifications(view: &mut View, events: &[Event]) -> Result<(), DecideError> {
     for notification in notifications(view, events)? {
         let message = json!({ "notification": notification });
@@ -414,7 +414,7 @@ fn promise_notifications(view: &mut View, events: &[Event]) -> Result<(), Decide
     Ok(())
 }
 
-/// Gives the messages that the batch promises to send.
+/// Returns the outbox messages that the batch writes.
 fn outgoing(changes: &[RecordChange<'_>]) -> Vec<(String, Outgoing)> {
     let promised = changes.iter().filter_map(|(key, _, now)| match (key, now) {
         (Key::Outgoing(id), Some(Record::Outgoing(outgoing))) => {
@@ -425,8 +425,8 @@ fn outgoing(changes: &[RecordChange<'_>]) -> Vec<(String, Outgoing)> {
     promised.collect()
 }
 
-/// Names the attempts that the batch ends without their workers' doing. Those of a task are
-/// recalled together, once its gate says so; a task that has never started has none.
+/// Returns notices for attempts that the batch ends without their workers' knowledge. When the gate
+/// starts to cancel attempts, one notice covers the whole task, unless it never started.
 fn cancel_notices(
     view: &View,
     changes: &[RecordChange<'_>],
@@ -464,7 +464,7 @@ fn epoch(view: &View) -> Result<u32, DecideError> {
     }
 }
 
-/// Names the steps that have waited for what attempts had reserved, and may try again.
+/// Returns wake messages for steps that were waiting for reserved budget and may try again.
 fn waited(task: &TaskId, changes: &[RecordChange<'_>]) -> Vec<Wake> {
     let mut wakes = Vec::new();
     for change in changes {
@@ -482,7 +482,7 @@ fn waited(task: &TaskId, changes: &[RecordChange<'_>]) -> Vec<Wake> {
     wakes
 }
 
-/// Names the steps that became ready for an attempt that could not start before.
+/// Returns wake messages for steps that became ready for a new attempt or turn.
 fn wakes(view: &View, changes: &[RecordChange<'_>]) -> Result<Vec<Wake>, DecideError> {
     let mut wakes = waited(view.task(), changes);
     for &(key, before, now) in changes {

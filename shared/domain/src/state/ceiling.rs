@@ -14,17 +14,17 @@ use crate::plan::{EffectClass, Fault, Plan, StepPlan, UndoPlan, Uses, nested_pla
 use crate::state::lease::Lease;
 use crate::time::Span;
 
-/// Names in one list of a ceiling: each is looked at for each step of a plan.
+/// The maximum number of names in one list of a ceiling. Each is checked for every step of a plan.
 pub const NAMES_MAX: usize = 1_000;
 
-/// What one principal may not go beyond.
+/// The upper bound on what a principal may do.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Ceiling {
     /// Handlers that steps may use, and that a worker may have; `timer` is always allowed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub handlers: Option<BTreeSet<HandlerName>>,
-    /// Queues that steps may name, and that a worker may take from.
+    /// Queues that steps may use, and that a worker may consume.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub queues: Option<BTreeSet<Queue>>,
     /// Classes of effects that steps may have.
@@ -36,22 +36,22 @@ pub struct Ceiling {
     /// What leases may allow.
     #[serde(skip_serializing_if = "CeilingLease::is_unlimited")]
     pub lease: CeilingLease,
-    /// Whom a plan may name as owner besides the principal and its groups, and whom a task may
-    /// be handed over to.
+    /// Principals that a plan may name as owner, besides the caller and its groups. Also the
+    /// allowed recipients of a hand-over.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub owners: Option<BTreeSet<PrincipalPattern>>,
-    /// Whom a plan may name as approvers.
+    /// Principals that a plan may name as approvers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub approvers: Option<BTreeSet<PrincipalPattern>>,
-    /// Whom a plan may name as operators.
+    /// Principals that a plan may name as operators.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub operators: Option<BTreeSet<PrincipalPattern>>,
-    /// Whom a plan may name as viewers.
+    /// Principals that a plan may name as viewers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub viewers: Option<BTreeSet<PrincipalPattern>>,
 }
 
-/// Limits of steps and tasks; what is not there is left open.
+/// Limits on steps and tasks. An absent limit is unrestricted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct CeilingLimits {
@@ -66,7 +66,7 @@ pub struct CeilingLimits {
     pub retention: Option<Span>,
 }
 
-/// The most that a lease may allow; what is not there is left open.
+/// The upper bounds of a lease. An absent bound is unrestricted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct CeilingLease {
@@ -78,7 +78,7 @@ pub struct CeilingLease {
     pub limits: BTreeMap<Meter, CeilingAmount>,
 }
 
-/// An amount as people write it.
+/// An amount in millionths, serialised as a decimal such as `0.5`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "serde_json::Value", into = "serde_json::Value")]
 pub struct CeilingAmount(pub u64);
@@ -104,10 +104,10 @@ impl CeilingLease {
 }
 
 impl Ceiling {
-    /// What a user of the broker publishes within to whom nothing was granted, unless the
-    /// installation says otherwise. Its plans reach any queue, since that is what publishing is
-    /// for, do nothing outside that may not be done twice, bind a worker for a day at most, and
-    /// name nobody else.
+    /// Returns the default ceiling for broker users without a grant; the installation can override
+    /// it. Their plans may use any queue, since that is the purpose of publishing. They may have
+    /// only idempotent side effects, occupy a worker for at most a day, and name no other
+    /// principals.
     pub fn for_ungranted_users() -> Self {
         Self {
             handlers: None,
@@ -133,7 +133,7 @@ impl CeilingLimits {
     }
 }
 
-/// Writes spans as people do.
+/// Serialises durations in human-readable form, such as `1h30m`.
 mod span_text {
     use serde::{Deserialize, Deserializer, Serializer};
 
@@ -159,20 +159,18 @@ mod span_text {
     }
 }
 
-/// Whom a plan may name: one principal, all of a kind (`user:*`), or anyone (`*`).
+/// Matches one principal, all principals of a kind (`user:*`), or anyone (`*`).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum PrincipalPattern {
-    /// Anyone.
     Any,
-    /// Everyone of a kind; with its colon.
+    /// All principals of a kind. The string includes the colon.
     Kind(String),
-    /// One.
     One(Principal),
 }
 
 impl PrincipalPattern {
-    /// Reads `*`, `KIND:*` or a principal.
+    /// Parses `*`, `KIND:*` or a principal.
     pub fn new(text: impl Into<String>) -> Result<Self, NameError> {
         let text = text.into();
         if text == "*" {
@@ -186,7 +184,6 @@ impl PrincipalPattern {
         }
     }
 
-    /// True if it names the principal.
     pub fn matches(&self, principal: &Principal) -> bool {
         match self {
             Self::Any => true,
@@ -220,23 +217,23 @@ impl From<PrincipalPattern> for String {
 }
 
 impl Ceiling {
-    /// True if it leaves everything open.
+    /// True if it restricts nothing.
     pub fn is_unlimited(&self) -> bool {
         *self == Self::default()
     }
 
-    /// Says where a plan goes beyond it, all at once. Whom it may name as owner depends on who
-    /// submits it: [`crate::rules::permissions::Identity::plan_violations`].
+    /// Returns all violations in a plan, except for its owner. The allowed owners depend on the
+    /// submitter: see [`crate::rules::permissions::Identity::plan_violations`].
     pub fn plan_violations(&self, plan: &Plan) -> Vec<Fault> {
         let plans = plan.with_nested().into_iter();
         let mut faults: Vec<Fault> =
             plans.flat_map(|(at, plan)| self.own_violations(plan, &at)).collect();
-        // The tasks that its steps run have what is left of it.
+        // Child tasks are bounded by this lease, so theirs need no check.
         faults.extend(self.lease_violations(&plan.lease));
         faults
     }
 
-    /// Says where a lease allows more.
+    /// Returns the terms of a lease that exceed the ceiling.
     pub fn lease_violations(&self, lease: &Lease) -> Vec<Fault> {
         let mut faults = Vec::new();
         if let Some(most) = self.lease.span.filter(|most| lease.span.is_none_or(|own| own > *most))
@@ -284,7 +281,7 @@ impl Ceiling {
         faults.first().map(|fault| format!("{}: {}", fault.pointer, fault.message))
     }
 
-    /// Says where a plan goes beyond it, but for the plans that its steps run.
+    /// Returns the violations in a plan, excluding its child plans.
     fn own_violations(&self, plan: &Plan, base: &str) -> Vec<Fault> {
         let mut faults = Vec::new();
         for (part, named, allowed) in [
@@ -311,7 +308,7 @@ impl Ceiling {
         faults
     }
 
-    /// Says what of itself is not acceptable.
+    /// Validates the ceiling itself.
     pub fn faults(&self) -> Vec<Fault> {
         let length = |list: Option<usize>| list.unwrap_or(0);
         let lists = [
@@ -337,7 +334,7 @@ impl Ceiling {
         faults
     }
 
-    /// Says where steps go beyond it, with the plans that they run; `base` is where they stand.
+    /// Returns the violations in steps and their child plans. `base` is the steps' JSON Pointer.
     pub fn step_violations(&self, steps: &[StepPlan], base: &str) -> Vec<Fault> {
         let mut faults = self.of_steps(steps, base);
         let plans = nested_plans(steps, base).into_iter();
@@ -399,7 +396,7 @@ impl Ceiling {
         faults
     }
 
-    /// Whom a step asks are approvers, as those that the plan names.
+    /// Checks the principals in a step's approval or input request against the allowed approvers.
     fn of_ask(&self, step: &StepPlan, at: &str) -> Vec<Fault> {
         let (Some(ask), Some(allowed)) = (step.ask(), &self.approvers) else { return Vec::new() };
         let place = if step.approval.is_some() { "approval" } else { "with" };
@@ -446,7 +443,7 @@ fn disallowed<T: Ord + fmt::Display>(
     Some(fault(place, format!("you may not use {what} `{found}`; {}", list(allowed))))
 }
 
-/// Names what is allowed, as far as a sentence holds it.
+/// Formats the allowed values for an error message, truncating a long list.
 fn list<T: fmt::Display>(allowed: &BTreeSet<T>) -> String {
     const SHOWN: usize = 10;
     if allowed.is_empty() {

@@ -43,7 +43,7 @@ pub use tree::TreeChange;
 pub use crate::state::outcome::ArtifactSummary;
 pub use codec::{StoredEvent, decode_event, encode_event, verify_event};
 
-/// A pattern for the events that record what became of an effect.
+/// A pattern for the events that record the outcome of an effect.
 macro_rules! effect_outcome {
     () => {
         Change::EffectUncertain { .. }
@@ -73,7 +73,7 @@ macro_rules! children_change {
 pub(crate) use children_change;
 
 impl Change {
-    /// True if the change goes into the log and so moves the header.
+    /// True if the change is appended to the log, and therefore writes the header.
     pub fn is_logged(&self) -> bool {
         !matches!(
             self,
@@ -81,7 +81,7 @@ impl Change {
         )
     }
 
-    /// Gives the event's type, as the log and the API name it.
+    /// Returns the event type as it appears in the log and the API.
     pub fn type_name(&self) -> String {
         let value = serde_json::to_value(self).expect("events are plain data");
         value["type"].as_str().unwrap_or_default().to_owned()
@@ -91,14 +91,14 @@ impl Change {
 /// One entry of a task's log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Event {
-    /// Its number; the first is 0. It is not stored with it: its place in the log is its number.
+    /// The sequence number, from 0. It is not serialised, because it equals the position in the
+    /// log.
     #[serde(skip)]
     pub sequence: u64,
-    /// When, by the store's clock; never before the event before it.
+    /// The time by the store's clock. It is never earlier than the previous event's.
     pub at: Time,
     /// Who caused it.
     pub actor: Principal,
-    /// What happened.
     #[serde(flatten)]
     pub change: Change,
 }

@@ -1,7 +1,7 @@
 //! Applies a change to a task's records. No other code modifies them.
 //!
-//! Live execution, recovery and `verify` all use it. Like a decision, it returns `Need` when a
-//! required record is not loaded.
+//! Live execution, recovery and `verify` all use it. Like `decide`, it returns
+//! [`DecideError::MissingRecords`] when a required record is not loaded.
 
 mod added;
 mod amend;
@@ -38,7 +38,7 @@ use crate::state::record::{
 use crate::state::view::{FollowUp, View};
 use crate::time::Time;
 
-/// Carries out one event on the view.
+/// Applies one event to the view.
 pub fn evolve(view: &mut View, event: &Event) -> Result<(), DecideError> {
     apply_change(view, event, event.at)?;
     if event.change.is_logged() {
@@ -53,7 +53,7 @@ pub fn evolve(view: &mut View, event: &Event) -> Result<(), DecideError> {
     Ok(())
 }
 
-/// Names what the header now calls for.
+/// Queues the follow-up that the header requires, if any.
 fn add_header_follow_up(view: &mut View) -> Result<(), DecideError> {
     let todo = header_follow_up(view.header()?);
     if let Some(todo) = todo
@@ -64,7 +64,7 @@ fn add_header_follow_up(view: &mut View) -> Result<(), DecideError> {
     Ok(())
 }
 
-/// Says what a header alone calls for; also what the `work` index entry of a header means.
+/// Returns the follow-up that a header requires. The header's `work` index entry refers to it.
 pub fn header_follow_up(header: &Header) -> Option<FollowUp> {
     match header.phase {
         Phase::Main if header.rewinding > 0 => Some(FollowUp::Rewind),
@@ -80,8 +80,8 @@ pub fn header_follow_up(header: &Header) -> Option<FollowUp> {
     }
 }
 
-/// Gives every event the function that carries it out. Neither this match nor those functions
-/// have a `_`: a new event does not compile until somebody has decided what it changes.
+/// Dispatches an event to its handler. The match has no wildcard arm, so a new event does not
+/// compile until its effect on the state is defined.
 fn apply_change(view: &mut View, event: &Event, at: Time) -> Result<(), DecideError> {
     match &event.change {
         Change::TaskSubmitted { steps, .. } => task_submitted(view, at, *steps),
@@ -185,7 +185,7 @@ fn task_submitted(view: &mut View, at: Time, steps: u32) -> Result<(), DecideErr
     owner::set_first_owner(view)?;
     lease::begin(view, at)?;
     if view.get(&Key::Prewrite)?.is_some() {
-        view.put(Key::Prewrite, None)?; // and with it the timer that would clean up
+        view.put(Key::Prewrite, None)?; // also removes the cleanup timer
     }
     if start_at.is_some() { Ok(()) } else { open_roots(view) }
 }
@@ -212,7 +212,7 @@ fn roots_opened(view: &mut View, chunk: u32) -> Result<(), DecideError> {
     view.edit_header(|header| header.roots_from = next)
 }
 
-/// Gives a step without open needs its state record, so that it gets released.
+/// Creates the state record of a step without open needs, and queues its release.
 pub(crate) fn open_step(view: &mut View, step: &StepId) -> Result<(), DecideError> {
     if view.get(&Key::Step(step.clone()))?.is_none() {
         view.put(Key::Step(step.clone()), Some(Record::Step(StepState::pending(0))))?;
@@ -221,13 +221,13 @@ pub(crate) fn open_step(view: &mut View, step: &StepId) -> Result<(), DecideErro
     Ok(())
 }
 
-/// Counts one less. A view may mix an old header with newer records; what is decided on it is
-/// refused by the header's guard, and must not panic before that.
+/// Decrements without underflow. A view may mix a stale header with newer records. The header's
+/// guard rejects the resulting commit, and nothing may panic before that.
 fn decrement(count: &mut u32) {
     *count = count.saturating_sub(1);
 }
 
-/// Gives the count of a header that a step of this status stands in.
+/// Returns an accessor for the header counter of steps with this status.
 fn status_counter(status: &StepStatus) -> Option<fn(&mut Header) -> &mut u32> {
     match status {
         StepStatus::Ready { .. } | StepStatus::Retrying { .. } => Some(|header| &mut header.active),
@@ -242,7 +242,7 @@ fn status_counter(status: &StepStatus) -> Option<fn(&mut Header) -> &mut u32> {
     }
 }
 
-/// Takes a step out of the count that its status stands in.
+/// Removes a step from the header counter of its current status.
 fn leave_status(view: &mut View, step: &StepId, at: Time) -> Result<(), DecideError> {
     signal::end_wait(view, step)?;
     flow::leave_queue(view, step)?;
@@ -257,13 +257,13 @@ fn leave_status(view: &mut View, step: &StepId, at: Time) -> Result<(), DecideEr
     }
 }
 
-/// Adds a wait for people that is over.
+/// Adds a finished wait to the total time spent waiting for people.
 fn count_wait(view: &mut View, since: Time, at: Time) -> Result<(), DecideError> {
     let waited = at.since(since).0;
     view.edit_header(|header| header.people_ms = header.people_ms.saturating_add(waited))
 }
 
-/// Sets a step's status and puts the step into the count that it stands in.
+/// Sets a step's status and increments the matching header counter.
 fn enter_status(view: &mut View, step: &StepId, status: StepStatus) -> Result<(), DecideError> {
     signal::begin_wait(view, step, &status)?;
     if let Some(place) = status_counter(&status) {
@@ -310,7 +310,7 @@ fn retry_scheduled(view: &mut View, at: Time, step: &StepId, due: Time) -> Resul
     enter_status(view, step, StepStatus::Retrying { at: due })
 }
 
-/// Settles a step and tells its dependents, unless steps it has added are still open.
+/// Settles a step and notifies its dependents, unless steps it has added are still open.
 fn settle(view: &mut View, step: &StepId, status: StepStatus) -> Result<(), DecideError> {
     let part = view.definition(step)?.step_group();
     let at = status.settled_at().unwrap_or(view.header()?.changed_at);
@@ -340,7 +340,8 @@ fn settle(view: &mut View, step: &StepId, status: StepStatus) -> Result<(), Deci
     Ok(())
 }
 
-/// Tells a settled step's dependents; gives the step that added it, if that may be next.
+/// Notifies a settled step's dependents. Returns the step that waits for it as an added step, if
+/// that one may now notify its own.
 fn notify_dependents(view: &mut View, step: &StepId) -> Result<Option<StepId>, DecideError> {
     let definition = view.definition(step)?;
     let (dependents, chunks) = (definition.dependents.clone(), definition.dependents_chunks);
@@ -386,9 +387,10 @@ fn dependents_notified(view: &mut View, step: &StepId, chunk: u32) -> Result<(),
     Ok(())
 }
 
-/// A dependent is told once by each step it needs, and once more in each redone round that
-/// both belong to (then their rounds are equal). `list` is the place of `dependents` among the
-/// step's lists of them: a round may begin before all lists were told for the first time.
+/// Notifies one list of dependents. A dependent is notified once by each step that it needs, and
+/// once more in each later round that both belong to (their rounds are then equal). `list` is the
+/// index of `dependents` among the step's lists: a round may begin before every list was notified
+/// for the first time.
 fn notify_each(
     view: &mut View,
     step: &StepId,
@@ -489,7 +491,7 @@ fn reopen(view: &mut View, step: &StepId, round: u32, remaining: u32) -> Result<
                 state.ask.take().and_then(|ask| ask.asked_at).map_or(0, |at| at.round);
         }
         if let Some(ask) = &mut state.ask {
-            ask.votes.clear(); // what the new round would run is another question
+            ask.votes.clear(); // the new round needs its own approval
             (ask.modified_by, ask.is_standing) = (None, false);
         }
     })?;
@@ -507,7 +509,7 @@ fn reopen(view: &mut View, step: &StepId, round: u32, remaining: u32) -> Result<
     Ok(())
 }
 
-/// Gives the time at which a passing event may be stamped: never before the last one's.
+/// Returns the timestamp for a new event, which is never earlier than the previous event's.
 pub fn event_time(header: Option<&Header>, now: Time) -> Time {
     header.map_or(now, |header| now.max(header.changed_at))
 }

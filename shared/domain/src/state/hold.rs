@@ -12,7 +12,6 @@ use crate::time::Time;
 /// A source of which a task has used an outdated version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StaleSource {
-    /// The source.
     pub name: String,
     /// The version that was read.
     pub used: String,
@@ -23,42 +22,41 @@ pub struct StaleSource {
     pub task: Option<TaskId>,
 }
 
-/// What a signal is matched by.
+/// The name and key that match a signal to a waiting step.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SignalName {
-    /// Its name.
     pub name: String,
-    /// What it is about, such as an order's number.
+    /// The correlation key, such as an order number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
 }
 
-/// Whether a hold ends by itself or needs a person.
+/// Whether a hold is an expected wait or needs an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HoldClass {
-    /// Ends by itself or by what it waits for.
+    /// An expected wait: for a timer, child tasks, a signal, a decision or input.
     Waiting,
-    /// Needs a person.
+    /// An operator must intervene.
     Blocked,
 }
 
-/// What a person may say to a hold.
+/// An action that resolves a hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Answer {
-    /// Go on: run the step again, or lift the task's hold.
+    /// Run the step again, or lift the task's hold.
     Retry,
-    /// Go on without: the step counts as skipped, the check as passed, what was not undone as
-    /// settled by hand.
+    /// Continue without it: skip the step, accept the failed check, or treat the effect that was
+    /// not undone as handled manually.
     Skip,
     /// The effect has happened; its receipt may come with the answer.
     Happened,
     /// The effect has not happened: send the stored request.
     NotHappened,
-    /// Take the receipt of what has happened for the changed request too.
+    /// Reuse the existing receipt for the changed request.
     Keep,
-    /// Send the changed request additionally, under a key of its own.
+    /// Also send the changed request, under a new key.
     SendAlso,
     /// Run exactly what was shown.
     Approve,
@@ -66,32 +64,31 @@ pub enum Answer {
     Modify,
     /// Do not run it.
     Reject,
-    /// Take this as the step's output.
+    /// Use the supplied value as the step's output.
     Respond,
-    /// Let it go on, with a lease that is wider by just that.
+    /// Widen the lease by exactly what is needed, and continue.
     Grant,
     /// Stop the task (`halt`).
     Stop,
 }
 
-/// What is known of a reason: the rules, the api, the command line and the docs' test read it here.
+/// The properties of a hold reason, shared by the rules, the API, the CLI and the docs test.
 #[derive(Clone, Copy, Debug)]
 pub struct HoldFacts {
-    /// The word used everywhere.
+    /// The name used in storage and in the API.
     pub word: &'static str,
-    /// Whether a person is needed.
     pub class: HoldClass,
-    /// What ends it without a person.
+    /// What ends the hold automatically, if anything.
     pub ended_by: Option<&'static str>,
     /// The answers that end it.
     pub answers: &'static [Answer],
-    /// True if the first answer is the one to give when nothing speaks for another.
+    /// True if the first answer is suggested by default.
     pub suggests_first: bool,
-    /// What answers do where that is not what they do to most holds.
+    /// Descriptions of the answers whose effect differs from the usual one.
     pub effects: &'static [(Answer, &'static str)],
 }
 
-/// A step that needs a person; each reason says how it differs.
+/// The defaults for a blocked step. Each reason overrides what differs.
 const BLOCKED_STEP: HoldFacts = HoldFacts {
     word: "",
     class: HoldClass::Blocked,
@@ -101,13 +98,13 @@ const BLOCKED_STEP: HoldFacts = HoldFacts {
     effects: &[],
 };
 
-/// What may be said to a step that has failed for good.
+/// The answers for a step that has failed permanently.
 const FAILED_STEP: &[Answer] = &[Answer::Retry, Answer::Skip, Answer::Respond, Answer::Stop];
 
-/// Makes the enum of the reasons, their list and the look-up of what is known of each.
+/// Defines `HoldReason`, its `ALL` list and its `facts` lookup.
 macro_rules! hold_reasons {
     ($($(#[$doc:meta])* $reason:ident => $facts:expr,)*) => {
-        /// Why something does not move.
+        /// Why a step or task is on hold.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
         #[serde(rename_all = "snake_case")]
         pub enum HoldReason {
@@ -115,10 +112,9 @@ macro_rules! hold_reasons {
         }
 
         impl HoldReason {
-            /// All reasons.
             pub const ALL: &[Self] = &[$(Self::$reason),*];
 
-            /// Gives what is known of it.
+            /// Returns the properties of this reason.
             pub fn facts(self) -> HoldFacts {
                 match self {
                     $(Self::$reason => $facts,)*
@@ -129,7 +125,7 @@ macro_rules! hold_reasons {
 }
 
 hold_reasons! {
-    /// A timer step waits for its time.
+    /// A timer step waits until it is due.
     Timer => HoldFacts {
         word: "timer",
         class: HoldClass::Waiting,
@@ -138,7 +134,7 @@ hold_reasons! {
         suggests_first: false,
         effects: &[(Answer::Skip, "ends the wait now")],
     },
-    /// A step waits for the tasks that it runs.
+    /// A step waits for its child tasks.
     Task => HoldFacts {
         word: "task",
         class: HoldClass::Waiting,
@@ -147,7 +143,7 @@ hold_reasons! {
         suggests_first: false,
         effects: &[(Answer::Skip, "skips `{}`, cancels its child tasks and continues")],
     },
-    /// People must approve what would run.
+    /// A step waits for a decision on its approval request.
     Approval => HoldFacts {
         word: "approval",
         class: HoldClass::Waiting,
@@ -155,7 +151,7 @@ hold_reasons! {
         suggests_first: false,
         ..BLOCKED_STEP
     },
-    /// A person must give the step's output.
+    /// A step waits for a response to its input request, which becomes its output.
     Input => HoldFacts {
         word: "input",
         class: HoldClass::Waiting,
@@ -163,7 +159,7 @@ hold_reasons! {
         suggests_first: false,
         ..BLOCKED_STEP
     },
-    /// Another program must send the step's output.
+    /// A step waits for a signal, which becomes its output.
     Signal => HoldFacts {
         word: "signal",
         class: HoldClass::Waiting,
@@ -172,7 +168,7 @@ hold_reasons! {
         suggests_first: false,
         effects: &[],
     },
-    /// A person does the step by hand.
+    /// An operator has taken over the step to do it manually.
     Taken => HoldFacts {
         word: "taken",
         answers: &[Answer::Respond, Answer::Retry, Answer::Skip, Answer::Stop],
@@ -186,11 +182,11 @@ hold_reasons! {
         effects: &[(Answer::Retry, "resumes the task")],
         ..BLOCKED_STEP
     },
-    /// A step has failed for good and the owner decides.
+    /// A step has failed permanently, and the owner decides.
     Failures => HoldFacts { word: "failures", answers: FAILED_STEP, ..BLOCKED_STEP },
     /// A step's attempts were lost with their workers, up to its limit.
     WorkerDied => HoldFacts { word: "worker_died", answers: FAILED_STEP, ..BLOCKED_STEP },
-    /// The checks of completion do not hold.
+    /// The completion checks failed.
     Verification => HoldFacts {
         word: "verification",
         answers: &[Answer::Skip, Answer::Retry, Answer::Stop],
@@ -200,11 +196,11 @@ hold_reasons! {
         ],
         ..BLOCKED_STEP
     },
-    /// It cannot be known from here whether an effect has happened.
+    /// It is unknown whether an effect has happened.
     UncertainEffect => HoldFacts {
         word: "uncertain_effect",
         answers: &[Answer::Happened, Answer::NotHappened, Answer::Stop],
-        suggests_first: false, // which answer is true cannot be known from here
+        suggests_first: false, // the system cannot know which answer is true
         ..BLOCKED_STEP
     },
     /// An effect has happened, and the step would now send another request under its name.
@@ -220,7 +216,7 @@ hold_reasons! {
         suggests_first: false,
         ..BLOCKED_STEP
     },
-    /// A limit of the lease is spent, or a person is to be asked before more is.
+    /// A limit of the lease is exhausted, or its `ask` threshold needs confirmation.
     Limit => HoldFacts {
         word: "limit",
         answers: &[Answer::Grant, Answer::Stop],
@@ -286,22 +282,22 @@ hold_reasons! {
 }
 
 impl HoldReason {
-    /// Gives the word used everywhere.
+    /// Returns the name used in storage and in the API.
     pub fn as_str(self) -> &'static str {
         self.facts().word
     }
 
-    /// Reads the word.
+    /// Parses the name that [`Self::as_str`] returns.
     pub fn parse(text: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|reason| reason.as_str() == text)
     }
 
-    /// Says whether a person is needed.
+    /// Returns whether the hold is an expected wait or needs an operator.
     pub fn class(self) -> HoldClass {
         self.facts().class
     }
 
-    /// Says whether it waits for a person, be it one who was asked or one who must see to it.
+    /// True if it waits for an operator, a decision or input.
     pub fn needs_person(self) -> bool {
         self.class() == HoldClass::Blocked || matches!(self, Self::Approval | Self::Input)
     }
@@ -311,12 +307,12 @@ impl HoldReason {
         matches!(self, Self::LeaseData | Self::StaleData)
     }
 
-    /// Gives the answers that end it.
+    /// Returns the answers that end it.
     pub fn answers(self) -> &'static [Answer] {
         self.facts().answers
     }
 
-    /// Says what an answer will do; `{}` stands for the name of the step, or for the task.
+    /// Describes what an answer does. `{}` is a placeholder for the step's name, or for the task.
     pub fn effect_of(self, answer: Answer) -> &'static str {
         let own = self.facts().effects.iter().find(|(of, _)| *of == answer);
         own.map_or_else(|| answer.usual_effect(), |(_, effect)| effect)
@@ -330,7 +326,6 @@ impl fmt::Display for HoldReason {
 }
 
 impl Answer {
-    /// All answers.
     pub const ALL: [Self; 12] = [
         Self::Retry,
         Self::Skip,
@@ -346,7 +341,7 @@ impl Answer {
         Self::Stop,
     ];
 
-    /// Gives the word used everywhere.
+    /// Returns the name used in storage and in the API.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Retry => "retry",
@@ -364,7 +359,7 @@ impl Answer {
         }
     }
 
-    /// Says what it does to most holds; `{}` stands for the name of the step.
+    /// Describes its effect on most holds. `{}` is a placeholder for the step's name.
     fn usual_effect(self) -> &'static str {
         match self {
             Self::Retry => "retries `{}` with its attempt limit reset",
@@ -385,8 +380,8 @@ impl Answer {
         }
     }
 
-    /// Says whether a held step runs again after it, or is settled by it; nothing of an answer
-    /// that ends the task.
+    /// Returns whether a held step runs again (`true`) or is settled (`false`) after this answer.
+    /// Returns `None` if the answer ends the task.
     pub fn runs_again(self) -> Option<bool> {
         match self {
             Self::Retry
@@ -400,7 +395,7 @@ impl Answer {
         }
     }
 
-    /// Reads the word.
+    /// Parses the name that [`Self::as_str`] returns.
     pub fn parse(text: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|answer| answer.as_str() == text)
     }
@@ -415,36 +410,34 @@ impl fmt::Display for Answer {
 /// One open hold.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hold {
-    /// Why.
     pub reason: HoldReason,
-    /// What happened, in words.
+    /// A human-readable explanation.
     pub message: String,
-    /// Since when.
     pub since: Time,
-    /// When it ends by itself.
+    /// When it ends automatically.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub due: Option<Time>,
-    /// Of a wait for a span, whose clock stands still while its task is paused: how long the
-    /// task had been paused before it began, in milliseconds.
+    /// For a relative wait, whose clock stops while the task is paused: the task's total pause time
+    /// when the wait began, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused_ms: Option<u64>,
-    /// When whoever is asked is reminded.
+    /// When the next reminder is due.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remind_at: Option<Time>,
-    /// How often they were.
+    /// The number of reminders sent.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub reminders: u32,
-    /// What happens then, if something else than going on.
+    /// What happens at `due`; `None` to continue.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub then: Option<OnExpiry>,
-    /// Who is asked to end it; nobody: who may answer for the task.
+    /// The principals who may resolve it. If empty, those who may answer for the task.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub asked: Vec<Principal>,
     /// The signal that ends it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signal: Option<SignalName>,
-    /// Of a hold of the task: the step whose failure made it, and whose answer ends it. A task
-    /// has at most one hold for each reason and step, and one for each reason of its own.
+    /// For a task-level hold: the step whose failure caused it. Answering that step's hold ends it.
+    /// A task has at most one hold per reason and step, and one per reason without a step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<StepId>,
     /// The effect that it is about.
@@ -470,9 +463,8 @@ pub struct Hold {
 /// The limit of a lease that a hold is about.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldLimit {
-    /// Of what.
     pub meter: Meter,
-    /// What must be allowed in all to go on, in millionths.
+    /// The total limit required to continue, in millionths.
     pub needed: u64,
     /// The step whose attempt asked for more while it ran.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -482,7 +474,7 @@ pub struct HeldLimit {
     pub asked_in: Option<TaskId>,
 }
 
-/// Leaves zeros out of what is stored.
+/// Omits zeros from the stored form.
 fn is_zero(number: &u32) -> bool {
     *number == 0
 }
@@ -490,9 +482,8 @@ fn is_zero(number: &u32) -> bool {
 /// The effect that a hold is about.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldEffect {
-    /// Its name.
     pub name: String,
-    /// The key under which the outside world may know it.
+    /// The idempotency key that the external system may have received.
     pub key: String,
     /// Digest of the request that the step would send now, if that has changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -500,7 +491,7 @@ pub struct HeldEffect {
 }
 
 impl Hold {
-    /// Makes a hold without a clock.
+    /// Creates a hold without a timer.
     pub fn new(reason: HoldReason, message: impl Into<String>, since: Time) -> Self {
         Self {
             reason,
@@ -552,7 +543,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reason_is_stored_and_shown_by_the_same_word() {
+    fn a_reason_has_the_same_name_in_storage_and_display() {
         for &reason in HoldReason::ALL {
             assert_eq!(serde_json::to_value(reason).unwrap(), reason.as_str());
             assert_eq!(HoldReason::parse(reason.as_str()), Some(reason));
@@ -560,7 +551,7 @@ mod tests {
     }
 
     #[test]
-    fn the_docs_tell_of_each_reason_what_is_known_of_it() {
+    fn the_docs_list_the_class_and_answers_of_every_reason() {
         let page = include_str!("../../../../docs/reference/tasks.md");
         for &reason in HoldReason::ALL {
             let facts = reason.facts();

@@ -13,37 +13,37 @@ use crate::state::record::{
 };
 use crate::time::{Span, Time};
 
-/// The index of what comes due.
+/// The index of timers, by due time.
 pub const TIMERS: &str = "timers";
-/// The index of steps and tasks that call for a follow-up.
+/// The index of steps and tasks that need a follow-up.
 pub const WORK: &str = "work";
-/// The index of live claims, by task and step, each with its expiry; apart from the timers, since
-/// more than the time must be looked at before a claim is taken over.
+/// The index of live claims by task and step, each with its expiry. It is separate from the timers,
+/// because expiring a claim takes more checks than the time.
 pub const CLAIMS: &str = "claims";
-/// The index of live claims by the requests that they answer, of those that named no step.
+/// The index of live claims by request ID, for claim requests that named no step.
 pub const CLAIM_REQUESTS: &str = "claim-requests";
-/// The index of steps of which a task that they run is open.
+/// The index of steps that have open child tasks.
 pub const CHILDREN: &str = "children";
-/// The index of steps that wait for a signal, by what they wait for.
+/// The index of steps that wait for a signal, by the digest of its name and key.
 pub const SIGNALS: &str = "signals";
-/// Hex digits of a signal's digest in an entry: who reads one looks at the step itself.
+/// The number of hex digits of a signal's digest in an entry. Readers check the step itself.
 const SIGNAL_DIGEST_CHARS: usize = 32;
-/// The index of what children have told their parents and these have not noted.
+/// The index of child notices that the parent has not processed yet.
 pub const INBOX: &str = "inbox";
-/// The index of messages that commits have promised to send, by age.
+/// The index of committed messages that are still to be sent, by age.
 pub const OUTBOX: &str = "outbox";
-/// The index of what webhooks are still to be told, by when it is tried next.
+/// The index of pending webhook deliveries, by the time of the next attempt.
 pub const DELIVERIES: &str = "deliveries";
 /// The index of all holds that need an answer. Holds from before format 8 are missing from it, and
 /// from the indexes by addressee.
 pub const ASKED: &str = "asked";
-/// The index of the holds that name nobody, which a task's owner and operators answer.
+/// The index of holds without an addressee, which a task's owner and operators answer.
 pub const ASKED_OPERATORS: &str = "asked-operators";
 /// The index of the holds that name any group.
 pub const ASKED_GROUPS: &str = "asked-groups";
 /// The index of all tasks by age.
 pub const TASKS: &str = "tasks";
-/// When a submission that wrote records ahead and never created its task is cleaned up.
+/// How long prewritten records are kept if their submission never creates the task.
 pub const CREATION_GRACE: Span = Span::from_secs(60 * 60);
 /// Separates the parts of a member; no name contains it.
 pub const SEPARATOR: &str = "|";
@@ -51,7 +51,7 @@ pub const SEPARATOR: &str = "|";
 /// One entry: an index's name and a member.
 pub type IndexEntry = (String, String);
 
-/// Gives the index of ready steps of a queue.
+/// Returns the index of ready steps of a queue.
 pub fn ready_index(queue: &Queue) -> String {
     ["ready:", queue.as_str()].concat()
 }
@@ -68,17 +68,17 @@ pub fn ranked_index(queue: &Queue) -> String {
     ["ranked:", queue.as_str()].concat()
 }
 
-/// Gives the index of what a principal owns.
+/// Returns the index of the tasks that a principal owns.
 pub fn owner_index(owner: &Principal) -> String {
     format!("owner:{owner}")
 }
 
-/// Gives the index of what a principal sees without owning it.
+/// Returns the index of the tasks that a principal can see but does not own.
 pub fn viewer_index(principal: &Principal) -> String {
     format!("sees:{principal}")
 }
 
-/// Writes a time so that text order is time order: 15 digits, never negative.
+/// Formats a time so that string order is chronological: 15 digits, with negative times as zero.
 pub fn time_key(time: Time) -> String {
     const DIGITS: usize = 15;
     let (mut digits, mut rest) = ([b'0'; DIGITS], time.0.max(0));
@@ -92,12 +92,12 @@ pub fn time_key(time: Time) -> String {
     }
 }
 
-/// Writes a member of [`TASKS`] and of the filters' indexes.
+/// Formats a member of [`TASKS`] and of the filters' indexes.
 pub fn task_member(created_at: Time, task: &TaskId) -> String {
     [time_key(created_at).as_str(), task.as_str()].join(SEPARATOR)
 }
 
-/// Reads a member of [`TASKS`] and of the filters' indexes.
+/// Parses a member of [`TASKS`] and of the filters' indexes.
 pub fn parse_task_member(member: &str) -> Option<(Time, TaskId)> {
     let (time, task) = member.split_once(SEPARATOR)?;
     Some((Time(time.parse().ok()?), TaskId::parse(task).ok()?))
@@ -106,25 +106,22 @@ pub fn parse_task_member(member: &str) -> Option<(Time, TaskId)> {
 /// An entry of [`TIMERS`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TimerEntry {
-    /// When it is due.
     pub due: Time,
-    /// Whose.
     pub task: TaskId,
-    /// Of which step, if not of the task itself.
+    /// `None` for a timer of the task itself.
     pub step: Option<StepId>,
-    /// Which.
     pub kind: TimerKind,
 }
 
 impl TimerEntry {
-    /// Writes the member.
+    /// Formats the member.
     pub fn member(&self) -> String {
         let step = self.step.as_ref().map_or("", StepId::as_str);
         let (due, kind) = (time_key(self.due), self.kind.as_str());
         [due.as_str(), self.task.as_str(), step, kind].join(SEPARATOR)
     }
 
-    /// Reads a member.
+    /// Parses a member.
     pub fn parse(member: &str) -> Option<Self> {
         let mut parts = member.split(SEPARATOR);
         let due = Time(parts.next()?.parse().ok()?);
@@ -139,12 +136,12 @@ impl TimerEntry {
     }
 }
 
-/// Writes a member of a ready index.
+/// Formats a member of a ready index.
 pub fn ready_member(since: Time, task: &TaskId, step: &StepId) -> String {
     [time_key(since).as_str(), task.as_str(), step.as_str()].join(SEPARATOR)
 }
 
-/// Reads a member of a ready index.
+/// Parses a member of a ready index.
 pub fn parse_ready_member(member: &str) -> Option<(Time, TaskId, StepId)> {
     let (time, rest) = member.split_once(SEPARATOR)?;
     let (task, step) = rest.split_once(SEPARATOR)?;
@@ -154,22 +151,20 @@ pub fn parse_ready_member(member: &str) -> Option<(Time, TaskId, StepId)> {
 /// An entry of [`CLAIMS`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClaimEntry {
-    /// Whose.
     pub task: TaskId,
-    /// The step.
     pub step: StepId,
     /// When it expires unless renewed; a renewal writes another entry.
     pub expires_at: Time,
 }
 
 impl ClaimEntry {
-    /// Writes the member: those of a task, and of a step, stand together.
+    /// Formats the member. It sorts by task, then by step.
     pub fn member(&self) -> String {
         let Self { task, step, expires_at } = self;
         [task.as_str(), step.as_str(), time_key(*expires_at).as_str()].join(SEPARATOR)
     }
 
-    /// Reads a member.
+    /// Parses a member.
     pub fn parse(member: &str) -> Option<Self> {
         let mut parts = member.split(SEPARATOR);
         let task = TaskId::parse(parts.next()?).ok()?;
@@ -179,29 +174,29 @@ impl ClaimEntry {
     }
 }
 
-/// Writes a member of [`CLAIM_REQUESTS`]. An id holds no separator.
+/// Formats a member of [`CLAIM_REQUESTS`]. An ID never contains the separator.
 pub fn claim_request_member(id: &str, task: &TaskId, step: &StepId) -> String {
     [id, task.as_str(), step.as_str()].join(SEPARATOR)
 }
 
-/// Gives the members between which those of a request stand, both not included.
+/// Returns the exclusive bounds of a request's members.
 pub fn claim_request_range(id: &str) -> (String, String) {
     let next = char::from(SEPARATOR.as_bytes()[0] + 1);
     ([id, SEPARATOR].concat(), format!("{id}{next}"))
 }
 
-/// Reads a member of [`CLAIM_REQUESTS`] that stands for a request.
+/// Parses a member of [`CLAIM_REQUESTS`], if it belongs to the request `id`.
 pub fn parse_claim_request_member(member: &str, id: &str) -> Option<(TaskId, StepId)> {
     let (task, step) = member.strip_prefix(id)?.strip_prefix(SEPARATOR)?.split_once(SEPARATOR)?;
     Some((TaskId::parse(task).ok()?, StepId::new(step).ok()?))
 }
 
-/// Writes a member of [`WORK`].
+/// Formats a member of [`WORK`].
 pub fn step_member(task: &TaskId, step: Option<&StepId>) -> String {
     [task.as_str(), step.map_or("", StepId::as_str)].join(SEPARATOR)
 }
 
-/// Reads a member of [`WORK`].
+/// Parses a member of [`WORK`].
 pub fn parse_step_member(member: &str) -> Option<(TaskId, Option<StepId>)> {
     let (task, step) = member.split_once(SEPARATOR)?;
     let step = match step {
@@ -211,63 +206,63 @@ pub fn parse_step_member(member: &str) -> Option<(TaskId, Option<StepId>)> {
     Some((TaskId::parse(task).ok()?, step))
 }
 
-/// Writes a member of [`INBOX`]: those for one parent stand together.
+/// Formats a member of [`INBOX`]. It sorts by parent.
 pub fn notice_member(parent: &TaskId, child: &TaskId) -> String {
     [parent.as_str(), child.as_str()].join(SEPARATOR)
 }
 
-/// Reads a member of [`INBOX`]: the parent, the child.
+/// Parses a member of [`INBOX`] into the parent and the child.
 pub fn parse_notice_member(member: &str) -> Option<(TaskId, TaskId)> {
     let (parent, child) = member.split_once(SEPARATOR)?;
     Some((TaskId::parse(parent).ok()?, TaskId::parse(child).ok()?))
 }
 
-/// Gives the members between which those of a task stand in an index that begins with it, both not
-/// included.
+/// Returns the exclusive bounds of a task's members, in an index whose members start with the task
+/// ID.
 pub fn task_range(task: &TaskId) -> (String, String) {
     let next = char::from(SEPARATOR.as_bytes()[0] + 1);
     (format!("{task}{SEPARATOR}"), format!("{task}{next}"))
 }
 
-/// Writes a member of [`OUTBOX`] and of [`DELIVERIES`].
+/// Formats a member of [`OUTBOX`] and of [`DELIVERIES`].
 pub fn outbox_member(at: Time, task: &TaskId, id: &str) -> String {
     [time_key(at).as_str(), task.as_str(), id].join(SEPARATOR)
 }
 
-/// Reads a member of [`OUTBOX`] and of [`DELIVERIES`]: the time, whose, which.
+/// Parses a member of [`OUTBOX`] or [`DELIVERIES`] into its time, task and message ID.
 pub fn parse_outbox_member(member: &str) -> Option<(Time, TaskId, String)> {
     let (time, rest) = member.split_once(SEPARATOR)?;
     let (task, id) = rest.split_once(SEPARATOR)?;
     Some((Time(time.parse().ok()?), TaskId::parse(task).ok()?, id.to_owned()))
 }
 
-/// Writes a member of the index of steps that wait for a signal: which, then the step.
+/// Formats a member of [`SIGNALS`]: the signal's prefix, the task and the step.
 pub fn signal_member(signal: &SignalName, task: &TaskId, step: &StepId) -> String {
     [signal_prefix(signal).as_str(), task.as_str(), step.as_str()].join(SEPARATOR)
 }
 
-/// Gives what the members of all steps begin with that wait for the same signal.
+/// Returns the member prefix shared by all steps that wait for the same signal.
 pub fn signal_prefix(signal: &SignalName) -> String {
     digest_hex(&serde_json::json!(signal))[..SIGNAL_DIGEST_CHARS].to_owned()
 }
 
-/// Gives the task that waits for a signal, from its member.
+/// Parses the task from a member of [`SIGNALS`].
 pub fn parse_signal_member(member: &str) -> Option<TaskId> {
     TaskId::parse(member.split(SEPARATOR).nth(1)?).ok()
 }
 
-/// Gives the index of open holds of a reason.
+/// Returns the index of open holds of a reason.
 pub fn held_index(reason: HoldReason) -> String {
     format!("held:{reason}")
 }
 
-/// Writes a member of the index of a reason: since when a step, or the task itself, is held.
+/// Formats a member of a [`held_index`]. `step` is `None` for a task-level hold.
 pub fn held_member(since: Time, task: &TaskId, step: Option<&StepId>) -> String {
     let step = step.map_or("", StepId::as_str);
     [time_key(since).as_str(), task.as_str(), step].join(SEPARATOR)
 }
 
-/// Reads a member of the index of a reason.
+/// Parses a member of a [`held_index`].
 pub fn parse_held_member(member: &str) -> Option<(Time, TaskId, Option<StepId>)> {
     let (time, rest) = member.split_once(SEPARATOR)?;
     let (task, step) = parse_step_member(rest)?;
@@ -295,8 +290,8 @@ fn held_entries(task: &TaskId, step: Option<&StepId>, hold: &Hold, entries: &mut
     }
 }
 
-/// Gives all entries that a record stands for. A step with a claim stands in no ready index;
-/// the claim's own change takes care of that (see [`crate::commit::stage`]).
+/// Returns all index entries of a record. A claimed step must not be in a ready index; staging the
+/// claim removes it (see [`crate::commit::stage`]).
 pub fn entries(task: &TaskId, key: &Key, record: &Record) -> Vec<IndexEntry> {
     let mut entries = Vec::new();
     match record {
@@ -370,7 +365,7 @@ pub fn entries(task: &TaskId, key: &Key, record: &Record) -> Vec<IndexEntry> {
     entries
 }
 
-/// Gives the entries that a record has while a worker has its step, or nobody has.
+/// Like [`entries`], but omits the entries that a step has only while it is unclaimed.
 pub fn entries_beside_claim(
     task: &TaskId,
     key: &Key,
@@ -385,8 +380,8 @@ pub fn entries_beside_claim(
     entries
 }
 
-/// True if two states of a record stand for the same entries, as far as that shows without
-/// writing them: a header changes with each event, its entries seldom.
+/// True if two versions of a header have the same entries, checked without formatting them. A
+/// header changes with every event, but its entries rarely do. False for other records.
 pub(crate) fn has_same_entries(before: Option<&Record>, now: Option<&Record>) -> bool {
     let (Some(Record::Header(before)), Some(Record::Header(now))) = (before, now) else {
         return false;
@@ -412,7 +407,6 @@ fn timer(
     entries.push((TIMERS.to_owned(), entry.member()));
 }
 
-/// True if a header calls for a follow-up.
 fn needs_follow_up(header: &Header) -> bool {
     let ended = matches!(header.phase, Phase::Ended { .. });
     header_follow_up(header).is_some()
@@ -420,7 +414,7 @@ fn needs_follow_up(header: &Header) -> bool {
         || header.cascade.is_some()
 }
 
-/// Says when a task's deadline strikes, if it does.
+/// Returns when a task's deadline timer fires. A paused task has none.
 fn deadline_due(header: &Header) -> Option<Time> {
     header.deadline_at.filter(|_| !header.paused)
 }
@@ -449,7 +443,7 @@ fn header_entries(task: &TaskId, header: &Header, entries: &mut Vec<IndexEntry>)
 
 fn meta_entries(task: &TaskId, meta: &Meta, entries: &mut Vec<IndexEntry>) {
     if meta.was_child() {
-        return; // its parent lists it, or a record of its own
+        return; // listed by its parent, or by its `Listing` record once detached
     }
     let member = task_member(meta.created_at, task);
     entries.push((TASKS.to_owned(), member.clone()));
@@ -462,7 +456,8 @@ fn meta_entries(task: &TaskId, meta: &Meta, entries: &mut Vec<IndexEntry>) {
     }
 }
 
-/// A task's owner finds it under its own name; so does who submitted it and owns it no more.
+/// Indexes a task for its owner. A submitter who is not the owner, and added approvers, are indexed
+/// as viewers.
 fn owner_entries(task: &TaskId, owner: &Ownership, entries: &mut Vec<IndexEntry>) {
     if owner.is_unlisted {
         return;
@@ -475,8 +470,8 @@ fn owner_entries(task: &TaskId, owner: &Ownership, entries: &mut Vec<IndexEntry>
     entries.extend(owner.asked.iter().map(|named| (viewer_index(named), member.clone())));
 }
 
-/// Gives the entries that a ready step has only while no worker has claimed it: its place in
-/// its queue and the end of its queue time.
+/// Returns the entries that a ready step has only while it is unclaimed: its position in the queue
+/// and its queue timeout.
 pub(crate) fn startable_entries(
     task: &TaskId,
     step: &StepId,
@@ -549,7 +544,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_text_order_of_times_is_their_order() {
+    fn time_keys_sort_chronologically() {
         for (time, right) in [
             (-5, "000000000000000"),
             (0, "000000000000000"),
@@ -563,7 +558,7 @@ mod tests {
     }
 
     #[test]
-    fn members_read_back() {
+    fn members_round_trip() {
         let task = TaskId::random([7; 16]);
         let step = StepId::new("a.b-c").unwrap();
         let entry =

@@ -18,13 +18,13 @@ use crate::state::record::{
 /// All records of one task, by their keys.
 pub type Records = BTreeMap<Key, Record>;
 
-/// Says what does not hold, a sentence each. `records` are all records of one task.
+/// Returns one message per violated invariant. `records` must be all records of one task.
 pub fn violations(records: &Records) -> Vec<String> {
     let Some(Record::Header(header)) = records.get(&Key::Header) else {
-        return Vec::new(); // not born yet, or about to be erased
+        return Vec::new(); // not created yet, or being deleted
     };
     if header.rewinding > 0 {
-        return Vec::new(); // nobody decides anything on what is half done
+        return Vec::new(); // no command is decided during a partial rewind
     }
     let task = InvariantCheck { records, header };
     let mut faults = Vec::new();
@@ -89,7 +89,7 @@ impl<'r> InvariantCheck<'r> {
         self.header.phase.allows(definition.step_group())
     }
 
-    /// What people must approve runs only once they have.
+    /// A step that needs approval runs only once it is approved.
     fn approval(
         &self,
         step: &StepId,
@@ -159,7 +159,7 @@ impl<'r> InvariantCheck<'r> {
         }
     }
 
-    /// Holds of the task stand in the gate, and the header counts them.
+    /// The header's count of task-level holds matches the gate.
     fn holds(&self, faults: &mut Vec<String>) {
         let holds = self.gate().holds.len();
         if holds as u64 != u64::from(self.header.task_holds) {
@@ -171,7 +171,7 @@ impl<'r> InvariantCheck<'r> {
         }
     }
 
-    /// Suspended timers are numbered without a gap, and a step without its timer is among them.
+    /// Suspended timers are numbered without gaps, and include every step whose timer is suspended.
     fn suspended_timers(&self, faults: &mut Vec<String>) {
         let said = self.header.suspended_timers;
         let mut named = BTreeSet::new();
@@ -193,7 +193,7 @@ impl<'r> InvariantCheck<'r> {
         }
     }
 
-    /// A claim stands only over a ready step, with its attempt and the task's epoch.
+    /// Only a ready step has a claim, and the claim matches its attempt and the task's epoch.
     fn claims(&self, faults: &mut Vec<String>) {
         for (step, definition) in self.definitions() {
             let Some(claim) = self.claim(step) else { continue };
@@ -213,8 +213,8 @@ impl<'r> InvariantCheck<'r> {
         }
     }
 
-    /// The counts of effects equal a recount; what is in flight has an attempt that runs; a task
-    /// completes only once it is known of each what became of it.
+    /// The effect counts equal a recount, every in-flight effect has a running attempt, and a
+    /// completed task has no unresolved effects.
     fn effects(&self, faults: &mut Vec<String>) {
         let (mut all, mut confirmed, mut owed) = (0, 0, 0);
         for (step, definition) in self.definitions() {
@@ -256,9 +256,9 @@ impl<'r> InvariantCheck<'r> {
         }
     }
 
-    /// Confirmed effects that can be undone are numbered without a gap, each once. The run of each
-    /// was added, or it lies on the pile of those to come, the last on top; a stop that undoes ends
-    /// only with an empty pile, but for what was known to be confirmed after that.
+    /// Undoable confirmed effects are numbered without gaps or duplicates. Each either has an undo
+    /// step or is on the undo stack, the latest on top. A stop with `undo` ends only when the stack
+    /// is empty, except for effects confirmed after the end.
     fn confirmations(&self, faults: &mut Vec<String>) {
         let mut confirmations: BTreeMap<u32, &Confirmation> = BTreeMap::new();
         let mut due = 0;
@@ -292,7 +292,7 @@ impl<'r> InvariantCheck<'r> {
         }
         let mut next = self.header.undo_top;
         while let Some(confirmation) = confirmations.get(&next) {
-            // A rewind undoes single ones, wherever they are on the pile.
+            // A rewind undoes individual effects anywhere in the stack.
             let is_undone = !open.remove(&next);
             let run = confirmation.step.undo_run(next);
             let by_rewind = is_undone && self.records.contains_key(&Key::Step(run));
@@ -322,7 +322,7 @@ impl<'r> InvariantCheck<'r> {
         }
     }
 
-    /// Counts, for each step, its needs that have not told it in its round.
+    /// Counts, for each step, its needs that have not notified it in its round.
     fn unsettled_needs(&self) -> BTreeMap<&'r StepId, u32> {
         let mut waits = BTreeMap::new();
         for (need, definition) in self.definitions() {
@@ -345,7 +345,7 @@ impl<'r> InvariantCheck<'r> {
         }
     }
 
-    /// Gives the dependents of a step, each with the place of its list.
+    /// Returns the dependents of a step, each with the index of its list.
     fn dependents(
         &self,
         step: &StepId,
@@ -361,7 +361,7 @@ impl<'r> InvariantCheck<'r> {
         definition.dependents.iter().map(|dependent| (0, dependent)).chain(further)
     }
 
-    /// A step waits for exactly those of its needs that have not told it.
+    /// A step waits for exactly those of its needs that have not notified it.
     fn remaining(&self, step: &StepId, state: &StepState, waits: u32, faults: &mut Vec<String>) {
         let waits = waits + state.awaits.len() as u32 + u32::from(state.is_suspended());
         if waits != state.remaining {
@@ -388,8 +388,8 @@ impl<'r> InvariantCheck<'r> {
         added
     }
 
-    /// Something will move every step that is not settled: a need that is not, an entry of the
-    /// work index, a worker, a clock or a person.
+    /// Every unsettled step can progress through an open need, a `work` index entry, a worker, a
+    /// timer or an answer to its hold.
     fn check_progress(
         &self,
         step: &StepId,
@@ -420,8 +420,8 @@ impl<'r> InvariantCheck<'r> {
         }
     }
 
-    /// An end leaves no claim and no hold, and no deadline from its decision on; before it, the
-    /// header names what moves a task without open steps.
+    /// An ended task has no claims and is scheduled for removal. An ending task has no deadline. A
+    /// task without open steps has a follow-up or a hold.
     fn end(&self, faults: &mut Vec<String>) {
         let header = self.header;
         let claimed = || self.records.keys().filter(|key| matches!(key, Key::Claim(_)));

@@ -31,36 +31,36 @@ pub use patterns::Patterns;
 pub use shared::{DeferredStart, DescendantUsage, Shortfall, estimate_advice, is_shared};
 pub use tools::{ToolPattern, ToolSet};
 
-/// Names a call by what is called, and the digest of its input.
+/// Identifies a call by its handler and the digest of its input.
 pub fn call_digest(handler: &str, input_sha256: &str) -> String {
     const CHARS: usize = 16;
     digest_hex(&json!([handler, input_sha256]))[..CHARS].to_owned()
 }
 
-/// Different calls whose repeats are counted at a time: a loop goes through few.
+/// The maximum number of distinct calls tracked for the `repeats` limit. A loop cycles through few.
 pub const CALLS_MAX: usize = 100;
-/// Waiting steps that are noted.
+/// The maximum length of the waiting list.
 pub const WAITING_MAX: usize = 100;
 /// Steps of descendants that are woken when nothing is running. One may belong to a task that was
 /// paused or stopped in the meantime, and would not wake the next.
 const DESCENDANTS_WOKEN: usize = 2;
 
-/// What a task may do. What it does not speak of, it leaves open.
+/// What a task may do. Anything that it omits is unrestricted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
-    /// How long it holds (`for`), counted from the submission, or from when it was renewed.
+    /// Its duration (`for`), counted from submission or renewal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub span: Option<Span>,
-    /// When it ends. A plan has none; of a task that another one runs, it is the other's at most.
+    /// When it expires; not set in a plan. A child task's lease expires no later than its parent's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ends_at: Option<Time>,
-    /// Handlers that its steps may run, and `queue:NAME` for where they may wait.
+    /// Handlers that its steps may run, and queues (`queue:NAME`) that they may use.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tools: Option<ToolSet>,
     /// Classes of effects that its steps may have; `none` is always allowed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub effects: Option<BTreeSet<EffectClass>>,
-    /// How much of what it may spend.
+    /// Spending limits, by meter.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub limits: BTreeMap<Meter, Limit>,
     /// The data sources that its steps may declare.
@@ -71,28 +71,28 @@ pub struct Lease {
     pub standing: Option<Patterns>,
 }
 
-/// How much a task may spend of one thing, in millionths.
+/// A task's limit on one meter. Amounts are in millionths.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limit {
-    /// Beyond this much, a person is asked first.
+    /// The threshold above which an operator must confirm further spending.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ask: Option<u64>,
-    /// So much, and no more.
+    /// The hard limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<u64>,
-    /// What happens then; if it is not said, the task pauses.
+    /// What happens at the hard limit. By default the task pauses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub then: Option<LimitAction>,
-    /// What a person's `grant` adds: as much as was given at first.
+    /// The amount that a `grant` adds, which is the original limit.
     #[serde(default)]
     pub grants: u64,
 }
 
-/// What a spent limit does.
+/// What happens when a limit is exhausted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LimitAction {
-    /// Nothing new starts until a person answers.
+    /// Nothing new starts until an operator answers the hold.
     #[default]
     Pause,
     /// The task fails.
@@ -102,12 +102,13 @@ pub enum LimitAction {
 }
 
 impl Limit {
-    /// Makes a limit that pauses the task.
+    /// Creates a limit that pauses the task.
     pub fn of(limit: u64) -> Self {
         Self { ask: None, limit: Some(limit), then: None, grants: limit }
     }
 
-    /// Gives how much may be spent before something must happen, and whether that is a question.
+    /// Returns the effective bound, and whether it is the `ask` threshold instead of the hard
+    /// limit.
     fn bound(&self) -> Option<(u64, bool)> {
         match (self.ask, self.limit) {
             (Some(ask), Some(limit)) if ask >= limit => Some((limit, false)),
@@ -117,14 +118,14 @@ impl Limit {
         }
     }
 
-    /// Gives this limit with what another one says otherwise.
+    /// Returns this limit, overridden by the fields that `new` sets.
     pub fn changed_by(self, new: Self) -> Self {
         let grants = if new.limit.is_some() { new.grants } else { self.grants };
         let limit = new.limit.or(self.limit);
         Self { ask: new.ask.or(self.ask), limit, then: new.then.or(self.then), grants }
     }
 
-    /// Gives the limit that a person's `grant` makes of this one.
+    /// Returns the limit after a `grant`.
     pub fn granted(self, needed: u64) -> Self {
         match self.bound() {
             Some((_, true)) => Self { ask: None, ..self },
@@ -137,29 +138,27 @@ impl Limit {
     }
 }
 
-/// What an attempt may spend, as far as that is known before it starts.
+/// The expected usage of an attempt, as far as it is known before it starts.
 #[derive(Clone, Debug, Default)]
 pub struct Need {
-    /// What its plan says that it costs at most; zero is zero.
+    /// The maximum cost that its plan declares. Zero means free, not unknown.
     pub estimate: BTreeMap<Meter, u64>,
-    /// True if its handler may spend what nobody has estimated.
+    /// True if its handler may spend on meters that have no estimate.
     pub is_open: bool,
-    /// The longest time that it may take.
+    /// Its maximum duration.
     pub span: Span,
 }
 
-/// A limit that an attempt would go beyond.
+/// A limit that an attempt would exceed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Excess {
-    /// Of what.
     pub meter: Meter,
-    /// The limit as it is.
     pub limit: Limit,
-    /// True if a person is only to be asked.
+    /// True if the bound is the `ask` threshold instead of the hard limit.
     pub asks: bool,
     /// Spent so far.
     pub spent: u64,
-    /// What must be allowed in all for the attempt to start.
+    /// The total limit required for the attempt to start.
     pub needed: u64,
 }
 
@@ -168,43 +167,40 @@ pub struct Excess {
 pub enum Allowance {
     /// It may, and reserves this.
     Granted(Amounts),
-    /// Not yet: attempts that run have reserved the rest, and may leave some of it.
+    /// Not yet: running attempts have reserved the rest, and may not use all of it.
     Wait(Meter),
-    /// It may not.
+    /// It would exceed a limit.
     Exceeded(Box<Excess>),
 }
 
-/// A step that waits for what attempts have reserved.
+/// A step that waits for budget that running attempts have reserved.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WaitingStep {
     /// The descendant that it belongs to; `None` for the task itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task: Option<TaskId>,
-    /// The step.
     pub step: StepId,
-    /// Its queue.
     pub queue: Queue,
     /// The attempt that may start.
     pub attempt: u32,
 }
 
-/// A task's lease as it stands, and what was spent of it.
+/// The current terms of a task's lease, and its usage.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseState {
-    /// What the task may do now.
+    /// The current terms.
     #[serde(flatten)]
     pub terms: Lease,
-    /// True once its end has struck, or does not matter any more.
+    /// True once the lease has expired, or its expiry no longer matters.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_over: bool,
-    /// What was spent.
     #[serde(default, skip_serializing_if = "Amounts::is_empty")]
     pub spent: Amounts,
-    /// What attempts that run have reserved. The log does not give it, nor what waits: claims do
-    /// not stand there.
+    /// Reserved by running attempts. Claims are not logged, so neither this nor `waiting` can be
+    /// rebuilt from the log.
     #[serde(default, skip_serializing_if = "Amounts::is_empty")]
     pub reserved: Amounts,
-    /// Steps that could not start since attempts had reserved the rest, the first first.
+    /// Steps that could not start because attempts had reserved the rest, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub waiting: Vec<WaitingStep>,
     /// The queues of waiting steps that did not fit into `waiting`.
@@ -216,25 +212,25 @@ pub struct LeaseState {
     /// The fixed shares of child tasks that may outlive the task.
     #[serde(default, skip_serializing_if = "Amounts::is_empty")]
     pub reserved_below: Amounts,
-    /// How often steps have made the same call, by its digest.
+    /// The number of times that each call was made, by its digest.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub calls: BTreeMap<String, u32>,
 }
 
 impl Lease {
-    /// True if it leaves everything open.
+    /// True if it restricts nothing.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
-    /// Says whether effects of a class are not allowed.
+    /// Describes the violation if the lease does not allow effects of this class.
     pub fn effect_violation(&self, class: EffectClass) -> Option<String> {
         let allowed = self.effects.as_ref()?;
         (class != EffectClass::None && !allowed.contains(&class))
             .then(|| format!("an effect that is {class}, which its lease does not allow"))
     }
 
-    /// Says by name what of this goes beyond another lease, if anything.
+    /// Returns the name of the first term that is wider than in `other`, if any.
     pub fn beyond(&self, other: &Self) -> Option<String> {
         let later = match (self.ends_at, other.ends_at) {
             (_, None) => false,
@@ -276,7 +272,7 @@ impl Lease {
 }
 
 impl LeaseState {
-    /// Makes the state of a lease that begins now.
+    /// Creates the state of a lease that starts at `now`.
     pub fn new(planned: &Lease, now: Time) -> Self {
         let span_end = planned.span.map(|span| now.after(span));
         let ends_at = span_end.into_iter().chain(planned.ends_at).min();
@@ -284,12 +280,12 @@ impl LeaseState {
         Self { terms, ..Self::default() }
     }
 
-    /// Gives when its end is to strike.
+    /// Returns when the expiry timer fires, unless the lease has already ended.
     pub fn strikes_at(&self) -> Option<Time> {
         self.terms.ends_at.filter(|_| !self.is_over)
     }
 
-    /// Says whether an attempt may start now.
+    /// Checks whether an attempt may start now.
     pub fn allowance(&self, need: &Need) -> Allowance {
         self.allowance_of(need, |_| true)
     }
@@ -335,7 +331,7 @@ impl LeaseState {
         Allowance::Granted(reserved)
     }
 
-    /// Gives what is left of a limit, and what to say once that is too little.
+    /// Returns the remaining amount of a limit, and the `Excess` to report if that is not enough.
     pub fn left(&self, meter: &Meter, limit: &Limit) -> Option<(u64, Excess)> {
         let (bound, asks) = limit.bound()?;
         let name = meter.as_str();
@@ -345,7 +341,7 @@ impl LeaseState {
         Some((bound.saturating_sub(taken), Excess { meter, limit, asks, spent, needed }))
     }
 
-    /// Gives what of an attempt's cost is limited and goes beyond what it has reserved.
+    /// Returns the part of an attempt's cost that exceeds its reservation, on limited meters.
     pub fn not_reserved(&self, reserved: &Amounts, cost: &Amounts) -> Amounts {
         let limited = self.terms.limits.keys().filter(|meter| !is_counted(meter.as_str()));
         let more =
@@ -353,14 +349,14 @@ impl LeaseState {
         limited.map(|meter| (meter.clone(), more(meter))).collect()
     }
 
-    /// Says whether more of something would go beyond its limit.
+    /// Returns the excess if spending `more` would exceed the meter's limit.
     pub fn excess(&self, meter: &str, more: u64) -> Option<Excess> {
         let (meter, limit) = self.terms.limits.iter().find(|(name, _)| name.as_str() == meter)?;
         let (left, excess) = self.left(meter, limit)?;
         (more > left).then(|| Excess { needed: excess.needed + more, ..excess })
     }
 
-    /// Says whether a call was made too often, with this one.
+    /// Returns the excess if making this call once more would exceed the `repeats` limit.
     pub fn repeats_exceeded(&self, call: &str) -> Option<Excess> {
         let (meter, limit) =
             self.terms.limits.iter().find(|(meter, _)| meter.as_str() == REPEATS)?;
@@ -370,8 +366,8 @@ impl LeaseState {
         (needed > bound).then_some(Excess { meter, limit, asks, spent, needed })
     }
 
-    /// Counts a call, if somebody wants to know how often it is made. Of many different ones the
-    /// rarest is forgotten.
+    /// Counts a call, if the lease limits `repeats`. Above [`CALLS_MAX`] distinct calls, the least
+    /// frequent one is evicted.
     pub fn count_call(&mut self, call: &str) {
         if !self.terms.limits.keys().any(|meter| meter.as_str() == REPEATS) {
             return;
@@ -402,8 +398,8 @@ impl LeaseState {
         self.waiting.retain(|other| (other.task.as_ref(), &other.step) != (task, step));
     }
 
-    /// Lets the next step that waits try again. Each that starts lets another one try. Clearing
-    /// `overflow` makes the engine wake the ready steps of those queues.
+    /// Wakes the next waiting step. Each step that starts wakes another. Clearing `overflow` makes
+    /// the engine wake the ready steps of those queues.
     pub fn wake_next(&mut self) {
         let limits = self.terms.limits.iter();
         let reserved = limits.filter(|(meter, _)| self.total_reserved(meter.as_str()) > 0);
@@ -420,7 +416,7 @@ impl LeaseState {
         }
     }
 
-    /// Settles an attempt: what it has reserved is free again, and what it has spent counts.
+    /// Releases an attempt's reservation and records its actual cost.
     pub fn settle(&mut self, reserved: &Amounts, spent: &Amounts) {
         self.reserved.subtract(reserved);
         self.spent.add(spent);
@@ -428,12 +424,12 @@ impl LeaseState {
 }
 
 impl Excess {
-    /// True if so much would fit if no attempt had reserved anything.
+    /// True if `amount` would fit without the reservations of other attempts.
     pub fn would_fit(&self, amount: u64) -> bool {
         self.limit.bound().is_some_and(|(bound, _)| self.spent + amount <= bound)
     }
 
-    /// Says in words what is spent, and what a person may do about it.
+    /// Describes the usage and the effect of `grant`.
     pub fn message(&self, what: &str) -> String {
         let Self { meter, limit, asks, spent, needed } = self;
         let (spent, needed) = (show_amount(*spent), show_amount(*needed));

@@ -11,28 +11,25 @@ use crate::state::record::{Key, TaskOutcome};
 use crate::state::view::View;
 use crate::time::Time;
 
-/// What has happened.
+/// The type of a notification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Occurrence {
-    /// A hold waits for a person.
+    /// A hold needs attention.
     #[serde(rename = "hold.opened")]
     HoldOpened,
-    /// It still does.
+    /// A reminder that a hold still needs attention.
     #[serde(rename = "hold.reminded")]
     HoldReminded,
-    /// A task is completed.
     #[serde(rename = "task.completed")]
     TaskCompleted,
-    /// A task has failed.
     #[serde(rename = "task.failed")]
     TaskFailed,
-    /// A task was stopped.
+    /// A task was cancelled.
     #[serde(rename = "task.cancelled")]
     TaskCancelled,
 }
 
 impl Occurrence {
-    /// All of them.
     pub const ALL: [Self; 5] = [
         Self::HoldOpened,
         Self::HoldReminded,
@@ -41,7 +38,7 @@ impl Occurrence {
         Self::TaskCancelled,
     ];
 
-    /// Gives the word used everywhere.
+    /// Returns the name used in storage and in the API.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::HoldOpened => "hold.opened",
@@ -63,47 +60,41 @@ impl From<TaskOutcome> for Occurrence {
     }
 }
 
-/// What a message says; the task is whose outbox it stands in.
+/// The content of a notification. Its task is the one whose outbox holds it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Notification {
-    /// What has happened.
     pub occurrence: Occurrence,
-    /// When.
     pub at: Time,
-    /// The number of the event that says so.
+    /// The sequence number of the event that caused it.
     pub sequence: u64,
-    /// What the task is for.
     pub kind: TaskKind,
-    /// Its goal.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub goal: String,
-    /// Why it has failed.
+    /// Why the task failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
-    /// The hold.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hold: Option<NotifiedHold>,
 }
 
-/// A hold that waits for a person.
+/// A hold that needs attention.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NotifiedHold {
-    /// The step; none: the task itself.
+    /// `None` for a hold of the task itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub step: Option<StepId>,
-    /// Why it is held.
     pub reason: HoldReason,
-    /// The same in words.
+    /// A human-readable explanation.
     pub message: String,
-    /// Who can end it.
+    /// The principals who may resolve it.
     pub asked: Vec<Principal>,
-    /// When it ends by itself.
+    /// When it ends automatically.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<Time>,
 }
 
-/// Says what is to be told of the events of one commit, which have their numbers. A task that
-/// another one runs tells that one of its end, and nobody else.
+/// Returns the notifications for a commit's events, which must already be numbered. A child task
+/// reports its end only to its parent.
 pub fn notifications(view: &View, events: &[Event]) -> Result<Vec<Notification>, DecideError> {
     let mut all = Vec::new();
     for event in events {
@@ -140,7 +131,8 @@ pub fn notifications(view: &View, events: &[Event]) -> Result<Vec<Notification>,
     Ok(all)
 }
 
-/// Gives the goal of now; most tasks end without a look at who owns them.
+/// Returns the current goal. The owner record is loaded only if the goal was amended, which is
+/// rare.
 fn goal(view: &View) -> Result<String, DecideError> {
     if !view.header()?.has_new_goal {
         return Ok(view.meta()?.goal.clone());

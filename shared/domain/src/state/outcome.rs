@@ -6,38 +6,37 @@ use serde_json::Value;
 use crate::plan::StepPlan;
 use crate::time::Span;
 
-/// Bytes of a failure's text that are kept: enough for a stack trace's head, small enough
-/// for an event.
+/// The maximum stored length of a failure message: enough for the start of a stack trace, and small
+/// enough for an event.
 pub const MESSAGE_BYTES_MAX: usize = 2 * 1024;
 /// Bytes kept of a stack trace: about a hundred frames with their source lines.
 pub const STACK_BYTES_MAX: usize = 16 * 1024;
 /// Bytes kept of an exception's type: enough for a fully qualified name.
 pub const ERROR_TYPE_BYTES_MAX: usize = 256;
-/// Artifacts of one attempt.
+/// The maximum number of artifacts per attempt.
 pub const ARTIFACTS_MAX: usize = 100;
 
 /// How an attempt failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FailureClass {
-    /// May work next time.
+    /// A retry may succeed.
     Retryable,
-    /// Will not work next time either.
+    /// A retry would fail too.
     Permanent,
-    /// The other side asks for patience.
+    /// The remote service asked to retry later.
     RateLimited,
-    /// It took too long.
+    /// The attempt exceeded a timeout.
     Timeout,
-    /// It was told to end.
+    /// The attempt was cancelled.
     Cancelled,
-    /// Its worker fell silent.
+    /// Its worker stopped sending heartbeats.
     Lost,
-    /// Who was asked has said no, or nothing in time. No attempt fails so.
+    /// The request was rejected or expired without a decision. No attempt fails with this class.
     Rejected,
 }
 
 impl FailureClass {
-    /// All classes.
     pub const ALL: [Self; 7] = [
         Self::Retryable,
         Self::Permanent,
@@ -48,7 +47,7 @@ impl FailureClass {
         Self::Rejected,
     ];
 
-    /// Gives the word used everywhere.
+    /// Returns the name used in storage and in the API.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Retryable => "retryable",
@@ -62,14 +61,13 @@ impl FailureClass {
     }
 }
 
-/// A file or directory that an attempt left.
+/// A file or directory that an attempt produced.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Artifact {
     /// Its name: the relative path it had in the attempt's directory.
     pub name: String,
     /// The blob that holds it.
     pub blob: String,
-    /// Its size.
     pub bytes: u64,
     /// SHA-256 of the blob's content, in hex.
     pub sha256: String,
@@ -78,16 +76,14 @@ pub struct Artifact {
     pub directory: bool,
 }
 
-/// An artifact as the log names it.
+/// An artifact as recorded in the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArtifactSummary {
-    /// Its name.
     pub name: String,
-    /// Its size.
     pub bytes: u64,
     /// SHA-256 of its content.
     pub sha256: String,
-    /// True if it is an archive of a directory; events of before format 6 do not say it.
+    /// True if it is an archive of a directory. Events before format 6 omit it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub directory: bool,
 }
@@ -103,31 +99,27 @@ impl From<&Artifact> for ArtifactSummary {
     }
 }
 
-/// A value that is kept inline or in the blobs.
+/// A value stored inline or in a blob.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Payload {
     /// The value itself.
     Inline(Value),
-    /// A reference to the blobs.
+    /// A reference to a blob.
     Blob {
         /// The blob's name.
         name: String,
-        /// Its size.
         bytes: u64,
         /// SHA-256 of its content, in hex.
         sha256: String,
     },
 }
 
-/// A success.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Success {
-    /// What it gave.
     pub output: Payload,
-    /// What it left.
     pub artifacts: Vec<Artifact>,
-    /// The name of the checkpoint it makes, if it names one.
+    /// The name of the checkpoint that it creates, if any.
     pub checkpoint: Option<String>,
     /// Steps it adds to the plan.
     pub added_steps: Vec<StepPlan>,
@@ -190,32 +182,28 @@ fn shorten_stack(stack: String) -> String {
     format!("{head}{note}{tail}")
 }
 
-/// A failure.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Failure {
-    /// Its class.
     pub class: FailureClass,
-    /// Its text.
     pub message: String,
-    /// Not before this span has passed.
+    /// The minimum delay before a retry.
     pub retry_after: Option<Span>,
-    /// What it gave all the same.
+    /// Any output that the attempt produced despite failing.
     pub output: Value,
-    /// What is known of the one effect that the step declares.
+    /// The outcome of the step's declared effect.
     pub effect: EffectResult,
     /// The exception that the handler raised.
     pub error: Option<Box<ErrorDetails>>,
 }
 
-/// What a failed attempt knows of its step's one effect.
+/// What a failed attempt reports about its step's declared effect.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum EffectResult {
-    /// Nothing.
     #[default]
     Unknown,
     /// It has not happened.
     NotApplied(NotAppliedReason),
-    /// It has happened all the same, with this receipt.
+    /// It happened despite the failure, with this receipt.
     Confirmed(Payload),
 }
 
@@ -225,18 +213,18 @@ pub enum EffectResult {
 pub enum NotAppliedReason {
     /// The failure came before anything was sent.
     NotSent,
-    /// The other side said no.
+    /// The remote service refused the request.
     Refused,
-    /// Its check said so.
+    /// The effect's check found that it had not happened.
     Checked,
-    /// A person said so.
+    /// An operator reported that it had not happened.
     Answered,
-    /// It had happened, and was undone as its task was taken back.
+    /// It had happened, and a rewind undid it.
     Undone,
 }
 
 impl NotAppliedReason {
-    /// Gives the word used everywhere.
+    /// Returns the name used in storage and in the API.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::NotSent => "not_sent",
@@ -249,7 +237,7 @@ impl NotAppliedReason {
 }
 
 impl Failure {
-    /// Makes a failure with nothing but a class and a text.
+    /// Creates a failure with only a class and a message.
     pub fn new(class: FailureClass, message: impl Into<String>) -> Self {
         Self {
             class,
@@ -265,13 +253,12 @@ impl Failure {
 /// How an attempt ended.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
-    /// It worked.
     Succeeded(Success),
-    /// It did not.
     Failed(Failure),
 }
 
-/// Cuts a text to at most `bytes_max` bytes at a character's edge, and says so.
+/// Truncates a string to at most `bytes_max` bytes at a character boundary, and appends a note with
+/// the original length.
 pub fn truncate(text: &str, bytes_max: usize) -> String {
     if text.len() <= bytes_max {
         return text.to_owned();

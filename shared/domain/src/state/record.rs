@@ -99,23 +99,22 @@ pub use crate::plan::EffectClass;
 pub use crate::state::outcome::NotAppliedReason;
 pub use crate::state::outcome::Payload;
 
-/// The highest format this program reads; it refuses a higher one by name.
+/// The highest format version that this program reads. A higher one fails with an error naming it.
 pub const FORMAT: u32 = 11;
-/// The format of all that the first release can read and write back without losing anything.
+/// The format that the first release can read and write back without loss.
 pub const FIRST_FORMAT: u32 = 1;
 /// The format of timers that a pause has suspended: an older program would never resume them.
 pub const SUSPENDED_TIMERS_FORMAT: u32 = 2;
-/// The format of parents and children: an older program would let a child go on whose parent is
-/// stopped.
+/// The format of parent and child tasks. An older program would keep running a child whose parent
+/// is stopped.
 pub const CHILDREN_FORMAT: u32 = 3;
-/// The format of tasks that go on without the one that started them, and of steps that ask people:
-/// an older program would stop the ones with it, and run the others unasked.
+/// The format of detached tasks and of approval and input requests. An older program would stop a
+/// detached task with its parent, and run steps without approval.
 pub const PEOPLE_FORMAT: u32 = 4;
-/// The format of tasks with a lease, and of those that were taken back: an older program would let
-/// them go beyond it, and send again what was undone.
+/// The format of leases and rewinds. An older program would exceed the lease, and resend effects
+/// that were undone.
 pub const LEASE_FORMAT: u32 = 5;
-/// The format of tasks that take over what another one has done: an older program would do it all
-/// again.
+/// The format of inherited results and effects. An older program would repeat the inherited work.
 pub const FORK_FORMAT: u32 = 6;
 /// The format of task results, literal input and error details. An older program would evaluate
 /// literal input and drop the rest.
@@ -132,28 +131,28 @@ pub const FLOW_FORMAT: u32 = 10;
 pub const AGENTS_FORMAT: u32 = 11;
 /// The maximum number of guards that a step stores. The nearest ones are kept.
 pub const GUARDS_MAX: usize = 16;
-/// Dependents kept within a step's definition; more stand in chunks of this size, so that no
-/// commit over them grows beyond a batch.
+/// The number of dependents stored in a step's definition. The rest are stored in chunks of this
+/// size, so that notifying one chunk fits into a batch.
 pub const DEPENDENTS_CHUNK: usize = 200;
-/// Names a chunk of a list record holds: a load of one chunk stays one small record.
+/// The number of names in one chunk of a list record, which keeps each record small to load.
 pub const LIST_CHUNK: usize = 400;
 
-/// What a count that begins with one is if it is not stored.
+/// The serde default for counters that start at 1.
 fn one() -> u32 {
     1
 }
 
-/// Leaves out of what is stored what most records have.
+/// Omits the default of 1 from the stored form.
 fn is_one(number: &u32) -> bool {
     *number == 1
 }
 
-/// Leaves zeros out of what is stored.
+/// Omits zeros from the stored form.
 pub(crate) fn is_zero(number: &u32) -> bool {
     *number == 0
 }
 
-/// Leaves zeros out of what is stored.
+/// Omits zeros from the stored form.
 pub(crate) fn is_zero_u64(number: &u64) -> bool {
     *number == 0
 }

@@ -46,11 +46,8 @@ pub struct SupersededEffect {
     pub revised: u32,
     /// The step's handler.
     pub handler: String,
-    /// The effect's name.
     pub name: String,
-    /// The effect's generation.
     pub generation: u32,
-    /// The effect's class.
     pub class: EffectClass,
     /// The idempotency key under which it was sent.
     pub key: String,
@@ -89,7 +86,6 @@ pub enum ReceiptLocation {
 /// A step whose child tasks pass their effects on to those of the step that replaces it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SupersededChildren {
-    /// The step.
     pub parent: ParentStep,
     /// The kind of its child tasks.
     pub kind: TaskKind,
@@ -102,8 +98,6 @@ pub struct SupersededChildren {
 /// A step that starts child tasks.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ParentStep {
-    /// The task.
     pub task: TaskId,
-    /// The step.
     pub step: StepId,
 }

@@ -32,42 +32,43 @@ pub use self::follow_up::FollowUp;
 use self::slots::{Slot, Slots, StepRecordKind};
 pub(crate) use self::superseded::{call_digest, receipt_key};
 
-/// A point to go back to.
+/// A point to which a view can be rolled back.
 #[derive(Clone, Copy, Debug)]
 pub struct Savepoint {
     undo: usize,
 }
 
-/// The records of one task that are known.
+/// The loaded records of one task.
 #[derive(Clone, Debug)]
 pub struct View {
     task: TaskId,
     slots: Slots,
-    /// Records whose slots are marked as changed, as they were before the batch. By key once
-    /// `settled`, else as they came.
+    /// The values that changed records had before the batch. Sorted by key if `changes_pruned`,
+    /// otherwise in order of change.
     changed: Vec<(Key, Option<Arc<Record>>)>,
-    /// What stood there before each change; `None`: nothing was known.
+    /// The undo log: the slot before each change, or `None` if the record was not loaded.
     undo: Vec<(Key, Option<Slot>)>,
-    /// Rises with each savepoint and each commit.
+    /// Incremented by each savepoint and each commit.
     savepoints: u64,
-    /// True while the header is known to be absent: then everything unknown is absent too.
+    /// True while the header is known to be absent. All records that are not loaded are then
+    /// absent.
     task_missing: bool,
-    /// False while a change may have left its record as it was.
+    /// False while `changed` may include records that equal their old value.
     changes_pruned: bool,
-    /// True from a creation that this view has seen on, as long as it sees all that follows: then
-    /// everything unknown is absent, but for what changes without the header.
+    /// True if this view has seen the task's creation and every commit since. Records that are not
+    /// loaded are then absent, except those that change without the header.
     complete: bool,
     /// The creation time and revision of the task to which the retained immutable records belong.
     /// A task ID is reused when its idempotency key is submitted again after retention.
     retained_from: Option<(Time, u32)>,
     /// Whether [`Self::forget_announcements`] has anything to forget.
     has_announcements: bool,
-    /// What evolving has made necessary, in order.
+    /// The follow-ups that applied events have queued, in order.
     pub follow_ups: VecDeque<FollowUp>,
 }
 
 impl View {
-    /// Makes a view that knows nothing.
+    /// Creates an empty view.
     pub fn new(task: TaskId) -> Self {
         Self {
             task,
@@ -84,19 +85,18 @@ impl View {
         }
     }
 
-    /// Makes a view of a task that does not exist: all its records are known to be absent.
+    /// Creates a view of a task that does not exist: all its records are known to be absent.
     pub fn for_missing_task(task: TaskId) -> Self {
         let mut view = Self::new(task);
         view.load(Key::Header, None, None);
         view
     }
 
-    /// Gives the task's id.
     pub fn task(&self) -> &TaskId {
         &self.task
     }
 
-    /// Takes in a loaded record, or its absence.
+    /// Adds a loaded record, or marks it as absent.
     pub fn load(&mut self, key: Key, record: Option<Record>, version: Option<CommitId>) {
         if key == Key::Header {
             self.task_missing = record.is_none();
@@ -110,21 +110,21 @@ impl View {
         self.slots.insert(key, Slot { record, version, ..Slot::default() });
     }
 
-    /// Takes in that a record is absent, and nothing more: unlike [`View::load`], an absent
-    /// header says nothing of the rest. For folding a log from its beginning.
+    /// Marks one record as absent. Unlike with [`View::load`], an absent header implies nothing
+    /// about other records. Used to replay a log from the start.
     pub fn load_absent(&mut self, key: Key) {
         self.slots.insert(key, Slot::default());
     }
 
-    /// Takes in that a record is absent unless something is known of it: also long after
-    /// the task's creation, when what is unknown may exist.
+    /// Marks a record as absent unless it is loaded. This also applies long after the task's
+    /// creation, when records that are not loaded may exist.
     pub fn assume_absent(&mut self, key: Key) {
         if !self.slots.contains(&key) {
             self.load_absent(key);
         }
     }
 
-    /// Gives a view of some of the records, as far as they are known. It shares them.
+    /// Returns a view of those `keys` that are known. The records are shared, not copied.
     #[must_use]
     pub fn subset(&self, keys: impl IntoIterator<Item = Key>) -> Self {
         let mut part = Self::new(self.task.clone());
@@ -138,62 +138,64 @@ impl View {
         part
     }
 
-    /// Forgets a record.
+    /// Evicts a record.
     pub fn forget(&mut self, key: &Key) {
         self.slots.remove(key);
     }
 
-    /// Forgets what may have changed elsewhere: everything but immutable records that exist.
+    /// Evicts everything that another process may have changed, keeping only existing immutable
+    /// records.
     pub fn forget_mutable(&mut self) {
         self.retained_from = identity(self.get(&Key::Header).ok().flatten()).or(self.retained_from);
         (self.task_missing, self.complete) = (false, false);
         self.slots.retain(|key, slot| key.is_immutable() && slot.record.is_some());
     }
 
-    /// Counts the records known.
+    /// Returns the number of loaded records, including absent ones.
     pub fn len(&self) -> usize {
         self.slots.len()
     }
 
-    /// True if nothing is known.
+    /// True if nothing is loaded.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// True if the record is known, be it as absent.
+    /// True if the record is loaded or known to be absent.
     pub fn knows(&self, key: &Key) -> bool {
         self.slots.contains(key) || self.is_known_absent(key)
     }
 
-    /// True if everything unknown is known to be absent, but for what changes without the header.
+    /// True if records that are not loaded are absent, except those that change without the header.
     pub fn is_complete(&self) -> bool {
         self.task_missing || self.complete
     }
 
-    /// True if a record that stands in no slot is known to be absent.
+    /// True if a record without a slot is known to be absent.
     fn is_known_absent(&self, key: &Key) -> bool {
         key.other_task().is_none()
             && !matches!(key, Key::Announcement(_))
             && (self.task_missing || (self.complete && !key.is_self_guarded()))
     }
 
-    /// Walks the keys of all records that are known.
+    /// Iterates over the keys of all loaded records.
     pub fn known(&self) -> impl Iterator<Item = Key> {
         self.slots.keys()
     }
 
-    /// Gives the version at which a record is known.
+    /// Returns the version of a loaded record.
     pub fn version(&self, key: &Key) -> Option<CommitId> {
         self.slots.get(key).and_then(|slot| slot.version)
     }
 
-    /// Halts with all of `keys` that are not known.
+    /// Fails with `MissingRecords`, listing all of `keys` that are not known.
     pub fn require(&self, keys: impl IntoIterator<Item = Key>) -> Result<(), DecideError> {
         let missing: Vec<Key> = keys.into_iter().filter(|key| !self.knows(key)).collect();
         if missing.is_empty() { Ok(()) } else { Err(DecideError::MissingRecords(missing)) }
     }
 
-    /// Gives a record: unknown halts, absent is `None`.
+    /// Returns a record, or `None` if it is absent. Fails with `MissingRecords` if it is not
+    /// loaded.
     pub fn get(&self, key: &Key) -> Result<Option<&Record>, DecideError> {
         match self.slots.get(key) {
             Some(slot) => Ok(slot.record.as_deref()),
@@ -202,7 +204,7 @@ impl View {
         }
     }
 
-    /// Gives one of a step's records: unknown halts, absent is `None`.
+    /// Like [`Self::get`], for one of a step's records.
     fn of_step(&self, step: &StepId, row: StepRecordKind) -> Result<Option<&Record>, DecideError> {
         match self.slots.of_step(step, row) {
             Some(slot) => Ok(slot.record.as_deref()),
@@ -210,7 +212,7 @@ impl View {
         }
     }
 
-    /// Gives the header; absent means that there is no such task.
+    /// Returns the header; absent means that there is no such task.
     pub fn header(&self) -> Result<&Header, DecideError> {
         match self.get(&Key::Header)? {
             Some(Record::Header(header)) => Ok(header),
@@ -218,7 +220,7 @@ impl View {
         }
     }
 
-    /// Gives the gate; absent means an open one.
+    /// Returns the gate; absent means an open one.
     pub fn gate(&self) -> Result<Gate, DecideError> {
         match self.get(&Key::Gate)? {
             Some(Record::Gate(gate)) => Ok(gate.clone()),
@@ -226,7 +228,7 @@ impl View {
         }
     }
 
-    /// Gives what was submitted.
+    /// Returns the immutable data of the submission.
     pub fn meta(&self) -> Result<&Meta, DecideError> {
         match self.get(&Key::Meta)? {
             Some(Record::Meta(meta)) => Ok(meta),
@@ -234,7 +236,7 @@ impl View {
         }
     }
 
-    /// Gives who owns the task.
+    /// Returns the task's current ownership.
     pub fn owner(&self) -> Result<Ownership, DecideError> {
         match self.get(&Key::Owner)? {
             Some(Record::Owner(owner)) => Ok(owner.clone()),
@@ -242,7 +244,7 @@ impl View {
         }
     }
 
-    /// Gives a step's definition; absent means that the task has no such step.
+    /// Returns a step's definition; absent means that the task has no such step.
     pub fn definition(&self, step: &StepId) -> Result<&Definition, DecideError> {
         match self.of_step(step, StepRecordKind::Definition)? {
             Some(Record::Definition(definition)) => Ok(definition),
@@ -250,7 +252,7 @@ impl View {
         }
     }
 
-    /// Gives a step's state; absent means pending with all needs left.
+    /// Returns a step's state; absent means pending with all needs left.
     pub fn step(&self, step: &StepId) -> Result<Cow<'_, StepState>, DecideError> {
         match self.of_step(step, StepRecordKind::Step)? {
             Some(Record::Step(state)) => Ok(Cow::Borrowed(state)),
@@ -258,7 +260,7 @@ impl View {
         }
     }
 
-    /// Gives the claim on a step, if there is one.
+    /// Returns the claim on a step, if there is one.
     pub fn claim(&self, step: &StepId) -> Result<Option<&Claim>, DecideError> {
         match self.of_step(step, StepRecordKind::Claim)? {
             Some(Record::Claim(claim)) => Ok(Some(claim)),
@@ -266,14 +268,14 @@ impl View {
         }
     }
 
-    /// Says whether the attempts of a step are to end: those of `finally` and `undo` go on.
+    /// True if a step's attempt must end. A stop does not end `finally` and undo steps.
     pub fn must_end(&self, step: &StepId) -> Result<bool, DecideError> {
         self.require([Key::Gate, Key::Definition(step.clone())])?;
         let is_over = self.claim(step)?.is_some_and(|claim| claim.is_over_limit);
         Ok(is_over || self.gate()?.cancels(self.definition(step)?.step_group()))
     }
 
-    /// Gives the task's lease, if it has one.
+    /// Returns the task's lease, if it has one.
     pub fn lease(&self) -> Result<Option<&LeaseState>, DecideError> {
         match self.get(&Key::Gate)? {
             Some(Record::Gate(gate)) if gate.is_leased => {}
@@ -285,7 +287,7 @@ impl View {
         }
     }
 
-    /// Gives one chunk of a step's further dependents.
+    /// Returns one chunk of a step's further dependents.
     pub fn dependents(&self, step: &StepId, chunk: u32) -> Result<&[Dependent], DecideError> {
         match self.get(&Key::Dependents(step.clone(), chunk))? {
             Some(Record::Dependents(dependents)) => Ok(dependents),
@@ -293,7 +295,7 @@ impl View {
         }
     }
 
-    /// Gives a record that lists names.
+    /// Returns a record that lists names.
     pub fn names(&self, key: &Key) -> Result<&[StepId], DecideError> {
         match self.get(key)? {
             Some(Record::Names(names)) => Ok(names),
@@ -301,7 +303,7 @@ impl View {
         }
     }
 
-    /// Gives a step's output of one round.
+    /// Returns a step's output of one round.
     pub fn output(&self, step: &StepId, round: u32) -> Result<Option<&Payload>, DecideError> {
         match self.get(&Key::Output(step.clone(), round))? {
             Some(Record::Payload(payload)) => Ok(Some(payload)),
@@ -309,7 +311,7 @@ impl View {
         }
     }
 
-    /// Gives the artifacts of a step.
+    /// Returns the artifacts of a step.
     pub fn artifacts(&self, step: &StepId) -> Result<&[Artifact], DecideError> {
         match self.get(&Key::Artifacts(step.clone()))? {
             Some(Record::Artifacts(artifacts)) => Ok(artifacts),
@@ -317,7 +319,7 @@ impl View {
         }
     }
 
-    /// Gives a step's effects, by name.
+    /// Returns a step's effects, by name.
     pub fn effects(&self, step: &StepId) -> Result<Effects, DecideError> {
         match self.get(&Key::Effects(step.clone()))? {
             Some(Record::Effects(effects)) => Ok(effects.clone()),
@@ -325,7 +327,7 @@ impl View {
         }
     }
 
-    /// Gives the signals that the task keeps, and who waits for some.
+    /// Returns the task's buffered signals and the steps waiting for signals.
     pub fn signals(&self) -> Result<Signals, DecideError> {
         match self.get(&Key::Signals)? {
             Some(Record::Signals(signals)) => Ok(signals.clone()),
@@ -333,7 +335,7 @@ impl View {
         }
     }
 
-    /// Gives how the children of a step have ended whose chunk holds this index.
+    /// Returns the chunk of a step's child outcomes that contains `index`.
     pub fn child_outcomes(&self, step: &StepId, index: u32) -> Result<ChildOutcomes, DecideError> {
         match self.get(&Key::Children(step.clone(), index / CHILDREN_CHUNK))? {
             Some(Record::Children(outcomes)) => Ok(outcomes.clone()),
@@ -341,8 +343,8 @@ impl View {
         }
     }
 
-    /// Gives the gates of all tasks above this one, the root's first. What one of them forbids is
-    /// forbidden here.
+    /// Returns the gates of the ancestors that apply to this task, the root first. Their
+    /// restrictions apply here too.
     pub fn ancestor_gates(&self) -> Result<Vec<(TaskId, Gate)>, DecideError> {
         if !self.header()?.is_child {
             return Ok(Vec::new());
@@ -366,7 +368,7 @@ impl View {
         Ok(gates)
     }
 
-    /// Gives a confirmed effect, by its number in the order of confirmation.
+    /// Returns a confirmed effect, by its number in the order of confirmation.
     pub fn confirmation(&self, number: u32) -> Result<&Confirmation, DecideError> {
         match self.get(&Key::Confirmation(number))? {
             Some(Record::Confirmation(confirmation)) => Ok(confirmation),
@@ -374,14 +376,14 @@ impl View {
         }
     }
 
-    /// Marks a point to go back to if a command fails half-way.
+    /// Creates a savepoint, to roll back a command that fails partway.
     pub fn savepoint(&mut self) -> Savepoint {
         self.savepoints += 1;
         Savepoint { undo: self.undo.len() }
     }
 
-    /// Takes back all changes since the savepoint. What must follow is computed anew by the
-    /// caller, who keeps its own copy of `todo`.
+    /// Reverts all changes since the savepoint. The caller must restore `follow_ups` from its own
+    /// copy.
     pub fn rollback(&mut self, savepoint: Savepoint) {
         while self.undo.len() > savepoint.undo {
             let (key, slot) = self.undo.pop().expect("longer than the savepoint");
@@ -393,7 +395,7 @@ impl View {
         }
     }
 
-    /// Puts back what was known; what was not known is unknown again, not absent.
+    /// Restores a slot. A record that was not loaded becomes unknown again, not absent.
     fn restore(&mut self, key: Key, slot: Option<Slot>) {
         match slot {
             Some(slot) => self.slots.insert(key, slot),
@@ -410,7 +412,7 @@ impl View {
         Ok(())
     }
 
-    /// Writes a record that is new by construction (an immutable one), known or not.
+    /// Writes a record that is new by construction (an immutable one), without loading it first.
     pub fn create(&mut self, key: Key, record: Record) {
         self.set(key, Some(record));
     }
@@ -440,7 +442,7 @@ impl View {
         self.save_previous(key, before);
     }
 
-    /// Notes what stood under a key before it was first changed after a savepoint.
+    /// Saves a slot's value before its first change after a savepoint.
     fn save_previous(&mut self, key: Key, before: Option<Slot>) {
         if !before.as_ref().is_some_and(|slot| slot.changed) {
             let record = before.as_ref().and_then(|slot| slot.record.clone());
@@ -449,7 +451,7 @@ impl View {
         self.undo.push((key, before));
     }
 
-    /// Gives a record that is there, to be changed in place.
+    /// Returns a mutable reference to a record, if it exists.
     fn record_mut(&mut self, key: Key) -> Option<&mut Record> {
         self.changes_pruned = false;
         let slot = self.slots.get_mut(&key).filter(|slot| slot.record.is_some())?;
@@ -502,8 +504,8 @@ impl View {
         self.put(Key::Step(step.clone()), Some(Record::Step(state)))
     }
 
-    /// Walks what has changed: key, record before, record now. By key once idle changes are
-    /// dropped, else as they came.
+    /// Iterates over the changes as (key, old record, new record). They are sorted by key after
+    /// [`Self::drop_unchanged`], and otherwise in order of change.
     pub fn changes(&self) -> impl Iterator<Item = (&Key, Option<&Record>, Option<&Record>)> {
         self.changed.iter().map(|(key, before)| {
             let now = self.slots.get(key).and_then(|slot| slot.record.as_deref());
@@ -511,8 +513,7 @@ impl View {
         })
     }
 
-    /// Forgets of the changes those that have left a record as it was, and puts the rest in the
-    /// order of their keys.
+    /// Drops the changes that left a record equal to its old value, and sorts the rest by key.
     pub fn drop_unchanged(&mut self) {
         if std::mem::replace(&mut self.changes_pruned, true) {
             return;
@@ -539,7 +540,7 @@ impl View {
         self.changed.len()
     }
 
-    /// Ends a batch: what has changed is now what is stored, under the commit's id.
+    /// Ends a batch whose commit was applied. The changed records get `id` as their version.
     pub fn commit_applied(&mut self, id: CommitId) {
         self.drop_unchanged();
         for (key, _) in self.changed.drain(..) {
@@ -555,8 +556,7 @@ impl View {
         self.follow_ups.clear();
     }
 
-    /// Ends a batch that was refused: nothing that was known can be relied on but immutable
-    /// records.
+    /// Ends a batch whose commit was rejected. Reverts its changes and evicts all mutable records.
     pub fn commit_refused(&mut self) {
         while let Some((key, slot)) = self.undo.pop() {
             self.restore(key, slot);

@@ -9,7 +9,7 @@ use crate::state::record::Key;
 use crate::state::view::View;
 use crate::time::Time;
 
-/// Room for a rewind of the largest task in one part. Nothing is committed.
+/// Large enough to rewind the largest task in one batch. Nothing is committed.
 const CHANGES_MAX: usize = 1 << 24;
 
 fn apply(

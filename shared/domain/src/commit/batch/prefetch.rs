@@ -8,17 +8,17 @@ use crate::state::outcome::Outcome;
 use crate::state::record::{Dependent, Key};
 use crate::state::view::{FollowUp, View};
 
-/// Dependents of a step that are read ahead: most have one or two, and one that has hundreds may
-/// release none of them.
+/// The maximum number of a step's dependents to prefetch. Most steps have one or two, and a step
+/// with hundreds may release none of them.
 const PREFETCH_DEPENDENTS_MAX: usize = 8;
 
-/// Records that one commit gives back for the commands that will follow.
+/// The maximum number of records that a commit returns for later commands.
 const PREFETCH_RECORDS_MAX: usize = 64;
 
-/// Needs of a step whose artifacts are looked up with its claim: they lie in one chunk.
+/// The maximum number of needs for which a claim also loads artifacts. They fit into one chunk.
 const PREFETCH_NEEDS_MAX: u32 = 50;
 
-/// Names the records that the answer to a claim of a step is to hold.
+/// Returns the keys of the records that a claim response includes.
 pub fn claim_keys(step: &StepId) -> Vec<Key> {
     vec![
         Key::Definition(step.clone()),
@@ -30,8 +30,8 @@ pub fn claim_keys(step: &StepId) -> Vec<Key> {
     ]
 }
 
-/// Names records that will be asked for one after the other, so that they are read in one call:
-/// those of the steps that a success releases, as far as the view knows who they are.
+/// Returns the keys of the steps that a success may release, if its definition is loaded. This lets
+/// one call load records that would otherwise be requested one by one.
 pub(super) fn dependent_keys<'v>(
     view: &'v View,
     command: &Command,
@@ -50,9 +50,8 @@ pub(super) fn dependent_keys<'v>(
         .flat_map(|Dependent { step, .. }| [Key::Step(step.clone()), Key::Definition(step.clone())])
 }
 
-/// Names what the answer to a claim is to hold besides the records asked for: what the step's
-/// needs have left, as far as the view knows who they are. A step of many needs reads those by
-/// itself.
+/// Returns the artifact keys of a claimed step's needs, if the needs are loaded, to include in the
+/// claim response. A step with many needs reads its artifacts separately.
 pub fn input_keys<'v>(view: &'v View, command: &Command) -> impl Iterator<Item = Key> + use<'v> {
     let step = match command {
         Command::ClaimStep { step, .. } => Some(step),
@@ -66,8 +65,9 @@ pub fn input_keys<'v>(view: &'v View, command: &Command) -> impl Iterator<Item =
     names.unwrap_or_default().iter().cloned().map(Key::Artifacts)
 }
 
-/// Names what the next commands will need and the view does not know. Only changes that are logged
-/// ask for it: their commit guards the header, so what comes back is of the view's own version.
+/// Returns the keys of records that are not loaded and that the next commands will need. Only
+/// logged changes prefetch: their commit guards the header, so the returned records match the
+/// view's version.
 pub(super) fn records_to_return(view: &View, events: &[Event]) -> Vec<Key> {
     let mut keys = Vec::new();
     if view.is_complete() {
@@ -84,8 +84,9 @@ pub(super) fn records_to_return(view: &View, events: &[Event]) -> Vec<Key> {
     keys
 }
 
-/// Names, with a step that may start, what its claim and its end read; with the first that starts,
-/// what its end does; with one that succeeded, what those after it are given.
+/// Returns the keys to prefetch after a change: for a ready step, those that its claim and
+/// completion read; for the task's first attempt, those that its completion reads; for a success,
+/// the artifacts that dependents receive.
 fn keys_needed_after(view: &View, change: &Change) -> Vec<Key> {
     let dependents = |step| view.definition(step).map_or(&[][..], |found| &found.dependents);
     let of_dependents = |step| {
@@ -123,7 +124,7 @@ pub(super) fn with_releases(view: &View, halt: DecideError) -> DecideError {
     DecideError::MissingRecords(keys)
 }
 
-/// Names the records by which a step is released, and claimed for the first time.
+/// Returns the keys needed to release a step and claim it for the first time.
 fn first_claim_keys(step: &StepId) -> [Key; 4] {
     let (needs, resolution) = (Key::Needs(step.clone(), 0), Key::Resolution(step.clone(), 1));
     [Key::Definition(step.clone()), Key::Step(step.clone()), resolution, needs]

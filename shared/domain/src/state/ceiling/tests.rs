@@ -51,7 +51,7 @@ fn everything_beyond_a_ceiling_is_told_at_once_by_its_place() {
 }
 
 #[test]
-fn an_open_ceiling_bounds_the_owner_alone() {
+fn an_unlimited_ceiling_restricts_only_the_owner() {
     let told = under(Ceiling::default(), &plan());
     assert_eq!(
         told,
@@ -60,7 +60,7 @@ fn an_open_ceiling_bounds_the_owner_alone() {
 }
 
 #[test]
-fn defaults_count_as_if_they_were_written() {
+fn default_values_are_checked_against_the_ceiling() {
     let bound = json!({"limits": {"max_attempts": 2, "attempt_timeout": "10m"}});
     let told = under(ceiling(bound), &json!({"kind": "k", "steps": [{"id": "a", "uses": "http"}]}));
     assert_eq!(
@@ -73,7 +73,7 @@ fn defaults_count_as_if_they_were_written() {
 }
 
 #[test]
-fn names_are_one_a_kind_or_anyone() {
+fn a_pattern_matches_one_principal_a_kind_or_anyone() {
     let ana = Principal::new("user:ana").unwrap();
     for (text, takes) in
         [("*", true), ("user:*", true), ("user:ana", true), ("group:*", false), ("user:an", false)]
@@ -88,7 +88,7 @@ fn names_are_one_a_kind_or_anyone() {
 }
 
 #[test]
-fn a_ceiling_reads_back_and_refuses_what_it_does_not_know() {
+fn a_ceiling_round_trips_and_rejects_invalid_input() {
     let text = json!({
         "handlers": ["http"], "effects": ["idempotent"], "owners": ["user:*"],
         "limits": {"attempt_timeout": "1h30m"},

@@ -11,7 +11,6 @@ use crate::time::Time;
 /// The workspace after a step's success.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkspaceSaved {
-    /// The step.
     pub step: StepId,
     /// The ID of the snapshot; `None` for an empty directory.
     pub snapshot: Option<String>,
@@ -25,11 +24,8 @@ pub struct WorkspaceSaved {
 pub enum SourceChange {
     /// A step read a version of a source.
     Read {
-        /// The step.
         step: StepId,
-        /// The source.
         name: String,
-        /// The version.
         version: String,
         /// When its attempt started.
         since: Time,
@@ -49,12 +45,11 @@ pub enum StandingChange {
     Granted {
         /// The handler.
         tool: HandlerName,
-        /// The approvers of the request that was answered.
+        /// The approvers of the request that was decided.
         approvers: ApprovalGuard,
     },
     /// A step was approved without a request.
     Used {
-        /// The step.
         step: StepId,
         /// The digest of what runs, and the votes.
         ask: Box<AskState>,

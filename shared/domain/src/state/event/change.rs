@@ -21,157 +21,117 @@ use crate::state::record::{
 };
 use crate::time::{Span, Time};
 
-/// One thing that happened to a task.
+/// A change to a task's state.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum Change {
     /// The task was accepted.
     TaskSubmitted {
-        /// What it is for.
         kind: TaskKind,
-        /// Who owns it.
         owner: Principal,
-        /// Its steps, `finally` steps not counted.
+        /// The number of steps, excluding `finally` steps.
         steps: u32,
-        /// Digest of the submitted body, which is not kept.
+        /// Digest of the submitted body, which is not stored.
         plan_sha256: String,
-        /// Digest of what is kept of it: what was submitted, and all definitions.
+        /// Digest of the stored form: the meta record and all definitions.
         #[serde(default)]
         records_sha256: String,
     },
     /// The first attempt of the task started.
-    TaskStarted {
-        /// Of which step.
-        step: StepId,
-        /// On which worker.
-        worker: WorkerId,
-    },
+    TaskStarted { step: StepId, worker: WorkerId },
     /// The next chunk of steps without needs was opened.
-    RootsOpened {
-        /// The chunk.
-        chunk: u32,
-    },
+    RootsOpened { chunk: u32 },
     /// A worker may claim the step.
     StepReady {
-        /// The step.
         step: StepId,
-        /// The number its next start has.
+        /// The number of its next attempt.
         attempt: u32,
-        /// The round.
         round: u32,
-        /// Where it waits.
         queue: Queue,
         /// Digest of its resolved input, if templates were resolved.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         with_sha256: Option<String>,
-        /// When all attempts must have ended.
+        /// The deadline for all its attempts (`timeout.total`).
         #[serde(default, skip_serializing_if = "Option::is_none")]
         give_up_at: Option<Time>,
-        /// When a worker must have started it (`timeout.queue`).
+        /// The deadline for a worker to start it (`timeout.queue`).
         #[serde(default, skip_serializing_if = "Option::is_none")]
         start_by: Option<Time>,
-        /// How long its task had been paused when its time began, in milliseconds.
+        /// The task's total pause time when the step's timeout began, in milliseconds.
         #[serde(default, skip_serializing_if = "is_zero")]
         paused_ms: u64,
-        /// True if a person's answer made it ready: its count of attempts starts again.
+        /// True if the answer to a hold made it ready, which resets its count of charged attempts.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         afresh: bool,
     },
-    /// A worker has longer to start the step: its task was held meanwhile.
+    /// A step's queue timeout was extended, because its task was held in the meantime.
     StartPostponed {
-        /// The step.
         step: StepId,
-        /// When a worker must have started it.
+        /// The new deadline for a worker to start it.
         start_by: Time,
     },
-    /// A timer of the step came due less late than a pause of the task was long: it is set anew.
+    /// A step's timer fired early, because a pause had extended its deadline. It is rescheduled.
     #[serde(rename = "clock_postponed")]
     TimerPostponed {
-        /// The step.
         step: StepId,
-        /// When.
+        /// The new due time.
         #[serde(rename = "look_at")]
         recheck_at: Time,
     },
-    /// A timer of the step came due while the task is paused: it is set anew after the pause.
-    TimerSuspended {
-        /// The step.
-        step: StepId,
-    },
-    /// After a pause, timers that came due in it are set anew, the last ones first.
+    /// A step's timer became due while the task was paused. It is rescheduled on resume.
+    TimerSuspended { step: StepId },
+    /// After a pause, suspended timers were rescheduled, the latest first.
     TimersResumed {
-        /// How many are still to be set.
+        /// The number of timers that remain suspended.
         left: u32,
     },
-    /// A held step is resolved and released once more.
-    StepReopened {
-        /// The step.
-        step: StepId,
-    },
-    /// The step does not move.
-    StepHeld {
-        /// The step.
-        step: StepId,
-        /// Why.
-        hold: Hold,
-    },
-    /// What the step was in another task counts here: how it had settled, or only what it has sent.
+    /// A held step is resolved and released again.
+    StepReopened { step: StepId },
+    /// A step was put on hold.
+    StepHeld { step: StepId, hold: Hold },
+    /// A step inherited its result, or only its effects, from another task.
     StepInherited(Inheriting),
     /// The step will not run.
-    StepSkipped {
-        /// The step.
-        step: StepId,
-        /// Why.
-        reason: SkipReason,
-    },
-    /// A timer step's time has come.
-    TimerFired {
-        /// The step.
-        step: StepId,
-    },
-    /// An attempt worked, and with it the step.
+    StepSkipped { step: StepId, reason: SkipReason },
+    /// A timer step became due.
+    TimerFired { step: StepId },
+    /// An attempt succeeded, which settles the step.
     StepSucceeded {
-        /// The step.
         step: StepId,
-        /// The attempt.
         attempt: u32,
-        /// The round.
         round: u32,
-        /// Who ran it.
         worker: WorkerId,
-        /// When it started.
         started_at: Time,
         /// Digest of its output.
         output_sha256: String,
-        /// Digest, name and size of what it left.
+        /// The digest, name and size of each artifact.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         artifacts: Vec<ArtifactSummary>,
-        /// What the attempt cost.
+        /// The attempt's cost in micro-dollars.
         #[serde(default, skip_serializing_if = "is_zero")]
         cost_usd_micros: u64,
-        /// What it spent besides money.
+        /// Its usage of meters other than USD.
         #[serde(default, skip_serializing_if = "Amounts::is_empty")]
         meters: Amounts,
-        /// The checkpoint it makes.
+        /// The name of the checkpoint that it creates.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         checkpoint: Option<String>,
     },
     /// A step's outcome added steps to the plan.
     StepsAdded {
-        /// The step whose outcome it was.
+        /// The step that added them.
         by: StepId,
-        /// The new steps and how many of their needs are not settled.
+        /// The new steps, each with its number of unsettled needs.
         steps: Vec<(StepId, u32)>,
-        /// Digest of their definitions as they are kept.
+        /// Digest of their stored definitions.
         definitions_sha256: String,
     },
-    /// A step's outcome named steps that it had added in an earlier round: they run anew.
+    /// A step's outcome added steps that it had added in an earlier round. They run again.
     StepsRepeated {
-        /// The step whose outcome it was.
+        /// The step that added them.
         by: StepId,
-        /// The number of their round.
         round: u32,
-        /// The steps and how many of their needs are among them.
+        /// The steps, each with the number of its needs that are also in this list.
         steps: Vec<(StepId, u32)>,
     },
     /// Withdrawn steps were added again with new definitions.
@@ -180,42 +140,36 @@ pub enum Change {
     EffectsSuperseded(EffectsSuperseded),
     /// An operator decided whether a step repeats a superseded effect.
     RepeatDecided(RepeatDecided),
-    /// An attempt did not work.
+    /// An attempt failed.
     AttemptFailed {
-        /// The step.
         step: StepId,
-        /// The attempt.
         attempt: u32,
-        /// Who ran it.
         worker: WorkerId,
-        /// When it started.
         started_at: Time,
-        /// How it failed.
         class: FailureClass,
-        /// What it said.
         message: String,
         /// The exception that the handler raised.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         error: Option<Box<ErrorDetails>>,
-        /// What it cost.
+        /// The attempt's cost in micro-dollars.
         #[serde(default, skip_serializing_if = "is_zero")]
         cost_usd_micros: u64,
-        /// What it spent besides money.
+        /// Its usage of meters other than USD.
         #[serde(default, skip_serializing_if = "Amounts::is_empty")]
         meters: Amounts,
         /// False if the attempt does not count against the step's limit.
         charged: bool,
-        /// What its handler last said of its progress, for the next attempt.
+        /// The handler's last progress report, which is passed to the next attempt.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         details: Option<String>,
-        /// True if it was taken from its worker, which may not know of it.
+        /// True if the claim was revoked. The worker may not know that yet.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         taken: bool,
-        /// As whom it was claimed, if it was taken: who may still tell what it cost.
+        /// If the claim was revoked: the principal that held it, which may still report the cost.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         claimed_by: Option<Principal>,
     },
-    /// A worker told the outcome of an attempt that was taken from it: only its cost counts.
+    /// A worker reported an outcome after its claim was revoked. Only the cost is recorded.
     LateResultRefused(LateResult),
     /// The task's result was set.
     ResultSet(SetResult),
@@ -241,326 +195,265 @@ pub enum Change {
     SourcesChanged(SourceChange),
     /// A standing approval was granted, used or revoked.
     StandingApproval(StandingChange),
-    /// An attempt is about to change something outside.
+    /// An attempt is about to send a side effect.
     EffectIntended {
-        /// The step.
         step: StepId,
-        /// The effect's name.
         name: String,
-        /// Its generation.
         generation: u32,
-        /// Who intends what.
         intent: IntentRecord,
-        /// How long after now it may be sent.
+        /// How long after this event the request may be sent.
         window: Span,
         /// How long the request may take once it is sent.
         request_timeout: Span,
     },
-    /// Nobody knows what became of an effect whose intent was the claim of an ended attempt.
+    /// An attempt whose claim served as the intent ended, and the effect's outcome is unknown.
     #[serde(rename = "effect_doubted")]
-    EffectUncertain {
-        /// The step.
-        step: StepId,
-        /// Its generation.
-        generation: u32,
-        /// Who intended what.
-        intent: IntentRecord,
-    },
-    /// It is known that an effect has happened.
+    EffectUncertain { step: StepId, generation: u32, intent: IntentRecord },
+    /// An effect is confirmed to have happened.
     #[serde(rename = "effect_landed")]
     EffectConfirmed {
-        /// The step.
         step: StepId,
-        /// The effect's name.
         name: String,
-        /// Its generation.
         generation: u32,
         /// Digest of the receipt.
         receipt_sha256: String,
-        /// The round whose output is the receipt; none: it is a record of its own.
+        /// The round whose output is the receipt; `None` if the receipt has its own record.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         output_round: Option<u32>,
-        /// Who intended what, if the claim was the intent.
+        /// Set if the claim served as the intent.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         intent: Option<IntentRecord>,
     },
-    /// It is known that an effect has not happened.
+    /// An effect is known not to have happened.
     #[serde(rename = "effect_not_landed")]
-    EffectNotApplied {
-        /// The step.
-        step: StepId,
-        /// The effect's name.
-        name: String,
-        /// Its generation.
-        generation: u32,
-        /// How that is known.
-        how: NotAppliedReason,
-    },
+    EffectNotApplied { step: StepId, name: String, generation: u32, how: NotAppliedReason },
     /// A receipt was reused: for a changed request by decision, or for a superseded effect.
     #[serde(rename = "effect_kept")]
     ReceiptReused {
-        /// The step.
         step: StepId,
-        /// The effect's name.
         name: String,
         /// Digest of that request.
         request_sha256: String,
     },
-    /// A person let an effect that has happened be sent additionally.
+    /// An operator allowed a confirmed effect to be sent again, as a new generation.
     EffectReopened {
-        /// The step.
         step: StepId,
-        /// The effect's name.
         name: String,
         /// Its new generation.
         generation: u32,
     },
-    /// The step is about to run tasks.
+    /// A step is about to start child tasks.
     ChildrenPlanned {
-        /// The step.
         step: StepId,
-        /// The round.
         round: u32,
-        /// How many tasks.
+        /// The number of child tasks.
         count: u32,
-        /// What each may spend of the limits of this one.
+        /// Each child's fixed share of this task's limits.
         #[serde(default, skip_serializing_if = "Amounts::is_empty")]
         share: Amounts,
         /// Digest of its resolved input, if templates were resolved.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         with_sha256: Option<String>,
-        /// True if enough have completed already, in the course before.
+        /// True if enough child tasks already completed in an earlier round.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         reached: bool,
     },
-    /// The step runs those of its tasks again that did not complete.
+    /// A step restarts its child tasks that did not complete.
     ChildrenRestarted {
-        /// The step.
         step: StepId,
-        /// How many tasks it has in all.
+        /// The step's total number of child tasks.
         count: u32,
-        /// What each may spend of the limits of this one.
+        /// Each child's fixed share of this task's limits.
         #[serde(default, skip_serializing_if = "Amounts::is_empty")]
         share: Amounts,
     },
-    /// More of the step's tasks were created.
+    /// More child tasks were created.
     ChildrenStarted {
-        /// The step.
         step: StepId,
-        /// How many there are now.
+        /// The number created so far.
         through: u32,
-        /// True if the step does not wait for them: they are tasks of their own.
+        /// True if they are independent tasks, which the step does not wait for.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         detached: bool,
     },
-    /// The rest of the step's tasks will not be created.
+    /// A step's remaining child tasks will not be created.
     ChildrenCut(super::ChildCount),
-    /// Tasks of the step have ended.
+    /// Child tasks have ended.
     ChildrenEnded {
-        /// The step.
         step: StepId,
-        /// Which, in the order of their places.
+        /// Their outcomes, ordered by index.
         ended: Vec<EndedChildren>,
-        /// What they have cost.
+        /// Their total cost in micro-dollars.
         #[serde(default, skip_serializing_if = "is_zero")]
         cost_usd_micros: u64,
-        /// What they have spent besides money.
+        /// Their usage of meters other than USD.
         #[serde(default, skip_serializing_if = "Amounts::is_empty")]
         meters: Amounts,
         /// True if enough have completed for the step to succeed.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         reached: bool,
     },
-    /// The step waits no longer for those of its tasks that are open.
+    /// A step no longer waits for its open child tasks.
     ChildrenLeft {
-        /// The step.
         step: StepId,
         /// True if they are stopped.
         stopped: bool,
-        /// What becomes of them instead, if the task is ending and its plan says so.
+        /// What happens to them instead, if the task is ending and its plan sets `on_stop`.
         #[serde(default, skip_serializing_if = "OnStop::is_usual")]
         on_stop: OnStop,
     },
-    /// Those tasks of the step that are open go on as tasks of their own.
-    ChildrenDetached {
-        /// The step.
-        step: StepId,
-    },
-    /// The step has succeeded with its tasks.
+    /// A step's open child tasks continue as independent tasks.
+    ChildrenDetached { step: StepId },
+    /// A step succeeded with the results of its child tasks.
     ChildrenJoined {
-        /// The step.
         step: StepId,
-        /// The round.
         round: u32,
         /// Digest of its output.
         output_sha256: String,
-        /// The checkpoint it makes.
+        /// The name of the checkpoint that it creates.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         checkpoint: Option<String>,
     },
-    /// People are asked about the step, which is held until they answer.
+    /// An approval or input request was opened. The step is held until it is resolved.
     PeopleAsked {
-        /// The step.
         step: StepId,
-        /// The round.
         round: u32,
         /// Digest of its resolved input, if templates were resolved.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         with_sha256: Option<String>,
-        /// What they are asked, and who they are.
         ask: Box<AskState>,
     },
-    /// A person has put another input in place of the one that would run.
+    /// An approver replaced the step's input.
     InputModified(InputChange),
     /// Another approver was added, by an approver or because the request expired.
     Escalated(AddedApprover),
-    /// A person has changed what is still to come.
+    /// An operator amended the task's goal, deadline or step inputs.
     TaskAmended(Amendment),
-    /// A person has changed what the task may do.
+    /// The task's lease was changed.
     LeaseChanged(LeaseChange),
-    /// The step has succeeded with what people have said.
+    /// A step succeeded without an attempt, through a decision, supplied output or a signal.
     StepAnswered {
-        /// The step.
         step: StepId,
-        /// The round.
         round: u32,
         /// Digest of its output.
         output_sha256: String,
-        /// The checkpoint it makes.
+        /// The name of the checkpoint that it creates.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         checkpoint: Option<String>,
     },
-    /// A signal has come.
+    /// A signal was received.
     SignalReceived(ReceivedSignal),
-    /// A step has taken a signal that came before.
+    /// A step consumed a buffered signal.
     SignalTaken(TakenSignal),
-    /// The step is tried again later.
-    RetryScheduled {
-        /// The step.
-        step: StepId,
-        /// When.
-        due: Time,
-    },
-    /// The step failed for good.
+    /// A retry of the step was scheduled.
+    RetryScheduled { step: StepId, due: Time },
+    /// The step failed permanently.
     StepFailed {
-        /// The step.
         step: StepId,
-        /// How.
         class: FailureClass,
-        /// Why.
         message: String,
-        /// True if no attempt has told this failure: a template gave none, or time was over.
+        /// True if no attempt reported this failure, as with a template error or an expired
+        /// timeout.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         unattempted: bool,
     },
-    /// A step's failure opened a new round of an earlier step and all between.
+    /// A step's failure opened a new round for an earlier step and all steps between the two.
     RoundOpened {
         /// The step that failed.
         by: StepId,
-        /// Where the round begins.
+        /// The first step of the round.
         from: StepId,
-        /// The round's number.
         round: u32,
-        /// Its steps and how many of their needs lie within.
+        /// The round's steps, each with the number of its needs within the round.
         steps: Vec<(StepId, u32)>,
     },
-    /// Somebody took the task back.
+    /// The task was rewound.
     TaskRewound(Rewinding),
-    /// A rewind of many steps has come further.
+    /// A rewind that spans several commits reopened more steps.
     StepsRewound(StepsRewound),
-    /// A chunk of a settled step's dependents was told.
+    /// One chunk of a settled step's dependents was notified.
     #[serde(rename = "dependents_told")]
     DependentsNotified {
         /// The settled step.
         step: StepId,
-        /// The chunk.
         chunk: u32,
     },
-    /// Nothing new starts in the whole task.
-    TaskHeld {
-        /// Why.
-        hold: Hold,
-    },
+    /// The whole task was put on hold, so no new attempt starts.
+    TaskHeld { hold: Hold },
     /// A hold of the task ended.
     TaskReleased {
-        /// Which.
         reason: HoldReason,
-        /// The step that made it.
+        /// The step that caused the hold.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         by: Option<StepId>,
     },
-    /// A person answered a hold; what follows from it comes next.
+    /// A hold was answered. The consequences follow as separate events.
     HoldAnswered {
-        /// The step, or the task itself.
+        /// `None` for a hold of the task itself.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         step: Option<StepId>,
-        /// The hold.
         reason: HoldReason,
-        /// What was said.
         answer: Answer,
-        /// In the person's words.
+        /// The actor's note.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         note: Option<String>,
     },
-    /// The task has another owner.
+    /// The task was handed over to another owner.
     HandedOver(HandOver),
     /// Another task was forked from this one.
     TaskForked(Forking),
-    /// The task goes on without the one whose step has started it.
+    /// The task was detached from its parent.
     Detached {
-        /// The other task.
+        /// The former parent.
         from: TaskId,
     },
     /// The deadline has passed.
     DeadlinePassed,
-    /// A stop was asked for.
+    /// A stop was requested.
     StopRequested {
-        /// In the asker's words.
+        /// The reason that the caller gave.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         reason: Option<String>,
-        /// What it does to attempts that run and to confirmed effects.
+        /// How running attempts and confirmed effects are treated.
         #[serde(default)]
         mode: StopMode,
-        /// Digest of the stop plan that it was asked for by.
+        /// Digest of the stop plan that the caller confirmed.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         plan_sha256: Option<String>,
     },
-    /// A stronger stop was asked for while attempts still ran.
+    /// A stronger stop mode was requested while attempts were still running.
     StopStrengthened {
-        /// In the asker's words.
+        /// The reason that the caller gave.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         reason: Option<String>,
         /// The mode from now on.
         mode: StopMode,
-        /// Digest of the stop plan that it was asked for by.
+        /// Digest of the stop plan that the caller confirmed.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         plan_sha256: Option<String>,
     },
-    /// The task is failing: nothing more of its plan starts.
-    TaskFailing {
-        /// Why.
-        reason: String,
-    },
+    /// The task is failing, so no more planned steps start.
+    TaskFailing { reason: String },
     /// No attempt of the old epoch can start, commit or send any more.
     EpochRaised {
         /// The new epoch.
         epoch: u32,
     },
-    /// Confirmed effects may be undone until then: the allowance begins, or begins anew.
+    /// The time allowed for undoing confirmed effects starts or restarts.
     UndoAllowed {
-        /// When it is spent.
+        /// The deadline for undoing.
         until: Time,
     },
-    /// The undo of the last confirmation whose undo had not begun was added to the task.
+    /// An undo step was added for a confirmation. A stop picks the latest one without an undo.
     UndoAdded {
-        /// The run: a step of its own.
+        /// The ID of the undo step.
         step: StepId,
         /// The confirmation's number.
         #[serde(rename = "landing")]
         confirmation: u32,
-        /// Digest of its definition as it is kept.
+        /// Digest of its stored definition.
         definitions_sha256: String,
-        /// True if steps that a rewind runs again wait for it.
+        /// True if a rewind added it. The rewound steps then wait for it.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         by_rewind: bool,
     },
@@ -571,23 +464,17 @@ pub enum Change {
     },
     /// The task has ended.
     TaskEnded {
-        /// How.
         ending: TaskOutcome,
-        /// When everything about it is removed.
+        /// When all of the task's data is deleted.
         remove_at: Time,
     },
-    /// Index entries of steps that never settled are gone.
+    /// The index entries of steps that never settled were removed.
     #[serde(rename = "entries_cleared")]
     IndexEntriesCleared,
-    /// Not logged: a worker holds the step.
-    StepClaimed {
-        /// The step.
-        step: StepId,
-        /// The claim.
-        claim: Claim,
-    },
-    /// Not logged: the step waits for what attempts have reserved of the lease.
+    /// Not logged: a worker claimed the step.
+    StepClaimed { step: StepId, claim: Claim },
+    /// Not logged: the step waits for budget that running attempts have reserved.
     StartDeferred(DeferredStart),
-    /// Not logged: a worker still holds the step.
+    /// Not logged: a worker renewed its claim.
     ClaimRenewed(ClaimRenewal),
 }

@@ -27,7 +27,7 @@ impl Change {
         }
     }
 
-    /// The lowest format that knows it.
+    /// Returns the lowest format version that can represent the change.
     fn format(&self) -> u32 {
         match self {
             _ if self.needs_agents_format() => AGENTS_FORMAT,
@@ -99,23 +99,23 @@ impl Change {
     }
 }
 
-/// An event as it is stored: commit id, hash, format and JSON.
+/// An event as it is stored: commit ID, hash, format and JSON.
 #[derive(Clone, Debug, PartialEq)]
 pub struct StoredEvent {
     /// The commit that wrote it.
     pub commit: CommitId,
-    /// SHA-256 over the hash before it, its commit's id and its own JSON, in base64url.
+    /// SHA-256 of the previous hash, the commit ID and the event's JSON, in base64url.
     pub hash: String,
-    /// The event.
     pub event: Event,
 }
 
-/// Room that most encoded events fit into.
+/// An initial buffer capacity that fits most encoded events.
 const ENCODED_BYTES: usize = 448;
-/// Characters of a hash in base64url: a third less than in hex, in every event and header.
+/// The length of a hash in base64url. That is a third shorter than hex, in every event and header.
 const HASH_CHARS: usize = FIRST_HASH.len();
 
-/// Chains one event's commit id and JSON to the hash before it, and so the event to its place.
+/// Hashes an event's commit ID and JSON with the previous hash, which fixes its position in the
+/// log.
 fn chain_hash(before: &str, commit: CommitId, json: &[u8]) -> String {
     let mut hash = Sha256::new();
     hash.update(before.as_bytes());
@@ -124,12 +124,12 @@ fn chain_hash(before: &str, commit: CommitId, json: &[u8]) -> String {
     base64url(&hash.finalize())
 }
 
-/// Encodes an event behind the one with hash `before`; gives the bytes and its own hash.
+/// Encodes the event that follows the one with hash `before`. Returns its bytes and its hash.
 pub fn encode_event(event: &Event, commit: CommitId, before: &str) -> (Vec<u8>, String) {
     let mut bytes = Vec::with_capacity(ENCODED_BYTES);
     bytes.extend_from_slice(&commit.text());
-    bytes.extend_from_slice(FIRST_HASH.as_bytes()); // its place
-    write!(bytes, "{} ", event.change.format()).expect("memory takes all");
+    bytes.extend_from_slice(FIRST_HASH.as_bytes()); // placeholder for the hash
+    write!(bytes, "{} ", event.change.format()).expect("writing to a Vec cannot fail");
     let json = bytes.len();
     serde_json::to_writer(&mut bytes, event).expect("events are plain data");
     let hash = chain_hash(before, commit, &bytes[json..]);
@@ -145,8 +145,7 @@ pub fn decode_event(number: u64, bytes: &[u8]) -> Result<StoredEvent, DecodeErro
     Ok(StoredEvent { commit, hash: hash.to_owned(), event })
 }
 
-/// Checks that the stored event with this number follows the one with hash `before`; gives its
-/// hash.
+/// Checks that a stored event follows the one with hash `before`, and returns its hash.
 pub fn verify_event(number: u64, bytes: &[u8], before: &str) -> Result<String, DecodeError> {
     let (commit, hash, json) = split_event(number, bytes)?;
     if chain_hash(before, commit, json) != hash {

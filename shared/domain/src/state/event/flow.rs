@@ -8,7 +8,6 @@ use crate::ids::StepId;
 /// A ready step starts or stops waiting for a limit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Throttling {
-    /// The step.
     pub step: StepId,
     /// The limit. Absent if an unused permit was revoked.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -8,13 +8,9 @@ use crate::time::Time;
 /// A function's attempt ended without counting, because all its branches are waiting.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Suspension {
-    /// The function.
     pub step: StepId,
-    /// The attempt number.
     pub attempt: u32,
-    /// The worker that ran the attempt.
     pub worker: WorkerId,
-    /// When the attempt started.
     pub started_at: Time,
 }
 
@@ -24,7 +20,6 @@ pub struct Suspension {
 pub enum JournalChange {
     /// A rewind removed entries.
     Cut {
-        /// The function.
         step: StepId,
         /// The number of leading entries that are unchanged.
         length: u32,
@@ -35,14 +30,10 @@ pub enum JournalChange {
     },
     /// The code did not repeat a recorded call.
     Mismatch {
-        /// The function.
         step: StepId,
         /// The call.
         call: StepId,
     },
     /// An operator accepted the journal for the changed code.
-    Kept {
-        /// The function.
-        step: StepId,
-    },
+    Kept { step: StepId },
 }

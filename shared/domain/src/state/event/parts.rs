@@ -12,46 +12,41 @@ use crate::state::record::{
 use crate::state::superseded::SupersededEffect;
 use crate::time::Time;
 
-/// Who intended an effect, and what exactly.
+/// The recorded intent to send a side effect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IntentRecord {
-    /// Its class.
     pub class: EffectClass,
     /// Digest of the exact request.
     pub request_sha256: String,
-    /// True if the request is a record of its own; else it is the step's resolved input.
+    /// True if the request has its own record. Otherwise it is the step's resolved input.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stored: bool,
-    /// The attempt.
     pub attempt: u32,
-    /// Who runs it.
     pub worker: WorkerId,
-    /// As whom it claimed.
+    /// The principal that claimed the attempt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub principal: Option<Principal>,
-    /// Whom or what it touches, in the author's words.
+    /// The author's label for what the effect acts on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
-    /// What it does, in the author's words.
+    /// The author's description of the effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub says: Option<String>,
 }
 
-/// Tasks of a step that ended alike, one place after the other.
+/// A run of consecutive child tasks with the same outcome.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndedChildren {
-    /// The place of the first, from 0.
+    /// The index of the first, from 0.
     pub from: u32,
-    /// How many.
     pub count: u32,
-    /// How they ended.
     pub outcome: TaskOutcome,
     /// Whether an operator replaced an approved output in one of them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_steered: bool,
 }
 
-/// What a person has changed of a running task.
+/// An operator's changes to a running task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Amendment {
     /// Its new goal.
@@ -60,18 +55,17 @@ pub struct Amendment {
     /// Its new deadline.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline_at: Option<Time>,
-    /// Inputs of steps that have not started.
+    /// New inputs for steps that have not started.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub inputs: Vec<AmendedInput>,
-    /// In the person's words.
+    /// The reason that the operator gave.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
 
-/// An input that a person has given instead of the plan's.
+/// A step input that an operator supplied in place of the plan's.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AmendedInput {
-    /// The step.
     pub step: StepId,
     /// The number of the input.
     pub number: u32,
@@ -79,12 +73,10 @@ pub struct AmendedInput {
     pub input_sha256: String,
 }
 
-/// A task that has another owner.
+/// A change of a task's owner.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HandOver {
-    /// Who owned it.
     pub from: Principal,
-    /// Who owns it now.
     pub to: Principal,
     /// Whether `from` is added to the former owners. The first owner is known without that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -92,37 +84,36 @@ pub struct HandOver {
     /// Whether it follows the hand-over of an ancestor.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub with_ancestor: bool,
-    /// In the words of who handed it over.
+    /// The reason that the caller gave.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
 
-/// Another task that was forked from this one.
+/// A fork created from this task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Forking {
-    /// The other task.
+    /// The new task.
     pub task: TaskId,
     /// The number of the checkpoint; 0: before the first step.
     pub checkpoint: u64,
 }
 
-/// A step that takes over what it was in another task.
+/// The state that a step inherits from another task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inheriting {
-    /// The step.
     pub step: StepId,
-    /// The other task.
+    /// The source task.
     pub task: TaskId,
-    /// How it had settled there, and so does here; none: it runs, and knows what was sent there.
+    /// The inherited status. `None` if the step runs here and inherits only its effects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settled: Option<SettledState>,
-    /// Digest, name and size of what it had left.
+    /// The digest, name and size of each inherited artifact.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub artifacts: Vec<ArtifactSummary>,
-    /// The checkpoint it makes.
+    /// The name of the checkpoint that it creates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checkpoint: Option<String>,
-    /// Digest of all that it takes over.
+    /// Digest of everything that it inherits.
     pub inherited_sha256: String,
 }
 
@@ -130,16 +121,14 @@ pub struct Inheriting {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SettledState {
-    /// It is done.
     Succeeded,
-    /// It has failed, and the task went on.
+    /// It failed, and the task continued.
     Failed,
-    /// It was left out.
     Skipped,
 }
 
 impl SettledState {
-    /// Gives that of a status; none: it has not settled.
+    /// Converts a status. Returns `None` if the step has not settled.
     pub fn of(status: &StepStatus) -> Option<Self> {
         match status {
             StepStatus::Succeeded { .. } => Some(Self::Succeeded),
@@ -153,33 +142,32 @@ impl SettledState {
     }
 }
 
-/// What a person has changed of a lease.
+/// A change to a task's lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseChange {
-    /// What the task may do from now on.
+    /// The new terms.
     pub terms: Lease,
     /// For a task's first lease: its cost so far, in micro-dollars.
     #[serde(default, skip_serializing_if = "is_zero_u64")]
     pub spent_usd_micros: u64,
-    /// In the person's words.
+    /// The reason that the caller gave.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
 
-/// A signal that has come.
+/// A signal that the task received.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReceivedSignal {
-    /// Its name.
     pub name: String,
-    /// What it is about.
+    /// The correlation key, such as an order number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// By what it is known if it comes again.
+    /// The deduplication ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// Digest of what it says.
+    /// Digest of the payload.
     pub payload_sha256: String,
-    /// How it is kept, if no step waited for it.
+    /// The buffered signal, if no step was waiting for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept: Option<Box<KeptSignal>>,
     /// The step that waited for it.
@@ -187,29 +175,29 @@ pub struct ReceivedSignal {
     pub step: Option<StepId>,
 }
 
-/// A task that was taken back.
+/// A rewind of a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rewinding {
-    /// The first step that runs again; none: those that had failed.
+    /// The first step that runs again; `None` to rerun the failed steps.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<StepId>,
     /// The number of the round in which they run.
     pub round: u32,
-    /// Its steps, and how many needs each waits for.
+    /// The reopened steps, each with the number of needs that it waits for.
     pub steps: Vec<(StepId, u32)>,
-    /// In the person's words.
+    /// The reason that the caller gave.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// What is another value from now on, because of which they run.
+    /// The corrected value that caused the rewind.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub corrected: Option<CorrectedValue>,
-    /// Those of the steps whose tasks count for the new round too.
+    /// The steps that keep their child tasks in the new round.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub adopted: Vec<StepId>,
     /// What happens to added steps.
     #[serde(flatten)]
     pub added: AddedStepsReset,
-    /// How many further steps of the round run again, which the next events name.
+    /// The number of steps that later events will reopen.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub left: u32,
 }
@@ -219,26 +207,25 @@ pub struct Rewinding {
 pub struct StepsRewound {
     /// The number of the round in which they run.
     pub round: u32,
-    /// The steps, and how many needs each waits for.
+    /// The reopened steps, each with the number of needs that it waits for.
     pub steps: Vec<(StepId, u32)>,
-    /// Those of the steps whose tasks count for the new round too.
+    /// The steps that keep their child tasks in the new round.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub adopted: Vec<StepId>,
     /// What happens to added steps.
     #[serde(flatten)]
     pub added: AddedStepsReset,
-    /// How many are still to come.
+    /// The number of steps that later events will reopen.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub left: u32,
 }
 
-/// A value that a person has put in place of another one.
+/// A value that an operator corrected in a rewind.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CorrectedValue {
-    /// What a step has given.
+    /// A step's output.
     Output {
-        /// The step.
         step: StepId,
         /// Digest of its output in the new round.
         output_sha256: String,
@@ -250,16 +237,15 @@ pub enum CorrectedValue {
     },
 }
 
-/// News of an attempt that goes on.
+/// The data of a heartbeat that renews a claim.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClaimRenewal {
-    /// The step.
     pub step: StepId,
-    /// Until when it is claimed now.
+    /// The claim's new expiry.
     pub expires_at: Time,
-    /// What the handler says of its progress.
+    /// The handler's progress report.
     pub details: Option<String>,
-    /// When the handler last gave a sign of life.
+    /// When the handler last reported that it is alive.
     pub last_alive_at: Time,
     /// What the attempt has cost so far.
     pub cost: Option<Amounts>,
@@ -268,19 +254,16 @@ pub struct ClaimRenewal {
 /// The outcome of an attempt that its worker no longer held.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LateResult {
-    /// The step.
     pub step: StepId,
-    /// The attempt.
     pub attempt: u32,
-    /// Who ran it.
     pub worker: WorkerId,
-    /// How it would have failed; none: it would have succeeded.
+    /// The failure class; `None` if it reported a success.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub class: Option<FailureClass>,
-    /// What it cost.
+    /// The attempt's cost in micro-dollars.
     #[serde(default, skip_serializing_if = "is_zero_u64")]
     pub cost_usd_micros: u64,
-    /// What it spent besides money.
+    /// Its usage of meters other than USD.
     #[serde(default, skip_serializing_if = "Amounts::is_empty")]
     pub meters: Amounts,
 }
@@ -322,7 +305,6 @@ pub struct EffectsSuperseded {
 pub struct RepeatDecided {
     /// The step that was about to send the effect.
     pub step: StepId,
-    /// The effect's name.
     pub name: String,
     /// The effect's generation.
     pub generation: u32,
@@ -351,7 +333,6 @@ pub enum Remainder {
 /// A stored signal that a step has consumed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TakenSignal {
-    /// The step.
     pub step: StepId,
     /// The signal's number.
     pub number: u32,
@@ -360,22 +341,18 @@ pub struct TakenSignal {
 /// The number of a step's child tasks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChildCount {
-    /// The step.
     pub step: StepId,
-    /// The number of child tasks.
     pub count: u32,
 }
 
 /// An approver who was added to a pending request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddedApprover {
-    /// The step.
     pub step: StepId,
-    /// The approver.
     pub to: Principal,
-    /// How many must approve now. A change voids the approvals so far.
+    /// The new quorum. Changing it discards earlier approvals.
     pub quorum: u32,
-    /// The reason that the person gave.
+    /// The reason that the caller gave.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
@@ -383,12 +360,11 @@ pub struct AddedApprover {
 /// An approver's replacement of a step's input.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InputChange {
-    /// The step.
     pub step: StepId,
     /// The number of the new input.
     pub number: u32,
     /// Its digest.
     pub input_sha256: String,
-    /// Digest of all that is asked now.
+    /// The new digest of the approval request.
     pub digest: String,
 }

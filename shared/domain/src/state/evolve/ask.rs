@@ -1,4 +1,4 @@
-//! Applies approval and input requests and their answers.
+//! Applies approval requests, input requests and their resolution.
 
 use super::{functions, lease, owner, settle};
 use crate::error::DecideError;
@@ -16,7 +16,8 @@ pub(super) fn people_asked(view: &mut View, event: &Event) -> Result<(), DecideE
     })
 }
 
-/// Counts an approval; of other answers, what follows has its own events.
+/// Records an approval, or the rejection of a call. Other answers take effect through their own
+/// events.
 pub(super) fn hold_answered(view: &mut View, event: &Event) -> Result<(), DecideError> {
     if let Change::HoldAnswered { step: Some(step), answer: Answer::Reject, note, .. } =
         &event.change
@@ -49,7 +50,7 @@ pub(super) fn hold_answered(view: &mut View, event: &Event) -> Result<(), Decide
     })
 }
 
-/// Puts another input in place. Who does so approves it; approvals of the former one are void.
+/// Replaces the step's input. This counts as the actor's approval and discards earlier approvals.
 pub(super) fn input_modified(view: &mut View, event: &Event) -> Result<(), DecideError> {
     let Change::InputModified(InputChange { step, number, digest, .. }) = &event.change else {
         return Ok(());
@@ -65,7 +66,8 @@ pub(super) fn input_modified(view: &mut View, event: &Event) -> Result<(), Decid
     })
 }
 
-/// Asks somebody else, whom the step's next hold names. Approvals of a former quorum are void.
+/// Adds an approver, whom the step's next hold lists. Changing the quorum discards earlier
+/// approvals.
 pub(super) fn escalated(view: &mut View, event: &Event) -> Result<(), DecideError> {
     let Change::Escalated(added) = &event.change else { return Ok(()) };
     let (step, to, quorum) = (&added.step, &added.to, &added.quorum);

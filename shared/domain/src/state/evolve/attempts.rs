@@ -29,7 +29,7 @@ pub(super) fn step_ready(view: &mut View, event: &Event) -> Result<(), DecideErr
     };
     let claim = Key::Claim(step.clone());
     if view.step(step)?.status == StepStatus::Pending {
-        view.assume_absent(claim); // nobody can have claimed it; whoever relies on that guards it
+        view.assume_absent(claim); // cannot be claimed yet; commits that rely on this guard it
     }
     if view.lease()?.is_some() && view.step(step)?.status == StepStatus::Pending {
         lease::count_call(view, step, with_sha256.as_deref())?;
@@ -61,7 +61,7 @@ pub(super) fn suspended(view: &mut View, at: Time, event: &Suspension) -> Result
     functions::suspend(view, &step, at)
 }
 
-/// Gives an attempt to a worker.
+/// Stores a claim and reserves its budget.
 pub(super) fn step_claimed(
     view: &mut View,
     step: &StepId,
@@ -71,7 +71,7 @@ pub(super) fn step_claimed(
     lease::reserve(view, step, claim)
 }
 
-/// Keeps an attempt with its worker.
+/// Extends a claim and records the progress and cost in its heartbeat.
 pub(super) fn claim_renewed(view: &mut View, renewal: &ClaimRenewal) -> Result<(), DecideError> {
     let ClaimRenewal { step, expires_at, details, last_alive_at, cost } = renewal;
     let Some(mut claim) = view.claim(step)?.cloned() else { return Ok(()) };
@@ -80,7 +80,8 @@ pub(super) fn claim_renewed(view: &mut View, renewal: &ClaimRenewal) -> Result<(
     claim.last_alive_at = Some(*last_alive_at);
     if let Some(cost) = cost {
         lease::grow(view, step, &mut claim, cost)?;
-        // What it has reserved for a call may be gone, although later news says less.
+        // Keep the highest cost: an amount reserved for a call may be spent even if a later
+        // heartbeat reports less.
         claim.cost.get_or_insert_default().raise_to(cost);
     }
     claim.is_over_limit |= lease::has_ended_above(view, step)?;
@@ -122,8 +123,8 @@ pub(super) fn step_failed(view: &mut View, event: &Event) -> Result<(), DecideEr
     let Change::StepFailed { step, class, message, unattempted } = &event.change else {
         return Ok(());
     };
-    // What the last attempt told is why its step came to this, and tells who says it again.
-    // The code that made a call needs its final failure instead.
+    // Keep the last attempt's failure: it explains the step's failure, and identifies a repeated
+    // report. The code that made a call needs its final failure instead.
     if *unattempted && (view.step(step)?.failure.is_none() || view.definition(step)?.call.is_some())
     {
         let (class, message, at) = (*class, message.clone(), event.at);
@@ -203,12 +204,12 @@ struct FinishedAttempt {
     worker: WorkerId,
     started_at: Time,
     attempt: u32,
-    /// As whom it was claimed, if it was taken from its worker.
+    /// The principal that held the claim, if it was revoked.
     taken_from: Option<Principal>,
     result: AttemptResult,
 }
 
-/// Takes the claim away and counts the attempt and its cost.
+/// Removes the claim, and records the attempt and its cost.
 fn attempt_ended(
     view: &mut View,
     step: &StepId,

@@ -12,7 +12,7 @@ use crate::state::record::{
 };
 use crate::state::view::View;
 
-/// Changes how far the children of a step are.
+/// Updates the state of a step's child tasks, if it has any.
 fn edit(
     view: &mut View,
     step: &StepId,
@@ -45,7 +45,7 @@ pub(super) fn planned(view: &mut View, event: &Event) -> Result<(), DecideError>
             ChildrenState { completed, is_steered, ..ChildrenState::new(*count) }
         }
         Some(RewoundChildren::Again) => {
-            start_again(view, step, &before, |_| true)?; // also where one goes on alone
+            start_again(view, step, &before, |_| true)?; // including detached children
             ChildrenState { round_before, ..ChildrenState::new(*count) }
         }
         None => ChildrenState::new(*count),
@@ -65,7 +65,7 @@ fn has_not_completed(outcome: Option<TaskOutcome>) -> bool {
     matches!(outcome, Some(TaskOutcome::Failed | TaskOutcome::Cancelled))
 }
 
-/// Opens the places of those that did not complete. The others keep what they gave.
+/// Restarts the child tasks that did not complete. The others keep their results.
 pub(super) fn restarted(view: &mut View, event: &Event) -> Result<(), DecideError> {
     let Change::ChildrenRestarted { step, count, share } = &event.change else { return Ok(()) };
     let Some(before) = view.step(step)?.children.as_deref().cloned() else { return Ok(()) };
@@ -83,7 +83,7 @@ pub(super) fn restarted(view: &mut View, event: &Event) -> Result<(), DecideErro
     replace(view, step, &before, after)
 }
 
-/// Opens places for new tasks, by how the ones before have ended there.
+/// Reopens the child slots whose previous outcome matches `is_meant`.
 fn start_again(
     view: &mut View,
     step: &StepId,
@@ -107,7 +107,7 @@ fn start_again(
     Ok(())
 }
 
-/// Puts a new state in the place of one before, and moves the counts of the header by that.
+/// Replaces the state of a step's child tasks, and adjusts header counters and reservations.
 fn replace(
     view: &mut View,
     step: &StepId,
@@ -126,7 +126,7 @@ fn replace(
     view.edit_step(step, |state| state.children = Some(Box::new(after)))
 }
 
-/// The step of these tasks is to run again: until it is released, nothing is made of them.
+/// Marks the child tasks of a rewound step. They are not processed until it is released again.
 pub(super) fn rewound(view: &mut View, step: &StepId, adopted: bool) -> Result<(), DecideError> {
     let round = view.step(step)?.round;
     edit(view, step, |children| {
@@ -162,8 +162,7 @@ pub(super) fn started(view: &mut View, event: &Event) -> Result<(), DecideError>
     count_closed(view, step, before.open())
 }
 
-/// Notes that the tasks of a step that are open go on without this one. What they may spend is
-/// spent for it.
+/// Detaches a step's open child tasks. Their shares of the budget count as spent.
 pub(super) fn detached(view: &mut View, step: &StepId) -> Result<(), DecideError> {
     let Some(before) = view.step(step)?.children.clone() else { return Ok(()) };
     edit(view, step, |children| children.detached += before.open())?;
@@ -171,7 +170,7 @@ pub(super) fn detached(view: &mut View, step: &StepId) -> Result<(), DecideError
     count_closed(view, step, before.open())
 }
 
-/// Takes from the header's count those of a step that were open and are no longer.
+/// Decreases the header's count of open child tasks by those of a step that are no longer open.
 fn count_closed(view: &mut View, step: &StepId, before: u32) -> Result<(), DecideError> {
     let now = view.step(step)?.children.as_ref().map_or(0, |children| children.open());
     view.edit_header(|header| {
@@ -230,7 +229,7 @@ pub(super) fn ended(view: &mut View, event: &Event) -> Result<(), DecideError> {
     })
 }
 
-/// Writes down how tasks have ended, chunk by chunk.
+/// Records the outcomes of a run of child tasks, chunk by chunk.
 fn note_outcomes(view: &mut View, step: &StepId, run: &EndedChildren) -> Result<(), DecideError> {
     let (mut from, end) = (run.from, run.from + run.count);
     while from < end {
@@ -270,7 +269,7 @@ pub(super) fn joined(view: &mut View, event: &Event) -> Result<(), DecideError> 
     settle(view, step, StepStatus::Succeeded { at: event.at })
 }
 
-/// Leaves word for the parent of a task that has just ended, if a step of another one runs it.
+/// Writes the notice that reports a child task's end to its parent.
 pub(super) fn notify_parent(view: &mut View, outcome: TaskOutcome) -> Result<(), DecideError> {
     if !view.header()?.is_child || view.gate()?.reopened_for_undo {
         return Ok(());

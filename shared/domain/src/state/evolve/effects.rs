@@ -11,7 +11,7 @@ use crate::state::record::{
 use crate::state::view::View;
 use crate::time::Time;
 
-/// An attempt is about to change something outside.
+/// Records the intent to send a side effect.
 pub(super) fn effect_intended(view: &mut View, event: &Event) -> Result<(), DecideError> {
     let Change::EffectIntended { step, name, generation, intent, window, request_timeout } =
         &event.change
@@ -26,7 +26,7 @@ pub(super) fn effect_intended(view: &mut View, event: &Event) -> Result<(), Deci
     put(view, step, name, Effect { repeated, intended_after_stop, ..effect })
 }
 
-/// Applies an event that records what became of an effect.
+/// Applies an event that records the outcome of an effect.
 pub(super) fn outcome(view: &mut View, event: &Event) -> Result<(), DecideError> {
     match &event.change {
         Change::RepeatDecided(decided) => superseded::decided(view, event.at, decided),
@@ -39,7 +39,7 @@ pub(super) fn outcome(view: &mut View, event: &Event) -> Result<(), DecideError>
     }
 }
 
-/// The attempt whose claim was the intent has ended without a word about the effect.
+/// Records an uncertain effect: the attempt whose claim was the intent ended without reporting it.
 pub(super) fn effect_uncertain(view: &mut View, event: &Event) -> Result<(), DecideError> {
     let Change::EffectUncertain { step, generation, intent } = &event.change else {
         return Ok(());
@@ -50,7 +50,6 @@ pub(super) fn effect_uncertain(view: &mut View, event: &Event) -> Result<(), Dec
     put(view, step, MAIN_EFFECT, Effect { status, ..effect })
 }
 
-/// It is known that an effect has happened.
 pub(super) fn effect_confirmed(view: &mut View, event: &Event) -> Result<(), DecideError> {
     let Change::EffectConfirmed { step, name, generation, receipt_sha256, output_round, intent } =
         &event.change
@@ -82,7 +81,6 @@ pub(super) fn effect_confirmed(view: &mut View, event: &Event) -> Result<(), Dec
     })
 }
 
-/// It is known that an effect has not happened.
 pub(super) fn effect_not_applied(view: &mut View, event: &Event) -> Result<(), DecideError> {
     let Change::EffectNotApplied { step, name, how, generation } = &event.change else {
         return Ok(());
@@ -92,14 +90,14 @@ pub(super) fn effect_not_applied(view: &mut View, event: &Event) -> Result<(), D
     edit(view, (step, name), |effect| effect.status = EffectStatus::NotApplied { at, how })
 }
 
-/// The receipt of what was sent counts for another request too.
+/// Reuses an effect's receipt for a different request.
 pub(super) fn receipt_reused(view: &mut View, event: &Event) -> Result<(), DecideError> {
     let Change::ReceiptReused { step, name, request_sha256 } = &event.change else { return Ok(()) };
     superseded::reused(view, step, name)?;
     edit(view, (step, name), |effect| effect.request_sha256.clone_from(request_sha256))
 }
 
-/// What has happened may be sent once more, under another key.
+/// Starts a new generation of a confirmed effect, so that it can be sent again under a new key.
 pub(super) fn effect_reopened(view: &mut View, event: &Event) -> Result<(), DecideError> {
     let Change::EffectReopened { step, name, generation } = &event.change else { return Ok(()) };
     let (at, generation) = (event.at, *generation);
@@ -111,7 +109,7 @@ pub(super) fn effect_reopened(view: &mut View, event: &Event) -> Result<(), Deci
     })
 }
 
-/// What had happened is undone, so that its step sends it anew, under another key.
+/// Marks a confirmed effect as undone, so that its step sends it again under a new key.
 pub(super) fn effect_undone(view: &mut View, of: &UndoOf, at: Time) -> Result<(), DecideError> {
     superseded::remove(view, (&of.step, &of.name), of.generation)?;
     edit(view, (&of.step, &of.name), |effect| {
@@ -163,8 +161,8 @@ pub(super) fn adopt(
     })
 }
 
-/// Puts what can be undone on top of the others, so that a stop finds the last one first and
-/// never looks for it. Gives its number. What another task has sent is undone there.
+/// Pushes an undoable effect onto the undo stack, so that a stop finds the latest one without a
+/// search. Returns its confirmation number. An effect that another task sent is undone there.
 fn confirmed(view: &mut View, confirmation: Confirmation) -> Result<Option<u32>, DecideError> {
     let step = &confirmation.step;
     let is_own = view.effects(step)?.get(&confirmation.name).is_none_or(|it| it.origin.is_none());
@@ -184,8 +182,7 @@ fn confirmed(view: &mut View, confirmation: Confirmation) -> Result<Option<u32>,
     Ok(Some(number))
 }
 
-/// Makes an effect of an intent; `times` are when it may last be sent and when its request is
-/// settled.
+/// Creates an effect from an intent. `times` is `[send_before, settled_by]`.
 pub(crate) fn intended(
     at: Time,
     generation: u32,
@@ -216,8 +213,7 @@ pub(crate) fn intended(
     }
 }
 
-/// Writes an effect, new or once more. What another task may have sent keeps the key that it has
-/// there.
+/// Inserts or overwrites an effect. One that another task may have sent keeps that task's key.
 fn put(view: &mut View, step: &StepId, name: &str, effect: Effect) -> Result<(), DecideError> {
     update(view, step, |effects| {
         let same = effects.get(name).filter(|was| was.generation == effect.generation);
@@ -227,7 +223,7 @@ fn put(view: &mut View, step: &StepId, name: &str, effect: Effect) -> Result<(),
     })
 }
 
-/// Writes what another task has sent, or may have.
+/// Adds the effects that another task has sent, or may have sent.
 pub(super) fn inherit(
     view: &mut View,
     step: &StepId,
@@ -236,7 +232,7 @@ pub(super) fn inherit(
     update(view, step, |effects| effects.extend(inherited.clone()))
 }
 
-/// Changes an effect in place; one that is not there stays so.
+/// Updates an effect, if it exists.
 fn edit(
     view: &mut View,
     (step, name): (&StepId, &str),
@@ -249,7 +245,7 @@ fn edit(
     })
 }
 
-/// An attempt has ended: what it had in flight is uncertain.
+/// Marks the in-flight effects of an ended attempt as uncertain.
 pub(super) fn mark_uncertain(
     view: &mut View,
     step: &StepId,
@@ -269,7 +265,7 @@ pub(super) fn mark_uncertain(
     })
 }
 
-/// Carries out a change and moves the counts of step and header by what it has changed.
+/// Applies a change to a step's effects, and adjusts the counters of the step and the header.
 fn update(
     view: &mut View,
     step: &StepId,
@@ -302,7 +298,7 @@ fn update(
     })
 }
 
-/// Marks what came to stand where it stands after the task was stopped.
+/// Flags the effects whose status changed after the task was stopped.
 fn mark_after_stop(before: &Effects, effects: &mut Effects) {
     for (name, effect) in effects {
         let was = before.get(name);
@@ -314,9 +310,10 @@ fn mark_after_stop(before: &Effects, effects: &mut Effects) {
             _ => same.and_then(|was| was.uncertain_at_stop),
         };
         effect.after_stop |= was.is_none_or(|was| was.status != effect.status);
-        // An intent that is renewed was there before. What was known not to have happened was no
-        // item of the stop, whether it is intended anew or turns out to have happened after all;
-        // but it was one if a later attempt's claim let it fly then, of which this is the end.
+        // A renewed intent predates the stop. An effect that was known not to have happened is not
+        // part of the stop, whether it is intended again or turns out to have happened. The
+        // exception is an effect that was in flight at the stop through a later attempt's claim,
+        // and whose outcome this is.
         let by_claim = |was: &Effect| was.attempt != effect.attempt && !effect.intended_after_stop;
         let reopened =
             |was: &Effect| was.was_ruled_out() && was.status != effect.status && !by_claim(was);

@@ -6,7 +6,7 @@ use crate::ids::StepId;
 use crate::state::event::Throttling;
 use crate::state::view::View;
 
-/// Gives a step that becomes ready its rank.
+/// Sets the rank of a step that becomes ready.
 pub(super) fn set_rank(view: &mut View, step: &StepId) -> Result<(), DecideError> {
     let task = &view.header()?.rank;
     let priority = view.definition(step)?.plan.priority.unwrap_or(task.priority);

@@ -7,7 +7,7 @@ use crate::state::record::{FORKS_KEPT_MAX, Fork, Key, Record, StepStatus};
 use crate::state::view::{FollowUp, View};
 use crate::time::Time;
 
-/// The step settles as it had there, or is released once more, with what it has sent.
+/// Settles a step with its inherited result, or releases it again with its inherited effects.
 pub(super) fn step_inherited(
     view: &mut View,
     at: Time,
@@ -44,7 +44,7 @@ pub(super) fn step_inherited(
     settle(view, step, settled_now(result.status, at))
 }
 
-/// Settles it here and now: a task's own history tells when.
+/// Sets the time of an inherited status to `at`, so that it matches this task's own history.
 fn settled_now(status: StepStatus, at: Time) -> StepStatus {
     match status {
         StepStatus::Failed { class, .. } => StepStatus::Failed { at, class },

@@ -11,15 +11,11 @@ use crate::state::record::{Claim, Key, Record, StepGroup};
 use crate::state::view::View;
 use crate::time::Time;
 
-/// An attempt that has ended, as its lease counts it.
+/// An ended attempt, as its lease accounts for it.
 pub(super) struct SpentAttempt<'a> {
-    /// What it cost.
     pub cost: &'a Amounts,
-    /// When it started.
     pub started_at: Time,
-    /// When it ended.
     pub ended_at: Time,
-    /// Whether it counts, and failed.
     pub result: AttemptResult,
 }
 
@@ -34,7 +30,7 @@ pub(super) enum AttemptResult {
     Suspended,
 }
 
-/// A task is accepted: its lease begins.
+/// Starts the lease of a newly submitted task, if it has one.
 pub(super) fn begin(view: &mut View, now: Time) -> Result<(), DecideError> {
     let planned = view.meta()?.lease.clone();
     match planned.is_empty() {
@@ -60,7 +56,7 @@ pub(super) fn changed(view: &mut View, change: &LeaseChange) -> Result<(), Decid
     })
 }
 
-/// Its end has struck, or does not matter any more.
+/// Marks the lease as expired or no longer relevant, and clears its waiting list.
 pub(super) fn end(view: &mut View) -> Result<(), DecideError> {
     view.edit_lease(|lease| {
         lease.is_over = true;
@@ -69,7 +65,7 @@ pub(super) fn end(view: &mut View) -> Result<(), DecideError> {
     })
 }
 
-/// The task goes on after its end.
+/// Reactivates the lease of a reopened task.
 pub(super) fn go_on(view: &mut View) -> Result<(), DecideError> {
     view.edit_lease(|lease| lease.is_over = false)
 }
@@ -82,7 +78,7 @@ pub(super) fn start_deferred(view: &mut View, start: &DeferredStart) -> Result<(
     }
 }
 
-/// An attempt has started. The next step that waits may fit beside it.
+/// Reserves a new claim's budget, and wakes the next waiting step, which may fit too.
 pub(super) fn reserve(view: &mut View, step: &StepId, claim: &Claim) -> Result<(), DecideError> {
     for (ancestor, reserved) in &claim.reserved_above {
         let task = view.task().clone();
@@ -115,7 +111,7 @@ pub(super) fn has_ended_above(view: &View, step: &StepId) -> Result<bool, Decide
     Ok(has_ended && view.definition(step)?.step_group() == StepGroup::Main)
 }
 
-/// An attempt that runs has told what it has cost so far: it reserves at least that.
+/// Raises a running attempt's reservation to at least the cost that it has reported.
 pub(super) fn grow(
     view: &mut View,
     step: &StepId,
@@ -145,7 +141,7 @@ pub(super) fn grow(
     Ok(())
 }
 
-/// An attempt has ended. What it had reserved is free again, for the next step that waits.
+/// Charges an ended attempt, releases its reservation and wakes the next waiting step.
 pub(super) fn settle(
     view: &mut View,
     step: &StepId,
@@ -186,7 +182,7 @@ pub(super) fn settle(
     })
 }
 
-/// What an attempt has cost is known better by now.
+/// Replaces the cost that was counted for an attempt with the cost reported later.
 pub(super) fn correct(
     view: &mut View,
     counted: &Amounts,
@@ -202,7 +198,7 @@ pub(super) fn correct(
     })
 }
 
-/// A step has succeeded: with a checkpoint, or one more without.
+/// Counts a success without a checkpoint as an idle step. A checkpoint resets the count.
 pub(super) fn count_idle(view: &mut View, has_checkpoint: bool) -> Result<(), DecideError> {
     view.edit_lease(|lease| match has_checkpoint {
         true => lease.spent.set(IDLE_STEPS, 0),
@@ -210,7 +206,7 @@ pub(super) fn count_idle(view: &mut View, has_checkpoint: bool) -> Result<(), De
     })
 }
 
-/// A step is about to make a call.
+/// Counts a step's call towards the `repeats` limit.
 pub(super) fn count_call(
     view: &mut View,
     step: &StepId,
@@ -225,7 +221,7 @@ pub(super) fn count_call(
     view.edit_lease(|lease| lease.count_call(&call))
 }
 
-/// Tasks that a step runs have reserved their shares.
+/// Reserves the fixed shares of a step's child tasks.
 pub(super) fn share_out(view: &mut View, share: &Amounts, tasks: u32) -> Result<(), DecideError> {
     let all = share.times(tasks);
     if !all.is_empty() {

@@ -10,7 +10,7 @@ use crate::state::record::{Key, Phase, Record, StepState, Stop, StopMode, TaskOu
 use crate::state::view::{FollowUp, View};
 use crate::time::Time;
 
-/// A stop that is under way becomes a stronger one.
+/// Raises the mode of a stop in progress.
 pub(super) fn stop_strengthened(view: &mut View, mode: StopMode) -> Result<(), DecideError> {
     view.edit_gate(|gate| {
         if let Some(stop) = &mut gate.stop {
@@ -19,7 +19,7 @@ pub(super) fn stop_strengthened(view: &mut View, mode: StopMode) -> Result<(), D
     })
 }
 
-/// What was confirmed may be undone until then.
+/// Enters the undo phase, or sets its new deadline.
 pub(super) fn undo_allowed(view: &mut View, until: Time) -> Result<(), DecideError> {
     view.edit_header(|header| header.phase = Phase::Undoing { until })
 }
@@ -49,7 +49,7 @@ pub(super) fn stop_requested(view: &mut View, event: &Event) -> Result<(), Decid
     })
 }
 
-/// A task that ends is not held any more: its `finally` steps must be free to start.
+/// Starts to fail a task. Its holds are cleared, so that its `finally` steps can start.
 pub(super) fn task_failing(view: &mut View, at: Time, reason: &str) -> Result<(), DecideError> {
     lease::end(view)?;
     view.edit_gate(|gate| {
@@ -75,7 +75,7 @@ pub(super) fn task_ended(view: &mut View, event: &Event) -> Result<(), DecideErr
         header.phase = Phase::Ended { ending, at };
         header.remove_at = Some(remove_at);
         header.deadline_at = None;
-        // A redone step may still be telling dependents that need no telling any more.
+        // A redone step may still have a `work` entry for notifying its dependents.
         header.has_stale_entries = header.open + header.finally_open > 0 || header.round > 1;
     })?;
     if ending == TaskOutcome::Completed {
@@ -84,7 +84,7 @@ pub(super) fn task_ended(view: &mut View, event: &Event) -> Result<(), DecideErr
     children::notify_parent(view, ending)
 }
 
-/// From now on the task is listed, owned and kept by itself.
+/// Makes a child task independent, with its own listing, owner and retention.
 pub(super) fn detached(view: &mut View) -> Result<(), DecideError> {
     view.require([Key::Meta, Key::Owner])?;
     let (listing, mut owner) = (view.meta()?.listing(), view.owner()?);
@@ -113,8 +113,8 @@ pub(super) fn task_held(view: &mut View, at: Time, hold: &Hold) -> Result<(), De
     })
 }
 
-/// With the last pause its clocks run on: the deadline moves by as much as the pause was long,
-/// if it was given as a span; a time stays the time that it is.
+/// Ends a task-level hold. When the last pause ends, the clocks resume: a relative deadline moves
+/// by the length of the pause, and an absolute one does not.
 pub(super) fn task_released(
     view: &mut View,
     at: Time,
@@ -179,14 +179,15 @@ pub(super) fn finally_started(view: &mut View, ending: TaskOutcome) -> Result<()
     Ok(())
 }
 
-/// The run of an undo is a step like any other. That of a stop takes its confirmation off those to
-/// be undone; a rewind undoes single ones, which a stop finds undone then.
+/// Adds an undo, which runs like any other step. A stop pops its confirmation off the undo stack. A
+/// rewind undoes individual effects and leaves them on the stack, where a later stop finds them
+/// already undone.
 pub(super) fn undo_added(view: &mut View, event: &Event) -> Result<(), DecideError> {
     let Change::UndoAdded { step, confirmation, by_rewind, .. } = &event.change else {
         return Ok(());
     };
     let below = view.confirmation(*confirmation)?.previous;
-    // All wait for the step whose effect it is, which has run; some for another undo.
+    // Every undo needs the effect's own step, which has already run. Some also need another undo.
     let remaining = view.definition(step)?.needs_count.saturating_sub(1);
     view.put(Key::Step(step.clone()), Some(Record::Step(StepState::pending(remaining))))?;
     view.edit_header(|header| {

@@ -6,8 +6,8 @@ use crate::state::event::HandOver;
 use crate::state::record::{Key, Ownership, Record};
 use crate::state::view::View;
 
-/// Gives a task that is born its first owner. That of a child is found by its parent, so it gets no
-/// record of its own before it is handed over.
+/// Writes a new task's owner record. A child task is found through its parent, so it gets none
+/// until it is handed over.
 pub(super) fn set_first_owner(view: &mut View) -> Result<(), DecideError> {
     if view.meta()?.was_child() {
         return Ok(());
@@ -16,7 +16,7 @@ pub(super) fn set_first_owner(view: &mut View) -> Result<(), DecideError> {
     view.put(Key::Owner, Some(Record::Owner(first)))
 }
 
-/// Gives a task to another owner.
+/// Transfers a task to another owner.
 pub(super) fn handed_over(view: &mut View, change: &HandOver) -> Result<(), DecideError> {
     let mut owner = Ownership { owner: change.to.clone(), ..view.owner()? };
     if change.remembers_owner && !owner.former.contains(&change.from) {
@@ -27,7 +27,7 @@ pub(super) fn handed_over(view: &mut View, change: &HandOver) -> Result<(), Deci
     view.put(Key::Owner, Some(Record::Owner(owner)))
 }
 
-/// Lets somebody see the task who is asked about it, unless its plan names them.
+/// Lets an added approver see the task, unless the plan already names them.
 pub(super) fn asked(view: &mut View, who: &Principal) -> Result<(), DecideError> {
     let (mut owner, meta) = (view.owner()?, view.meta()?);
     let named = [&meta.operators, &meta.approvers, &meta.viewers, &owner.asked];

@@ -91,7 +91,7 @@ fn reopen_task(view: &mut View) -> Result<(), DecideError> {
     lease::go_on(view)
 }
 
-/// The `finally` steps have run at an earlier end, and run once more.
+/// Reopens the `finally` steps, which already ran when the task ended before the rewind.
 pub(super) fn clean_again(view: &mut View, steps: &[StepId]) -> Result<(), DecideError> {
     let round = view.header()?.round + 1;
     for step in steps {

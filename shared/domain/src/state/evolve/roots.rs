@@ -5,8 +5,8 @@ use crate::ids::StepId;
 use crate::state::record::{Key, StepGroup};
 use crate::state::view::View;
 
-/// Gives one chunk of the steps without needs, in plan order. A plan of few steps keeps no list
-/// of them: their definitions say it.
+/// Returns one chunk of the steps without needs, in plan order. A small plan stores no such list,
+/// so it is derived from the definitions.
 pub(super) fn chunk(view: &View, chunk: u32) -> Result<Vec<StepId>, DecideError> {
     let listed = view.names(&Key::Roots(chunk))?;
     match listed.is_empty() && chunk == 0 {

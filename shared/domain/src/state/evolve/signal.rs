@@ -19,7 +19,7 @@ fn edit(view: &mut View, edit: impl FnOnce(&mut Signals)) -> Result<(), DecideEr
     view.put(Key::Signals, Some(Record::Signals(signals)))
 }
 
-/// Notes that a step begins to wait for a signal, if it does.
+/// Registers a step as waiting for a signal, if its new status is such a hold.
 pub(super) fn begin_wait(
     view: &mut View,
     step: &StepId,
@@ -30,7 +30,7 @@ pub(super) fn begin_wait(
     edit(view, |signals| signals.waits.push((signal, step.clone())))
 }
 
-/// Notes that a step waits for its signal no more, if it did.
+/// Unregisters a step that was waiting for a signal.
 pub(super) fn end_wait(view: &mut View, step: &StepId) -> Result<(), DecideError> {
     let waits = match &view.step(step)?.status {
         StepStatus::Held { hold } => hold.signal.is_some(),

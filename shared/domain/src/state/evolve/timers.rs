@@ -9,8 +9,7 @@ use crate::state::record::{Gate, Key, Record, StepState, StepStatus};
 use crate::state::view::View;
 use crate::time::Time;
 
-/// The timer of a step that came due too early is set to a later time.
-/// Gives workers until then to start a step.
+/// Sets the deadline for a worker to start a step.
 pub(super) fn start_by(view: &mut View, step: &StepId, at: Time) -> Result<(), DecideError> {
     view.edit_step(step, |state| state.start_by = Some(at))
 }
@@ -26,13 +25,13 @@ pub(super) fn postponed(
     })
 }
 
-/// Forgets what pauses did to a timer: the step has a new one, or none.
+/// Clears the pause adjustments of a step whose timer is replaced or removed.
 pub(super) fn reset(state: &mut StepState) {
     state.recheck_at = None;
     state.timer_suspended = false;
 }
 
-/// A timer came due in a pause: it is set anew at the end of the pause.
+/// Records a timer that became due during a pause, to reschedule it on resume.
 pub(super) fn suspended(view: &mut View, step: &StepId) -> Result<(), DecideError> {
     let number = view.header()?.suspended_timers + 1;
     view.create(Key::SuspendedTimer(number), Record::Names(vec![step.clone()]));
@@ -40,7 +39,7 @@ pub(super) fn suspended(view: &mut View, step: &StepId) -> Result<(), DecideErro
     view.edit_step(step, |state| state.timer_suspended = true)
 }
 
-/// Sets the timers behind the first `left` anew. One whose step has moved on since is left alone.
+/// Reschedules the suspended timers after the first `left`. Skips steps whose status has changed.
 pub(super) fn resumed(view: &mut View, left: u32, now: Time) -> Result<(), DecideError> {
     let numbers = left + 1..=view.header()?.suspended_timers;
     view.require(numbers.clone().map(Key::SuspendedTimer))?;
@@ -68,7 +67,7 @@ pub(super) fn resumed(view: &mut View, left: u32, now: Time) -> Result<(), Decid
     view.edit_header(|header| header.suspended_timers = left)
 }
 
-/// Gives when a step's timer comes due, the pauses since it began included.
+/// Returns when a step's timer is due, including the pauses since it started.
 fn due(state: &StepState, gate: &Gate, now: Time) -> Option<Time> {
     match &state.status {
         StepStatus::Held { hold } => gate.hold_ends_at(hold, now),

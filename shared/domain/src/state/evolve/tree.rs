@@ -32,7 +32,7 @@ pub(super) fn changed(
     }
 }
 
-/// From here on the task ends like any that is stopped with `undo`, but its `finally` steps have
+/// Reopens an ended task as if it were stopped with `undo`, except that its `finally` steps have
 /// already run.
 fn reopen_for_undo(view: &mut View, event: &Event, reason: &str) -> Result<(), DecideError> {
     view.edit_gate(|gate| {

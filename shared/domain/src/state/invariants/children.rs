@@ -7,7 +7,7 @@ use crate::state::record::{
     StepStatus, TaskOutcome,
 };
 
-/// The counts of the steps equal a recount of the ends, and those of the header are their sums.
+/// Each step's counts equal a recount of its child outcomes, and the header holds their sums.
 pub(super) fn check(records: &Records, header: &Header, faults: &mut Vec<String>) {
     let (mut total, mut open) = (0, 0);
     for (key, record) in records {

@@ -43,7 +43,6 @@ impl DescendantUsage {
 pub struct DeferredStart {
     /// The task that owns the limit: the step's own, or an ancestor.
     pub budget: TaskId,
-    /// The step.
     pub waiting: WaitingStep,
 }
 

@@ -20,7 +20,7 @@ fn need(estimate: u64) -> Need {
     Need { estimate, is_open: true, span: Span::from_secs(60) }
 }
 
-/// What nobody has estimated.
+/// A need without an estimate.
 fn open() -> Need {
     Need { estimate: BTreeMap::new(), ..need(0) }
 }
@@ -57,7 +57,7 @@ fn without_an_estimate_an_attempt_reserves_what_is_left() {
 }
 
 #[test]
-fn a_limit_of_zero_is_zero() {
+fn a_zero_limit_allows_only_free_attempts() {
     let state = state(USD, Limit::of(0));
     assert!(matches!(state.allowance(&open()), Allowance::Exceeded(_)));
     assert!(matches!(state.allowance(&need(1)), Allowance::Exceeded(_)));
@@ -65,7 +65,7 @@ fn a_limit_of_zero_is_zero() {
 }
 
 #[test]
-fn a_person_is_asked_before_the_limit_and_once() {
+fn the_ask_threshold_needs_one_confirmation() {
     let asks = Limit { ask: Some(100_000), ..Limit::of(500_000) };
     let mut state = state(USD, asks);
     let Allowance::Exceeded(excess) = state.allowance(&need(200_000)) else { panic!("{state:?}") };
@@ -77,8 +77,8 @@ fn a_person_is_asked_before_the_limit_and_once() {
 }
 
 #[test]
-fn a_grant_gives_as_much_again_and_at_least_what_is_needed() {
-    assert_eq!(Limit::of(0).granted(0).limit, Some(ONE), "never nothing");
+fn a_grant_adds_the_original_limit_and_covers_the_need() {
+    assert_eq!(Limit::of(0).granted(0).limit, Some(ONE), "a grant always raises the limit");
     assert_eq!(Limit::of(500_000).granted(600_000).limit, Some(1_000_000));
     assert_eq!(Limit::of(2 * ONE).granted(0).limit, Some(4 * ONE));
     assert_eq!(Limit::of(2 * ONE).granted(9 * ONE).limit, Some(9 * ONE));
@@ -93,7 +93,7 @@ fn seconds_bound_the_time_of_an_attempt() {
 }
 
 #[test]
-fn a_call_that_is_made_too_often_is_found() {
+fn repeated_calls_exceed_the_repeats_limit() {
     let mut state = state(REPEATS, Limit::of(2 * ONE));
     for _ in 0..2 {
         assert_eq!(state.repeats_exceeded("a"), None);
@@ -101,7 +101,7 @@ fn a_call_that_is_made_too_often_is_found() {
     }
     assert!(state.repeats_exceeded("a").is_some());
     (0..2 * CALLS_MAX).for_each(|other| state.count_call(&other.to_string()));
-    assert!(state.repeats_exceeded("a").is_some(), "the rarest are forgotten");
+    assert!(state.repeats_exceeded("a").is_some(), "only the least frequent calls are evicted");
     assert!(state.calls.len() <= CALLS_MAX);
 }
 
@@ -121,18 +121,18 @@ fn tools_are_handlers_and_queues() {
     assert_eq!(lease.violation(&step("search.web", "gpu")), None);
     assert!(lease.violation(&step("shell", "gpu")).unwrap().contains("handler `shell`"));
     assert!(lease.violation(&step("exec", "default")).unwrap().contains("queue `default`"));
-    assert_eq!(tools(&["exec"]).violation(&step("exec", "any")), None, "no queue is named");
+    assert_eq!(tools(&["exec"]).violation(&step("exec", "any")), None, "queues are unrestricted");
     let mut wider = lease.clone();
     wider.allow(&step("shell", "default"));
     assert_eq!(wider.violation(&step("shell", "default")), None);
-    assert!(wider.violation(&step("other", "default")).is_some(), "and nothing else");
+    assert!(wider.violation(&step("other", "default")).is_some(), "other handlers stay forbidden");
     for wrong in ["", "queue:", "a b", "*x", "queue:*x"] {
         assert_eq!(ToolPattern::parse(wrong), None, "{wrong}");
     }
 }
 
 #[test]
-fn what_goes_beyond_another_lease_is_named() {
+fn beyond_names_the_term_that_is_wider() {
     let most = Lease {
         ends_at: Some(Time(100)),
         effects: Some([EffectClass::Idempotent].into()),

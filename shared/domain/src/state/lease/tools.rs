@@ -6,16 +6,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{HandlerName, Queue};
 
-/// A handler or a queue, or all whose names begin alike.
+/// A handler or queue name, or a prefix that ends in `*`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ToolPattern(String);
 
-/// What begins a pattern that names queues.
+/// The prefix of queue patterns.
 const QUEUE: &str = "queue:";
 
 impl ToolPattern {
-    /// Reads a name, or its beginning and `*`; queues begin with `queue:`.
+    /// Parses a name, or a prefix followed by `*`. Queue patterns start with `queue:`.
     pub fn parse(text: &str) -> Option<Self> {
         let name = text.strip_prefix(QUEUE).unwrap_or(text);
         let is_name = |name: &str| crate::ids::check_name(name).is_ok();
@@ -26,12 +26,11 @@ impl ToolPattern {
         known.then(|| Self(text.to_owned()))
     }
 
-    /// Gives the pattern as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// True if it means a name, or all that another pattern means.
+    /// True if it matches a name, or everything that another pattern matches.
     fn covers(&self, other: &str) -> bool {
         match self.0.strip_suffix('*') {
             Some(start) => other.starts_with(start),
@@ -40,8 +39,8 @@ impl ToolPattern {
     }
 }
 
-/// What steps may use. No pattern at all allows nothing. Otherwise handlers or queues that no
-/// pattern speaks of are open.
+/// The handlers and queues that steps may use. An empty set allows nothing. Otherwise, a kind
+/// (handlers or queues) without any pattern is unrestricted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ToolSet(BTreeSet<ToolPattern>);
@@ -53,7 +52,6 @@ enum ToolKind {
 }
 
 impl ToolSet {
-    /// Walks the patterns.
     pub fn iter(&self) -> impl Iterator<Item = &ToolPattern> {
         self.0.iter()
     }
@@ -68,7 +66,7 @@ impl ToolSet {
         self.allows(ToolKind::Queues, &format!("{QUEUE}{queue}"))
     }
 
-    /// Adds a handler in a queue, as far as they are not allowed.
+    /// Adds a handler and a queue, unless they are already allowed.
     pub fn add(&mut self, handler: &HandlerName, queue: &Queue) {
         if !self.allows_handler(handler) {
             self.0.insert(ToolPattern(handler.to_string()));
@@ -78,7 +76,7 @@ impl ToolSet {
         }
     }
 
-    /// True if it may allow what another one does not.
+    /// True if it allows something that `other` does not.
     pub fn is_wider_than(&self, other: &Self) -> bool {
         let is_wider = |kind| match (self.patterns(kind), other.patterns(kind)) {
             (_, None) => false,
@@ -107,7 +105,7 @@ impl ToolSet {
             || queues.is_some_and(|names| adds(ToolKind::Queues, names))
     }
 
-    /// Gives what both allow.
+    /// Returns the intersection of two sets.
     pub fn within(&self, other: &Self) -> Self {
         let mut both = BTreeSet::new();
         for kind in [ToolKind::Handlers, ToolKind::Queues] {
@@ -134,7 +132,7 @@ impl ToolSet {
         self.patterns(kind).is_none_or(|own| own.iter().any(|one| one.covers(name)))
     }
 
-    /// Gives the patterns of a kind; nothing if all of that kind is open.
+    /// Returns the patterns of a kind, or `None` if that kind is unrestricted.
     fn patterns(&self, kind: ToolKind) -> Option<Vec<&ToolPattern>> {
         let is_of_kind =
             |one: &&ToolPattern| one.0.starts_with(QUEUE) == (kind == ToolKind::Queues);
@@ -162,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_set_is_wider_if_it_allows_one_thing_more() {
+    fn a_set_is_wider_if_it_allows_anything_extra() {
         for (own, other, is_wider) in [
             (&["exec"][..], &["exec", "http"][..], false),
             (&["exec", "http"], &["exec"], true),
@@ -179,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn what_both_allow_is_in_neither_too_much() {
+    fn within_returns_the_intersection() {
         for (own, other, both) in [
             (&["exec", "http"][..], &["exec", "mail"][..], &["exec"][..]),
             (&["*"], &["exec"], &["exec"]),
@@ -194,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_named_is_nothing_allowed_and_what_is_added_is_allowed() {
+    fn add_allows_a_forbidden_handler_and_queue() {
         let (exec, gpu) = (HandlerName::new("exec").unwrap(), Queue::new("gpu").unwrap());
         for mut tools in
             [set(&[]), set(&["http"]), set(&["queue:cpu"]), set(&["http", "queue:cpu"])]

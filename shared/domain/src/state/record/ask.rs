@@ -8,24 +8,24 @@ use super::is_zero;
 use crate::ids::{HandlerName, Principal, StepId};
 use crate::time::Time;
 
-/// A question to people, as it stands; whom it is put to stands in the hold. It stays with the step
-/// once it is answered.
+/// The state of an approval or input request. Its addressees are stored in the hold. It stays on
+/// the step after it is resolved.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AskState {
-    /// Digest of exactly what would run and what was said of it: what each vote is for.
+    /// Digest of exactly what would run and how it was described. Each vote is for this digest.
     pub digest: String,
     /// How many must approve.
     pub quorum: u32,
-    /// True if the task's owner may not answer.
+    /// True if the task's owner is excluded from deciding.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub without_owner: bool,
     /// Who has approved.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub votes: Vec<Vote>,
-    /// Inputs that people have put in place of another, over all rounds.
+    /// The number of replacement inputs, over all rounds.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub modified_inputs: u32,
-    /// Who has put the last of them there, if that is what would run.
+    /// The approver who supplied the latest replacement input, if that input is the one to run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub modified_by: Option<Principal>,
     /// When an approval step or a renewal was requested.
@@ -82,9 +82,9 @@ impl ApprovalGuard {
 pub struct Renewal {
     /// Why the earlier approval does not apply.
     pub reason: String,
-    /// The guards whose approvers are asked, one after the other.
+    /// The guards whose approvers must decide, one after the other.
     pub guards: Vec<ApprovalGuard>,
-    /// The index of the guard whose approvers are being asked.
+    /// The index of the guard whose decision is pending.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub current: u32,
 }
@@ -92,9 +92,7 @@ pub struct Renewal {
 /// One approval.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vote {
-    /// Who gave it.
     pub by: Principal,
-    /// When.
     pub at: Time,
 }
 
@@ -106,7 +104,7 @@ pub struct StandingApproval {
     /// The approver, and the time of the decision.
     #[serde(flatten)]
     pub vote: Vote,
-    /// The approvers of the answered request. It counts only for requests to the same ones.
+    /// The approvers of the decided request. It counts only for requests to the same approvers.
     pub approvers: ApprovalGuard,
 }
 
@@ -116,12 +114,12 @@ impl AskState {
         self.asked_at.is_some() || self.renewal.is_some() || !self.artifacts.is_empty()
     }
 
-    /// True once enough have approved.
+    /// True once the quorum is reached.
     pub fn is_approved(&self) -> bool {
         self.votes.len() >= self.quorum as usize
     }
 
-    /// True if this one has approved.
+    /// True if the principal has approved.
     pub fn has_vote_of(&self, principal: &Principal) -> bool {
         self.votes.iter().any(|vote| vote.by == *principal)
     }

@@ -11,52 +11,49 @@ use crate::queries::rewind_plan::TasksChoice;
 use crate::state::outcome::FailureClass;
 use crate::time::{Span, Time};
 
-/// What an attempt may overrun its end or its handler's silence by before its claim dies: the
-/// worker ends it itself, and has to tell.
+/// The grace period after an attempt or heartbeat timeout before the claim expires. It lets the
+/// worker end the attempt itself and report that.
 pub const OVERRUN: Span = Span::from_secs(30);
-/// The shortest interval between two heartbeats that a step's `timeout.heartbeat` asks for:
-/// more often would cost the store more than the news is worth.
+/// The shortest heartbeat interval that `timeout.heartbeat` can cause. More frequent heartbeats
+/// would load the store for little benefit.
 pub const INTERVAL_MIN: Span = Span::from_millis(100);
 
-/// A worker's hold on an attempt.
+/// A worker's exclusive, expiring right to run an attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
-    /// Who runs it.
     pub worker: WorkerId,
-    /// As whom the worker came: itself, or the token of an outside worker.
+    /// The principal that the worker acts as: its own, or that of an external worker's token.
     pub principal: Principal,
-    /// The attempt's number.
     pub attempt: u32,
     /// The epoch it started in.
     pub epoch: u32,
-    /// When it started.
     pub started_at: Time,
-    /// Dead unless renewed by then.
+    /// When the claim expires unless it is renewed.
     pub expires_at: Time,
-    /// When the attempt must have ended.
+    /// The attempt's deadline.
     pub ends_at: Time,
     /// How long a renewal lasts.
     pub length: Span,
-    /// What the handler last said of its progress.
+    /// The handler's last progress report.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub details: Option<String>,
-    /// When the handler last gave a sign of life, as its worker told it.
+    /// When the handler last reported that it is alive, according to its worker.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "heard_at")]
     pub last_alive_at: Option<Time>,
-    /// The longest silence of the handler (`timeout.heartbeat`).
+    /// The longest allowed gap between those reports (`timeout.heartbeat`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub heartbeat: Option<Span>,
-    /// The request that it answers, if its worker has named that.
+    /// The claim request that created it, if the worker sent a request ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<ClaimRequestId>,
-    /// What it has reserved of the task's lease.
+    /// Its reservation in the task's lease.
     #[serde(default, skip_serializing_if = "Amounts::is_empty")]
     pub reserved: Amounts,
-    /// What the attempt has cost so far, as its worker told it.
+    /// The attempt's cost so far, as reported by its worker.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cost: Option<Amounts>,
-    /// True if it has cost more than the lease allows: it is to end.
+    /// True if the attempt must end because it exceeded a lease, or an ancestor's lease expired.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_over_limit: bool,
     /// Its reservations in the budgets of ancestor tasks.
@@ -70,43 +67,43 @@ pub struct Claim {
     pub limited: Vec<crate::ids::Meter>,
 }
 
-/// Names a request for a claim: each try of it gets the same claim, however often its answer is
-/// lost.
+/// The idempotency key of a claim request. Every retry gets the same claim, however often the
+/// response is lost.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClaimRequestId {
-    /// The same for each try, and of no other request of the worker.
+    /// The same for every retry, and unique among the worker's requests.
     pub id: String,
-    /// True if the request names no step: then its claim is found by an index.
+    /// True if the request names no step, so its claim is found through an index.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub indexed: bool,
 }
 
 impl Claim {
-    /// Gives when the handler last gave a sign of life: its start is one.
+    /// Returns when the handler was last known to be alive. The attempt's start counts.
     pub fn last_alive_at(&self) -> Time {
         self.last_alive_at.unwrap_or(self.started_at)
     }
 
-    /// Gives when the handler will have been silent for too long.
+    /// Returns when the handler's heartbeat timeout expires.
     pub fn heartbeat_deadline(&self) -> Option<Time> {
         self.heartbeat.map(|most| self.last_alive_at().after(most))
     }
 
-    /// Gives the time that no renewal goes beyond: what the worker should have ended by then
-    /// is ended for it.
+    /// Returns the latest time to which the claim can be renewed. If the worker has not ended the
+    /// attempt by then, the claim expires.
     pub fn renewal_limit(&self) -> Time {
         let ends_at =
             self.heartbeat_deadline().map_or(self.ends_at, |silent| silent.min(self.ends_at));
         ends_at.after(OVERRUN)
     }
 
-    /// True if a renewal was cut short: the worker went on with what it should have ended.
+    /// True if a renewal reached the limit, because the worker kept running past a timeout.
     pub fn is_renewal_capped(&self) -> bool {
         self.expires_at >= self.renewal_limit()
     }
 
-    /// Gives how often the worker sends a heartbeat: three within the claim's length, and two
-    /// within the longest silence of the handler, so that its signs of life are told in time.
+    /// Returns the worker's heartbeat interval: three per claim duration, and two per heartbeat
+    /// timeout, so that the handler's liveness is reported in time.
     pub fn heartbeat_interval(&self) -> Span {
         let third = Span(self.length.0 / 3);
         self.heartbeat.map_or(third, |most| third.min(Span(most.0 / 2).max(INTERVAL_MIN)))
@@ -118,11 +115,9 @@ impl Claim {
 pub struct RoundFailure {
     /// The step that failed.
     pub step: StepId,
-    /// The failure's class.
     pub class: FailureClass,
-    /// Its text.
     pub message: String,
-    /// What the failing attempt gave.
+    /// The failed attempt's output.
     #[serde(default)]
     pub output: Value,
     /// The round that this opened.
@@ -130,19 +125,19 @@ pub struct RoundFailure {
     /// The steps of the round.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub steps: Vec<StepId>,
-    /// Those of its steps that are skipped in it too, for a need outside.
+    /// The steps that stay skipped in this round, because a need outside it was skipped.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub skipped: Vec<StepId>,
-    /// If nothing has failed, and somebody took the task back: the digest of what they confirmed.
+    /// If a rewind opened the round instead of a failure: the digest that the caller confirmed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rewind_sha256: Option<String>,
     /// How many effects that can be undone had been confirmed before the round.
     #[serde(default, skip_serializing_if = "super::is_zero")]
     pub confirmations: u32,
-    /// If more steps run again than one commit takes: what each of them waits for.
+    /// If the rewind takes several commits: the number of needs that each step waits for.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub waits: Vec<u32>,
-    /// What becomes of the child tasks of its steps.
+    /// What happens to the child tasks of its steps.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tasks: BTreeMap<StepId, TasksChoice>,
     /// If the rewind takes several commits: what happens to added steps.
@@ -179,7 +174,7 @@ impl RoundFailure {
     }
 }
 
-/// What an attempt wrote: the head and the tail, the rest as a blob.
+/// An attempt's log: its head and tail inline, and the full log in a blob.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttemptLog {
     /// The first bytes.
@@ -187,10 +182,10 @@ pub struct AttemptLog {
     /// The last bytes, if they are not in the head.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub tail: String,
-    /// Bytes between head and tail that are not here.
+    /// The number of bytes omitted between head and tail.
     #[serde(default)]
     pub omitted: u64,
-    /// The whole log, if it was kept.
+    /// The blob with the full log, if it was kept.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blob: Option<String>,
     /// True once the attempt has ended.
@@ -198,10 +193,10 @@ pub struct AttemptLog {
     pub ended: bool,
 }
 
-/// What an attempt has uploaded so far, whether or not its result will name it.
+/// An attempt's uploads so far, whether or not its result will list them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UploadTotals {
-    /// The artifacts' names, each with the SHA-256 of its content now.
+    /// The SHA-256 of each artifact's latest content, by name.
     pub names: BTreeMap<String, String>,
     /// Bytes of all uploads, replaced ones included; a repeat is counted once.
     pub bytes: u64,

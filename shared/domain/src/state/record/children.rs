@@ -9,10 +9,10 @@ use super::{Key, TaskOutcome, is_one, is_zero, one};
 use crate::amounts::Amounts;
 use crate::ids::{StepId, TaskId};
 
-/// Children whose ends one record notes: it is written anew with each batch of them.
+/// The number of child outcomes in one record. The record is rewritten with each batch of outcomes.
 pub const CHILDREN_CHUNK: u32 = 1_000;
-/// Children that are created between two commits of their parent: what a crash leaves half done is
-/// within this many from the last one that the parent knows.
+/// The maximum number of children created between two commits of their parent. After a crash, any
+/// unrecorded child is within this distance of the last recorded one.
 pub const CHILDREN_STARTED_MAX: u32 = 100;
 
 /// Which child of its parent a task is.
@@ -20,26 +20,26 @@ pub const CHILDREN_STARTED_MAX: u32 = 100;
 pub struct ChildPosition {
     /// The parent's step that runs it.
     pub step: StepId,
-    /// Its place among the children of the step, from 0.
+    /// Its index among the step's children, from 0.
     pub index: u32,
-    /// How often a child was started in this place, itself included: a person's answer runs those
-    /// again that did not complete.
+    /// The start number at this index, from 1. It increases when the child is restarted, as after
+    /// an operator's retry of those that did not complete.
     #[serde(default = "one", skip_serializing_if = "is_one")]
     pub start: u32,
 }
 
 impl ChildPosition {
-    /// Gives the id of the task in this place.
+    /// Returns the ID of the child task at this position.
     pub fn task(&self, parent: &TaskId) -> TaskId {
         let (index, start) = (self.index.to_string(), self.start.to_string());
         TaskId::child(parent, [self.step.as_str(), &index, &start])
     }
 }
 
-/// What a child knows of what stands above it.
+/// A child task's link to its parent and ancestors.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ParentLink {
-    /// The tasks above it, the root first and its parent last.
+    /// Its ancestors, from the root to its parent.
     pub ancestors: Vec<TaskId>,
     /// Which of its parent's children it is.
     #[serde(flatten)]
@@ -47,19 +47,20 @@ pub struct ParentLink {
     /// The item of `each` that it is for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub item: Option<Value>,
-    /// The step whose output is the task's own: the last of its plan.
+    /// The step whose output becomes the task's output: the last in its plan.
     pub output_step: StepId,
-    /// The first of `ancestors` whose stop reaches its parent, and forbids that it is created.
+    /// The index of the first of `ancestors` whose stop reaches its parent, and so prevents this
+    /// task's creation.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub stops_from: u32,
     /// The index of the first of `ancestors` whose lease applies to it. `None` if it has a fixed
     /// share of their limits instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leases_from: Option<u32>,
-    /// True if it goes on when its parent ends.
+    /// True if it keeps running after its parent ends.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub outlives_parent: bool,
-    /// True if its parent has only started it: from the first it is a task of its own.
+    /// True if it is independent from the start: its parent only creates it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub detached: bool,
     /// The approvals that guard the parent's step, and therefore every step of this task.
@@ -74,7 +75,7 @@ pub struct ParentLink {
 }
 
 impl ParentLink {
-    /// Gives the task that has started it.
+    /// Returns the ID of the parent task.
     pub fn parent(&self) -> &TaskId {
         self.ancestors.last().expect("a child has a parent")
     }
@@ -84,54 +85,52 @@ impl ParentLink {
         self.parent_created_at.is_some_and(|own| own != other)
     }
 
-    /// Says whether a stop of one of `ancestors` reaches it.
+    /// True if a stop of `ancestor` reaches this task.
     pub fn is_stopped_by(&self, ancestor: &TaskId) -> bool {
         !self.outlives_parent && !self.detached && self.stops_parent(ancestor)
     }
 
-    /// Says whether a stop of one of `ancestors` reaches its parent.
+    /// True if a stop of `ancestor` reaches this task's parent.
     pub fn stops_parent(&self, ancestor: &TaskId) -> bool {
         self.ancestors[self.stops_from as usize..].contains(ancestor)
     }
 
-    /// True if it needs a program that knows tasks which go on without their parent.
+    /// True if it needs the format that supports tasks outliving their parent.
     pub(super) fn may_outlive(&self) -> bool {
         self.stops_from > 0 || self.outlives_parent || self.detached
     }
 }
 
-/// How far the children of a step are.
+/// The progress of a step's child tasks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChildrenState {
-    /// How many there are, or are to be.
+    /// The number of children, including those not yet created.
     pub total: u32,
-    /// Those below this index exist.
+    /// The number created so far. Children with a lower index exist.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub started: u32,
-    /// Those that completed.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub completed: u32,
-    /// Those that failed.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub failed: u32,
     /// Those that were stopped, or never started.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub cancelled: u32,
-    /// Those that go on as tasks of their own, and tell nothing any more.
+    /// The number that were detached, and no longer report to the parent.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub detached: u32,
-    /// What the step does about them.
+    /// Whether the step is still waiting for them.
     pub join: JoinStatus,
     /// The fixed part of the parent's limits that each has. Empty if they share its budget.
     #[serde(default, skip_serializing_if = "Amounts::is_empty")]
     pub share: Amounts,
-    /// What becomes of them once their step is released again, if the task was taken back.
+    /// After a rewind: what happens to them when their step is released again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rewound: Option<RewoundChildren>,
-    /// The round whose input the tasks had that were here before them.
+    /// The round whose input the previous children had.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub round_before: u32,
-    /// How many places an earlier round had, if those were more.
+    /// The number of child slots in an earlier round, if it was larger than `total`.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub places_before: u32,
     /// Whether an operator replaced an approved output in one of them.
@@ -139,37 +138,37 @@ pub struct ChildrenState {
     pub is_steered: bool,
 }
 
-/// What becomes of the tasks of a step that runs again.
+/// What happens to the child tasks of a rewound step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RewoundChildren {
-    /// All are started anew, once those that are open have ended.
+    /// All are restarted, once the open ones have ended.
     Again,
-    /// They count: only those that did not complete are started anew.
+    /// Completed children are kept, and only the others are restarted.
     Adopted,
 }
 
-/// What a step does about its children.
+/// The state of a step's wait for its child tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum JoinStatus {
     /// It waits for them.
     Waiting,
-    /// Enough have completed: its output is to be written.
+    /// Enough have completed, and the step's output is yet to be written.
     Reached,
-    /// It has gone on, or failed, without those that are open: no more are started, and those that
-    /// run go on.
+    /// The step continued or failed without its open children. No more are started, and running
+    /// ones continue.
     Left,
-    /// The same, and those that run are stopped.
+    /// Like `Left`, but running children are stopped.
     Stopping,
-    /// The task is ending, and waits until those that run have ended.
+    /// The task is ending, and waits for running children to end.
     Finishing,
-    /// Those that run become tasks of their own.
+    /// Running children are being detached.
     Detaching,
 }
 
 impl ChildrenState {
-    /// Makes the state of children of whom none is started.
+    /// Creates the state for `total` children, none of them started.
     pub fn new(total: u32) -> Self {
         Self {
             total,
@@ -187,24 +186,24 @@ impl ChildrenState {
         }
     }
 
-    /// Counts the places in which a task was ever started, or is to be.
+    /// Returns the number of child slots that were ever used or planned.
     pub fn places(&self) -> u32 {
         self.total.max(self.places_before)
     }
 
-    /// Counts those whose end is awaited.
+    /// Returns the number of children that have neither ended nor been detached.
     pub fn open(&self) -> u32 {
         let over = self.completed + self.failed + self.cancelled + self.detached;
         self.total.saturating_sub(over)
     }
 
-    /// True if it needs a program that knows tasks which go on without their parent.
+    /// True if it needs the format that supports tasks outliving their parent.
     pub(super) fn may_outlive(&self) -> bool {
         let ending = matches!(self.join, JoinStatus::Finishing | JoinStatus::Detaching);
         self.detached > 0 || ending
     }
 
-    /// Gives the count of those that ended in this way.
+    /// Returns the counter for an outcome.
     pub fn count_mut(&mut self, outcome: TaskOutcome) -> &mut u32 {
         match outcome {
             TaskOutcome::Completed => &mut self.completed,
@@ -213,7 +212,7 @@ impl ChildrenState {
         }
     }
 
-    /// True if something is to be done about them besides waiting for their ends.
+    /// True if children must be created, stopped or detached, or the step's output written.
     pub fn needs_work(&self) -> bool {
         match self.join {
             JoinStatus::Reached => true,
@@ -225,13 +224,13 @@ impl ChildrenState {
     }
 }
 
-/// How the children of one chunk have ended.
+/// The outcomes of one chunk of child tasks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChildOutcomes {
-    /// A letter for each: `c`ompleted, `f`ailed, `x` cancelled, or `.` while it is open. Those
-    /// behind its end are open too. `b` is an open task that has reported being blocked.
+    /// One letter per child: `c` completed, `f` failed, `x` cancelled, `.` open, or `b` open and
+    /// reported as blocked. Children beyond the end of the string are open.
     pub outcomes: String,
-    /// How often those were started that were started more than once, by their place in the chunk.
+    /// The start numbers of restarted children, by offset in the chunk.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub starts: BTreeMap<u32, u32>,
 }
@@ -240,7 +239,7 @@ const OPEN: u8 = b'.';
 const BLOCKED: u8 = b'b';
 
 impl ChildOutcomes {
-    /// Gives how the child in a place of the chunk has ended, if it has.
+    /// Returns the outcome of the child at an offset, if it has ended.
     pub fn get(&self, place: u32) -> Option<TaskOutcome> {
         match self.outcomes.as_bytes().get(place as usize)? {
             b'c' => Some(TaskOutcome::Completed),
@@ -250,12 +249,12 @@ impl ChildOutcomes {
         }
     }
 
-    /// Gives how often a child was started in a place of the chunk.
+    /// Returns the start number of the child at an offset.
     pub fn start(&self, place: u32) -> u32 {
         self.starts.get(&place).copied().unwrap_or(1)
     }
 
-    /// Notes how the children in some places have ended; `None`: they are open again.
+    /// Sets the outcome of a range of children. `None` reopens them.
     pub fn set(&mut self, places: std::ops::Range<u32>, outcome: Option<TaskOutcome>) {
         let letter = match outcome {
             Some(TaskOutcome::Completed) => b'c',
@@ -282,24 +281,22 @@ impl ChildOutcomes {
             letters.resize(places.end as usize, OPEN);
         }
         letters[places.start as usize..places.end as usize].fill(letter);
-        self.outcomes = String::from_utf8(letters).expect("letters");
+        self.outcomes = String::from_utf8(letters).expect("outcome letters are ASCII");
     }
 }
 
-/// What a child tells its parent with its end.
+/// The notice that a child task sends to its parent when it ends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChildNotice {
-    /// The parent.
     pub parent: TaskId,
     /// Which of its children it is.
     #[serde(flatten)]
     pub position: ChildPosition,
-    /// How it ended.
     pub outcome: TaskOutcome,
-    /// Why, unless it completed.
+    /// The failure or stop reason, unless it completed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
-    /// The step whose output is the task's own, and the round of that output, if there is one.
+    /// The step whose output is the task's output, and the round of that output, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output: Option<(StepId, u32)>,
     /// The number of its result, if one was set. `output` is then absent.
@@ -308,7 +305,7 @@ pub struct ChildNotice {
     /// What it has cost, its own children included, in micro-dollars.
     #[serde(default, skip_serializing_if = "super::is_zero_u64")]
     pub cost_usd_micros: u64,
-    /// What it has spent besides money, if its parent limits anything.
+    /// Its usage of meters other than USD, if its parent has limits.
     #[serde(default, skip_serializing_if = "Amounts::is_empty")]
     pub meters: Amounts,
 }
@@ -328,7 +325,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn outcomes_of_a_chunk_are_told_apart_by_place() {
+    fn outcomes_are_stored_by_offset() {
         let mut chunk = ChildOutcomes::default();
         chunk.set(2..4, Some(TaskOutcome::Completed));
         chunk.set(0..1, Some(TaskOutcome::Failed));

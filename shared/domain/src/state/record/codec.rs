@@ -20,79 +20,51 @@ use crate::state::lease::LeaseState;
 use crate::state::outcome::Artifact;
 use crate::state::superseded::Superseded;
 
-/// Room that most encoded records fit into.
+/// An initial buffer capacity that fits most encoded records.
 const ENCODED_BYTES: usize = 448;
 
 /// A record of any kind.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Record {
-    /// See [`Header`].
     Header(Header),
-    /// See [`Gate`].
     Gate(Gate),
-    /// See [`Meta`].
     Meta(Box<Meta>),
-    /// See [`Ownership`].
     Owner(Ownership),
     /// Names of steps.
     Names(Vec<StepId>),
-    /// See [`Definition`].
     Definition(Box<Definition>),
-    /// See [`Dependent`].
     Dependents(Vec<Dependent>),
-    /// See [`StepState`].
     Step(StepState),
-    /// See [`Claim`].
     Claim(Claim),
     /// Resolved input.
     Value(Value),
-    /// See [`Payload`].
     Payload(Payload),
     /// The value that a [`Payload::Blob`] refers to.
     Blob(Arc<Value>),
-    /// See [`Artifact`].
     Artifacts(Vec<Artifact>),
-    /// See [`RoundFailure`].
     Failure(RoundFailure),
-    /// See [`AttemptLog`].
     Log(AttemptLog),
-    /// See [`Effects`].
     Effects(Effects),
-    /// See [`Confirmation`].
     Confirmation(Confirmation),
-    /// See [`ChildOutcomes`].
     Children(ChildOutcomes),
-    /// See [`ChildNotice`].
     Notice(ChildNotice),
-    /// See [`Signals`].
     Signals(Signals),
-    /// See [`Outgoing`].
     Outgoing(Outgoing),
     /// An uploaded [`Artifact`].
     ArtifactUpload(Artifact),
-    /// See [`UploadTotals`].
     UploadTotals(UploadTotals),
-    /// See [`LeaseState`].
     Lease(Box<LeaseState>),
-    /// See [`InheritedStep`].
     Inherited(Box<InheritedStep>),
-    /// See [`Superseded`].
     Superseded(Superseded),
-    /// See [`Revision`].
     Revision(Revision),
-    /// See [`Fork`].
     Forks(Vec<Fork>),
-    /// See [`ResultQueue`].
     ResultQueues(Vec<ResultQueue>),
-    /// See [`Sources`].
     Sources(Sources),
-    /// See [`Announcement`].
     Announcement(Announcement),
-    /// See [`WorkspaceUpload`].
     WorkspaceUpload(Box<WorkspaceUpload>),
 }
 
-/// Says why stored bytes could not be read.
+/// Why stored bytes could not be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// A later version of this program wrote it.
@@ -110,13 +82,13 @@ pub enum DecodeError {
     Malformed {
         /// The record's field name.
         field: String,
-        /// What is wrong.
         reason: String,
     },
 }
 
 impl Record {
-    /// The lowest format that knows all it holds, so that older programs read what they can.
+    /// Returns the lowest format version that can represent the record, so that older programs can
+    /// read as much as possible.
     fn format(&self) -> u32 {
         if self.needs_agents_format() {
             return super::AGENTS_FORMAT;
@@ -220,8 +192,7 @@ impl Record {
         }
     }
 
-    /// True if it speaks of what a task takes over from another one, of tasks that a step has run
-    /// and runs again, or of a rewind of many steps.
+    /// True if it involves inherited state, rewound child tasks or a rewind over several commits.
     fn inherits(&self) -> bool {
         match self {
             Self::Header(header) => header.rewinding > 0,
@@ -240,7 +211,7 @@ impl Record {
         }
     }
 
-    /// True if it speaks of a lease.
+    /// True if it involves a lease.
     fn is_leased(&self) -> bool {
         match self {
             Self::Gate(gate) => gate.is_leased,
@@ -250,7 +221,7 @@ impl Record {
         }
     }
 
-    /// True if it speaks of a task that was taken back.
+    /// True if it involves a rewind.
     fn is_rewound(&self) -> bool {
         match self {
             Self::Header(header) => {
@@ -263,7 +234,7 @@ impl Record {
         }
     }
 
-    /// True if it speaks of a step that asks people.
+    /// True if it involves approval or input requests, signals, amendments or a manual takeover.
     fn asks_people(&self) -> bool {
         match self {
             Self::Step(state) => {
@@ -282,7 +253,7 @@ impl Record {
         }
     }
 
-    /// True if it speaks of tasks that go on without the one that started them.
+    /// True if it involves tasks that outlive their parent.
     fn may_outlive_parent(&self) -> bool {
         match self {
             Self::Step(state) => state.children.as_ref().is_some_and(|all| all.may_outlive()),
@@ -302,7 +273,7 @@ impl Record {
     /// Encodes as the format's number, a space, and JSON.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(ENCODED_BYTES);
-        write!(bytes, "{} ", self.format()).expect("memory takes all");
+        write!(bytes, "{} ", self.format()).expect("writing to a Vec cannot fail");
         let out = &mut bytes;
         let done = match self {
             Self::Header(record) => serde_json::to_writer(out, record),
@@ -434,8 +405,8 @@ fn step_needs_results_format(step: &StepPlan) -> bool {
         })
 }
 
-/// Splits a record into its format's number and the JSON behind it. Uploads may have been stored
-/// without the number: they are of format 1 then.
+/// Splits a record into its format version and its JSON. Upload records may have been stored
+/// without a version, which means format 1.
 fn split_format<'b>(key: &Key, bytes: &'b [u8]) -> Option<(u32, &'b [u8])> {
     let is_upload = matches!(key, Key::ArtifactUpload(..) | Key::UploadTotals(..));
     if is_upload && bytes.starts_with(b"{") {
@@ -451,7 +422,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_has_the_lowest_format_that_knows_all_it_holds() {
+    fn a_record_uses_the_lowest_sufficient_format() {
         let step = StepId::new("a").unwrap();
         let format_of = |state: StepState| {
             let record = Record::Step(state);
@@ -481,6 +452,6 @@ mod tests {
             assert_eq!(record.encode(), format!("1 {stored}").as_bytes());
             assert_eq!(Record::decode(key, &record.encode()).unwrap(), record);
         }
-        assert!(Record::decode(&Key::Header, b"{}").is_err(), "all others have their number");
+        assert!(Record::decode(&Key::Header, b"{}").is_err(), "other records need a version");
     }
 }

@@ -14,18 +14,17 @@ use crate::state::lease::Lease;
 use crate::state::superseded::ParentStep;
 use crate::time::{Span, Time};
 
-/// What was submitted and never changes.
+/// The immutable data of a submission.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Meta {
-    /// What the task is for.
     pub kind: TaskKind,
-    /// The goal in the author's words.
+    /// The author's description of the goal.
     #[serde(default)]
     pub goal: String,
     /// Values that templates read as `input`.
     #[serde(default)]
     pub input: Value,
-    /// Who owned the task at first; who does now, [`Ownership`] says.
+    /// The first owner. [`Ownership`] has the current one.
     pub owner: Principal,
     /// Who submitted it.
     pub submitted_by: Principal,
@@ -35,39 +34,38 @@ pub struct Meta {
     /// Who may act on it besides the owner.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub operators: Vec<Principal>,
-    /// Who decides its approvals.
+    /// Who decides its approval requests.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub approvers: Vec<Principal>,
-    /// Whom its steps take signals from, besides those who may answer for it.
+    /// Who may send it signals, besides those who may answer its holds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub senders: Vec<Principal>,
-    /// What its submitter may not go beyond; steps that are added are held to it.
+    /// The submitter's ceiling, which also applies to added steps.
     #[serde(default, skip_serializing_if = "Ceiling::is_unlimited")]
     pub ceiling: Ceiling,
-    /// What the task may do, as submitted; what it may do now, [`LeaseState`] says.
+    /// The lease as submitted. [`LeaseState`] has the current terms.
     ///
     /// [`LeaseState`]: crate::state::lease::LeaseState
     #[serde(default, skip_serializing_if = "Lease::is_empty")]
     pub lease: Lease,
-    /// Classes of effects that a person must approve, also of steps that are added.
+    /// Effect classes that need approval, including in added steps.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub approve: BTreeSet<EffectClass>,
     /// Names and values to filter by.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
-    /// What stands above it, if a step of another task runs it.
+    /// Set for a child task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<ParentLink>,
-    /// The key it was submitted under.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idempotency_key: Option<String>,
-    /// Digest of the body that it was submitted as, of a task under a key: what tells a repeat
-    /// from another request. The id of a task without a key is random, so there is no other.
+    /// Digest of the submitted body, if the task has an idempotency key. It distinguishes a retry
+    /// from a different request. Without a key the task ID is random, so requests cannot collide.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub body_sha256: Option<String>,
     /// When it was accepted; the same as in the header.
     pub created_at: Time,
-    /// The plan file's folder, for plans of the same machine.
+    /// The directory of the plan file, if it was submitted from the same machine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plan_dir: Option<String>,
     /// The condition of completion.
@@ -91,7 +89,7 @@ pub struct Meta {
     /// The deadline as submitted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline: Option<Deadline>,
-    /// How long everything is kept after the end.
+    /// How long the task's data is kept after it ends.
     pub retention: Span,
     /// Names of the `finally` steps.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -107,23 +105,22 @@ pub struct Meta {
     pub workspace: Option<Box<super::WorkspaceHead>>,
 }
 
-/// Who owns a task now, and what else of its submission people have changed since. What lists are
-/// sorted and filtered by stands in it too, since its index entries follow from this record alone.
+/// A task's current owner, and other changes to its submission. It also duplicates the fields that
+/// lists sort and filter by, because its index entries derive from this record alone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ownership {
-    /// The owner.
     pub owner: Principal,
-    /// Who submitted the task, and sees it whoever owns it.
+    /// The submitter, who can see the task regardless of its owner.
     pub submitted_by: Principal,
     /// When the task was accepted.
     pub created_at: Time,
-    /// Who sees it because somebody has put a question to them.
+    /// Principals who can see the task because they were added to an approval or input request.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub asked: Vec<Principal>,
     /// Whether this is a child task that only its parent lists.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unlisted: bool,
-    /// The goal, if somebody has changed it.
+    /// The amended goal, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub goal: Option<String>,
     /// The owners between the first and the current one.
@@ -132,7 +129,7 @@ pub struct Ownership {
 }
 
 impl Ownership {
-    /// Gives the first owner.
+    /// Returns the ownership as submitted.
     pub fn initial(meta: &Meta) -> Self {
         Self {
             owner: meta.owner.clone(),
@@ -151,18 +148,18 @@ impl Ownership {
         [&self.owner, &meta.owner].into_iter().chain(&self.former).chain(above)
     }
 
-    /// Gives the goal of now.
+    /// Returns the current goal.
     pub fn goal<'a>(&'a self, meta: &'a Meta) -> &'a str {
         self.goal.as_ref().unwrap_or(&meta.goal)
     }
 }
 
-/// A step that waits for another, as the other's definition names it.
+/// A step that needs another, as listed in the other's definition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Dependent {
     /// The step that waits.
     pub step: StepId,
-    /// How many needs it has in all: what is left when it has no state record yet.
+    /// Its total number of needs, which is the initial value of its `remaining`.
     pub needs: u32,
     /// True if its `if` names this step, so that a skip here does not skip it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -194,19 +191,19 @@ pub struct Definition {
     /// With `redo`: each step of a new round and how many of its needs belong to the round.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub redo: Vec<(StepId, u32)>,
-    /// Of a run of an `undo`: what it undoes.
+    /// For an undo step, the effect that it undoes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undo_of: Option<UndoOf>,
     /// True if `with` or `if` must be evaluated when the step becomes ready.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub templated: bool,
-    /// The classes of effects that its attempts may have; none: any.
+    /// The effect classes that its attempts may have; `None` allows any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub effects_allowed: Option<BTreeSet<EffectClass>>,
-    /// The classes of effects that its attempts may have only if a person has approved it.
+    /// The effect classes that its attempts may have only after approval.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub approve: BTreeSet<EffectClass>,
-    /// True if it takes something over from another task: a record of its own says what.
+    /// True if it inherits state from another task, which is stored in a separate record.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub inherits: bool,
     /// The nearest approvals upstream, one for each set of approvers.
@@ -232,7 +229,7 @@ pub struct Definition {
     pub call: Option<Call>,
 }
 
-/// What a run of an `undo` undoes.
+/// The effect that an undo step undoes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UndoOf {
     /// The effect's number in the order of confirmation.
@@ -240,14 +237,13 @@ pub struct UndoOf {
     pub confirmation: u32,
     /// The step whose effect it is.
     pub step: StepId,
-    /// The effect's name.
     pub name: String,
     /// The confirmed generation.
     pub generation: u32,
-    /// The round whose output is the receipt; none: it is a record of its own.
+    /// The round whose output is the receipt; `None` if the receipt has its own record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output_round: Option<u32>,
-    /// True if it makes way for the step to run again; else a stop undoes.
+    /// True if a rewind added the undo so that the step can run again; false if a stop did.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub by_rewind: bool,
 }
@@ -294,7 +290,7 @@ impl Definition {
         self.counted_by.as_ref().or(self.added_by.as_ref())
     }
 
-    /// Says when in its task's life the step runs.
+    /// Returns the phase of the task in which the step runs.
     pub fn step_group(&self) -> StepGroup {
         match (self.finally, &self.undo_of) {
             (true, _) => StepGroup::Finally,
@@ -305,12 +301,12 @@ impl Definition {
 }
 
 impl Meta {
-    /// True if a step of another task has started it and waits for it, or did so at first.
+    /// True if it was created as an attached child task, even if it was detached later.
     pub fn was_child(&self) -> bool {
         self.parent.as_ref().is_some_and(|parent| !parent.detached)
     }
 
-    /// Gives what the entries of lists follow from, and nothing else.
+    /// Returns a copy with only the fields that listing needs.
     pub fn listing(&self) -> Self {
         Self {
             goal: String::new(),
@@ -329,7 +325,7 @@ impl Meta {
         }
     }
 
-    /// Says when in the task's life a step runs, without its definition.
+    /// Returns the phase in which a step runs, without loading its definition.
     pub fn step_group(&self, step: &StepId) -> StepGroup {
         match (self.finally.contains(step), step.undo_target()) {
             (true, _) => StepGroup::Finally,
@@ -339,13 +335,13 @@ impl Meta {
     }
 }
 
-/// When in its task's life a step runs.
+/// The phase of its task in which a step runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StepGroup {
-    /// As a step of the plan.
+    /// An ordinary step of the plan.
     Main,
-    /// To undo what a step of the plan has done.
+    /// A step that undoes an effect.
     Undo,
-    /// At every end.
+    /// A `finally` step, which runs whenever the task ends.
     Finally,
 }

@@ -10,31 +10,28 @@ use crate::plan::EffectClass;
 use crate::state::outcome::NotAppliedReason;
 use crate::time::Time;
 
-/// Effects of one step over its whole life: they stand in one record, which each intent
-/// rewrites.
+/// The maximum number of effects per step, over all rounds. They share one record, which each
+/// intent rewrites.
 pub const EFFECTS_MAX: usize = 64;
 /// The name of the one effect that a step declares in its plan.
 pub const MAIN_EFFECT: &str = "main";
 
-/// Where an effect stands.
+/// The status of a side effect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "standing")]
 pub enum EffectStatus {
     /// Its attempt is about to send it, or has.
     InFlight,
-    /// Its attempt has ended without saying what became of it.
-    Uncertain {
-        /// Since when.
-        since: Time,
-    },
+    /// Its attempt ended without reporting the outcome.
+    Uncertain { since: Time },
     /// It has happened; never sent again.
     #[serde(rename = "landed")]
     Confirmed {
-        /// Since when that is known.
+        /// When it was confirmed.
         at: Time,
         /// Digest of the receipt.
         receipt_sha256: String,
-        /// The round whose output is the receipt; none: it is a record of its own.
+        /// The round whose output is the receipt; `None` if the receipt has its own record.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         output_round: Option<u32>,
         /// The number of its [`Confirmation`], if its step has an `undo`. Records that were
@@ -45,84 +42,81 @@ pub enum EffectStatus {
     /// It is known not to have happened.
     #[serde(rename = "not_landed")]
     NotApplied {
-        /// Since when that is known.
+        /// When that was established.
         at: Time,
-        /// How that is known.
         how: NotAppliedReason,
     },
 }
 
-/// One change to the outside world, in its newest generation.
+/// A side effect, in its latest generation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Effect {
-    /// Its class.
     pub class: EffectClass,
-    /// Rises each time a person lets it be sent additionally; the first is 1.
+    /// Starts at 1, and increases each time the effect may be sent again under a new key.
     pub generation: u32,
-    /// Where it stands.
     #[serde(flatten)]
     pub status: EffectStatus,
     /// Digest of the exact request.
     pub request_sha256: String,
-    /// The attempt under which the request is a record of its own; none: the request is the
-    /// step's resolved input.
+    /// The attempt number under which the request is stored; `None` if the request is the step's
+    /// resolved input.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_attempt: Option<u32>,
     /// The attempt that recorded the intent.
     pub attempt: u32,
-    /// Who runs or ran that attempt: a receipt is taken from nobody else.
+    /// The worker of that attempt. No other worker may report a receipt.
     pub worker: WorkerId,
-    /// As whom it claimed: whoever comes as somebody else cannot speak for it.
+    /// The principal that claimed the attempt. No other principal may report the outcome.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub principal: Option<Principal>,
     /// When the intent was recorded.
     pub intended_at: Time,
-    /// Nothing is sent after this; the sender keeps it on its own monotonic clock.
+    /// The deadline for sending. The sender enforces it with its own monotonic clock.
     pub send_before: Time,
-    /// No check and no repeat before this: `send_before` and the longest time of the request.
+    /// The earliest time for a check or a resend: `send_before` plus the request timeout.
     pub settled_by: Time,
-    /// True if an earlier attempt may have sent it too, under the same key: that this one has not
-    /// does not say that it has not happened.
+    /// True if an earlier attempt may also have sent it under the same key. It may then have
+    /// happened even if this attempt did not send it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub repeated: bool,
-    /// Whom or what it touches, in the author's words.
+    /// The author's label for what the effect acts on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
-    /// What it does, in the author's words.
+    /// The author's description of the effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub says: Option<String>,
-    /// True if it came to stand where it stands after the task was stopped.
+    /// True if it reached its current status after the task was stopped.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub after_stop: bool,
-    /// True if its intent was recorded after the task was stopped, or if what was known not to
-    /// have happened came to stand elsewhere only then: it is no item of the stop.
+    /// True if it is not part of the stop: its intent was recorded after the stop, or it was known
+    /// not to have happened at the stop and changed status later.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub intended_after_stop: bool,
-    /// Since when it was uncertain as the task was stopped, if it has come to stand elsewhere.
+    /// If it was uncertain at the stop and has changed since: when it became uncertain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uncertain_at_stop: Option<Time>,
-    /// The task that has sent it, or may have, if that was another one: it is known outside by the
-    /// key that it had there, and is undone there.
+    /// The other task that sent it, or may have. The effect keeps that task's idempotency key, and
+    /// is undone there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<TaskId>,
-    /// Generations that have happened in other tasks: they are not counted here.
+    /// The number of generations that happened in other tasks. They are not counted here.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub inherited: u32,
 }
 
 impl Effect {
-    /// Gives the key under which the outside world may know it, the same on every repeat.
+    /// Returns the idempotency key, which is the same on every resend.
     pub fn key(&self, task: &TaskId, step: &StepId, name: &str) -> String {
         effect_key(self.origin.as_ref().unwrap_or(task), step, name, self.generation)
     }
 
-    /// True if it is open and its class does not let it rest: the task cannot complete.
+    /// True if its outcome is unknown and its class requires one, so the task cannot complete.
     pub fn is_unresolved(&self) -> bool {
         self.is_open() && self.class.needs_durable_store()
     }
 
-    /// True if a request may have gone out under its key, whatever a check or a person has said
-    /// since.
+    /// True if a request may have been sent under its key, regardless of what a check or an
+    /// operator has reported since.
     pub fn may_have_been_sent(&self) -> bool {
         match self.status {
             EffectStatus::InFlight | EffectStatus::Uncertain { .. } => true,
@@ -149,7 +143,7 @@ impl Effect {
         matches!(self.status, EffectStatus::NotApplied { .. }) && !self.after_stop
     }
 
-    /// True if it had happened, and was undone so that its step can send it anew.
+    /// True if it had happened, and was undone so that its step can send it again.
     pub fn is_undone(&self) -> bool {
         matches!(self.status, EffectStatus::NotApplied { how: NotAppliedReason::Undone, .. })
     }
@@ -160,21 +154,19 @@ impl Effect {
     }
 }
 
-/// A confirmed effect that can be undone. Its place in the order of confirmation is its number.
+/// A confirmed effect that can be undone. Confirmations are numbered in order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Confirmation {
-    /// The step.
     pub step: StepId,
-    /// The effect's name.
     pub name: String,
     /// The confirmed generation.
     pub generation: u32,
-    /// When that became known.
+    /// When it was confirmed.
     pub at: Time,
-    /// The round whose output is the receipt; none: it is a record of its own.
+    /// The round whose output is the receipt; `None` if the receipt has its own record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output_round: Option<u32>,
-    /// The confirmation before it whose undo had not begun when this one came; 0: none.
+    /// The confirmation below it on the undo stack; 0 if there is none.
     #[serde(default, skip_serializing_if = "is_zero")]
     #[serde(rename = "below")]
     pub previous: u32,
@@ -186,19 +178,19 @@ pub struct Confirmation {
 /// All effects of a step, by name.
 pub type Effects = BTreeMap<String, Effect>;
 
-/// Gives the key of an effect that its own task sends.
+/// Returns the idempotency key of an effect that `task` itself sends.
 pub fn effect_key(task: &TaskId, step: &StepId, name: &str, generation: u32) -> String {
     format!("{task}/{step}/{name}/{generation}")
 }
 
-/// What step and header count of a step's effects.
+/// The counts of a step's effects that the step and the header store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EffectCounts {
-    /// All names.
+    /// The number of distinct effect names.
     pub all: u32,
-    /// Those that are owed.
+    /// The number of effects that keep the task from completing.
     pub unresolved: u32,
-    /// Generations that have happened here.
+    /// The number of generations confirmed in this task.
     pub confirmed: u32,
 }
 

@@ -7,7 +7,7 @@ use crate::flow::{Contender, Exclusion, LimitId, Liveness, Rank};
 use crate::plan::StepPlan;
 use crate::time::Time;
 
-/// A step's place among those that wait for a worker or a limit.
+/// A step's position among those that wait for a worker or a limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StepFlow {

@@ -85,7 +85,6 @@ pub struct Delta {
 /// An approver's rejection of a call.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rejection {
-    /// The approver.
     pub by: Principal,
     /// The approver's note.
     pub note: Option<String>,

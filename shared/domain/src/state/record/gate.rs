@@ -9,8 +9,7 @@ use crate::ids::Principal;
 use crate::state::hold::{Hold, HoldReason};
 use crate::time::{Span, Time};
 
-/// What a stop does to attempts that run and to confirmed effects; a later one is
-/// stronger.
+/// How a stop treats running attempts and confirmed effects. Later variants are stronger.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -18,10 +17,10 @@ use crate::time::{Span, Time};
 pub enum StopMode {
     /// Nothing new starts; attempts that run may finish, and their results count.
     Drain,
-    /// Nothing new starts, nothing more is sent; attempts that run are told to end.
+    /// Nothing new starts, no more effects are sent, and running attempts are cancelled.
     #[default]
     Halt,
-    /// As `halt`; then confirmed effects are undone, the last first.
+    /// Like `halt`, then confirmed effects are undone in reverse order.
     Undo,
 }
 
@@ -29,7 +28,7 @@ impl StopMode {
     /// All modes, the mildest first.
     pub const ALL: [Self; 3] = [Self::Drain, Self::Halt, Self::Undo];
 
-    /// Gives the word used everywhere.
+    /// Returns the name used in storage and in the API.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Drain => "drain",
@@ -38,7 +37,7 @@ impl StopMode {
         }
     }
 
-    /// Reads the word.
+    /// Parses the name that [`Self::as_str`] returns.
     pub fn parse(text: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|mode| mode.as_str() == text)
     }
@@ -50,55 +49,55 @@ impl fmt::Display for StopMode {
     }
 }
 
-/// A stop, once it is asked for.
+/// A requested stop.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stop {
-    /// Who asked; the system when the deadline did.
+    /// The caller, or the system if the deadline caused it.
     pub by: Principal,
-    /// When.
     pub at: Time,
-    /// Why, in the asker's words.
+    /// The reason that the caller gave.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// The strongest mode that was asked for while attempts still ran.
+    /// The strongest mode requested while attempts were still running.
     #[serde(default)]
     pub mode: StopMode,
-    /// Digest of the stop plan that it was first asked for by.
+    /// Digest of the stop plan that the first request confirmed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plan_sha256: Option<String>,
-    /// Holds of the task itself that ended with it.
+    /// The task-level holds that the stop ended.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(rename = "lapsed")]
     pub ended_holds: Vec<Hold>,
-    /// The deadline that ended with it.
+    /// The deadline that the stop cleared.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline_at: Option<Time>,
 }
 
-/// What claims and births guard; ordinary progress never writes it. Absent: epoch 1, open.
+/// The record that claims and the creation of child tasks guard. Ordinary progress never writes it.
+/// An absent gate is open, at epoch 1.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gate {
-    /// The fencing number of the whole task.
+    /// The fencing token of the whole task.
     pub epoch: u32,
     /// True once the plan's steps may not start any more (a stop, a failure, an end).
     #[serde(default)]
     pub closed: bool,
-    /// The stop, if one was asked for.
+    /// The stop, if one was requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop: Option<Stop>,
     /// Task-level holds; while there is one, nothing starts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub holds: Vec<Hold>,
-    /// When the last of them ended; queue times count from then.
+    /// When the last hold ended. Queue timeouts count from then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub released_at: Option<Time>,
-    /// While the task is paused: since when its clocks stand still.
+    /// While the task is paused: when its clocks stopped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused_at: Option<Time>,
-    /// How long its clocks have stood still in pauses that are over, in milliseconds.
+    /// The total length of its finished pauses, in milliseconds.
     #[serde(default, skip_serializing_if = "is_zero_u64")]
     pub paused_ms: u64,
-    /// True if the task has a lease: a record of its own, which each start looks at.
+    /// True if the task has a lease record, which every claim checks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_leased: bool,
     /// Whether the task's clocks are stopped because an ancestor is paused.
@@ -139,25 +138,24 @@ impl Default for Gate {
 }
 
 impl Gate {
-    /// Gives how long the task's clocks have stood still up to now, in milliseconds.
+    /// Returns the task's total pause time up to `now`, in milliseconds.
     pub fn total_paused_ms(&self, now: Time) -> u64 {
         let still = self.paused_at.map_or(0, |since| now.since(since).0);
         self.paused_ms.saturating_add(still)
     }
 
-    /// Gives when a hold ends by itself, pauses of the task since it began included.
+    /// Returns when a hold ends automatically, including the task's pauses since it began.
     pub fn hold_ends_at(&self, hold: &Hold, now: Time) -> Option<Time> {
         let still = hold.paused_ms.map_or(0, |ms| self.total_paused_ms(now).saturating_sub(ms));
         hold.due.map(|due| due.after(Span(still)))
     }
 
-    /// Says whether a hold's clock stands still, since its task is paused: when it ends cannot be
-    /// said.
+    /// True if a hold's timer is stopped by a pause, so that its end time is unknown.
     pub fn is_hold_clock_paused(&self, hold: &Hold) -> bool {
         hold.due.is_some() && hold.paused_ms.is_some() && self.paused_at.is_some()
     }
 
-    /// Lets the clocks run on if no pause is left.
+    /// Resumes the clocks if no pause remains, and returns how long they were stopped.
     pub fn resume_clocks(&mut self, now: Time) -> Option<Span> {
         self.paused_by_ancestor &= !self.closed;
         let paused = self.paused_by_ancestor || self.own_pause_since().is_some();
@@ -167,7 +165,7 @@ impl Gate {
         Some(still)
     }
 
-    /// True if attempts of this part of the task are to end: what undoes and cleans up goes on.
+    /// True if running attempts of this group must end. Undo and `finally` steps keep running.
     pub fn cancels(&self, part: StepGroup) -> bool {
         match part {
             StepGroup::Main => self.cancels_attempts(),
@@ -175,14 +173,14 @@ impl Gate {
         }
     }
 
-    /// True if attempts of the plan's steps are to end: the task is ending, unless its stop lets
-    /// them finish, or its lease is over.
+    /// True if attempts of planned steps must end: the task is ending other than by a `drain` stop,
+    /// or its lease has expired.
     pub fn cancels_attempts(&self) -> bool {
         let drains = self.stop.as_ref().is_some_and(|stop| stop.mode == StopMode::Drain);
         (self.closed && !drains) || self.lease_over_since().is_some()
     }
 
-    /// Gives since when the task is held as its lease is over.
+    /// Returns when the task was put on hold for an expired lease.
     pub fn lease_over_since(&self) -> Option<Time> {
         let hold = self.holds.iter().find(|hold| hold.reason == HoldReason::LeaseExpired);
         hold.map(|hold| hold.since)

@@ -17,24 +17,25 @@ pub const FIRST_HASH: &str = "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
 pub enum TaskState {
     /// Accepted; no step has started.
     Queued,
-    /// A step is ready, running or about to be tried again.
+    /// A step is ready, running or waiting for a retry.
     Running,
-    /// Everything open waits for what ends by itself.
+    /// All open work is in an expected wait: for a timer, child tasks, a signal, a decision or
+    /// input.
     Waiting,
-    /// A person is needed.
+    /// An operator must intervene.
     Blocked,
-    /// Told to stop; ends are being tied.
+    /// A stop was requested, and attempts, undos or `finally` steps have yet to end.
     Cancelling,
     /// Stopped. Final.
     Cancelled,
-    /// Done and checked. Final.
+    /// All steps settled and the completion checks passed. Final.
     Completed,
-    /// Given up. Final.
+    /// Failed permanently. Final.
     Failed,
 }
 
 impl TaskState {
-    /// All states, in the order of a task's life.
+    /// All states, in lifecycle order.
     pub const ALL: [Self; 8] = [
         Self::Queued,
         Self::Running,
@@ -46,7 +47,7 @@ impl TaskState {
         Self::Failed,
     ];
 
-    /// Gives the word used everywhere.
+    /// Returns the name used in storage and in the API.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Queued => "queued",
@@ -60,7 +61,7 @@ impl TaskState {
         }
     }
 
-    /// True once nothing can change any more.
+    /// True if the task has ended.
     pub fn is_final(self) -> bool {
         matches!(self, Self::Cancelled | Self::Completed | Self::Failed)
     }
@@ -76,7 +77,7 @@ impl fmt::Display for TaskState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TaskOutcome {
-    /// All checks held.
+    /// All completion checks passed.
     Completed,
     /// A step failed under `on_failure: fail`, or the deadline passed under `then: fail`.
     Failed,
@@ -94,41 +95,36 @@ impl fmt::Display for TaskOutcome {
     }
 }
 
-/// Where a task is in its life.
+/// The phase of a task's lifecycle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "phase")]
 pub enum Phase {
-    /// Its steps are being worked through.
+    /// Its planned steps are running.
     Main,
-    /// It is ending: attempts that run are told to end; nothing of the plan's steps starts.
+    /// It is ending: running attempts are cancelled or drained, and no planned step starts.
     Closing {
         /// How it will end.
         ending: TaskOutcome,
     },
-    /// Confirmed effects are being undone, the last first, one after the other, in a new epoch.
+    /// Confirmed effects are being undone one at a time, in reverse order and in a new epoch.
     Undoing {
-        /// When the allowance for it is spent; a person's answer begins it anew.
+        /// The deadline for undoing. An operator's answer to a hold restarts it.
         until: Time,
     },
-    /// Its `finally` steps are being worked through, in a new epoch.
+    /// Its `finally` steps are running, in a new epoch.
     Finally {
         /// How it will end.
         ending: TaskOutcome,
     },
     /// It has ended.
-    Ended {
-        /// How.
-        ending: TaskOutcome,
-        /// When.
-        at: Time,
-    },
+    Ended { ending: TaskOutcome, at: Time },
 }
 
 impl Phase {
-    /// True if steps of this part may start and move.
+    /// True if steps of this group may start and progress.
     pub fn allows(&self, part: StepGroup) -> bool {
         match self {
-            // What undoes there makes way for steps that a rewind runs again.
+            // A rewind runs undo steps in this phase, before the steps that it reopens.
             Self::Main => matches!(part, StepGroup::Main | StepGroup::Undo),
             Self::Undoing { .. } => part == StepGroup::Undo,
             Self::Finally { .. } => part == StepGroup::Finally,
@@ -136,7 +132,7 @@ impl Phase {
         }
     }
 
-    /// True if the task's life has gone past this part: what has not settled of it never will.
+    /// True if the task is past this group's phase, so its unsettled steps will never settle.
     pub fn is_past(&self, part: StepGroup) -> bool {
         match self {
             Self::Main => false,
@@ -147,12 +143,11 @@ impl Phase {
     }
 }
 
-/// The small record that every logged commit guards: counts, never lists.
+/// The record that every logged commit guards. To stay small, it holds counts instead of lists.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Header {
-    /// The shown state; follows from the other fields (see `Header::shown`).
+    /// The displayed state, derived from the other fields by [`Header::shown`].
     pub state: TaskState,
-    /// Where the task is in its life.
     #[serde(flatten)]
     pub phase: Phase,
     /// When it was accepted.
@@ -162,36 +157,36 @@ pub struct Header {
     /// True once a first attempt has started.
     #[serde(default)]
     pub started: bool,
-    /// Plan steps, those added later included; `finally` steps not.
+    /// The number of planned and added steps, excluding `finally` steps.
     pub steps: u32,
     /// Of `steps`, those not settled.
     pub open: u32,
     /// `finally` steps not settled.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub finally_open: u32,
-    /// Steps that are ready, running or to be tried again.
+    /// Steps that are ready, running or waiting for a retry.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub active: u32,
-    /// Steps under a hold that ends by itself.
+    /// Steps with a hold of class `Waiting`.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub waiting: u32,
-    /// Steps under a hold that needs a person.
+    /// Steps with a hold of class `Blocked`.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub blocked: u32,
-    /// Holds of the task itself (they stand in the gate).
+    /// The number of task-level holds, which are stored in the gate.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub task_holds: u32,
-    /// True while the task is paused: its deadline does not strike.
+    /// True while the task is paused, which suspends its deadline.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
-    /// Timers that came due while the task was paused and are to be set anew after that. Each has
-    /// a record that names its step, numbered from 1.
+    /// Timers that became due during a pause and are rescheduled on resume. Each has a record that
+    /// names its step, numbered from 1.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub suspended_timers: u32,
-    /// Settled steps by how they settled.
+    /// Steps that succeeded.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub succeeded: u32,
-    /// Steps that failed for good.
+    /// Steps that failed permanently.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub failed: u32,
     /// Steps that were skipped.
@@ -209,14 +204,15 @@ pub struct Header {
     /// What attempts have cost, in micro-dollars.
     #[serde(default, skip_serializing_if = "is_zero_u64")]
     pub cost_usd_micros: u64,
-    /// Effects that its steps have recorded, by name: without any, nobody looks for one.
+    /// The number of named effects that its steps have recorded. If 0, no effect records are
+    /// loaded.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub effects: u32,
-    /// Effects that have happened, each generation of its own.
+    /// Confirmed effects. Each generation counts separately.
     #[serde(default, skip_serializing_if = "is_zero")]
     #[serde(rename = "effects_landed")]
     pub effects_confirmed: u32,
-    /// Effects that keep the task from completing: in flight, or nobody knows.
+    /// Effects that keep the task from completing, because they are in flight or uncertain.
     #[serde(default, skip_serializing_if = "is_zero")]
     #[serde(rename = "effects_owed")]
     pub effects_unresolved: u32,
@@ -225,20 +221,20 @@ pub struct Header {
     #[serde(default, skip_serializing_if = "is_zero")]
     #[serde(rename = "landings")]
     pub confirmations: u32,
-    /// The last confirmation whose undo has not begun; 0: there is none. The others follow it, each
-    /// named by the one above it.
+    /// The top of the undo stack: the latest confirmation whose undo has not begun, or 0. Each
+    /// confirmation links to the next through `previous`.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub undo_top: u32,
-    /// Runs of an `undo` that were added.
+    /// Undo steps that were added.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub undos: u32,
-    /// Runs of an `undo` that are not settled: at most one.
+    /// Undo steps that have not settled. A stop runs at most one at a time.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub undo_open: u32,
-    /// Tasks that its steps run, or are to run.
+    /// Child tasks, including those not yet created.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub children: u32,
-    /// Of `children`, those that have not ended, as far as they have told it.
+    /// Of `children`, those that have not reported their end.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub children_open: u32,
     /// A change that has yet to reach all descendants.
@@ -247,23 +243,23 @@ pub struct Header {
     /// During a stop with `undo`: child tasks of steps that settled after this time are undone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub children_undone_after: Option<Time>,
-    /// True if a step of another task runs it: then that task lists it, and keeps it as long as
-    /// itself.
+    /// True for an attached child task. Its parent lists it, and it is retained as long as its
+    /// parent.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_child: bool,
-    /// The last round that `redo` has opened; the first is 1.
+    /// The latest round that a `redo` or a rewind has opened. The first is 1.
     #[serde(default = "one", skip_serializing_if = "is_one")]
     pub round: u32,
-    /// Steps of the last round that are still to run again, while a rewind is under way.
+    /// During a rewind: the number of steps that are yet to be reopened.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub rewinding: u32,
-    /// The round since which the task has another input than it was submitted with; 0: none.
+    /// The round of the latest input correction, or 0.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub input_round: u32,
-    /// Chunks of step names there are.
+    /// The number of chunks of step names.
     #[serde(default = "one", skip_serializing_if = "is_one")]
     pub order_chunks: u32,
-    /// The chunk of steps without needs to be opened next, while that is under way.
+    /// While the steps without needs are being opened: the next chunk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub roots_from: Option<u32>,
     /// True while index entries of steps that never settled may be left after the end.
@@ -273,19 +269,19 @@ pub struct Header {
     /// The last named checkpoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checkpoint: Option<String>,
-    /// When the deadline strikes; none once it has, or once it is decided that the task ends.
+    /// When the deadline expires. `None` once it has expired or the task has begun to end.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline_at: Option<Time>,
     /// The step or reason that made the task fail.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
-    /// True if somebody has changed the goal: it stands beside the owner then.
+    /// True if the goal was amended. The new goal is in the owner record.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_new_goal: bool,
-    /// True if somebody took the task back after its end: its `finally` steps run once more.
+    /// True if the task was rewound after it ended, so its `finally` steps run again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cleans_again: bool,
-    /// When everything about the task is removed; set at its end.
+    /// When all of the task's data is deleted. Set when it ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remove_at: Option<Time>,
     /// The number of the last result that was set.
@@ -323,14 +319,14 @@ pub struct Header {
     /// The current files of its workspace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workspace: Option<Box<WorkspaceHead>>,
-    /// The log's envelope: the number that the next event gets.
+    /// The sequence number of the next event.
     pub next_event: u64,
-    /// The log's envelope: the hash of the last event, in hex.
+    /// The hash of the last event, in base64url.
     pub hash: String,
 }
 
 impl Header {
-    /// Makes the header of a task that was just accepted.
+    /// Creates the header of a task that was just accepted.
     pub fn new(at: Time, steps: u32, finally_open: u32, deadline_at: Option<Time>) -> Self {
         Self {
             state: TaskState::Queued,
@@ -394,12 +390,12 @@ impl Header {
         }
     }
 
-    /// True if nothing is left to do but to check whether the task is complete.
+    /// True if only the completion checks remain.
     pub fn is_done(&self) -> bool {
         self.open + self.undo_open + self.children_open + self.task_holds == 0
     }
 
-    /// Computes the shown state by precedence: ended, cancelling, a task-level hold, running,
+    /// Computes the displayed state by precedence: ended, cancelling, a task-level hold, running,
     /// blocked, waiting, queued.
     pub fn shown(&self) -> TaskState {
         match self.phase {

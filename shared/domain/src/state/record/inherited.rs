@@ -9,17 +9,17 @@ use crate::ids::{StepId, TaskId};
 use crate::state::outcome::ArtifactSummary;
 use crate::time::Time;
 
-/// Forks of a task that its record names; the log names all.
+/// The maximum number of forks listed in a task's record. The log has all of them.
 pub const FORKS_KEPT_MAX: usize = 100;
 
-/// Where a task was forked from another one.
+/// The task and checkpoint from which a task was forked.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForkOrigin {
-    /// The other task.
+    /// The source task.
     pub task: TaskId,
     /// The number of its checkpoint; 0: before its first step.
     pub checkpoint: u64,
-    /// The step that had settled there.
+    /// The step that settled at that checkpoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub step: Option<StepId>,
 }
@@ -29,7 +29,6 @@ pub struct ForkOrigin {
 pub struct Fork {
     /// The new task.
     pub task: TaskId,
-    /// When.
     pub at: Time,
     /// The number of the checkpoint.
     pub checkpoint: u64,
@@ -43,18 +42,18 @@ impl Fork {
     }
 }
 
-/// What one step takes over.
+/// The state that one step inherits.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct InheritedStep {
-    /// The task from which.
+    /// The source task.
     pub task: TaskId,
-    /// How it had settled there; none: it runs.
+    /// Its result in the source task; `None` if it runs here.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result: Option<Box<InheritedResult>>,
-    /// What it has changed outside there, or may have.
+    /// The side effects that it sent in the source task, or may have sent.
     #[serde(default, skip_serializing_if = "Effects::is_empty")]
     pub effects: Effects,
-    /// The input that a person had given it before it started.
+    /// The input that an operator supplied before it started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub amended: Option<GivenInput>,
     /// For a function, its settled calls.
@@ -77,13 +76,12 @@ pub struct InheritedJournal {
 /// How a step had settled in another task.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct InheritedResult {
-    /// How.
     #[serde(flatten)]
     pub status: StepStatus,
-    /// Digest of its input, if templates were resolved or a person had given it.
+    /// Digest of its input, if templates were resolved or the input was supplied manually.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub with_sha256: Option<String>,
-    /// Digest of its output, if it gave one.
+    /// Digest of its output, if it had one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output_sha256: Option<String>,
     /// The number and digest of the task result that its handler had set.
@@ -92,16 +90,16 @@ pub struct InheritedResult {
     /// Why it had failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<LastFailure>,
-    /// Digest, name and size of what it had left.
+    /// The digest, name and size of each artifact.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub artifacts: Vec<ArtifactSummary>,
-    /// The checkpoint that it makes.
+    /// The name of the checkpoint that it creates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checkpoint: Option<String>,
     /// The steps that its outcomes had added.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub added: Vec<InheritedDefinition>,
-    /// Its place in the history of the workspace.
+    /// Its position in the history of the workspace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workspace: Option<Box<super::StepWorkspace>>,
     /// By name, the version of each data source that it had read, and since when.
@@ -109,23 +107,22 @@ pub struct InheritedResult {
     pub sources: BTreeMap<String, (String, Time)>,
 }
 
-/// A step that another one had added in another task.
+/// The definition of a step that was added in the source task.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct InheritedDefinition {
     /// Its definition, without its dependents.
     pub definition: Definition,
-    /// All that it needs.
+    /// All its needs.
     pub needs: Vec<StepId>,
-    /// How many of them were added with it.
+    /// The number of needs that were added together with it.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub waits: u32,
-    /// What waits for it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dependents: Vec<Dependent>,
 }
 
 impl Effect {
-    /// Makes it the effect of another task, which has neither its attempts nor its rounds.
+    /// Converts the effect for an inheriting task, which has neither its attempts nor its rounds.
     pub(crate) fn handed_down(self, from: &TaskId) -> Self {
         let inherited = self.generation - u32::from(!self.is_confirmed());
         Self {

@@ -3,24 +3,24 @@
 use crate::commit::Scope;
 use crate::ids::{StepId, TaskId};
 
-/// Names a record within its task.
+/// Identifies a record within its task.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Key {
-    /// State, counts and the log's envelope.
+    /// State, counts, and the log's next event number and hash.
     Header,
-    /// Epoch, stop and task-level holds; guarded by what may not start after them.
+    /// Epoch, stop and task-level holds. Guarded by commits that must not race with them.
     Gate,
-    /// Whose records were written before a large task was created: the digest of its body.
+    /// Marks the records written before a large task is created, with the digest of its body.
     Prewrite,
-    /// What was submitted and never changes.
+    /// The immutable data of the submission.
     Meta,
-    /// Who owns the task now.
+    /// The task's current ownership.
     Owner,
-    /// What lists say of a task that was its parent's and is its own: a part of `Meta`.
+    /// The subset of `Meta` that lists a detached child task.
     Listing,
     /// One chunk of the step names in plan order.
     Order(u32),
-    /// One chunk of the names of steps without needs, in plan order; a plan of few steps has none.
+    /// One chunk of the names of steps without needs, in plan order; a small plan has none.
     Roots(u32),
     /// A step's definition.
     Definition(StepId),
@@ -31,19 +31,20 @@ pub enum Key {
     Dependents(StepId, u32),
     /// A step's state; absent means pending with all needs left.
     Step(StepId),
-    /// Who runs the step now.
+    /// The current claim on a step.
     Claim(StepId),
-    /// What exactly runs, templates resolved, in one round.
+    /// A step's input with templates resolved, by round.
     Resolution(StepId, u32),
-    /// An input that a person has put in place of another, by its number.
+    /// A replacement for a step's input, by its number.
     ModifiedInput(StepId, u32),
-    /// What people were told when they were asked, templates resolved, in one round.
+    /// The text of a step's approval or input request and its effect labels, with templates
+    /// resolved, by round.
     Card(StepId, u32),
-    /// The signals that the task keeps, and the steps that wait for some.
+    /// The task's buffered signals, and the steps waiting for signals.
     Signals,
-    /// What a signal says that came before its step waited, by its number.
+    /// The payload of a buffered signal, by its number.
     Signal(u32),
-    /// What the step gave, in one round.
+    /// A step's output, by round.
     Output(StepId, u32),
     /// The JSON in a task's blob, by its SHA-256. It is read like a record, but never written.
     Blob(TaskId, String),
@@ -51,7 +52,7 @@ pub enum Key {
     Result(u32),
     /// The queues to which the result is published.
     ResultQueues,
-    /// The task's input since a round in which somebody has corrected it.
+    /// The task's corrected input, by the round of the correction.
     Input(u32),
     /// The artifacts of the step's last success.
     Artifacts(StepId),
@@ -59,23 +60,23 @@ pub enum Key {
     Failure(u32),
     /// The log of one attempt.
     Log(StepId, u32),
-    /// What a check of the step's effect runs, templates resolved, in one round.
+    /// The input of a step's effect check with templates resolved, by round.
     Check(StepId, u32),
     /// The step's effects, by name.
     Effects(StepId),
     /// The exact request of an effect, by the step, its name and the attempt that recorded it.
     Request(StepId, String, u32),
-    /// What the outside world answered to an effect: step, name, generation.
+    /// The external system's response to an effect, by step, effect name and generation.
     Receipt(StepId, String, u32),
     /// A confirmed effect that can be undone, by its number in the order of confirmation.
     Confirmation(u32),
     /// The step of a timer that came due while the task was paused, by its number.
     SuspendedTimer(u32),
-    /// How one chunk of a step's children have ended.
+    /// The outcomes of one chunk of a step's child tasks.
     Children(StepId, u32),
     /// One full chunk of a function's journal.
     Journal(StepId, u32),
-    /// What the step takes over from another task.
+    /// The state that a step inherits from another task.
     Inherited(StepId),
     /// The superseded work that the task inherited when it was created.
     InheritedEffects,
@@ -85,30 +86,30 @@ pub enum Key {
     Revision(u32),
     /// The tasks that were forked from this one.
     Forks,
-    /// What a child told its parent with its end.
+    /// The notice that a child task sends to its parent when it ends.
     Notice,
-    /// The gate of a task above this one: a record of that task, which this one only reads.
+    /// An ancestor's gate, which this task only reads.
     AncestorGate(TaskId),
-    /// The lease of a task above this one, in which this one's attempts reserve and spend.
+    /// An ancestor's lease, in which this task's attempts reserve and spend.
     AncestorLease(TaskId),
-    /// A message that a commit promised to send, by its id within the task: text without `|`.
+    /// An outbox message, by its ID within the task. The ID must not contain `|`.
     Outgoing(String),
-    /// What a webhook is still to be told, by its id within the task: text without `|`.
+    /// A pending webhook delivery, by its ID within the task. The ID must not contain `|`.
     Delivery(String),
-    /// An artifact that an attempt has uploaded and no result names yet, by its name.
+    /// An uploaded artifact that no result lists yet, by step, attempt and name.
     ArtifactUpload(StepId, u32, String),
-    /// What one attempt has uploaded in all.
+    /// The totals of one attempt's uploads.
     UploadTotals(StepId, u32),
     /// The snapshot that an attempt has uploaded.
     WorkspaceUpload(StepId, u32),
     /// The data sources that the task has read.
     Sources,
-    /// The data sources of a task above this one, which this one only reads.
+    /// An ancestor's data sources, which this task only reads.
     AncestorSources(TaskId),
     /// The current version of a data source: a record of the installation, which tasks only read.
     Announcement(String),
-    /// What the task may do now, and what it has spent of that. It stands behind the claims, so
-    /// that the first record of a commit that claims is the claim.
+    /// The task's current lease and its usage. It sorts after the claims, so that the first record
+    /// of a claiming commit is the claim.
     Lease,
 }
 
@@ -180,7 +181,8 @@ impl Key {
         }
     }
 
-    /// Returns the task of a record that this task's header says nothing about.
+    /// Returns the owning task of a record that belongs to another task, or of a blob. This task's
+    /// header does not cover such records.
     pub fn other_task(&self) -> Option<&TaskId> {
         match self {
             Self::AncestorGate(task)
@@ -218,7 +220,7 @@ impl Key {
         )
     }
 
-    /// Gives the field name within the scope of its task. Step names have no `/`.
+    /// Returns the field name within the scope of its task. Step names have no `/`.
     pub fn field(&self) -> String {
         match self {
             Self::Header => "header".to_owned(),
@@ -275,7 +277,7 @@ impl Key {
     }
 }
 
-/// Names one of a step's numbered records.
+/// Returns the field name of one of a step's numbered records.
 fn numbered(kind: &str, step: &StepId, number: u32) -> String {
     [kind, step.as_str(), "/", &number.to_string()].concat()
 }

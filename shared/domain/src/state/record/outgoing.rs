@@ -5,14 +5,14 @@ use serde_json::Value;
 
 use crate::time::Time;
 
-/// An entry of the outbox. It is written with the commit whose consequence it is, and removed
-/// once the message is known to have arrived; no decision reads it.
+/// An outbox entry. It is written in the commit that causes it, and removed once its delivery is
+/// confirmed. No rule reads it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outgoing {
-    /// When it was committed, by the store's clock; set by the decision that promised it. The
-    /// sweep goes by age.
+    /// When it was committed, by the store's clock; set by the decision that created it. The sweep
+    /// selects entries by age.
     pub at: Time,
-    /// What is sent and where to, as the engine wrote it; opaque here.
+    /// The message and its destination, as the engine encoded them. Opaque to the domain.
     pub message: Value,
 }
 

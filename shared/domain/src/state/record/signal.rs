@@ -7,48 +7,47 @@ use crate::ids::{Principal, StepId};
 use crate::state::hold::SignalName;
 use crate::time::Time;
 
-/// Signals that a task keeps until a step waits for them.
+/// The maximum number of signals that a task buffers until a step waits for them.
 pub const SIGNALS_KEPT_MAX: usize = 100;
-/// Ids of the last signals, by which one that comes again is known.
+/// The number of recent signal IDs kept for deduplication.
 pub const SIGNAL_IDS_MAX: usize = 200;
 
-/// What a task knows of signals.
+/// A task's signal state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Signals {
-    /// Steps that wait, the longest wait first.
+    /// The waiting steps, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub waits: Vec<(SignalName, StepId)>,
-    /// Signals that no step has waited for yet, in their order.
+    /// Buffered signals that no step has consumed yet, in order of arrival.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub kept: Vec<KeptSignal>,
-    /// How many were ever kept.
+    /// The number of the last buffered signal.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub last_number: u32,
-    /// Ids of the last ones that were taken.
+    /// The IDs of the most recently accepted signals.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ids: Vec<String>,
 }
 
-/// A signal that came before its step waited.
+/// A signal that was buffered because no step was waiting for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeptSignal {
-    /// Names the record of its payload.
+    /// The number of its payload record.
     pub number: u32,
-    /// What it is matched by.
     #[serde(flatten)]
     pub signal: SignalName,
-    /// As whom its sender is one of those that steps take signals from.
+    /// The sender's principals that are among the task's allowed senders.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub from: Vec<Principal>,
-    /// True if its sender may answer for the task.
+    /// True if its sender may answer the task's holds.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_answer: bool,
-    /// When.
+    /// When it was received.
     pub at: Time,
 }
 
 impl KeptSignal {
-    /// True if a step takes it that wants one from `asked`.
+    /// True if a step that accepts signals from `asked` may consume it.
     pub fn is_from(&self, asked: &[Principal]) -> bool {
         match asked.is_empty() {
             true => self.may_answer,

@@ -13,7 +13,7 @@ use crate::state::hold::Hold;
 use crate::state::outcome::{ErrorDetails, FailureClass};
 use crate::time::{Span, Time};
 
-/// What a step is doing.
+/// The status of a step.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "status")]
 pub enum StepStatus {
@@ -21,9 +21,7 @@ pub enum StepStatus {
     Pending,
     /// A worker may claim it, or has.
     Ready {
-        /// Since when.
         since: Time,
-        /// Where.
         queue: Queue,
     },
     /// The last attempt failed; the next may start at `at`.
@@ -31,30 +29,23 @@ pub enum StepStatus {
         /// When it becomes ready again.
         at: Time,
     },
-    /// It does not move for a reason.
+    /// It is on hold.
     Held {
-        /// Why, and what ends it.
         hold: Box<Hold>,
     },
-    /// Done.
     Succeeded {
-        /// When.
         at: Time,
     },
-    /// Failed for good, and settled (`on_failure: continue`, or the task has failed).
+    /// Failed permanently, and settled (`on_failure: continue`, or the task has failed).
     Failed {
-        /// When.
         at: Time,
-        /// What kind of failure settled it: that of its last attempt, unless its time was over
-        /// without one.
+        /// The failure class that settled it: that of its last attempt, unless it timed out without
+        /// one.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         class: Option<FailureClass>,
     },
-    /// Not run.
     Skipped {
-        /// When.
         at: Time,
-        /// Why.
         reason: SkipReason,
     },
 }
@@ -65,7 +56,7 @@ impl StepStatus {
         if let Self::Skipped { reason, .. } = self { Some(*reason) } else { None }
     }
 
-    /// Gives when the step was settled, if it was.
+    /// Returns when the step was settled, if it was.
     pub fn settled_at(&self) -> Option<Time> {
         match self {
             Self::Succeeded { at } | Self::Failed { at, .. } | Self::Skipped { at, .. } => {
@@ -84,9 +75,9 @@ pub enum SkipReason {
     Condition,
     /// A step that it needs was skipped.
     Need,
-    /// A person said so.
+    /// An operator skipped it.
     Answer,
-    /// Nobody answered in time.
+    /// Its hold expired without an answer.
     Expired,
     /// The step that added it was rewound.
     Withdrawn,
@@ -111,9 +102,8 @@ impl SkipReason {
 /// How the last ended attempt failed, or why the step failed before any.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastFailure {
-    /// Its class.
     pub class: FailureClass,
-    /// Its text, cut to a limit.
+    /// The message, truncated to a limit.
     pub message: String,
     /// The exception that the handler raised.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -121,38 +111,33 @@ pub struct LastFailure {
     /// For a call, the rejection that failed it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rejection: Option<Rejection>,
-    /// The attempt's number; of a step that failed before any, 1.
+    /// The attempt's number; 1 if the step failed before any attempt.
     pub attempt: u32,
-    /// When.
     pub at: Time,
 }
 
 /// The last ended attempt of a step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastAttempt {
-    /// Who ran it.
     pub worker: WorkerId,
-    /// When it started.
     pub started_at: Time,
-    /// When it ended.
     pub ended_at: Time,
-    /// Its number.
     #[serde(default = "one", skip_serializing_if = "is_one")]
     pub attempt: u32,
     /// The epoch it ran in.
     #[serde(default = "one", skip_serializing_if = "is_one")]
     pub epoch: u32,
-    /// As whom it was claimed, if it was taken from its worker: who may still tell, once, what
-    /// it came to and what it cost.
+    /// If the claim was revoked: the principal that held it, which may still report the result and
+    /// cost once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub taken_from: Option<Principal>,
-    /// True once its worker told a result all the same, after the attempt was taken from it.
+    /// True once its worker has reported a result after the claim was revoked.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub late: bool,
-    /// True if it ran when the task was stopped.
+    /// True if it was running when the task was stopped.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub after_stop: bool,
-    /// What was counted as its cost, if it was taken from its worker, which may still tell more.
+    /// If the claim was revoked: the cost counted so far, which a late report may correct.
     #[serde(default, skip_serializing_if = "Amounts::is_empty")]
     pub counted: Amounts,
 }
@@ -160,32 +145,29 @@ pub struct LastAttempt {
 /// How a step settled in an earlier round.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RoundResult {
-    /// How.
     pub status: StepStatus,
-    /// In which round; the output of that round belongs to it.
+    /// The round in which it settled, which identifies its output.
     pub round: u32,
 }
 
-/// An input that a person has given.
+/// A step input that an operator supplied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GivenInput {
-    /// Its number.
+    /// The number of its record.
     pub number: u32,
-    /// Who has given it.
     pub by: Principal,
 }
 
 /// A step's state.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StepState {
-    /// What it is doing.
     #[serde(flatten)]
     pub status: StepStatus,
     /// The round it is in; 1 until a `redo`.
     #[serde(default = "one", skip_serializing_if = "is_one")]
     pub round: u32,
-    /// How it last settled, while a later round has it open again: what steps outside of that
-    /// round go by, since they were told of it.
+    /// Its last result, while a later round has reopened it. Steps outside that round use this one,
+    /// because they were notified of it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "earlier")]
     pub previous_result: Option<Box<RoundResult>>,
@@ -195,7 +177,7 @@ pub struct StepState {
     /// True if a need was skipped that its `if` does not name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub need_skipped: bool,
-    /// The number that the next start gets or the running attempt has: the fence.
+    /// The number of the running or next attempt. It serves as the fencing token.
     #[serde(default = "one", skip_serializing_if = "is_one")]
     pub attempt: u32,
     /// Charged attempts that have ended in this round.
@@ -204,40 +186,39 @@ pub struct StepState {
     /// When it was first ready in this round.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_ready_at: Option<Time>,
-    /// When all its attempts must have ended (`timeout.total`).
+    /// The deadline for all its attempts (`timeout.total`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub give_up_at: Option<Time>,
-    /// How long its task had been paused before it was first ready, in milliseconds: each pause
-    /// since then gives it as much longer.
+    /// The task's total pause time when the step first became ready, in milliseconds. Each later
+    /// pause extends its deadline.
     #[serde(default, skip_serializing_if = "is_zero_u64")]
     pub paused_ms: u64,
-    /// When its timer comes due, if that is later than it was first set to: the task was paused
-    /// meanwhile.
+    /// When its timer is due, if a pause has postponed it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "look_at")]
     pub recheck_at: Option<Time>,
-    /// True if its timer came due while the task was paused: it has none until that is over.
+    /// True if its timer became due during a pause. It has no timer until the task resumes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub timer_suspended: bool,
-    /// While it is ready: when a worker must have started it (`timeout.queue`).
+    /// While it is ready: the deadline for a worker to start it (`timeout.queue`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_by: Option<Time>,
-    /// What a handler last said of its progress in this round, for the next attempt.
+    /// The handler's last progress report in this round, which is passed to the next attempt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub details: Option<String>,
-    /// True once its dependents outside a redone round have been told.
+    /// True once its dependents outside a redone round have been notified.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(rename = "told")]
     pub dependents_notified: bool,
-    /// Lists of dependents (the definition's own, then chunk by chunk) that were told at least
-    /// once; in a later round they are told again only where they take part in it.
+    /// The number of dependent lists (the definition's own, then each chunk) that were notified at
+    /// least once. A later round notifies only their members that take part in it.
     #[serde(default, skip_serializing_if = "is_zero")]
     #[serde(rename = "told_lists")]
     pub notified_chunks: u32,
     /// Steps it has added that are not settled; its dependents wait for them.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub added_open: u32,
-    /// The chunk of dependents to be told next, while that is under way.
+    /// While dependents are being notified: the next chunk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "telling")]
     pub notifying_chunk: Option<u32>,
@@ -245,7 +226,7 @@ pub struct StepState {
     #[serde(default, skip_serializing_if = "is_zero")]
     #[serde(rename = "redone")]
     pub redo_count: u32,
-    /// True if it came to be open only after the task was stopped: it never starts.
+    /// True if it was added or reopened after the task was stopped. It never starts.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub after_stop: bool,
     /// True if a resolution record exists for this round.
@@ -263,23 +244,23 @@ pub struct StepState {
     /// What its attempts have cost, in micro-dollars.
     #[serde(default, skip_serializing_if = "is_zero_u64")]
     pub cost_usd_micros: u64,
-    /// Of a step that runs tasks: how far they are, once it was released.
+    /// The progress of its child tasks, once it has been released.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub children: Option<Box<ChildrenState>>,
-    /// What it has asked people.
+    /// Its approval or input request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ask: Option<Box<AskState>>,
-    /// The input that a person has given before it started, instead of the plan's.
+    /// The input that an operator supplied before it started, in place of the plan's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub amended: Option<Box<GivenInput>>,
-    /// Effects that it has recorded, by name.
+    /// The number of named effects that it has recorded.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub effects: u32,
-    /// Of them, those that keep the task from completing: nobody knows what became of them.
+    /// Of those, the number whose unknown outcome keeps the task from completing.
     #[serde(default, skip_serializing_if = "is_zero")]
     #[serde(rename = "effects_owed")]
     pub effects_unresolved: u32,
-    /// True once it has taken over what it was in another task.
+    /// True once it has inherited its state from another task.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_inherited: bool,
     /// The number of the task result that its handler set; 0 if none, or once it is reopened.
@@ -318,7 +299,7 @@ pub struct StepState {
     /// Its priority, and its progress past its limits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub flow: Option<Box<super::StepFlow>>,
-    /// Its place in the history of the workspace.
+    /// Its position in the history of the workspace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workspace: Option<Box<super::StepWorkspace>>,
     /// The versions of the data sources that it has read in this round, by name.
@@ -327,7 +308,7 @@ pub struct StepState {
 }
 
 impl StepState {
-    /// Makes the state of a step that nothing has happened to.
+    /// Creates the initial state of a step.
     pub fn pending(remaining: u32) -> Self {
         Self {
             status: StepStatus::Pending,
@@ -378,13 +359,13 @@ impl StepState {
         }
     }
 
-    /// Gives when all its attempts must have ended, pauses of the task since then included.
+    /// Returns the deadline for all its attempts, extended by the task's pauses.
     pub fn total_deadline(&self, gate: &Gate, now: Time) -> Option<Time> {
         let still = gate.total_paused_ms(now).saturating_sub(self.paused_ms);
         self.give_up_at.map(|at| at.after(Span(still)))
     }
 
-    /// Names the record of its input; `None`: the input stands in its definition.
+    /// Returns the key of its input record, or `None` if the input is in its definition.
     pub fn input_key(&self, step: &StepId) -> Option<Key> {
         match &self.ask {
             Some(ask) if ask.modified_by.is_some() => {
@@ -394,20 +375,20 @@ impl StepState {
         }
     }
 
-    /// Gives the number of the last input that a person has put in place of another.
+    /// Returns the number of the latest replacement input, or 0.
     pub fn last_modified_input(&self) -> u32 {
         let asked = self.ask.as_ref().map_or(0, |ask| ask.modified_inputs);
         self.amended.as_ref().map_or(0, |given| given.number).max(asked).max(self.inputs_given)
     }
 
-    /// Names who has given the input that would run, if the plan has not.
+    /// Returns who supplied the input that would run, unless it comes from the plan.
     pub fn input_modified_by(&self) -> Option<&Principal> {
         let asked = self.ask.as_ref().and_then(|ask| ask.modified_by.as_ref());
         asked.or_else(|| self.amended.as_ref().map(|given| &given.by))
     }
 
-    /// Gives the status and the round that expressions read: those in which it last settled, or
-    /// the present ones of a step that never has.
+    /// Returns the status and round that expressions read: those in which it last settled, or the
+    /// current ones if it never has.
     pub fn last_settled(&self) -> (&StepStatus, u32) {
         match &self.previous_result {
             Some(earlier) => (&earlier.status, earlier.round),
@@ -438,7 +419,8 @@ impl StepState {
         self.status.skip_reason() == Some(SkipReason::Withdrawn)
     }
 
-    /// True while its dependents still wait for it: it runs, or telling them is not done.
+    /// True while its dependents must wait: it or its added steps are open, or it is still
+    /// notifying.
     pub fn blocks_dependents(&self) -> bool {
         !self.is_settled() || self.added_open > 0 || self.notifying_chunk.is_some()
     }

@@ -25,7 +25,7 @@ pub struct WorkspaceHead {
     pub has_earlier_changes: bool,
 }
 
-/// The place of a step's successes in the history of the workspace. A `redo` adds to them.
+/// The position of a step's successes in the history of the workspace. A `redo` adds to them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StepWorkspace {
     /// The workspace before its first success, which a rewind restores.

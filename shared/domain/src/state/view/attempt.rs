@@ -7,22 +7,19 @@ use crate::error::{CommandRejection, DecideError};
 use crate::ids::StepId;
 use crate::state::record::{Header, Key, StepState};
 
-/// Names an attempt and who claims to hold it.
+/// Identifies an attempt and the worker that claims to hold it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attempt {
-    /// The step.
     pub step: StepId,
-    /// The attempt's number.
     pub attempt: u32,
     /// The epoch it started in.
     pub epoch: u32,
-    /// The worker.
     pub worker: crate::ids::WorkerId,
 }
 
 impl View {
-    /// The one fence test: gives header and step if `attempt` of `step` in `epoch` is still
-    /// the one that `worker` may end.
+    /// The single fencing check. Returns the header and the step's state if the worker still holds
+    /// this attempt in this epoch.
     pub fn attempt(&self, at: &Attempt) -> Result<(&Header, Cow<'_, StepState>), DecideError> {
         let claim_key = Key::Claim(at.step.clone());
         self.require([Key::Header, Key::Gate, Key::Step(at.step.clone()), claim_key])?;

@@ -2,14 +2,15 @@
 
 use crate::ids::StepId;
 
-/// What must follow a change, in the same commit if it has room, else found by an index.
+/// Work that a change requires. It runs in the same commit if it fits, and is otherwise found
+/// through the `work` index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FollowUp {
     /// A step has no needs left: resolve and release it.
     Release(StepId),
-    /// A settled step has more dependents to tell.
+    /// A settled step has more dependents to notify.
     NotifyDependents(StepId),
-    /// A rewind is under way: let the next steps run again. Nothing else is done before.
+    /// A rewind is in progress: reopen the next steps. It precedes all other follow-ups.
     Rewind,
     /// The next chunk of steps without needs must be released.
     OpenRoots,
@@ -17,6 +18,6 @@ pub enum FollowUp {
     ResumeTimers,
     /// No step is open: check completion.
     VerifyCompletion,
-    /// The task is closing: when no attempt runs any more, raise the epoch and go on.
+    /// The task is closing: once no attempt is running, raise the epoch and enter the next phase.
     AdvanceEnding,
 }

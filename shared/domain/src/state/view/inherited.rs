@@ -6,7 +6,7 @@ use crate::ids::StepId;
 use crate::state::record::{Fork, InheritedStep, Key, Record};
 
 impl View {
-    /// Gives what a step takes over from another task.
+    /// Returns the state that a step inherits from another task.
     pub fn inherited(&self, step: &StepId) -> Result<Option<&InheritedStep>, DecideError> {
         match self.get(&Key::Inherited(step.clone()))? {
             Some(Record::Inherited(inherited)) => Ok(Some(inherited)),
@@ -14,7 +14,7 @@ impl View {
         }
     }
 
-    /// Gives the tasks that were forked from this one, the last ones.
+    /// Returns the most recent forks of this task.
     pub fn forks(&self) -> Result<&[Fork], DecideError> {
         match self.get(&Key::Forks)? {
             Some(Record::Forks(forks)) => Ok(forks),

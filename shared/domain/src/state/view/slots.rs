@@ -8,26 +8,26 @@ use crate::commit::CommitId;
 use crate::ids::StepId;
 use crate::state::record::{Key, Record};
 
-/// One known record.
+/// A loaded record, or its known absence.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Slot {
     pub record: Option<Arc<Record>>,
     pub version: Option<CommitId>,
-    /// The savepoint after which it was last changed: what stood here before is noted then, and
-    /// further changes need not note it again.
+    /// The savepoint after which it was last changed. The undo log then has its earlier value, so
+    /// further changes need not save it again.
     pub saved_at: u64,
-    /// True while the batch has changed it.
+    /// True if the current batch has changed it.
     pub changed: bool,
 }
 
 impl Slot {
-    /// True if what stood here at a savepoint is noted, so that it may be changed in place.
+    /// True if its value at a savepoint is in the undo log, so that it may be changed in place.
     pub fn is_saved(&self, savepoint: u64) -> bool {
         self.changed && self.saved_at == savepoint
     }
 }
 
-/// Known records by key.
+/// Loaded records, by key.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Slots {
     of_task: [Option<Slot>; TASK_SLOTS],
@@ -39,7 +39,7 @@ pub(super) struct Slots {
 const TASK_SLOTS: usize = 4;
 const STEP_SLOTS: usize = 3;
 
-/// Where among a step's records one stands.
+/// The index of a record within a step's row of slots.
 #[derive(Clone, Copy)]
 pub(super) enum StepRecordKind {
     Definition,
@@ -48,7 +48,7 @@ pub(super) enum StepRecordKind {
 }
 
 impl StepRecordKind {
-    /// Gives the record's key.
+    /// Returns the record's key.
     pub fn key(self, step: &StepId) -> Key {
         match self {
             Self::Definition => Key::Definition(step.clone()),
@@ -58,7 +58,7 @@ impl StepRecordKind {
     }
 }
 
-/// Where a key's slot stands.
+/// The location of a key's slot.
 enum SlotPosition<'a> {
     OfTask(usize),
     OfStep(&'a StepId, StepRecordKind),
@@ -171,7 +171,7 @@ impl Slots {
         self.len += usize::from(before.is_none());
     }
 
-    /// A step of which nothing is left keeps its row, empty: most rows are filled again.
+    /// Removes a slot. An empty step row is kept, because most rows are filled again.
     pub fn remove(&mut self, key: &Key) {
         let before = match slot_position(key) {
             SlotPosition::OfTask(place) => self.of_task[place].take(),
@@ -183,7 +183,7 @@ impl Slots {
         self.len -= usize::from(before.is_some());
     }
 
-    /// Removes what `keep` does not want.
+    /// Removes the slots for which `keep` returns false.
     pub fn retain(&mut self, keep: impl Fn(&Key, &Slot) -> bool) {
         let keep_row = |keys: &[Key], row: &mut [Option<Slot>]| {
             for (key, slot) in keys.iter().zip(row) {
@@ -199,7 +199,6 @@ impl Slots {
         self.len = self.keys().count();
     }
 
-    /// Walks all keys.
     pub fn keys(&self) -> impl Iterator<Item = Key> {
         let of_steps = self.of_steps.iter().flat_map(|(step, row)| filled(of_step(step), row));
         filled(OF_TASK, &self.of_task).chain(of_steps).chain(self.others.keys().cloned())
@@ -223,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn each_key_has_a_place_of_its_own() {
+    fn each_key_has_its_own_slot() {
         let mut slots = Slots::default();
         for (noted, key) in (1..).zip(some_keys()) {
             slots.insert(key.clone(), Slot { saved_at: noted, ..Slot::default() });
@@ -241,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_removed_is_gone_and_counted() {
+    fn removing_slots_updates_the_length() {
         let mut slots = Slots::default();
         some_keys().into_iter().for_each(|key| slots.insert(key, Slot::default()));
         let gone = some_keys().swap_remove(5);

@@ -10,7 +10,7 @@ fn gate(epoch: u32) -> Record {
 }
 
 #[test]
-fn what_was_created_and_rolled_back_is_unknown_not_absent() {
+fn a_rolled_back_creation_is_unknown_not_absent() {
     let mut view = View::new(TaskId::random([1; 16]));
     let savepoint = view.savepoint();
     view.create(Key::Gate, gate(2));
@@ -20,7 +20,7 @@ fn what_was_created_and_rolled_back_is_unknown_not_absent() {
 }
 
 #[test]
-fn after_a_birth_only_what_changes_without_the_header_is_unknown() {
+fn after_creation_only_self_guarded_records_are_unknown() {
     let mut view = View::new(TaskId::random([1; 16]));
     view.load(Key::Header, None, None);
     let header = Header::new(Time(0), 1, 0, None);
@@ -34,7 +34,7 @@ fn after_a_birth_only_what_changes_without_the_header_is_unknown() {
 }
 
 #[test]
-fn what_undoes_and_cleans_up_is_ended_by_no_stop() {
+fn a_stop_does_not_cancel_undo_or_finally_steps() {
     let stop = |mode| Stop {
         by: Principal::local(),
         at: Time(0),
@@ -62,7 +62,7 @@ fn changed(view: &View) -> Vec<Key> {
 }
 
 #[test]
-fn what_is_changed_again_after_idle_changes_were_dropped_is_a_change() {
+fn a_record_changed_again_after_drop_unchanged_is_listed() {
     let mut view = View::new(TaskId::random([1; 16]));
     view.load(Key::Gate, Some(gate(2)), Some(CommitId(1)));
     view.edit_gate(|gate| gate.epoch = 2).unwrap();
@@ -76,7 +76,7 @@ fn what_is_changed_again_after_idle_changes_were_dropped_is_a_change() {
 }
 
 #[test]
-fn a_rollback_takes_back_only_what_changed_since() {
+fn a_rollback_reverts_only_changes_since_the_savepoint() {
     let mut view = View::new(TaskId::random([1; 16]));
     view.load(Key::Gate, Some(gate(2)), Some(CommitId(1)));
     let first = view.savepoint();
@@ -94,7 +94,7 @@ fn a_rollback_takes_back_only_what_changed_since() {
 }
 
 #[test]
-fn what_a_batch_left_as_it_was_keeps_its_version() {
+fn an_unchanged_record_keeps_its_version() {
     let mut view = View::new(TaskId::random([1; 16]));
     view.load(Key::Gate, Some(gate(2)), Some(CommitId(1)));
     let header = Header::new(Time(0), 1, 0, None);

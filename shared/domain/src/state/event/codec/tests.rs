@@ -17,7 +17,7 @@ fn log() -> Vec<Vec<u8>> {
     encoded
 }
 
-/// Gives the number of the first event that does not follow.
+/// Returns the number of the first event that breaks the hash chain.
 fn first_fault(log: &[Vec<u8>]) -> Option<u64> {
     let mut hash = FIRST_HASH.to_owned();
     for (number, bytes) in (0..).zip(log) {
@@ -30,7 +30,7 @@ fn first_fault(log: &[Vec<u8>]) -> Option<u64> {
 }
 
 #[test]
-fn an_event_is_stored_without_its_number_and_read_with_that_of_its_place() {
+fn the_sequence_number_is_derived_from_the_position_in_the_log() {
     let log = log();
     let stored = decode_event(3, &log[3]).unwrap();
     assert_eq!((stored.event.sequence, stored.commit), (3, CommitId(1)));
@@ -41,10 +41,10 @@ fn an_event_is_stored_without_its_number_and_read_with_that_of_its_place() {
 }
 
 #[test]
-fn events_that_are_swapped_gone_doubled_or_put_in_do_not_follow() {
+fn swapped_removed_or_duplicated_events_break_the_hash_chain() {
     let log = log();
     assert_eq!(first_fault(&log), None);
-    // All four say the same; only their chain tells them apart.
+    // All four events have the same JSON, so only the hash chain distinguishes them.
     for (one, other) in [(0, 1), (1, 2), (0, 3)] {
         let mut swapped = log.clone();
         swapped.swap(one, other);
@@ -66,7 +66,7 @@ fn events_that_are_swapped_gone_doubled_or_put_in_do_not_follow() {
 }
 
 #[test]
-fn an_event_of_a_later_format_is_refused_by_name() {
+fn an_event_with_a_newer_format_is_rejected() {
     let text = String::from_utf8(log().remove(0)).unwrap();
     let found = FORMAT + 1;
     let later = text.replacen("1 {", &format!("{found} {{"), 1);
@@ -75,7 +75,7 @@ fn an_event_of_a_later_format_is_refused_by_name() {
 }
 
 #[test]
-fn an_event_that_the_first_release_does_not_know_has_format_2() {
+fn a_timers_resumed_event_has_format_2() {
     let change = Change::TimersResumed { left: 0 };
     let event = Event { sequence: 0, at: Time(7), actor: Principal::system(), change };
     let (bytes, hash) = encode_event(&event, CommitId(0), FIRST_HASH);
