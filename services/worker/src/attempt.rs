@@ -1,4 +1,4 @@
-//! One attempt from its claim to its result: carries out what the attempt's state machine says.
+//! Runs one attempt from its claim to its result, by performing the actions of its state machine.
 
 mod claim_renewer;
 mod effect_check;
@@ -44,13 +44,13 @@ use crate::handlers::{
 };
 use crate::log_storage;
 
-/// The wait between two tries while the store does not answer.
+/// The retry delay while the store is unavailable.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// How long a handler that is told to end may take for it: it has to end its processes.
+/// How long a cancelled handler may take to stop. It needs time to terminate its processes.
 const CANCEL_GRACE: Duration = Duration::from_secs(15);
 
-/// Gives what the machines of a worker's attempts keep to; after a forced shutdown results are
-/// offered for as long as the process waits.
+/// Returns the state machine settings for a worker's attempts. After a forced shutdown, reports are
+/// retried for `report_limit`, which is how long the process waits.
 pub(crate) fn attempt_settings(report_limit: Duration) -> AttemptSettings {
     AttemptSettings {
         retry_min: RETRY_PAUSE,
@@ -62,7 +62,7 @@ pub(crate) fn attempt_settings(report_limit: Duration) -> AttemptSettings {
     }
 }
 
-/// What an attempt needs of its worker.
+/// Runs attempts with the worker's shared resources.
 pub(crate) struct AttemptRunner {
     pub claims: Arc<ClaimService>,
     pub worker: WorkerId,
@@ -74,25 +74,25 @@ pub(crate) struct AttemptRunner {
     /// Runs the checks of effects.
     pub handlers: BuiltinHandlers,
     pub settings: AttemptSettings,
-    /// Cancelled when nothing new is to start.
+    /// Cancelled when no new attempts may start.
     pub shutdown: CancellationToken,
     /// Cancelled when running attempts are to be handed back.
     pub force_shutdown: CancellationToken,
 }
 
-/// What became of an attempt.
+/// How an attempt ended.
 pub(crate) struct AttemptEnd {
     /// True once its result is stored or refused.
     pub reported: bool,
     pub result: AttemptResult,
-    /// The attempt that was claimed with the result, and when that was asked for.
+    /// The next attempt, if one was claimed with the result, and when that claim was requested.
     pub next: Option<(Box<ClaimedAttempt>, Duration)>,
 }
 
 impl AttemptRunner {
-    /// Runs an attempt whose claim was asked for at a time of the local clock, and reports its
-    /// result; with `chained`, its worker would go on with a step that this releases.
-    /// `cancel_notice` makes it ask the store at once whether it is to go on.
+    /// Runs an attempt and reports its result. `requested_at` is when its claim was requested, by
+    /// the local monotonic clock. With `chained`, the completion may also claim a step that it
+    /// releases. `cancel_notice` triggers an immediate heartbeat to check for cancellation.
     pub async fn run(
         &self,
         claimed: Box<ClaimedAttempt>,
@@ -131,8 +131,8 @@ impl AttemptRunner {
     }
 }
 
-/// An attempt that runs. It is part of a task's future, of which there are as many as attempts:
-/// what most attempts never come to is kept out of it, in boxes.
+/// A running attempt. Each attempt has its own Tokio task, so rarely used futures are boxed to keep
+/// the task small.
 struct RunningAttempt<'a> {
     runner: &'a AttemptRunner,
     claim: &'a Arc<HeldClaim>,
@@ -141,7 +141,7 @@ struct RunningAttempt<'a> {
     progress: &'a ProgressSignal,
 }
 
-/// What an attempt runs with, besides its claim.
+/// The resources of an attempt, other than its claim.
 struct AttemptResources {
     directory: PathBuf,
     log: LogSink,
@@ -190,11 +190,12 @@ impl RunningAttempt<'_> {
         reporter.end(is_reported)
     }
 
-    /// Makes the attempt's directory, unless nothing would ever be in it; says whether it did.
+    /// Creates the attempt's directory, unless it would stay empty. The flag is true if it tried
+    /// to.
     async fn prepare_directory(&self, name: &str) -> (bool, Result<PathBuf, FilesError>) {
         let (claimed, directories) = (self.claimed, &self.runner.directories);
         if self.runner.shutdown.is_cancelled() {
-            self.claim.driver.handle(Input::Shutdown); // claimed while it began: nothing new starts
+            self.claim.driver.handle(Input::Shutdown); // claimed just as the shutdown started
             return (false, Ok(directories.path_of(name)));
         }
         let is_checked = claimed.effect.as_ref().is_some_and(|effect| effect.check.is_some());
@@ -237,7 +238,7 @@ impl RunningAttempt<'_> {
         })
     }
 
-    /// Runs the handler to its end, or until it is given up, and keeps what it has left.
+    /// Runs the handler until it finishes or is abandoned, and stores its artifacts and log.
     async fn execute(&self, resources: &AttemptResources) -> OutcomeReport {
         let effect = self.claimed.effect.as_ref();
         if let Some(receipt) = effect.and_then(|effect| effect.receipt.clone()) {
@@ -308,7 +309,7 @@ impl RunningAttempt<'_> {
         }
     }
 
-    /// Keeps what a success has left and turns the handler's report into the engine's.
+    /// Stores the artifacts of a success, and converts the handler's report to the engine's.
     async fn save_result(
         &self,
         directory: &Path,

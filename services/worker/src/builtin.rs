@@ -1,4 +1,4 @@
-//! The built-in handlers as the engine sees them when it checks a plan.
+//! The registry of built-in handlers, which the engine also uses to validate plans.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,25 +9,23 @@ use standfast_engine::commands::submission::HandlerCatalog;
 
 use crate::handlers::Handler;
 
-/// Checks steps of built-in handlers before anything is accepted.
+/// The built-in handlers by name. Validates their steps before a plan is accepted.
 #[derive(Clone)]
 pub struct BuiltinHandlers {
     handlers: Arc<BTreeMap<String, Arc<dyn Handler>>>,
 }
 
 impl BuiltinHandlers {
-    /// Takes the handlers by their names.
+    /// Registers the handlers under their names.
     pub fn new(handlers: impl IntoIterator<Item = Arc<dyn Handler>>) -> Self {
         let named = handlers.into_iter().map(|handler| (handler.name().to_owned(), handler));
         Self { handlers: Arc::new(named.collect()) }
     }
 
-    /// Gives one handler.
     pub fn get(&self, name: &str) -> Option<Arc<dyn Handler>> {
         self.handlers.get(name).cloned()
     }
 
-    /// Lists their names.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.handlers.keys().map(String::as_str)
     }

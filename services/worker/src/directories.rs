@@ -1,6 +1,5 @@
-//! The port through which the worker loop keeps the directories of attempts, and its adapter for
-//! the local file system. A simulation brings another: file calls run on threads of their own,
-//! whose order no seed repeats.
+//! The port for attempt directories, and its adapter for the local file system. Simulations use
+//! another adapter, because file operations run on separate threads in a nondeterministic order.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -13,20 +12,20 @@ use tokio_util::sync::CancellationToken;
 
 use crate::files::{self, FilesError};
 
-/// Keeps the directories of attempts.
+/// Manages the directories of attempts.
 #[async_trait]
 pub trait AttemptDirectories: Send + Sync {
-    /// Says where the directory of a name would be, without making it.
+    /// Returns the path of the named directory, without creating it.
     fn path_of(&self, name: &str) -> PathBuf;
 
-    /// Makes a fresh directory with the artifacts of needed steps at `inputs/STEP/NAME`. What a
-    /// crash left under the name is removed first.
+    /// Creates a fresh directory with the artifacts of needed steps at `inputs/STEP/NAME`.
+    /// Leftovers of a crash under that name are removed first.
     async fn make(&self, name: &str, inputs: &[(StepId, Artifact)]) -> Result<PathBuf, FilesError>;
 
-    /// Makes a directory within an attempt's, with which it goes.
+    /// Creates a subdirectory of an attempt's directory, which is removed with it.
     async fn make_within(&self, directory: &Path, name: &str) -> Result<PathBuf, FilesError>;
 
-    /// Keeps artifacts in the blobs. A crash leaves blobs that go with their task.
+    /// Stores artifacts as blobs. Blobs orphaned by a crash are deleted with their task.
     async fn save_artifacts(
         &self,
         task: &TaskId,
@@ -34,12 +33,12 @@ pub trait AttemptDirectories: Send + Sync {
         names: &[String],
     ) -> Result<Vec<Artifact>, FilesError>;
 
-    /// Removes a directory, and the log file beside it. A crash leaves both, to be removed when
-    /// the name is used again.
+    /// Removes a directory and its log spool file. After a crash, both remain until the name is
+    /// reused.
     async fn remove(&self, directory: &Path);
 }
 
-/// Names the file beside an attempt's directory that takes its whole log.
+/// Returns the path of the log spool file, next to the attempt's directory.
 pub(crate) fn log_spool_path(directory: &Path) -> PathBuf {
     directory.with_extension("log")
 }
@@ -51,8 +50,8 @@ pub struct LocalDirectories {
 }
 
 impl LocalDirectories {
-    /// Keeps directories in `root`, which is made when it is first needed. Transfers of artifacts
-    /// wait for the end of an S3 outage until they are dropped.
+    /// Creates directories in `root`, which is itself created on first use. During an S3 outage,
+    /// artifact transfers retry until they are dropped.
     pub fn new(root: PathBuf, blobs: BlobStore) -> Self {
         Self { root, blobs: blobs.retrying_until(CancellationToken::new()) }
     }
@@ -103,7 +102,7 @@ impl AttemptDirectories for LocalDirectories {
     }
 
     async fn remove(&self, directory: &Path) {
-        // it may never have been made
+        // The spool file may never have been created.
         let _ = tokio::fs::remove_file(log_spool_path(directory)).await;
         match tokio::fs::remove_dir_all(directory).await {
             Err(error) if error.kind() != ErrorKind::NotFound => {

@@ -1,5 +1,4 @@
-//! An attempt's directory: fresh, with the artifacts of needed steps in it, emptied of what it
-//! leaves.
+//! Copies input artifacts into an attempt's directory, and stores the artifacts that it produces.
 
 use std::io;
 use std::path::{Component, Path, PathBuf};
@@ -8,23 +7,18 @@ use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::state::outcome::Artifact;
 use standfast_engine::blobs::{BlobError, BlobStore};
 
-/// Why a directory could not be prepared or an artifact not kept.
+/// Why a directory could not be prepared or an artifact could not be stored.
 #[derive(Debug, thiserror::Error)]
 pub enum FilesError {
-    /// The blobs did not answer; another attempt may work.
+    /// The blob store failed. A retry may succeed.
     #[error(transparent)]
     Blobs(#[from] BlobError),
-    /// The file system refused.
+    /// A file system operation failed.
     #[error("use the attempt's directory: {0}")]
     Io(#[from] io::Error),
-    /// The handler did not leave what it had to, or left what may not be kept.
+    /// An artifact is missing, or its path is not allowed.
     #[error("store artifact `{name}`: {why}")]
-    Artifact {
-        /// Its name.
-        name: String,
-        /// What is wrong.
-        why: String,
-    },
+    Artifact { name: String, why: String },
 }
 
 /// Writes `inputs/STEP/NAME` for each artifact of a needed step, read-only.
@@ -51,7 +45,7 @@ pub(crate) async fn write_inputs(
     Ok(())
 }
 
-/// Keeps the artifacts of a successful attempt.
+/// Stores the artifacts of a successful attempt as blobs.
 pub(crate) async fn save_artifacts(
     blobs: &BlobStore,
     task: &TaskId,
@@ -98,7 +92,7 @@ fn relative(name: &str) -> Result<&Path, FilesError> {
     Err(FilesError::Artifact { name: name.to_owned(), why })
 }
 
-/// Finds an artifact and makes sure that no link leads out of the attempt's directory.
+/// Resolves an artifact's path, and checks that no symlink leads out of the attempt's directory.
 fn resolve_artifact(directory: &Path, name: &str) -> Result<PathBuf, FilesError> {
     let fault = |why: &str| FilesError::Artifact { name: name.to_owned(), why: why.to_owned() };
     let path = directory.join(relative(name)?);
@@ -113,8 +107,7 @@ fn resolve_artifact(directory: &Path, name: &str) -> Result<PathBuf, FilesError>
     Err(fault("it is outside the attempt's directory"))
 }
 
-/// Packs a directory with sorted names and without times, so that the same content gives the
-/// same bytes.
+/// Creates a reproducible tar archive of a directory, with sorted names and fixed timestamps.
 fn pack(from: &Path, to: &Path) -> io::Result<()> {
     let mut archive = tar::Builder::new(std::fs::File::create(to)?);
     archive.mode(tar::HeaderMode::Deterministic);

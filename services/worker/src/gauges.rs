@@ -1,4 +1,4 @@
-//! What a worker counts, for metrics and health.
+//! A worker's counters, for metrics and health checks.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use standfast_domain::ids::Queue;
 use standfast_engine::dispatch::DeliveryGauges;
 
-/// Counts of a worker, over all queues and for each.
+/// A worker's total and per-queue counters.
 #[derive(Debug, Default)]
 pub struct WorkerGauges {
     /// Step messages that started no attempt.
@@ -16,26 +16,26 @@ pub struct WorkerGauges {
     queues: Mutex<BTreeMap<Queue, QueueGauges>>,
 }
 
-/// Counts of one queue that a worker takes from.
+/// The counters of one queue that a worker consumes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct QueueGauges {
-    /// True if the broker had this consumer at the last look.
+    /// True if the subscription was active at the last check.
     pub subscribed: bool,
-    /// When the queue's loop last looked; it does so every few seconds as long as it lives.
+    /// When the subscription was last checked. A live consumer loop checks every few seconds.
     pub checked_at: Option<Instant>,
-    /// Attempts that run now.
+    /// Attempts currently running.
     pub running: u64,
     /// Attempts started.
     pub starts: u64,
-    /// Attempts that ended well.
+    /// Attempts that succeeded.
     pub succeeded: u64,
-    /// Attempts that failed, whatever the plan makes of it.
+    /// Attempts that failed, regardless of how the plan handles the failure.
     pub failed: u64,
-    /// Attempts given back at a shutdown, and those that were taken over meanwhile.
+    /// Attempts handed back at shutdown, or whose result was not accepted, as after a lost claim.
     pub handed_back: u64,
 }
 
-/// How an attempt ended, for its queue's counts.
+/// How an attempt ended, for its queue's counters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AttemptResult {
     Succeeded,
@@ -44,13 +44,13 @@ pub(crate) enum AttemptResult {
 }
 
 impl WorkerGauges {
-    /// Gives the counts of each queue.
+    /// Returns the counters of each queue.
     pub fn queues(&self) -> BTreeMap<Queue, QueueGauges> {
         self.lock().clone()
     }
 
-    /// Gives what keeps the worker from taking steps, if anything: a loop that has not looked
-    /// for `silent`, a queue without its consumer, a store that does not answer.
+    /// Returns why the worker cannot claim steps, if so: a consumer loop has stalled for longer
+    /// than `silent`, a subscription is missing, or the store is unavailable.
     pub fn fault(&self, silent: Duration) -> Option<String> {
         if self.deliveries.held.load(Ordering::Relaxed) != 0 {
             return Some("the store is unavailable; deliveries are paused".to_owned());
@@ -70,7 +70,7 @@ impl WorkerGauges {
         })
     }
 
-    /// Notes a look at a queue's consumer; true if it came or went.
+    /// Records a subscription check. Returns true if the status changed.
     pub(crate) fn note_subscription(&self, queue: &Queue, subscribed: bool) -> bool {
         let mut queues = self.lock();
         let counts = queues.entry(queue.clone()).or_default();
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn what_keeps_a_worker_from_working_is_named() {
+    fn an_unhealthy_worker_reports_the_cause() {
         let gauges = WorkerGauges::default();
         let fault = |silent| gauges.fault(silent).unwrap_or_default();
         assert!(fault(LONG).contains("any queue"));

@@ -1,12 +1,12 @@
-//! The shipped worker: receives what wakes it, claims, runs a handler under heartbeats,
-//! completes, and only then acknowledges. Decides nothing: what an outcome means is the
-//! engine's.
+//! The built-in worker. It receives a step message, claims the step, runs its handler while sending
+//! heartbeats, reports the outcome, and only then acknowledges the message. The engine decides what
+//! an outcome means.
 //!
 //! ```text
 //! delivery ─▶ claim ─▶ handler ──▶ complete ─▶ ack
 //!                │      ▲  │ heartbeats
-//!                │      └──┘ (each answer may say: end)
-//!                └─ not claimable: ack, the message only woke
+//!                │      └──┘ (any response may cancel the attempt)
+//!                └─ not claimable: ack, the message was only a hint
 //! ```
 
 pub mod handlers;

@@ -1,4 +1,4 @@
-//! Stores an attempt's log while it grows, and once more, whole, when it ends.
+//! Stores an attempt's log periodically while it grows, and in full when the attempt ends.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -13,9 +13,9 @@ use tokio::sync::watch;
 
 use crate::handlers::{LogSink, LogSnapshot};
 
-/// How often a growing log is stored: often enough to follow, seldom enough to cost little.
+/// How often a growing log is stored: often enough to follow it live, rarely enough to be cheap.
 const STORE_INTERVAL: Duration = Duration::from_secs(1);
-/// Tries of the last write against heartbeats that come in between.
+/// How many times to try the final write, which can conflict with concurrent heartbeats.
 const FINAL_WRITE_ATTEMPTS: u32 = 5;
 /// A shorter log is not worth another write, and is hardly larger than a reference to the output.
 const COMPACT_BYTES_MIN: u64 = 256;
@@ -34,7 +34,7 @@ pub(crate) async fn store_while<T>(
         ended = running.as_mut() => return ended,
         _ = grown.changed() => {}
     }
-    // Short attempts say nothing, so what follows is not part of theirs.
+    // Boxed to keep this future small, because short attempts log nothing.
     let keeping = Box::pin(store_changes(claims, task, at, log, grown));
     tokio::select! {
         biased;
@@ -43,7 +43,7 @@ pub(crate) async fn store_while<T>(
     }
 }
 
-/// Stores a log that has grown, and does so again whenever it grows, until its claim is lost.
+/// Stores the log whenever it has grown, until the claim is lost.
 async fn store_changes(
     claims: &ClaimService,
     task: &TaskId,
@@ -68,8 +68,7 @@ async fn store_changes(
     }
 }
 
-/// Stores the log of an attempt that has ended, which is not empty; a log that cannot be stored
-/// costs no result.
+/// Stores the non-empty log of a finished attempt. A failure here does not affect the result.
 pub(crate) async fn store_final(claims: &ClaimService, task: &TaskId, at: &Attempt, log: &LogSink) {
     let snapshot = log.snapshot();
     let mut blob = None;

@@ -4,13 +4,13 @@ use std::path::PathBuf;
 
 use crate::handlers::{SecretError, Secrets};
 
-/// What stands before a secret's name in the environment.
+/// The prefix of environment variables that hold secrets.
 const PREFIX: &str = "STANDFAST_SECRET_";
 
-/// Looks for `STANDFAST_SECRET_NAME`, then for a file `NAME` in the folder of secrets.
+/// Reads the variable `STANDFAST_SECRET_NAME`, or else the file `NAME` in the secrets folder.
 #[derive(Clone, Debug, Default)]
 pub struct EnvironmentSecrets {
-    /// A folder with one file a secret, as container platforms mount it.
+    /// A folder with one file per secret, as mounted by container platforms.
     pub folder: Option<PathBuf>,
 }
 

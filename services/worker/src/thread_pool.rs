@@ -1,16 +1,16 @@
-//! Threads that handlers run on: few, and one more when a handler keeps its thread.
+//! A thread pool for handlers, which grows when a handler blocks its thread.
 //!
-//! A handler is code of somebody who may block. If it ran on the runtime that sends heartbeats,
-//! enough of such handlers would end the worker's claims; a thread for each attempt would cost
-//! short ones more than their work. So handlers are polled here, on threads of their own, within
-//! the runtime's context (its timers and sockets). One thread serves all handlers that only
-//! wait. A handler that is ready and waits for a thread longer than [`WAIT_MAX`] gets a new one;
-//! a thread that has had nothing to do for [`IDLE_MAX`] ends.
+//! Handlers may block. On the runtime that sends heartbeats, enough blocking handlers would make
+//! the worker's claims expire, while a thread per attempt would cost more than a short attempt's
+//! work. Handlers are therefore polled on separate threads, within the runtime's context so that
+//! its timers and sockets work. One thread serves all non-blocking handlers. A thread is added when
+//! a ready handler has waited longer than [`WAIT_MAX`], and a thread exits after being idle for
+//! [`IDLE_MAX`].
 //!
 //! ```text
-//!  waker ──▶ line of ready handlers ──▶ thread polls ──▶ ended, or waits for its waker
-//!                     │ the first waits too long
-//!                     └──▶ watch: one thread more
+//!  waker ──▶ queue of ready handlers ──▶ thread polls ──▶ finished, or waits for its waker
+//!                     │ the oldest waits too long
+//!                     └──▶ monitor adds a thread
 //! ```
 
 use std::collections::VecDeque;
@@ -26,14 +26,14 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio_util::task::AbortOnDropHandle;
 
-/// How long a handler that is ready may wait for a thread before there is one more.
+/// How long a ready handler may wait before a thread is added.
 const WAIT_MAX: Duration = Duration::from_millis(2);
-/// How long a thread without work is kept.
+/// How long an idle thread is kept.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 
 type PooledFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// The threads; they end, each with the handler it has, when this is dropped.
+/// The thread pool. After it is dropped, its threads exit once no handler is ready.
 pub(crate) struct HandlerThreadPool {
     shared: Arc<PoolState>,
     _watch: AbortOnDropHandle<()>,
@@ -41,41 +41,41 @@ pub(crate) struct HandlerThreadPool {
 
 struct PoolState {
     queue: Mutex<ReadyQueue>,
-    /// A handler is ready, or the pool has ended.
+    /// Signalled when a handler is ready or the pool is dropped.
     ready: Condvar,
-    /// More handlers are ready than threads are free.
+    /// Notified when there are more ready handlers than idle threads.
     needs_thread: Notify,
     runtime: Handle,
 }
 
 #[derive(Default)]
 struct ReadyQueue {
-    /// Ready handlers, and since when.
+    /// Ready handlers, with the time at which each was queued.
     waiting: VecDeque<(Arc<PooledTask>, Instant)>,
     threads: usize,
     idle: usize,
     ended: bool,
 }
 
-/// One handler that runs.
+/// A running handler.
 struct PooledTask {
-    /// Gone once it has ended.
+    /// `None` once the future has completed.
     running: Mutex<Option<PooledFuture>>,
     state: AtomicU8,
     pool: Arc<PoolState>,
 }
 
-/// It waits for its waker.
+/// Waiting to be woken.
 const WAITING: u8 = 0;
-/// It stands in the line.
+/// In the ready queue.
 const QUEUED: u8 = 1;
-/// A thread polls it.
+/// Being polled.
 const RUNNING: u8 = 2;
-/// A thread polls it, and it was woken meanwhile.
+/// Being polled, and woken during the poll.
 const RUNNING_AND_WOKEN: u8 = 3;
 
 impl HandlerThreadPool {
-    /// Makes a pool without threads, within the current runtime.
+    /// Creates a pool without threads, on the current runtime.
     pub(crate) fn new() -> Self {
         let shared = Arc::new(PoolState {
             queue: Mutex::default(),
@@ -87,7 +87,7 @@ impl HandlerThreadPool {
         Self { shared, _watch: AbortOnDropHandle::new(watch) }
     }
 
-    /// Runs a future to its end on the pool's threads. An error: there is no thread at all.
+    /// Spawns a future on the pool. Fails if the pool has no thread and cannot start one.
     pub(crate) fn run(&self, future: impl Future<Output = ()> + Send + 'static) -> io::Result<()> {
         if self.shared.lock().threads == 0 {
             self.shared.clone().add_thread()?;
@@ -124,7 +124,6 @@ impl PoolState {
         }
     }
 
-    /// Adds a thread.
     fn add_thread(self: Arc<Self>) -> io::Result<()> {
         self.lock().threads += 1;
         let shared = self.clone();
@@ -137,11 +136,12 @@ impl PoolState {
         spawned.map(|_| ())
     }
 
-    /// Polls ready handlers until there has been nothing to do for long.
+    /// Polls ready handlers until the idle timeout expires or the pool is dropped.
     fn run_worker_thread(&self) {
         let _context = self.runtime.enter();
         while let Some(task) = self.next() {
-            // Handlers catch their own panics; one in a drop must not cost the thread.
+            // Handlers catch their own panics, but a panic in a destructor must not kill the
+            // thread.
             let _ = catch_unwind(AssertUnwindSafe(|| task.poll()));
         }
     }
@@ -168,13 +168,13 @@ impl PoolState {
         }
     }
 
-    /// Says how long the first of the line has waited.
+    /// Returns how long the oldest ready handler has waited.
     fn oldest_wait(&self) -> Option<Duration> {
         self.lock().waiting.front().map(|(_, since)| since.elapsed())
     }
 }
 
-/// Adds threads while handlers wait for one too long.
+/// Adds threads while ready handlers wait longer than [`WAIT_MAX`].
 async fn add_threads_when_needed(shared: Arc<PoolState>) {
     loop {
         shared.needs_thread.notified().await;
@@ -235,7 +235,7 @@ mod tests {
     const PATIENCE: Duration = Duration::from_secs(30);
 
     #[tokio::test]
-    async fn what_only_waits_shares_one_thread() {
+    async fn non_blocking_futures_share_threads() {
         let pool = HandlerThreadPool::new();
         let (ended, mut seen) = tokio::sync::mpsc::unbounded_channel();
         for _ in 0..100 {
@@ -254,9 +254,10 @@ mod tests {
         assert!(pool.shared.lock().threads < 100);
     }
 
-    // The runtime has one thread, so those that block hold up neither it nor each other.
+    // With a single runtime thread, this passes only if the futures block neither it nor each
+    // other.
     #[tokio::test(flavor = "current_thread")]
-    async fn what_blocks_its_thread_holds_nobody_up() {
+    async fn blocking_futures_do_not_delay_others() {
         let pool = HandlerThreadPool::new();
         let (mut gates, mut ends) = (Vec::new(), Vec::new());
         for _ in 0..20 {
@@ -269,7 +270,7 @@ mod tests {
             gates.push(gate);
             ends.push(ended);
         }
-        // The last one first: all of them must have a thread.
+        // Release in reverse order, which works only if each future has its own thread.
         while let (Some(gate), Some(ended)) = (gates.pop(), ends.pop()) {
             gate.send(()).unwrap();
             assert!(ended.await.unwrap());

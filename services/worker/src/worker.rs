@@ -1,5 +1,5 @@
-//! A worker process: takes step messages from its queues and runs as many attempts at a time as
-//! it has room for, until it is told to end.
+//! The worker service: consumes step messages from its queues and runs attempts up to its
+//! concurrency limit, until shutdown.
 
 mod announcement;
 mod queues;
@@ -29,44 +29,43 @@ use crate::handlers::Secrets;
 use crate::thread_pool::HandlerThreadPool;
 use crate::worker_folder::WorkerFolder;
 
-/// The shortest time for which results are offered to a store that does not answer, once running
-/// attempts are handed back.
+/// The minimum time to keep reporting results to an unavailable store after running attempts are
+/// handed back.
 const REPORT_LIMIT_MIN: Duration = Duration::from_secs(10);
 
-/// Why a worker could not begin.
+/// Why a worker failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum WorkerStartError {
     /// A queue could not be consumed.
     #[error(transparent)]
     Broker(#[from] BrokerError),
-    /// The folder for attempts could not be made.
+    /// The folder for attempts could not be created.
     #[error("create a directory for attempts in {}: {error}", root.display())]
     Attempts {
-        /// Where it was to be.
+        /// The directory in which it was to be created.
         root: PathBuf,
-        /// What the file system said.
         error: io::Error,
     },
 }
 
-/// What a worker is told at its start.
+/// The configuration of a worker.
 pub struct WorkerSettings {
-    /// Its id; new at each start of the process.
+    /// The worker's ID, which is new at each process start.
     pub worker: WorkerId,
-    /// Queues it takes from.
+    /// The queues to consume.
     pub queues: Vec<Queue>,
-    /// Attempts it runs at a time, over all its queues.
+    /// The maximum number of concurrent attempts, across all queues.
     pub concurrency: u16,
-    /// Steps of one task that an attempt's slot may take over in a row, without a message, from
-    /// the steps that its outcome releases in the same queue.
+    /// The maximum number of steps of one task that a slot may claim consecutively without a
+    /// message. A chained step must be released by the previous outcome, in the same queue.
     pub chained_steps_max: u32,
-    /// How long attempts may go on after the shutdown began, before they are handed back.
+    /// How long attempts may continue after the shutdown starts, before they are handed back.
     pub grace: Duration,
     /// How long a claim lasts unless renewed.
     pub claim_length: Span,
-    /// Where attempts have their directories.
+    /// The root directory for attempt directories.
     pub attempts: PathBuf,
-    /// Where secrets come from.
+    /// The source of secret values.
     pub secrets: Arc<dyn Secrets>,
 }
 
@@ -83,7 +82,7 @@ pub struct WorkerService {
 }
 
 impl WorkerService {
-    /// Makes a worker; nothing happens until [`WorkerService::run`].
+    /// Creates a worker. Nothing happens until [`WorkerService::run`] is called.
     pub fn new(
         settings: WorkerSettings,
         claims: Arc<ClaimService>,
@@ -106,25 +105,25 @@ impl WorkerService {
         }
     }
 
-    /// Makes it also take from every queue that a plan has named or will name: for the one
-    /// worker of an installation.
+    /// Also consumes every queue that a plan names, now or later. Intended for the only worker of
+    /// an installation.
     pub fn following_queues(self) -> Self {
         Self { follows_queues: true, ..self }
     }
 
-    /// Makes it keep attempts' directories elsewhere and run handlers as tasks of its own
-    /// runtime, without threads: for runs that are the same under one seed.
+    /// Uses these attempt directories, and runs handlers on the worker's runtime instead of on
+    /// threads. Intended for deterministic simulation.
     pub fn with_directories(self, directories: Arc<dyn AttemptDirectories>) -> Self {
         Self { simulated: Some(directories), ..self }
     }
 
-    /// Gives the counts.
+    /// Returns the worker's metrics.
     pub fn gauges(&self) -> Arc<WorkerGauges> {
         self.gauges.clone()
     }
 
-    /// Works until `shutdown`; then takes nothing new, waits for the grace period, hands back
-    /// what still runs. `force_shutdown` cuts the grace period short.
+    /// Runs until `shutdown`. It then stops claiming, waits for the grace period and hands back the
+    /// attempts that are still running. `force_shutdown` ends the grace period early.
     pub async fn run(
         self,
         shutdown: CancellationToken,
@@ -200,7 +199,7 @@ impl WorkerService {
         Feed::new(dispatcher, runtime, settings)
     }
 
-    /// Gives where attempts have their directories and where their handlers run.
+    /// Sets up the attempt directories and the handler executor.
     async fn open_directories(
         &self,
     ) -> Result<
@@ -220,14 +219,15 @@ impl WorkerService {
         ))
     }
 
-    /// Says as whom this worker claims and tells: who claimed an attempt may tell late what it
-    /// came to.
+    /// Returns the principal that this worker claims and reports as. The principal that claimed an
+    /// attempt may report its result late.
     fn actor(&self) -> Principal {
         self.settings.worker.builtin_principal()
     }
 }
 
-/// Makes this worker's folder; what killed ones left may be much to remove.
+/// Creates this worker's folder on a blocking thread, because removing the leftovers of killed
+/// workers can be slow.
 async fn open_folder(settings: &WorkerSettings) -> Result<WorkerFolder, WorkerStartError> {
     let (root, worker) = (settings.attempts.clone(), settings.worker.clone());
     let opened = tokio::task::spawn_blocking(move || WorkerFolder::open(&root, &worker)).await;

@@ -1,13 +1,13 @@
-//! The folder in which a worker's attempts have theirs, and what killed workers left beside it.
+//! A worker's folder for attempt directories, and the cleanup of folders left by killed workers.
 //!
 //! ```text
-//! ROOT/WORKER.lock   locked as long as the worker's process lives; the kernel lets go of it
+//! ROOT/WORKER.lock   locked while the worker runs; the kernel releases it at exit
 //! ROOT/WORKER/       the attempts of that worker
 //! ```
 //!
-//! The lock is the proof: a folder whose lock is free belongs to nobody and is removed. An
-//! announcement would be none, for it runs out while a worker is cut off from the store. The lock
-//! is there before the folder and goes after it.
+//! A folder whose lock is free has no owner and is removed. The worker's announcement cannot prove
+//! this, because it also expires while the worker is disconnected from the store. The lock file is
+//! created before the folder and removed after it.
 
 use std::fs::{File, TryLockError};
 use std::io;
@@ -17,17 +17,17 @@ use standfast_domain::ids::WorkerId;
 
 const LOCK: &str = "lock";
 
-/// A worker's folder; it goes when this is dropped.
+/// A worker's folder, which is removed on drop.
 #[derive(Debug)]
 pub(crate) struct WorkerFolder {
     path: PathBuf,
-    /// Held open: closing it lets go of the lock.
+    /// Kept open, because closing the file releases the lock.
     _lock: File,
 }
 
 impl WorkerFolder {
-    /// Makes the folder of a worker and removes those of workers that do not live any more.
-    /// Processes that they left behind must have been ended before.
+    /// Creates a worker's folder and removes those of dead workers. Their orphaned processes must
+    /// have been terminated first.
     pub fn open(root: &Path, worker: &WorkerId) -> io::Result<Self> {
         std::fs::create_dir_all(root)?;
         remove_leftovers(root);
@@ -37,7 +37,7 @@ impl WorkerFolder {
         Ok(Self { path, _lock: lock })
     }
 
-    /// Gives where attempts have their directories.
+    /// Returns the parent directory of the attempt directories.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -53,7 +53,8 @@ fn lock_of(folder: &Path) -> PathBuf {
     folder.with_extension(LOCK)
 }
 
-/// Locks a file that another worker, at its start, may take for a leftover and remove.
+/// Creates and locks the lock file. Retries because another starting worker may mistake it for a
+/// leftover and remove it.
 fn own_lock(path: &Path) -> io::Result<File> {
     loop {
         let file = File::create(path)?;
@@ -72,7 +73,7 @@ fn remove_leftovers(root: &Path) {
         let Ok(lock) = File::open(&path) else { continue };
         match lock.try_lock() {
             Ok(()) => remove(&path.with_extension("")),
-            Err(TryLockError::WouldBlock) => {} // its worker lives
+            Err(TryLockError::WouldBlock) => {} // its worker is still running
             Err(TryLockError::Error(error)) => {
                 tracing::debug!(path = %path.display(), %error, "failed to check a directory lock");
             }
@@ -80,7 +81,7 @@ fn remove_leftovers(root: &Path) {
     }
 }
 
-/// Removes a folder and then its lock; what cannot be removed is tried again by the next start.
+/// Removes a folder and then its lock file. If that fails, the next worker to start retries.
 fn remove(folder: &Path) {
     let gone = match std::fs::remove_dir_all(folder) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -108,11 +109,11 @@ mod tests {
     }
 
     #[test]
-    fn what_a_killed_worker_left_goes_and_what_a_live_one_has_stays() {
+    fn only_the_folders_of_dead_workers_are_removed() {
         let root = tempfile::tempdir().unwrap();
         let live = WorkerFolder::open(root.path(), &worker("live")).unwrap();
         std::fs::write(live.path().join("a"), "x").unwrap();
-        // A killed process drops nothing, and the kernel lets go of its lock.
+        // A killed process runs no destructors, but the kernel releases its lock.
         std::fs::write(root.path().join("killed.lock"), "").unwrap();
         std::fs::create_dir_all(root.path().join("killed/task-step-1/inputs")).unwrap();
         std::fs::create_dir_all(root.path().join("not-ours")).unwrap();

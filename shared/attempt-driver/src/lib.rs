@@ -1,9 +1,8 @@
-//! Runs the state machine of an attempt (`standfast-attempt`) on tokio: gives it the time and what
-//! has happened, and passes on what is to be done to those who do it. It sends nothing itself.
+//! Runs the state machine of an attempt (`standfast-attempt`) on Tokio. The driver supplies time
+//! and inputs, and distributes the resulting actions. It sends no requests itself.
 //!
-//! The parts of a worker that serve one attempt share one [`AttemptDriver`]. Each waits with
-//! [`AttemptDriver::next`] for the actions that are its own, and tells what came of them with
-//! [`AttemptDriver::handle`].
+//! The components that serve one attempt share an [`AttemptDriver`]. Each waits for its own actions
+//! with [`AttemptDriver::next`], and reports their results with [`AttemptDriver::handle`].
 
 mod step;
 
@@ -19,24 +18,24 @@ use tokio_util::sync::CancellationToken;
 
 pub use step::AttemptStep;
 
-/// Gives the time of a monotonic clock, from any beginning.
+/// A monotonic clock with an arbitrary origin.
 pub type MonotonicClock = Arc<dyn Fn() -> Duration + Send + Sync>;
 
 /// One attempt while it runs, shared by its handler, its heartbeats and its effects.
 pub struct AttemptDriver {
     clock: MonotonicClock,
-    /// Cancelled when the handler is to end.
+    /// Cancelled when the handler must stop.
     cancellation: CancellationToken,
     state: Mutex<DriverState>,
-    /// Told when there is something to do.
+    /// Notified when actions are queued.
     new_actions: Notify,
-    /// Told when the machine wants to know the time earlier than before.
+    /// Notified when the machine's next wake-up moves earlier.
     earlier_wake: Notify,
 }
 
 struct DriverState {
     machine: AttemptMachine,
-    /// What is to be done and was not taken yet.
+    /// Actions that have not been taken yet.
     actions: Vec<Action>,
 }
 
@@ -49,7 +48,8 @@ impl fmt::Debug for AttemptDriver {
 }
 
 impl AttemptDriver {
-    /// Begins an attempt whose claim has just been answered. The terms count by the given clock.
+    /// Creates the driver for a claim that has just been granted. The times in `terms` refer to
+    /// `clock`.
     pub fn new(terms: &ClaimTerms, settings: AttemptSettings, clock: MonotonicClock) -> Self {
         let machine = AttemptMachine::new(terms, settings, clock());
         Self {
@@ -61,22 +61,22 @@ impl AttemptDriver {
         }
     }
 
-    /// Gives the time that the machine knows.
+    /// Returns the current time of the driver's clock.
     pub fn now(&self) -> Duration {
         (self.clock)()
     }
 
-    /// Gives the token that is cancelled when the handler is to end.
+    /// Returns the token that is cancelled when the handler must stop.
     pub fn cancellation(&self) -> &CancellationToken {
         &self.cancellation
     }
 
-    /// Says whether the claim surely holds now.
+    /// Returns true if the claim is certainly still valid.
     pub fn holds_claim(&self) -> bool {
         self.lock().machine.holds_claim(self.now())
     }
 
-    /// Tells the machine what has happened now.
+    /// Passes an input to the machine at the current time, and queues the resulting actions.
     pub fn handle(&self, input: Input) {
         let mut state = self.lock();
         let before = state.machine.next_wake();
@@ -96,7 +96,7 @@ impl AttemptDriver {
         }
     }
 
-    /// Takes something that is to be done, if there is any of the kind that `pick` knows.
+    /// Takes the first queued action for which `pick` returns `Some`, without waiting.
     pub fn take<T>(&self, pick: impl Fn(&Action) -> Option<T>) -> Option<T> {
         let mut state = self.lock();
         let mut known = state.actions.iter().enumerate();
@@ -105,7 +105,8 @@ impl AttemptDriver {
         Some(taken)
     }
 
-    /// Waits for something to do of the kind that `pick` knows; nothing once the attempt is over.
+    /// Waits for an action for which `pick` returns `Some`. Returns `None` once the attempt has
+    /// ended.
     pub async fn next<T>(&self, pick: impl Fn(&Action) -> Option<T>) -> Option<T> {
         loop {
             let mut changed = pin!(self.new_actions.notified());
@@ -120,13 +121,12 @@ impl AttemptDriver {
         }
     }
 
-    /// Waits until the attempt is over.
+    /// Waits until the attempt has ended.
     pub async fn ended(&self) {
         self.next(|_| None::<Infallible>).await;
     }
 
-    /// Tells the machine the time whenever it wants to know, each cancel notice, and that the
-    /// worker must go.
+    /// Forwards timer ticks, cancel notices and a forced shutdown to the machine. Never returns.
     pub async fn pass_on(
         &self,
         cancel_notice: &Notify,

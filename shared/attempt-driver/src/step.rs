@@ -1,27 +1,27 @@
-//! What is to be done about an attempt as a whole.
+//! The actions that concern the attempt as a whole.
 
 use standfast_attempt::{Action, ReportedFailure};
 
 use crate::AttemptDriver;
 
-/// What the part of a worker does that runs the handler and reports how the attempt ended.
+/// An action for the component that runs the handler and reports the outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AttemptStep {
-    /// Start the handler, and tell when it has ended.
+    /// Start the handler, and notify the driver when it has ended.
     StartHandler,
-    /// Report the outcome: this failure, or what the handler came to.
+    /// Report the outcome: this failure, or else the handler's result.
     Complete(Option<ReportedFailure>),
     /// Hand the attempt back.
     HandBack,
-    /// The attempt is over.
+    /// The attempt has ended.
     End {
-        /// True if the api knows how it ended, so that a delivery may be acknowledged.
+        /// True if the API knows how the attempt ended, so its delivery can be acknowledged.
         acknowledge: bool,
     },
 }
 
 impl AttemptDriver {
-    /// Waits for the next step of the attempt; nothing after its end.
+    /// Waits for the next step of the attempt. Returns `None` once the attempt has ended.
     pub async fn next_step(&self) -> Option<AttemptStep> {
         let step = |action: &Action| match action {
             Action::StartHandler => Some(AttemptStep::StartHandler),
@@ -40,7 +40,7 @@ impl AttemptDriver {
         self.next(step).await
     }
 
-    /// Waits until a running handler is to be dropped; for ever if that does not come.
+    /// Waits until the running handler must be dropped. Never completes if that does not happen.
     pub async fn handler_abandoned(&self) {
         let abandoned = |action: &Action| matches!(action, Action::AbandonHandler).then_some(());
         if self.next(abandoned).await.is_none() {

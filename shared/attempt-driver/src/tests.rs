@@ -1,4 +1,4 @@
-//! An attempt that is driven, on tokio's own clock, which waits for nothing here.
+//! Tests of the driver, with Tokio's clock paused.
 
 use standfast_attempt::{HandlerResult, HeartbeatAnswer, ReportAnswer};
 use tokio::time::Instant;
@@ -19,7 +19,7 @@ fn driver() -> AttemptDriver {
     AttemptDriver::new(&terms, AttemptSettings::default(), Arc::new(move || start.elapsed()))
 }
 
-/// Runs something while the machine is told what happens around it.
+/// Runs a future while the driver forwards timer ticks and cancel notices to the machine.
 async fn within<T>(driver: &AttemptDriver, notice: &Notify, run: impl Future<Output = T>) -> T {
     let force_shutdown = CancellationToken::new();
     tokio::select! {
@@ -33,7 +33,7 @@ fn heartbeat(action: &Action) -> Option<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_machine_hears_the_time_and_of_notices() {
+async fn timers_and_cancel_notices_trigger_heartbeats() {
     let (driver, notice) = (driver(), Notify::new());
     within(&driver, &notice, async {
         driver.next(heartbeat).await.unwrap();
@@ -43,13 +43,13 @@ async fn the_machine_hears_the_time_and_of_notices() {
         });
         notice.notify_one();
         driver.next(heartbeat).await.unwrap();
-        assert_eq!(driver.now().as_secs(), 10, "a notice is looked into at once");
+        assert_eq!(driver.now().as_secs(), 10, "a notice triggers an immediate heartbeat");
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_waits_for_its_own_actions_until_the_end() {
+async fn each_waiter_receives_its_own_actions_until_the_attempt_ends() {
     let (driver, notice) = (driver(), Notify::new());
     let run = async {
         driver.handle(Input::HandlerReady);
@@ -67,7 +67,7 @@ async fn each_waits_for_its_own_actions_until_the_end() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_handler_hears_that_its_worker_must_go() {
+async fn a_forced_shutdown_cancels_and_then_abandons_the_handler() {
     let (driver, force_shutdown) = (driver(), CancellationToken::new());
     driver.handle(Input::HandlerReady);
     force_shutdown.cancel();

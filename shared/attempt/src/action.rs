@@ -1,4 +1,4 @@
-//! What an attempt's worker is to do.
+//! The outputs of the state machine.
 
 use std::time::Duration;
 
@@ -7,102 +7,80 @@ use serde::{Deserialize, Serialize};
 use crate::input::FailureClass;
 use crate::millis;
 
-/// Something to do now. Each is given once; what is to be repeated is given again.
+/// An action for the worker to perform now. Each is emitted once, and a retry is a new action.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Action {
     /// Start the handler.
     StartHandler,
-    /// Tell the handler to end.
-    CancelHandler {
-        /// Why.
-        reason: CancelReason,
-    },
-    /// Drop the handler: it did not end when it was told to.
+    /// Cancel the handler.
+    CancelHandler { reason: CancelReason },
+    /// Drop the handler, which did not stop within its grace period.
     AbandonHandler,
     /// Send a heartbeat.
-    SendHeartbeat {
-        /// What it tells of the handler.
-        progress: ProgressNews,
-    },
+    SendHeartbeat { progress: ProgressNews },
     /// Record the intent of an effect.
-    RecordIntent {
-        /// The effect.
-        effect: String,
-    },
-    /// Find out whether an effect has happened.
-    CheckEffect {
-        /// The effect.
-        effect: String,
-    },
-    /// Send an effect, if that begins before this time; look at the clock right before.
+    RecordIntent { effect: String },
+    /// Check whether an effect has happened.
+    CheckEffect { effect: String },
+    /// Send an effect, if the request can start before `before`. Check the clock immediately before
+    /// sending.
     SendEffect {
-        /// The effect.
         effect: String,
-        /// Until when the claim surely holds and the intent allows it.
+        /// The claim's expiry or the end of the intent's send window, whichever is earlier.
         #[serde(rename = "before_ms", with = "millis")]
         before: Duration,
     },
-    /// Report what became of an effect.
-    ReportEffect {
-        /// The effect.
-        effect: String,
-        /// What is known.
-        fact: EffectFact,
-    },
-    /// Give the effect back to the handler: there is nothing more to do about it.
-    EndEffect {
-        /// The effect.
-        effect: String,
-        /// Why.
-        end: EffectEnd,
-    },
+    /// Report the result of an effect.
+    ReportEffect { effect: String, fact: EffectFact },
+    /// Return control to the handler, because the effect is finished.
+    EndEffect { effect: String, end: EffectEnd },
     /// Report the attempt's outcome.
     Complete {
-        /// What is reported instead of the handler's own result; absent: that result.
+        /// A failure to report instead of the handler's own result.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         failure: Option<ReportedFailure>,
     },
     /// Hand the attempt back: it is not charged, and the step is ready again.
     HandBack,
-    /// The attempt is over: send nothing more.
+    /// The attempt has ended. Send nothing more.
     End {
-        /// True if the api knows how it ended, so that a delivery may be acknowledged.
+        /// True if the API knows how the attempt ended, so its delivery can be acknowledged.
         acknowledge: bool,
     },
 }
 
-/// Why a handler is told to end.
+/// Why a handler is cancelled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CancelReason {
-    /// The attempt's time is over.
+    /// The attempt's deadline has passed.
     Deadline,
-    /// The handler gave no sign of life for too long.
+    /// The handler signalled no progress within the heartbeat timeout.
     Silence,
-    /// The api asked for it: the task is ending.
+    /// The API requested it because the task is ending.
     EndRequested,
-    /// The claim is another's, or nobody's.
+    /// The claim has expired or belongs to another worker.
     ClaimLost,
-    /// The api has ended the attempt at one of its effects.
+    /// The API ended the attempt in response to an intent.
     AttemptEnded,
-    /// The worker must go.
+    /// The worker is shutting down.
     Shutdown,
 }
 
-/// What a heartbeat tells of the handler since the last one that was answered.
+/// The handler's progress since the last successful heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ProgressNews {
-    /// Nothing.
+    /// No progress signal.
     None,
-    /// That it gave a sign of life.
+    /// A progress signal without new details.
     Alive,
-    /// What it last said of its progress.
+    /// New progress details.
     Details,
 }
 
-/// What is known of an effect.
+/// The known result of an effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum EffectFact {
@@ -110,9 +88,9 @@ pub enum EffectFact {
     Confirmed,
     /// It was not sent.
     NotSent,
-    /// The other side refused it.
+    /// The remote service refused it.
     Refused,
-    /// Its check says that it has not happened.
+    /// Its check found that it has not happened.
     NotHappened,
 }
 
@@ -120,42 +98,40 @@ pub enum EffectFact {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum EffectEnd {
-    /// What its request or check brought is reported.
+    /// The result of its request or check was reported.
     Reported,
-    /// What its request or check brought is not taken by the api.
+    /// The API rejected the report of its request or check.
     ReportRefused,
-    /// It had happened before: the intent's answer has the receipt.
+    /// It had already happened, and the response to the intent contains the receipt.
     AlreadyConfirmed,
-    /// Nobody knows whether it has happened: its request or check failed.
+    /// Its request or check failed, so it may or may not have happened.
     Unknown,
-    /// It was not sent, since the attempt is to end.
+    /// It was not sent, because the attempt is ending.
     Cancelled,
-    /// It was not sent, since the api will never take its intent.
+    /// It was not sent, because the API rejected its intent permanently.
     IntentRefused,
-    /// It was not sent, since answers came too late again and again.
+    /// It was not sent, because responses repeatedly arrived after the send window.
     TooLate,
 }
 
-/// Why something else than the handler's own result is reported.
+/// Why a failure is reported instead of the handler's own result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FailureCause {
-    /// The attempt's time was over.
+    /// The attempt's deadline passed.
     Deadline,
-    /// The handler gave no sign of life for too long.
+    /// The handler signalled no progress within the heartbeat timeout.
     Silence,
-    /// It was told to end.
+    /// The attempt was cancelled.
     Cancelled,
-    /// The api refused the outcome for what it holds.
+    /// The API rejected the content of the outcome.
     OutcomeRefused,
 }
 
 /// A failure that the machine reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReportedFailure {
-    /// Whether to try again.
     pub class: FailureClass,
-    /// Why.
     pub cause: FailureCause,
 }
 

@@ -1,32 +1,32 @@
-//! Until when the claim surely holds, and when it is renewed.
+//! Tracks the claim's expiry and schedules heartbeats.
 
 use std::time::Duration;
 
 use crate::action::ProgressNews;
 use crate::settings::{AttemptSettings, ClaimTerms, RetryPause};
 
-/// The shortest interval between heartbeats that is taken from a claim: a wrong one must not
-/// become a flood.
+/// The minimum heartbeat interval, so that invalid claim terms cannot cause a flood of requests.
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
 
-/// A claim as its holder knows it, by its own monotonic clock.
+/// The worker's view of a claim, timed by its own monotonic clock.
 #[derive(Clone, Debug)]
 pub(crate) struct HeldClaim {
     interval: Duration,
-    /// Nobody takes the attempt over before this, whatever the api's clock does.
+    /// No other worker can take over the attempt before this time, regardless of the API's clock.
     expires_at: Duration,
-    /// When the heartbeat was sent whose answer is still to come.
+    /// When the heartbeat in flight was sent.
     sent_at: Option<Duration>,
     /// When the last heartbeat that renewed the claim was sent.
     renewed_at: Option<Duration>,
     due_at: Duration,
     retry: RetryPause,
-    /// No heartbeat before this, however much is waiting for one.
+    /// The end of the retry backoff. Heartbeats requested ahead of schedule wait until then.
     retry_at: Duration,
-    /// A cancel notice that no heartbeat has looked into, and one that the present one does.
+    /// Whether a cancel notice awaits a heartbeat. `notice_sent` is the same for the heartbeat in
+    /// flight.
     notice: bool,
     notice_sent: bool,
-    /// What the handler said that was not told, and what the present heartbeat tells.
+    /// The progress not yet sent. `progress_sent` is the progress in the heartbeat in flight.
     progress: ProgressNews,
     progress_sent: ProgressNews,
     is_lost: bool,
@@ -63,13 +63,14 @@ impl HeldClaim {
         self.expires_at
     }
 
-    /// True if nobody else can hold the attempt yet.
+    /// Returns true if no other worker can hold the attempt yet.
     pub(crate) fn surely_holds(&self, now: Duration) -> bool {
         !self.is_lost && now < self.expires_at
     }
 
-    /// True if it surely holds long enough to begin something under it: for an interval, or as
-    /// long as a renewal since then has made it, which the end of the attempt's time may cut.
+    /// Returns true if the claim is valid for long enough to start an effect: for another heartbeat
+    /// interval, or it was renewed at or after `since`. The latter is enough because the attempt's
+    /// deadline may cap a renewal.
     pub(crate) fn holds_for_effect(&self, now: Duration, since: Duration) -> bool {
         let is_renewed = self.renewed_at.is_some_and(|renewed| renewed >= since);
         self.surely_holds(now) && (is_renewed || now + self.interval < self.expires_at)
@@ -84,13 +85,13 @@ impl HeldClaim {
         self.progress = self.progress.max(news);
     }
 
-    /// True if the handler has said something that the next attempt may go on from, and no
-    /// heartbeat has told it.
+    /// Returns true if there are undelivered progress details that the next attempt could resume
+    /// from.
     pub(crate) fn has_details(&self) -> bool {
         self.progress.max(self.progress_sent) == ProgressNews::Details
     }
 
-    /// Gives when the next heartbeat is to be sent; `wanted` if something waits for it.
+    /// Returns when the next heartbeat is due. `wanted` requests one ahead of schedule.
     pub(crate) fn next_heartbeat(&self, wanted: bool) -> Option<Duration> {
         if self.is_lost || self.sent_at.is_some() {
             return None;
@@ -99,7 +100,7 @@ impl HeldClaim {
         Some(if wanted { self.retry_at.min(self.due_at) } else { self.due_at })
     }
 
-    /// Notes that a heartbeat is sent, and gives what it tells.
+    /// Records that a heartbeat is being sent, and returns the progress that it carries.
     pub(crate) fn send(&mut self, now: Duration) -> ProgressNews {
         self.sent_at = Some(now);
         self.due_at = now + self.interval;
@@ -108,7 +109,7 @@ impl HeldClaim {
         self.progress_sent
     }
 
-    /// Takes a renewal; says whether a heartbeat was waiting for it.
+    /// Applies a renewal. Returns false, and ignores it, if no heartbeat was in flight.
     pub(crate) fn renewed(
         &mut self,
         now: Duration,
@@ -124,12 +125,12 @@ impl HeldClaim {
             self.retry = RetryPause::default();
             self.retry_at = Duration::ZERO;
         } else {
-            self.retry_at = self.retry.next(now, settings); // it came too late to be of use
+            self.retry_at = self.retry.next(now, settings); // the renewal has already expired
         }
         true
     }
 
-    /// Notes that a heartbeat was not answered: what it would have told is still to be told.
+    /// Records a failed heartbeat. Its progress and cancel notice carry over to the next one.
     pub(crate) fn not_answered(&mut self, now: Duration, settings: &AttemptSettings) {
         if self.sent_at.take().is_none() {
             return;

@@ -1,7 +1,7 @@
-//! Changes outside, each from the wish to make it to the report of what became of it.
+//! The lifecycle of side effects, from the handler's request to the report of the result.
 //!
 //! ```text
-//!           claim surely holds        in time
+//!           claim is valid            in time
 //! requested ─────────▶ intended ──────────────▶ sent ─────▶ reported ─▶ ended
 //!     ▲                   │ ├─▶ checked ──▶ it has happened ──▲         ▲
 //!     │                   │ └─▶ it had happened before ───────────────────┘
@@ -16,46 +16,46 @@ use crate::claim::HeldClaim;
 use crate::input::{CheckResult, IntentAnswer, ReportAnswer, SendResult};
 use crate::settings::{AttemptSettings, RetryPause};
 
-/// Intents of one effect that one attempt asks for: one is usual, a check takes a second, and an
-/// api whose answers come too late again and again is in trouble that the next attempt may miss.
+/// The maximum number of intents per effect and attempt. One is normal, and a check needs a second.
+/// Repeatedly late responses indicate an API problem, which may be gone by the next attempt.
 const INTENTS_MAX: u8 = 4;
 
-/// How an effect is to be made.
+/// The parameters of a requested effect.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct EffectTerms {
-    /// False if the claim is its intent.
+    /// False if the claim itself serves as the intent.
     pub(crate) intent: bool,
     pub(crate) window: Duration,
     pub(crate) request_timeout: Duration,
 }
 
-/// What effects depend on.
+/// The attempt state that effects depend on.
 #[derive(Clone, Copy)]
 pub(crate) struct EffectContext<'a> {
     pub(crate) now: Duration,
     pub(crate) claim: &'a HeldClaim,
-    /// False once the attempt is to end.
+    /// False once the handler is cancelled or has ended.
     pub(crate) may_send: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum EffectState {
-    /// Waits for the claim, and after an intent that was not answered for this time.
+    /// Waits for a valid claim, and until `not_before` if the intent is being retried.
     Requested {
         not_before: Duration,
     },
-    /// The answer to its intent is still to come.
+    /// The request to record the intent is in flight.
     Intending,
     /// Its intent is recorded.
     Intended,
     /// An earlier attempt may have sent it.
     Uncertain,
     Checking,
-    /// Its request is under way, at the longest until this time.
+    /// The effect's request is in flight, and times out at `until`.
     Sending {
         until: Duration,
     },
-    /// What is known is to be reported at this time; none while the answer is still to come.
+    /// `fact` is due to be reported at `send_at`, which is `None` while the report is in flight.
     Reporting {
         fact: EffectFact,
         send_at: Option<Duration>,
@@ -64,7 +64,7 @@ enum EffectState {
     Ended(EffectEnd),
 }
 
-/// What follows a report.
+/// The step after a report is accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum NextStep {
     End(EffectEnd),
@@ -76,10 +76,10 @@ struct Effect {
     terms: EffectTerms,
     state: EffectState,
     requested_at: Duration,
-    /// When its intent was first asked for. The window counts from then, since one whose answer
-    /// was lost may be as old as that.
+    /// When the intent was first requested. The send window starts then, because an intent whose
+    /// response was lost may be that old.
     asked_at: Option<Duration>,
-    /// True if its intent may be recorded, so that the api must hear that nothing was sent.
+    /// True if the intent may have been recorded, so the API must be notified if nothing is sent.
     may_be_recorded: bool,
     intents: u8,
     retry: RetryPause,
@@ -103,7 +103,7 @@ impl Effects {
         self.0.insert(name, effect);
     }
 
-    /// Does what is due for each effect.
+    /// Appends the actions that are due, and removes the effects that have ended.
     pub(crate) fn advance(&mut self, context: EffectContext<'_>, actions: &mut Vec<Action>) {
         self.0.retain(|name, effect| {
             while let Some(action) = effect.next_action(name, context) {
@@ -117,7 +117,7 @@ impl Effects {
         });
     }
 
-    /// True if one waits for a claim that surely holds.
+    /// Returns true if an effect is waiting for the claim to be renewed.
     pub(crate) fn want_renewal(&self, now: Duration, claim: &HeldClaim) -> bool {
         self.0.values().any(|effect| {
             matches!(effect.state, EffectState::Requested { not_before } if not_before <= now)
@@ -125,7 +125,7 @@ impl Effects {
         })
     }
 
-    /// Gives until when something is under way that is worth waiting for.
+    /// Returns until when to wait for requests in flight. Pending reports have no time limit.
     pub(crate) fn busy_until(&self) -> Option<Duration> {
         let until = self.0.values().filter_map(|effect| match effect.state {
             EffectState::Sending { until } => Some(until),
@@ -140,12 +140,12 @@ impl Effects {
         until.max()
     }
 
-    /// True if there is nothing that the api has to hear of.
+    /// Returns true if no effect is pending.
     pub(crate) fn are_settled(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Gives when the next intent or report is repeated.
+    /// Returns the time of the next retry of an intent or report.
     pub(crate) fn next_retry(&self, now: Duration) -> Option<Duration> {
         let retries = self.0.values().filter_map(|effect| match effect.state {
             EffectState::Requested { not_before } => Some(not_before),
@@ -160,8 +160,8 @@ impl Effects {
         retries.filter(|at| *at > now).min()
     }
 
-    /// Ends what the handler has taken along. An intent that may be recorded is taken back, and
-    /// what became of an effect is reported all the same.
+    /// Abandons the checks and requests that ended with the handler. Intents that may have been
+    /// recorded are still retracted, and known results are still reported.
     pub(crate) fn handler_ended(&mut self) {
         self.0.retain(|_, effect| {
             if effect.state == EffectState::Checking {
@@ -259,7 +259,7 @@ impl Effects {
 }
 
 impl Effect {
-    /// Gives what is due now, and takes it as done.
+    /// Returns the action that is due, and advances the state as if it had been started.
     fn next_action(&mut self, name: &str, context: EffectContext<'_>) -> Option<Action> {
         let EffectContext { now, claim, may_send } = context;
         let effect = name.to_owned();
@@ -319,7 +319,7 @@ impl Effect {
         Action::SendEffect { effect, before }
     }
 
-    /// Ends what was not sent. The api must hear that, if its intent may be recorded.
+    /// Ends an unsent effect, after reporting it as not sent if its intent may have been recorded.
     fn not_sent(&self, end: EffectEnd) -> EffectState {
         match self.may_be_recorded {
             true => reporting(EffectFact::NotSent, NextStep::End(end)),
@@ -327,7 +327,7 @@ impl Effect {
         }
     }
 
-    /// Begins anew with what was not sent in time.
+    /// Restarts an effect that missed its send window.
     fn ask_again(&self) -> EffectState {
         match self.terms.intent {
             true => reporting(EffectFact::NotSent, NextStep::AskAgain),

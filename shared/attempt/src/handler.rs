@@ -1,4 +1,4 @@
-//! Whether the handler runs, is to end, or has ended, and what its end is taken for.
+//! Tracks the handler's lifecycle and timeouts, and maps its result to a report.
 
 use std::time::Duration;
 
@@ -7,15 +7,14 @@ use crate::input::{FailureClass, HandlerResult};
 use crate::report::Report;
 use crate::settings::{AttemptSettings, ClaimTerms};
 
-/// Where the handler is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HandlerState {
-    /// What it needs is being prepared.
+    /// Its resources are being prepared.
     Preparing,
-    /// It starts as soon as the claim surely holds.
+    /// It starts as soon as the claim is certainly valid.
     Ready,
     Running,
-    /// It was told to end, and is dropped after this time.
+    /// It was cancelled, and is dropped at `give_up_at`.
     Cancelled {
         reason: CancelReason,
         give_up_at: Duration,
@@ -46,7 +45,7 @@ impl HandlerWatch {
         self.state == HandlerState::Ended
     }
 
-    /// True while the handler may begin to change something outside.
+    /// Returns true while the handler may start side effects.
     pub(crate) fn may_go_on(&self) -> bool {
         self.state == HandlerState::Running
     }
@@ -57,7 +56,7 @@ impl HandlerWatch {
         }
     }
 
-    /// The start is a sign of life.
+    /// Starts the handler, which counts as a progress signal.
     pub(crate) fn start(&mut self, now: Duration) -> Action {
         self.state = HandlerState::Running;
         self.last_signal_at = now;
@@ -68,7 +67,8 @@ impl HandlerWatch {
         self.last_signal_at = now;
     }
 
-    /// Gives when its time or its silence is over, while it runs, and which of them that is.
+    /// Returns the next timeout and its reason: the attempt's deadline or, while the handler runs,
+    /// the heartbeat timeout.
     pub(crate) fn time_over(&self) -> Option<(Duration, CancelReason)> {
         let deadline = self.deadline_at.map(|at| (at, CancelReason::Deadline));
         let silence = self.silence_max.map(|most| self.last_signal_at + most);
@@ -80,8 +80,8 @@ impl HandlerWatch {
         }
     }
 
-    /// Tells a running handler to end. The first reason stays; a later one may only shorten its
-    /// grace.
+    /// Cancels a running handler. The first reason is kept, and a later one can only shorten the
+    /// grace period.
     pub(crate) fn cancel(
         &mut self,
         now: Duration,
@@ -109,15 +109,15 @@ impl HandlerWatch {
         }
     }
 
-    /// Lets a handler that was told to end take what an effect has brought to its end.
+    /// Extends a cancelled handler's grace period, so that it can process an effect's result.
     pub(crate) fn grant(&mut self, now: Duration, settings: &AttemptSettings) {
         if let HandlerState::Cancelled { give_up_at, .. } = &mut self.state {
             *give_up_at = (*give_up_at).max(now + settings.forced_grace);
         }
     }
 
-    /// Ends the handler and gives what is to be reported. What fails after it was told to end
-    /// fails because of that, unless its class says something else.
+    /// Marks the handler as ended and returns the report. A retryable or cancelled failure after a
+    /// cancellation is attributed to the cancellation's reason.
     pub(crate) fn end(&mut self, result: HandlerResult) -> Report {
         let reason = match std::mem::replace(&mut self.state, HandlerState::Ended) {
             HandlerState::Cancelled { reason, .. } => Some(reason),
@@ -135,14 +135,14 @@ impl HandlerWatch {
         }
     }
 
-    /// Ends a handler that was never started, or that did not end by itself.
+    /// Ends a handler that never started or was abandoned.
     pub(crate) fn end_for(&mut self, reason: CancelReason) -> Report {
         self.state = HandlerState::Ended;
         cancelled(reason)
     }
 }
 
-/// Gives what is reported of an attempt that has ended for a reason.
+/// Returns the report of an attempt that was cancelled for this reason.
 fn cancelled(reason: CancelReason) -> Report {
     Report::Failure(match reason {
         CancelReason::Deadline => FailureCause::Deadline,

@@ -1,4 +1,4 @@
-//! What happens to an attempt.
+//! The inputs of the state machine.
 
 use std::time::Duration;
 
@@ -6,194 +6,165 @@ use serde::{Deserialize, Serialize};
 
 use crate::millis;
 
-/// Something that has happened, and that the machine is told.
+/// An event that the worker passes to the state machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Input {
-    /// Nothing but that time has passed.
+    /// A timer tick, with no other event.
     TimePassed,
-    /// All that the handler needs is there: it may start.
+    /// The handler's resources are prepared, so it can start.
     HandlerReady,
-    /// The handler gave a sign of life.
+    /// The handler signalled progress.
     Progress {
-        /// True if it said something new that the next attempt may go on from.
+        /// True if it reported new details that the next attempt can resume from.
         details: bool,
     },
     /// The handler has ended, or could not start.
-    HandlerEnded {
-        /// How.
-        result: HandlerResult,
-    },
-    /// A heartbeat was answered, or was not.
-    HeartbeatAnswered {
-        /// How.
-        answer: HeartbeatAnswer,
-    },
-    /// A message says that the attempt may have to end. It is never believed, only looked into.
+    HandlerEnded { result: HandlerResult },
+    /// A heartbeat request completed or failed.
+    HeartbeatAnswered { answer: HeartbeatAnswer },
+    /// A hint that the attempt may be cancelled. It only triggers a heartbeat, whose response
+    /// decides.
     CancelNotice,
-    /// The handler wants to change something outside.
+    /// The handler wants to perform a side effect.
     EffectRequested {
         /// The effect's name within its step.
         effect: String,
         /// True if an intent is recorded before it is sent; false if the claim is the intent.
         intent: bool,
-        /// How long after its intent was first asked for it may be sent.
+        /// The send window, measured from the first request to record the intent.
         #[serde(rename = "window_ms", with = "millis")]
         window: Duration,
         /// How long its request may take.
         #[serde(rename = "request_timeout_ms", with = "millis")]
         request_timeout: Duration,
     },
-    /// The recording of an effect's intent was answered, or was not.
-    IntentAnswered {
-        /// The effect.
-        effect: String,
-        /// How.
-        answer: IntentAnswer,
-    },
+    /// The request to record an effect's intent completed or failed.
+    IntentAnswered { effect: String, answer: IntentAnswer },
     /// The check of an effect has ended.
-    EffectChecked {
-        /// The effect.
-        effect: String,
-        /// What it found.
-        result: CheckResult,
-    },
+    EffectChecked { effect: String, result: CheckResult },
     /// The request of an effect has ended.
-    EffectSent {
-        /// The effect.
-        effect: String,
-        /// What came of it.
-        result: SendResult,
-    },
-    /// What became of an effect was reported, and answered or not.
-    EffectReported {
-        /// The effect.
-        effect: String,
-        /// How.
-        answer: ReportAnswer,
-    },
-    /// The worker takes nothing new: an attempt whose handler has not started is handed back.
+    EffectSent { effect: String, result: SendResult },
+    /// The request to report an effect's result completed or failed.
+    EffectReported { effect: String, answer: ReportAnswer },
+    /// Graceful shutdown: an attempt whose handler has not started is handed back.
     Shutdown,
-    /// The worker must go: running attempts are handed back.
+    /// Forced shutdown: running attempts are handed back too.
     ForceShutdown,
-    /// The completion or hand-back was answered, or was not.
-    ReportAnswered {
-        /// How.
-        answer: ReportAnswer,
-    },
+    /// The completion or hand-back request completed or failed.
+    ReportAnswered { answer: ReportAnswer },
 }
 
 /// How a handler ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "status", rename_all = "snake_case", deny_unknown_fields)]
 pub enum HandlerResult {
-    /// It did what it should.
     Succeeded,
-    /// It did not.
     Failed {
-        /// Whether to try again, as it sees it.
+        /// The handler's own classification of the failure.
         class: FailureClass,
     },
 }
 
-/// Whether a failed attempt is tried again.
+/// The kind of a failure, which determines whether it is retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FailureClass {
-    /// It may go better next time.
+    /// A retry may succeed.
     Retryable,
-    /// It will not.
+    /// A retry cannot succeed.
     Permanent,
-    /// Somebody asked for fewer requests.
+    /// A remote service asked for fewer requests.
     RateLimited,
-    /// It took too long.
+    /// The attempt timed out.
     Timeout,
-    /// It ended because it was told to.
+    /// The handler stopped because it was cancelled.
     Cancelled,
 }
 
-/// What the api said to a heartbeat.
+/// The API's response to a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "status", rename_all = "snake_case", deny_unknown_fields)]
 pub enum HeartbeatAnswer {
     /// The claim is renewed.
     Renewed {
-        /// How long it holds, counted from when the heartbeat was sent.
+        /// How long the claim is valid, measured from when the heartbeat was sent.
         #[serde(rename = "expires_ms", with = "millis")]
         expires: Duration,
     },
-    /// The claim is renewed, and the attempt is to end.
+    /// The claim is renewed, but the attempt must stop.
     EndRequested {
-        /// How long it holds, counted from when the heartbeat was sent.
+        /// How long the claim is valid, measured from when the heartbeat was sent.
         #[serde(rename = "expires_ms", with = "millis")]
         expires: Duration,
     },
     /// The claim is no longer held: 409 `fenced`, or 404.
     Refused,
-    /// No answer, or one that says nothing of the claim.
+    /// No response, or one that does not reveal the state of the claim.
     Unreachable,
 }
 
-/// What the api said to an intent.
+/// The API's response to an intent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum IntentAnswer {
-    /// `send`: it is recorded.
+    /// `send`: the intent is recorded.
     Send,
-    /// `kept`: it has happened, and this is its receipt.
+    /// `kept`: the effect has already happened, and the response contains its receipt.
     AlreadyConfirmed,
     /// `check`: an earlier attempt may have sent it.
     Check,
-    /// `ended`: the api has ended the attempt.
+    /// `ended`: the API has ended the attempt.
     Ended,
     /// The claim is no longer held: 409 `fenced`, or 404.
     Fenced,
-    /// The api will never take it.
+    /// The API rejected the intent permanently.
     Refused,
-    /// No answer, or one that says "not now": it may have been recorded.
+    /// No response, or a transient error. The intent may have been recorded.
     Unreachable,
 }
 
-/// What a check found out.
+/// The result of checking whether an effect has happened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CheckResult {
-    /// It has happened.
+    /// The effect has happened.
     Happened,
-    /// It has not happened.
+    /// The effect has not happened.
     NotHappened,
     /// The check failed.
     Unknown,
 }
 
-/// What came of an effect's request.
+/// The result of an effect's request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SendResult {
-    /// It has happened.
+    /// The effect has happened.
     Confirmed,
-    /// The other side refused it, and changed nothing.
+    /// The remote service refused the request and changed nothing.
     Refused,
-    /// It was not sent.
+    /// The request was not sent.
     NotSent,
-    /// It was not sent, because the time until which that was allowed was over.
+    /// The request was not sent, because the send window had expired.
     TooLate,
-    /// Nobody knows: no answer, or one that says that the first request under this key still runs.
+    /// There was no response, or it said that the first request with this key is still running.
     Unknown,
 }
 
-/// What the api said to a report.
+/// The API's response to a report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ReportAnswer {
-    /// It is stored.
+    /// The report is stored.
     Accepted,
-    /// The claim was no longer held: 409 `fenced`, or 404. The api has recorded that it came.
+    /// The claim was no longer held: 409 `fenced`, or 404. The API has recorded the late report.
     Fenced,
-    /// It will never be taken as it is: 400, 413, 422, or 409 with a problem of the api's own.
+    /// The report was rejected permanently: 400, 413, 422, or 409 with one of the API's own problem
+    /// types.
     Refused,
-    /// The caller may not report at all: 401 or 403.
+    /// The caller is not authorized to report: 401 or 403.
     Denied,
-    /// No answer, or one that says "not now": 429, 5xx, or 409 while an earlier try still runs.
+    /// No response, or a transient error: 429, 5xx, or 409 while an earlier try is still running.
     Unreachable,
 }

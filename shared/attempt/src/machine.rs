@@ -1,4 +1,4 @@
-//! The machine itself: takes what has happened, and says what is to be done.
+//! The state machine, which turns inputs into actions.
 
 use std::time::Duration;
 
@@ -12,21 +12,22 @@ use crate::settings::{AttemptSettings, ClaimTerms};
 
 /// One attempt, from its claim to its end. See the crate's documentation.
 ///
-/// All times are of one monotonic clock, from any beginning. Every input is accepted in every
-/// state: an answer that nothing waits for changes nothing.
+/// All times come from one monotonic clock with an arbitrary origin. Every input is accepted in
+/// every state, and an unexpected response is ignored.
 #[derive(Clone, Debug)]
 pub struct AttemptMachine {
     settings: AttemptSettings,
     claim: HeldClaim,
     handler: HandlerWatch,
     effects: Effects,
-    /// What is reported, once the handler has ended.
+    /// The final report, once the handler has ended.
     report: Option<ReportState>,
-    /// True while the report waits for a heartbeat that tells what the handler last said.
+    /// True while the report waits for a heartbeat to deliver the handler's latest progress
+    /// details.
     awaits_details: bool,
-    /// True once the api has ended the attempt itself.
+    /// True once the API has ended the attempt itself.
     is_ended_by_api: bool,
-    /// Until when the worker waits for answers, once it must go.
+    /// The deadline for responses after a forced shutdown.
     forced_until: Option<Duration>,
     is_over: bool,
     /// The time of the last input.
@@ -34,7 +35,7 @@ pub struct AttemptMachine {
 }
 
 impl AttemptMachine {
-    /// Begins an attempt whose claim has just been answered.
+    /// Creates the machine for a claim that has just been granted.
     pub fn new(terms: &ClaimTerms, settings: AttemptSettings, now: Duration) -> Self {
         Self {
             settings,
@@ -50,7 +51,7 @@ impl AttemptMachine {
         }
     }
 
-    /// Takes what has happened at a time, and gives what is to be done now, in this order.
+    /// Handles an input that occurred at `now`, and returns the actions to perform, in order.
     pub fn handle(&mut self, now: Duration, input: Input) -> Vec<Action> {
         let mut actions = Vec::new();
         if self.is_over {
@@ -70,7 +71,7 @@ impl AttemptMachine {
         actions
     }
 
-    /// Gives when to come back with [`Input::TimePassed`] if nothing else happens before.
+    /// Returns when to send [`Input::TimePassed`] if no other input arrives first.
     pub fn next_wake(&self) -> Option<Duration> {
         if self.is_over {
             return None;
@@ -88,12 +89,13 @@ impl AttemptMachine {
         times.into_iter().flatten().min().filter(|at| *at < Duration::MAX)
     }
 
-    /// Says whether the claim surely holds, so that nobody else can run the step.
+    /// Returns true if the claim is certainly still valid, so that no other worker can run the
+    /// step.
     pub fn holds_claim(&self, now: Duration) -> bool {
         !self.is_over && self.claim.surely_holds(now)
     }
 
-    /// Says whether the attempt is over: nothing that it is told leads to anything any more.
+    /// Returns true if the attempt has ended. All further inputs are ignored.
     pub fn is_over(&self) -> bool {
         self.is_over
     }
@@ -171,13 +173,13 @@ impl AttemptMachine {
             HeartbeatAnswer::Refused => self.lose_claim(actions),
             HeartbeatAnswer::Unreachable => {
                 self.claim.not_answered(self.now, &self.settings);
-                self.awaits_details = false; // what cannot be told costs no result
+                self.awaits_details = false; // undeliverable details must not block the result
             }
         }
     }
 
-    /// Ends what runs under a claim that is another's by now. Its result is reported once all the
-    /// same: it is not used, but what it cost counts.
+    /// Cancels the handler after the claim is lost. Its result is still reported once: it is
+    /// discarded, but its cost is recorded.
     fn lose_claim(&mut self, actions: &mut Vec<Action>) {
         self.claim.lose();
         self.awaits_details = false;
@@ -201,7 +203,8 @@ impl AttemptMachine {
         self.report_of(report);
     }
 
-    /// True if the next attempt may go on from what the handler said, and was not told it.
+    /// Returns true if there are undelivered progress details that the next attempt could resume
+    /// from.
     fn has_details(&self) -> bool {
         !self.claim.is_lost() && self.claim.has_details()
     }
@@ -230,7 +233,7 @@ impl AttemptMachine {
         actions.extend(self.handler.cancel(self.now, reason, &self.settings));
     }
 
-    /// Ends a handler whose time or silence is over.
+    /// Cancels the handler if its deadline or heartbeat timeout has expired.
     fn end_in_time(&mut self, actions: &mut Vec<Action>) {
         if let Some((at, reason)) = self.handler.time_over()
             && at <= self.now
@@ -240,7 +243,7 @@ impl AttemptMachine {
         }
     }
 
-    /// Nothing starts under a claim that may be another's.
+    /// Starts a ready handler, but only while the claim is certainly valid.
     fn start(&mut self, actions: &mut Vec<Action>) {
         if self.handler.state == HandlerState::Ready && self.claim.surely_holds(self.now) {
             actions.push(self.handler.start(self.now));
@@ -253,8 +256,8 @@ impl AttemptMachine {
         self.effects.advance(context, actions);
     }
 
-    /// Gives when a handler that was told to end is dropped. What it has sent is not cut off: its
-    /// receipt would be lost.
+    /// Returns when to drop a cancelled handler. An effect in flight extends the grace period,
+    /// because its receipt would otherwise be lost.
     fn abandon_at(&self) -> Option<Duration> {
         let HandlerState::Cancelled { give_up_at, .. } = self.handler.state else { return None };
         let at = self.effects.busy_until().map_or(give_up_at, |busy| busy.max(give_up_at));
@@ -273,8 +276,8 @@ impl AttemptMachine {
         }
     }
 
-    /// True while something else has to be heard first: what became of effects, and what a
-    /// handler that did not succeed last said of its progress.
+    /// Returns true while the final report must wait for effects to be reported, or for the last
+    /// progress details of an unsuccessful handler to be delivered.
     fn is_report_held(&self) -> bool {
         let must_go = self.forced_until.is_some_and(|until| until <= self.now);
         !must_go && (self.awaits_details || !self.effects.are_settled())
@@ -308,7 +311,7 @@ impl AttemptMachine {
         }
     }
 
-    /// True if something waits for the answer to a heartbeat.
+    /// Returns true if the handler, the report or an effect is waiting for a heartbeat response.
     fn wants_heartbeat(&self) -> bool {
         let is_ready = self.handler.state == HandlerState::Ready;
         is_ready || self.awaits_details || self.effects.want_renewal(self.now, &self.claim)

@@ -1,4 +1,4 @@
-//! Spans of time as whole milliseconds in JSON.
+//! Serializes durations as whole milliseconds.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ fn whole(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The same for a span that may be absent.
+/// The same for an optional duration.
 pub(crate) mod optional {
     use super::{Deserialize, Deserializer, Duration, Serialize, Serializer, whole};
 

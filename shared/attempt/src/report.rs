@@ -1,4 +1,4 @@
-//! What is reported of the attempt, how often, and when it is over.
+//! The final report of an attempt, and its retries.
 
 use std::time::Duration;
 
@@ -6,18 +6,18 @@ use crate::action::{Action, FailureCause};
 use crate::input::ReportAnswer;
 use crate::settings::{AttemptSettings, RetryPause};
 
-/// The least time that the first try of a report gets, however soon the worker must go.
+/// The minimum time allowed for the first try of a report, even during a forced shutdown.
 const FIRST_TRY_MIN: Duration = Duration::from_secs(1);
 
-/// What the api is to hear.
+/// The content of the final report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Report {
     /// The handler's own result.
     HandlerResult,
-    /// A failure instead of it.
+    /// A failure that replaces the handler's result.
     Failure(FailureCause),
     HandBack,
-    /// Nothing: the api has ended the attempt itself, or nothing ran.
+    /// No report is needed: the API has ended the attempt itself, or nothing ran.
     Nothing,
 }
 
@@ -26,7 +26,7 @@ pub(crate) enum Report {
 pub(crate) struct ReportState {
     report: Report,
     retry: RetryPause,
-    /// When it is sent next; none while its answer is still to come.
+    /// When to send the report next. `None` while a request is in flight.
     send_at: Option<Duration>,
     /// When it was first sent.
     first_at: Option<Duration>,
@@ -38,26 +38,26 @@ impl ReportState {
         Self { report, retry, send_at, first_at: None }
     }
 
-    /// A claim that is lost cannot be handed back; that its attempt has ended, and at what cost,
-    /// is recorded.
+    /// Replaces an unsent hand-back with a failure. A lost claim cannot be handed back, but the end
+    /// of its attempt and its cost are still recorded.
     pub(crate) fn lost_claim(&mut self) {
         if self.report == Report::HandBack && self.first_at.is_none() {
             self.report = Report::Failure(FailureCause::Cancelled);
         }
     }
 
-    /// Gives when the next report is due, while none is under way.
+    /// Returns when the report is due, unless a request is in flight.
     pub(crate) fn send_at(&self) -> Option<Duration> {
         self.send_at
     }
 
-    /// Gives when no answer is waited for any more, once the worker must go.
+    /// Returns when to stop waiting for a response during a forced shutdown.
     pub(crate) fn gives_up_at(&self, forced_until: Option<Duration>) -> Option<Duration> {
         let first = self.first_at? + FIRST_TRY_MIN;
         forced_until.map(|until| until.max(first))
     }
 
-    /// Sends it, if there is anything to say.
+    /// Marks the report as sent and returns its action, if there is anything to report.
     pub(crate) fn send(&mut self, now: Duration) -> Option<Action> {
         self.first_at.get_or_insert(now);
         self.send_at = None;
@@ -69,7 +69,8 @@ impl ReportState {
         }
     }
 
-    /// Takes an answer; gives whether the api knows how the attempt ended, if it is over.
+    /// Handles a response. Returns `Some` once reporting is finished, with true if the API knows
+    /// how the attempt ended.
     pub(crate) fn answered(
         &mut self,
         now: Duration,
@@ -77,13 +78,13 @@ impl ReportState {
         settings: &AttemptSettings,
     ) -> Option<bool> {
         if self.send_at.is_some() {
-            return None; // nothing was asked
+            return None; // no request is in flight
         }
         match answer {
             ReportAnswer::Accepted | ReportAnswer::Fenced => return Some(true),
             ReportAnswer::Denied => return Some(false),
             ReportAnswer::Refused if self.report == Report::HandlerResult => {
-                // What the outcome holds is refused; that the attempt has ended is not.
+                // The API refused the outcome's content, so report a failure to end the attempt.
                 self.report = Report::Failure(FailureCause::OutcomeRefused);
                 self.send_at = Some(now);
             }

@@ -1,4 +1,4 @@
-//! What a machine is made from: the terms of the claim, and what its worker has chosen.
+//! The configuration of an attempt: the terms of its claim and the worker's settings.
 
 use std::time::Duration;
 
@@ -6,11 +6,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::millis;
 
-/// The times that came with a claim, named as in the api's answer.
+/// The timing of a claim. Field names follow the API's response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClaimTerms {
-    /// When the claim was asked for. It counts from then, since nobody knows how old an answer is.
+    /// When the claim was requested. Expiry counts from then, because the age of the response is
+    /// unknown.
     #[serde(rename = "requested_at_ms", with = "millis")]
     pub requested_at: Duration,
     /// How long the claim holds without a heartbeat.
@@ -19,7 +20,7 @@ pub struct ClaimTerms {
     /// How often to send a heartbeat.
     #[serde(rename = "heartbeat_ms", with = "millis")]
     pub heartbeat: Duration,
-    /// How long the attempt may take from now; absent without such a limit.
+    /// The time remaining for the attempt, if it is limited.
     #[serde(
         rename = "attempt_deadline_ms",
         with = "millis::optional",
@@ -27,7 +28,7 @@ pub struct ClaimTerms {
         skip_serializing_if = "Option::is_none"
     )]
     pub attempt_deadline: Option<Duration>,
-    /// How long the handler may give no sign of life; absent without such a limit.
+    /// The maximum time between two progress signals of the handler, if it is limited.
     #[serde(
         rename = "heartbeat_timeout_ms",
         with = "millis::optional",
@@ -37,28 +38,28 @@ pub struct ClaimTerms {
     pub heartbeat_timeout: Option<Duration>,
 }
 
-/// What a worker chooses for all its attempts.
+/// A worker's settings for all its attempts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AttemptSettings {
-    /// The first pause before a request that was not answered is repeated. Each further pause is
-    /// twice as long.
+    /// The delay before the first retry of a request that got no response. It doubles with each
+    /// retry.
     #[serde(rename = "retry_min_ms", with = "millis")]
     pub retry_min: Duration,
-    /// The longest pause between two repeats.
+    /// The maximum delay between retries.
     #[serde(rename = "retry_max_ms", with = "millis")]
     pub retry_max: Duration,
-    /// By how many thousandths pauses are shorter, at most 1000. Drawn at random for each attempt,
-    /// it keeps many of them from coming back at the same moment.
+    /// Shortens retry delays by this many thousandths, at most 1000. Choose it at random for each
+    /// attempt, so that attempts do not all retry at once.
     pub retry_jitter_permille: u16,
-    /// How long a handler that is told to end may take for it.
+    /// How long a cancelled handler may take to stop.
     #[serde(rename = "cancel_grace_ms", with = "millis")]
     pub cancel_grace: Duration,
-    /// The same once the claim is lost or the worker must go: shorter, since another worker may
-    /// run the step already.
+    /// The grace period after a lost claim or a forced shutdown. It is shorter, because another
+    /// worker may already be running the step.
     #[serde(rename = "forced_grace_ms", with = "millis")]
     pub forced_grace: Duration,
-    /// How long after a forced shutdown a result is offered to an api that does not answer.
+    /// How long to keep reporting a result to an unreachable API after a forced shutdown.
     #[serde(rename = "report_limit_ms", with = "millis")]
     pub report_limit: Duration,
 }
@@ -76,20 +77,20 @@ impl Default for AttemptSettings {
     }
 }
 
-/// Growing pauses between the tries of one request.
+/// Exponential backoff for the retries of one request.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct RetryPause {
     tries: u32,
 }
 
 impl RetryPause {
-    /// Gives when to try again after a try that failed now.
+    /// Returns the time of the next retry after a failure at `now`.
     pub(crate) fn next(&mut self, now: Duration, settings: &AttemptSettings) -> Duration {
         let doubled = settings.retry_min.saturating_mul(1_u32 << self.tries.min(16));
         self.tries += 1;
         let pause = doubled.min(settings.retry_max);
         let shorter = u32::from(settings.retry_jitter_permille.min(1000));
-        // A pause of no time would be a loop without end.
+        // A zero delay would cause a busy loop.
         now + (pause - pause * shorter / 1000).max(Duration::from_millis(1))
     }
 }

@@ -1,4 +1,4 @@
-//! What holds for every attempt, whatever happens in whatever order.
+//! Invariants of an attempt, for any sequence of inputs.
 
 use std::time::Duration;
 
@@ -99,7 +99,7 @@ fn terms() -> impl Strategy<Value = ClaimTerms> {
     )
 }
 
-/// What a worker sees of an attempt: what is under way, and whether it is over.
+/// An attempt as its worker observes it: the requests in flight, and whether it has ended.
 #[derive(Default)]
 struct Seen {
     heartbeats: u32,
@@ -108,7 +108,7 @@ struct Seen {
 }
 
 impl Seen {
-    /// Checks the actions that an input has led to.
+    /// Checks the actions that an input produced.
     fn check(&mut self, machine: &AttemptMachine, now: Duration, input: &Input, given: &[Action]) {
         assert!(!self.is_over || given.is_empty(), "after the end: {given:?}");
         match input {
@@ -117,7 +117,7 @@ impl Seen {
             _ => {}
         }
         for action in given {
-            assert!(!self.is_over, "behind the end: {given:?}");
+            assert!(!self.is_over, "an action follows `End`: {given:?}");
             match action {
                 Action::StartHandler => assert!(machine.holds_claim(now), "started without claim"),
                 Action::SendEffect { before, .. } => {
@@ -129,14 +129,14 @@ impl Seen {
                 _ => {}
             }
         }
-        assert!(self.heartbeats <= 1 && self.reports <= 1, "two at a time: {given:?}");
+        assert!(self.heartbeats <= 1 && self.reports <= 1, "concurrent requests: {given:?}");
         let wake = machine.next_wake();
         assert!(wake.is_none_or(|wake| wake > now), "wakes at {wake:?}, and it is {now:?}");
         assert!(!self.is_over || wake.is_none(), "wakes after the end");
     }
 }
 
-/// Gives what a world without trouble says to an action.
+/// Returns the response to an action when nothing fails.
 fn calm_answer(action: &Action) -> Option<Input> {
     let failed = HandlerResult::Failed { class: FailureClass::Cancelled };
     Some(match action.clone() {
@@ -173,7 +173,7 @@ proptest! {
     })]
 
     #[test]
-    fn an_attempt_sends_only_what_it_may_and_comes_to_one_end(
+    fn an_attempt_emits_only_permitted_actions_and_ends_once(
         terms in terms(),
         inputs in proptest::collection::vec((0_u64..8_000, input()), 0..60),
     ) {
@@ -187,7 +187,7 @@ proptest! {
             seen.check(&machine, now, &input, &actions);
             open.extend(actions);
         }
-        // From here on everything is answered, and the handler ends.
+        // From here on, every request gets a response and the handler ends.
         let mut waiting: Vec<Input> = open.iter().filter_map(calm_answer).collect();
         waiting.push(Input::HandlerReady);
         for _ in 0..1_000 {
@@ -209,6 +209,6 @@ proptest! {
         now += Duration::from_secs(600);
         machine.handle(now, Input::TimePassed);
         machine.handle(now + Duration::from_secs(600), Input::TimePassed);
-        prop_assert_eq!(machine.next_wake(), None, "it never ends");
+        prop_assert_eq!(machine.next_wake(), None, "the attempt never ends");
     }
 }

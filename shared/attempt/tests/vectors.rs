@@ -1,5 +1,5 @@
-//! Runs the vectors of `vectors/` through the machine. An SDK in another language does the same
-//! with its own; `vectors/README.md` describes the files.
+//! Runs the test vectors in `vectors/` against the state machine. SDKs in other languages run them
+//! against their own implementations. `vectors/README.md` describes the format.
 
 #![allow(clippy::disallowed_methods, reason = "the vectors are files")]
 
@@ -27,7 +27,7 @@ struct Step {
     at_ms: u64,
     input: Input,
     actions: Vec<Action>,
-    /// Absent: not looked at; null: none.
+    /// If absent, the wake-up time is not checked. `null` expects no wake-up.
     #[serde(default, deserialize_with = "present")]
     wake_ms: Option<Option<u64>>,
 }
@@ -36,7 +36,7 @@ fn present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Option<u64>>, D:
     Option::deserialize(from).map(Some)
 }
 
-/// Runs a case; gives where it went another way.
+/// Runs a case, and returns the first mismatch as an error.
 fn run(case: &Case) -> Result<(), String> {
     let received_at = Duration::from_millis(case.received_at_ms);
     let mut machine = AttemptMachine::new(&case.claim, case.settings, received_at);

@@ -1,9 +1,9 @@
-//! Queues in memory, for one process: the broker of `run`, `dev` and the simulator.
+//! In-memory queues for one process: the broker of `run`, `dev` and the simulator.
 //!
-//! Consumers pull: a subscription takes the oldest message when it is asked for one and holds
-//! fewer than its prefetch. Waiting consumers are woken in the order in which they began to
-//! wait, one a message. Everything is forgotten at exit; the store publishes again what is
-//! ready. Every queue has a bound, because nothing here may grow with a peer that never reads.
+//! Consumers pull: a subscription takes the oldest message when it is polled and has fewer
+//! unacknowledged deliveries than its prefetch. Waiting consumers are woken in FIFO order, one per
+//! message. Messages are lost at exit, and ready steps are republished from the store. Every queue
+//! is bounded, so that a consumer that never reads cannot exhaust the memory.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,18 +21,19 @@ use tokio::sync::Notify;
 
 use crate::limits::check_message;
 
-/// Messages of one step queue. A wake is some 300 bytes, so a full queue holds about 30 MB;
-/// what is refused beyond it is published again from the store once the queue has drained.
+/// The capacity of a step queue. A wake message has about 300 bytes, so a full queue holds about 30
+/// MB. Messages rejected beyond that are republished from the store once the queue has drained.
 pub const STEP_MESSAGES_MAX: usize = 100_000;
 
-/// Messages of each queue that a person or a test reads: rejected, dead steps, replies. The
-/// oldest goes first: these tell of trouble, and the newest trouble is what is looked for.
+/// The capacity of each queue that an operator or a test reads: rejected messages, dead steps and
+/// replies. The oldest message is dropped first, because the most recent failures matter most.
 pub const RETAINED_MESSAGES_MAX: usize = 1_000;
 
-/// Messages that one listener to control may fall behind; it then looks at everything instead.
+/// How far a control listener may lag. Its backlog is then replaced by one empty message, which
+/// makes it recheck everything.
 pub const CONTROL_MESSAGES_MAX: usize = 1_000;
 
-/// Names one queue of the process.
+/// Identifies a queue.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum InProcessQueueKey {
     Steps(Queue),
@@ -42,7 +43,7 @@ enum InProcessQueueKey {
     Trigger(String),
     Rejected,
     Reply(String),
-    /// One listener's own; goes with it.
+    /// A listener's exclusive queue, which is removed with its subscription.
     Control(Topic, u64),
 }
 
@@ -57,7 +58,7 @@ impl InProcessQueueKey {
         })
     }
 
-    /// Gives the queue that a subscription of that number takes from.
+    /// Returns the queue that the subscription with this number consumes.
     fn of_source(source: &MessageSource, number: u64) -> Self {
         match source {
             MessageSource::Steps(queue) => Self::Steps(queue.clone()),
@@ -69,7 +70,7 @@ impl InProcessQueueKey {
         }
     }
 
-    /// Gives the routing key that a delivery shows, the same as on RabbitMQ.
+    /// Returns the routing key of a delivery, which is the same as on RabbitMQ.
     fn routing_key(&self) -> String {
         match self {
             Self::Steps(queue) => format!("standfast.steps.{queue}"),
@@ -83,7 +84,7 @@ impl InProcessQueueKey {
     }
 }
 
-/// One queue: what is ready, and who may be told.
+/// The ready messages and the consumers of one queue.
 #[derive(Default)]
 struct InProcessQueue {
     ready: VecDeque<BrokerMessage>,
@@ -91,7 +92,7 @@ struct InProcessQueue {
     message_arrived: Arc<Notify>,
 }
 
-/// One subscription's deliveries that are not ended.
+/// The unacknowledged deliveries of one subscription, by tag.
 struct UnackedDeliveries {
     queue: InProcessQueueKey,
     messages: BTreeMap<u64, BrokerMessage>,
@@ -99,7 +100,7 @@ struct UnackedDeliveries {
 
 #[derive(Default)]
 struct InProcessState {
-    /// In order, so that whoever listens is told in the same one under the same seed.
+    /// Ordered, so that listeners are notified in a deterministic order in simulations.
     queues: BTreeMap<InProcessQueueKey, InProcessQueue>,
     subscriptions: BTreeMap<u64, UnackedDeliveries>,
     last_number: u64,
@@ -118,7 +119,7 @@ impl InProcessState {
     fn publish(&mut self, message: BrokerMessage) -> Result<(), BrokerError> {
         check_message(&message)?;
         let Some(place) = InProcessQueueKey::of_destination(&message.destination) else {
-            return Ok(()); // nobody can have asked to be told
+            return Ok(()); // events have no subscribers in process
         };
         if let InProcessQueueKey::Reply(name) = &place
             && !self.queues.contains_key(&place)
@@ -136,7 +137,7 @@ impl InProcessState {
         Ok(())
     }
 
-    /// Puts a message at a queue's end; where only the newest are kept, the oldest goes.
+    /// Appends a message. A full queue drops its oldest message, unless it is a step queue.
     fn enqueue(&mut self, place: &InProcessQueueKey, message: BrokerMessage) {
         let shelf = self.queue(place);
         if !matches!(place, InProcessQueueKey::Steps(_))
@@ -148,8 +149,8 @@ impl InProcessState {
         shelf.message_arrived.notify_one();
     }
 
-    /// Puts a word at the end of each listener's queue. One that is far behind is told to look
-    /// at everything, which is what it would come to.
+    /// Appends a broadcast to the queue of each listener. A full backlog is replaced by an empty
+    /// message, which makes the listener recheck everything and so has the same effect.
     fn notify_listeners(&mut self, topic: Topic, body: &Bytes) {
         for (place, shelf) in &mut self.queues {
             if !matches!(place, InProcessQueueKey::Control(of, _) if *of == topic) {
@@ -165,8 +166,9 @@ impl InProcessState {
         }
     }
 
-    /// Ends a subscription: what it held goes back to the front, in its old order. One that
-    /// had ceased counts as no consumer any more.
+    /// Ends a subscription, and requeues its unacknowledged messages at the front in their original
+    /// order. `ceased` means that it was cancelled, and is already excluded from the consumer
+    /// count.
     fn end_subscription(&mut self, holder: u64, ceased: bool) {
         let Some(UnackedDeliveries { queue: place, messages: held }) =
             self.subscriptions.remove(&holder)
@@ -182,13 +184,13 @@ impl InProcessState {
         for (_, message) in held.into_iter().rev() {
             shelf.ready.push_front(message);
         }
-        // One call a message could be many; the waiting consumers are few.
+        // Notify at most once per consumer, since there may be far more messages.
         for _ in 0..(shelf.consumers).min(shelf.ready.len() as u64) {
             shelf.message_arrived.notify_one();
         }
     }
 
-    /// Takes one delivery out of its subscription; none if that has ended.
+    /// Removes an unacknowledged delivery. Returns `None` if its subscription has ended.
     fn take_unacked(
         &mut self,
         holder: u64,
@@ -202,7 +204,7 @@ impl InProcessState {
 
 fn control_message(body: Bytes) -> BrokerMessage {
     BrokerMessage {
-        destination: MessageDestination::Rejected, // read by nobody: it is in its queue already
+        destination: MessageDestination::Rejected, // unused: broadcasts are not routed
         message_id: String::new(),
         correlation_id: None,
         headers: Vec::new(),
@@ -210,34 +212,34 @@ fn control_message(body: Bytes) -> BrokerMessage {
     }
 }
 
-/// Moves messages between the parts of one process.
+/// A broker for the components of one process.
 #[derive(Clone, Default)]
 pub struct InProcessBroker {
     state: Arc<Mutex<InProcessState>>,
 }
 
 impl InProcessBroker {
-    /// Starts with no queue and no message.
+    /// Creates a broker without queues.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Opens a reply queue, so that [`MessageDestination::Reply`] with this name is taken.
+    /// Creates a reply queue, so that [`MessageDestination::Reply`] with this name is accepted.
     pub fn open_reply(&self, name: &str) {
         self.lock().queue(&InProcessQueueKey::Reply(name.to_owned()));
     }
 
-    /// Removes a reply queue with what it holds.
+    /// Removes a reply queue and its messages.
     pub fn close_reply(&self, name: &str) {
         self.lock().queues.remove(&InProcessQueueKey::Reply(name.to_owned()));
     }
 
-    /// Takes the replies that have come, oldest first.
+    /// Drains a reply queue, oldest first.
     pub fn take_replies(&self, name: &str) -> Vec<BrokerMessage> {
         self.take(&InProcessQueueKey::Reply(name.to_owned()))
     }
 
-    /// Takes what was rejected, oldest first.
+    /// Drains the rejected messages, oldest first.
     pub fn take_rejected(&self) -> Vec<BrokerMessage> {
         self.take(&InProcessQueueKey::Rejected)
     }
@@ -248,8 +250,8 @@ impl InProcessBroker {
         shelf.map(|shelf| shelf.ready.drain(..).collect()).unwrap_or_default()
     }
 
-    /// The state is changed by short calls that do not panic half-way, so a poisoned lock
-    /// still guards whole state.
+    /// Ignores poisoning: updates are short and do not panic halfway, so the state stays
+    /// consistent.
     fn lock(&self) -> MutexGuard<'_, InProcessState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -326,16 +328,15 @@ struct InProcessSubscription {
     queue: InProcessQueueKey,
     number: u64,
     prefetch: usize,
-    /// Tells one waiting consumer of the queue that a message came.
+    /// Wakes one waiting consumer of the queue when a message arrives.
     arrived: Arc<Notify>,
-    /// Tells this consumer that it holds one delivery less.
+    /// Wakes this consumer when one of its deliveries is acked or dead-lettered.
     capacity_freed: Arc<Notify>,
-    /// Takes nothing more; what it took may still be ended.
+    /// If set, no more messages are taken, but outstanding deliveries can still be acked.
     is_cancelled: AtomicBool,
     is_closed: AtomicBool,
 }
 
-/// What one look at the queue found.
 enum PollResult {
     Taken(Delivery),
     Full,
@@ -393,9 +394,9 @@ impl Subscription for InProcessSubscription {
             if !self.is_subscribed() {
                 return None;
             }
-            // A wake that comes between the look and the wait is kept by `Notify`, and one
-            // that reaches a cancelled wait is passed on to the next consumer. A consumer
-            // without room waits for its own acks only, so it takes nobody's wake.
+            // `Notify` stores a notification that arrives between the poll and the wait, and
+            // forwards one that reaches a cancelled wait to the next consumer. A consumer at its
+            // prefetch limit waits only for its own acks, so it consumes no other's notification.
             match self.poll_queue() {
                 PollResult::Taken(delivery) => return Some(delivery),
                 PollResult::Full => self.capacity_freed.notified().await,
@@ -408,7 +409,7 @@ impl Subscription for InProcessSubscription {
         !self.is_closed.load(Ordering::Acquire) && !self.is_cancelled.load(Ordering::Acquire)
     }
 
-    /// Nothing is taken before it is asked for, so there is nothing to give back.
+    /// Messages are only taken on demand, so there is nothing to requeue.
     async fn cancel(&mut self) -> usize {
         if !self.is_cancelled.swap(true, Ordering::AcqRel) {
             let mut state = self.broker.lock();
@@ -486,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_step_queue_refuses_and_a_full_rejected_queue_forgets_its_oldest() {
+    fn a_full_step_queue_refuses_and_a_full_rejected_queue_drops_its_oldest() {
         let mut state = InProcessState::default();
         let steps = MessageDestination::Steps(Queue::new("q").unwrap());
         for id in 0..STEP_MESSAGES_MAX {

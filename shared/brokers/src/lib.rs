@@ -1,8 +1,8 @@
-//! Moves messages: RabbitMQ between processes, or queues within one.
+//! Message brokers: RabbitMQ between processes, and in-memory queues within one.
 //!
-//! Both implement the engine's port `Broker` and are held to one conformance suite. What is
-//! absent: no rule about tasks or steps lives here. Messages only wake; what is ready stands in
-//! the store, so a message that is lost or comes twice is never more than a delay.
+//! Both implement the engine's `Broker` port and pass the same conformance suite. They contain no
+//! rules about tasks or steps. Step messages are only wake-ups: the store records which steps are
+//! ready, so a lost or duplicate message causes at most a delay.
 
 pub mod in_process;
 mod limits;

@@ -1,18 +1,18 @@
-//! What a message may be, the same for every broker, so that work which runs embedded also
+//! Message limits. They are the same for every broker, so that work that runs in embedded mode also
 //! runs on RabbitMQ.
 
 use standfast_engine::ports::{BrokerError, BrokerMessage, MessageDestination};
 
-/// Bytes of a name in AMQP 0-9-1 (a short string carries its length in one byte): queue names,
-/// routing keys, message ids, correlation ids and header names.
+/// The maximum size of an AMQP 0-9-1 short string, whose length is stored in one byte. Applies to
+/// queue names, routing keys, message IDs, correlation IDs and header names.
 pub const SHORT_STRING_BYTES_MAX: usize = 255;
 
-/// Bytes of a body: the smallest default limit of the brokers in use (16 MiB from RabbitMQ
-/// 4.0 on). Anything larger belongs in the blobs and travels by reference.
+/// The maximum body size: the smallest default limit of the supported brokers (16 MiB from RabbitMQ
+/// 4.0 on). Larger payloads must be stored as blobs and passed by reference.
 pub const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Refuses what AMQP cannot carry, naming the field. What is put aside as rejected may be of any
-/// size: it has come through the same broker.
+/// Rejects a message that AMQP cannot carry, naming the field. Rejected and deferred messages may
+/// have any size, because they arrived through the same broker.
 pub(crate) fn check_message(message: &BrokerMessage) -> Result<(), BrokerError> {
     check_short_string("message ID", &message.message_id)?;
     if let Some(id) = &message.correlation_id {
@@ -35,7 +35,7 @@ pub(crate) fn check_message(message: &BrokerMessage) -> Result<(), BrokerError> 
     Ok(())
 }
 
-/// Refuses a text that does not fit an AMQP short string.
+/// Rejects a string that does not fit an AMQP short string.
 pub(crate) fn check_short_string(what: &str, text: &str) -> Result<(), BrokerError> {
     if text.len() <= SHORT_STRING_BYTES_MAX {
         return Ok(());
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_short_text_is_measured_in_bytes() {
+    fn a_short_string_is_measured_in_bytes() {
         assert!(check_short_string("message ID", &"é".repeat(127)).is_ok());
         let refusal = check_short_string("message ID", &"é".repeat(128)).unwrap_err();
         assert_eq!(

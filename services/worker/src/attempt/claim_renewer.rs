@@ -1,6 +1,5 @@
-//! Keeps an attempt's claim alive beside its handler, reports what the handler says of its
-//! progress, and hears when the attempt is to end. The handler runs elsewhere, so one that blocks
-//! its thread does not hold up the heartbeats.
+//! Sends an attempt's heartbeats, which renew its claim, report the handler's progress and detect
+//! cancellation. A handler that may block runs on another thread, so it cannot delay them.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -20,14 +19,14 @@ pub(super) struct ClaimRenewer<'a> {
     pub progress: &'a ProgressSignal,
     /// How long the claim holds after a heartbeat.
     pub length: Duration,
-    /// Told when a message says that the attempt may have to end.
+    /// Notified when a cancel notice arrives for the attempt.
     pub cancel_notice: &'a Notify,
     /// Cancelled when running attempts are to be handed back.
     pub force_shutdown: &'a CancellationToken,
 }
 
 impl ClaimRenewer<'_> {
-    /// Keeps the attempt going until this is dropped.
+    /// Drives the attempt's timers and heartbeats until the future is dropped.
     pub(super) async fn run(&self) -> Infallible {
         tokio::select! {
             biased;
@@ -49,7 +48,7 @@ impl ClaimRenewer<'_> {
             _ => None,
         };
         while let Some(news) = self.claim.driver.next(heartbeat).await {
-            // Most attempts end before the first heartbeat, so its future is not part of theirs.
+            // Boxed to keep this future small: most attempts end before their first heartbeat.
             let answer = Box::pin(self.renew(news)).await;
             if matches!(answer, HeartbeatAnswer::EndRequested { .. } | HeartbeatAnswer::Refused) {
                 self.claim.interrupted.cancel();
@@ -70,8 +69,8 @@ impl ClaimRenewer<'_> {
         };
         match renewed.await {
             Ok((renewal, now)) => {
-                // The end of the attempt's time may cut the claim; a clock that jumps may not
-                // make it longer.
+                // The attempt's deadline may shorten the claim, but a clock jump must not extend
+                // it.
                 let took = driver.now().saturating_sub(sent_at);
                 let expires = (renewal.expires_at.since(now).to_std() + took).min(self.length);
                 match renewal.should_stop {

@@ -1,4 +1,4 @@
-//! Runs the check of an effect: whether what an earlier attempt may have sent has happened.
+//! Checks whether an effect that an earlier attempt may have sent has happened.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::handlers::{
     ProgressSignal, Secrets, SendOutcome,
 };
 
-/// The name of a check's directory within its attempt's.
+/// The check's subdirectory within the attempt's directory.
 const DIRECTORY: &str = ".check";
 
 /// Runs the check of an effect.
@@ -28,14 +28,13 @@ pub(super) struct EffectChecker {
     pub attempt: u32,
     pub round: u32,
     pub traceparent: Option<String>,
-    /// The attempt's directory, in which the check has one of its own.
+    /// The attempt's directory, in which the check gets a subdirectory.
     pub directory: PathBuf,
     pub directories: Arc<dyn AttemptDirectories>,
     pub log: LogSink,
     pub secrets: Arc<dyn Secrets>,
 }
 
-/// What a check found out.
 pub(super) enum EffectCheckResult {
     Happened(Value),
     NotHappened,

@@ -1,4 +1,4 @@
-//! A claim of this worker, and the machine of its attempt.
+//! A claim held by this worker, and the state machine of its attempt.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,24 +13,24 @@ use tokio_util::sync::CancellationToken;
 
 use crate::files::FilesError;
 
-/// How long after its deadline a handler is told to end: it knows the deadline, and what it says
-/// at it by itself is more than that it was told to end.
+/// How long after its deadline a handler is cancelled. The handler knows the deadline, and its own
+/// timeout error is more informative than a cancellation.
 const DEADLINE_MARGIN: Duration = Duration::from_secs(5);
 
-/// What all that serve one attempt need: its handler, its heartbeats, its effect and its report.
+/// The state shared by an attempt's handler, heartbeats, effect and report.
 pub(crate) struct HeldClaim {
     pub claims: Arc<ClaimService>,
     pub task: TaskId,
     pub at: Attempt,
     pub actor: Principal,
-    /// Says what is to be done next.
     pub driver: AttemptDriver,
     /// Cancelled when the attempt must end, also before and after its handler runs.
     pub interrupted: CancellationToken,
 }
 
 impl HeldClaim {
-    /// Begins an attempt whose claim was asked for at a time of the local clock.
+    /// Starts an attempt. `requested_at` is when its claim was requested, by the local monotonic
+    /// clock.
     pub(crate) fn new(
         claims: Arc<ClaimService>,
         claimed: &ClaimedAttempt,

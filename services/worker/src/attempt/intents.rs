@@ -1,5 +1,5 @@
-//! Records the effect that a step declares before it is sent, asks its check what an earlier
-//! attempt has left, and reports what became of it.
+//! Records the intent of a step's declared effect before it is sent, checks whether an earlier
+//! attempt has already performed it, and reports its result.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,16 +25,17 @@ use crate::handlers::{
     HandlerFailure, HandlerFailureClass, IntentRecorder, SendOutcome, SendPermission,
 };
 
-/// Asks for one attempt whether its step's effect may be sent.
+/// Obtains permission for one attempt to send its step's effect.
 #[derive(Clone)]
 pub(super) struct ClaimIntentRecorder {
     pub claim: Arc<HeldClaim>,
     pub declared: Arc<ClaimedEffect>,
-    /// Runs the effect's check; none if it has none, or its handler is not here.
+    /// Runs the effect's check. `None` if it has no check, or this worker lacks the check's
+    /// handler.
     pub checker: Option<Arc<EffectChecker>>,
 }
 
-/// What is to be done about the effect.
+/// The state machine's actions that concern the effect.
 enum EffectStep {
     Record,
     Check,
@@ -54,7 +55,7 @@ fn effect_step(action: &Action) -> Option<EffectStep> {
     }
 }
 
-/// What was learned on the way to an effect.
+/// The receipt or failure obtained while recording and checking an effect.
 #[derive(Default)]
 struct Learned {
     receipt: Option<Value>,
@@ -77,7 +78,7 @@ impl IntentRecorder for ClaimIntentRecorder {
         if let Some(before) = self.claim.driver.take(allowed) {
             return SendPermission::Before(before);
         }
-        // Apart, since a handler that is dropped must not take along what is to be reported.
+        // Spawned, so that dropping the handler does not lose a pending report.
         let asking = tokio::spawn(self.clone().ask(request_timeout));
         asking.await.unwrap_or_else(|_| {
             let why = "its effect could not be recorded";
@@ -91,7 +92,7 @@ impl IntentRecorder for ClaimIntentRecorder {
 }
 
 impl ClaimIntentRecorder {
-    /// Does what the attempt's machine says about the effect until it may be sent or ends.
+    /// Performs the state machine's actions until the effect may be sent or has ended.
     async fn ask(self, request_timeout: Duration) -> SendPermission {
         let mut learned = Learned::default();
         let effect = MAIN_EFFECT.to_owned();
@@ -180,7 +181,7 @@ impl ClaimIntentRecorder {
         }
     }
 
-    /// Reports once what became of the effect.
+    /// Reports the effect's result, without retrying.
     pub(super) async fn report(&self, effect: ReportedEffect) -> ReportAnswer {
         let HeldClaim { claims, task, at, actor, .. } = &*self.claim;
         let Attempt { step, attempt, epoch, worker } = at.clone();
@@ -214,7 +215,7 @@ fn not_applied(how: NotAppliedReason) -> ReportedEffect {
     ReportedEffect::NotApplied(how)
 }
 
-/// Gives the answer to a handler whose effect is not to be sent.
+/// Returns the response for a handler whose effect must not be sent.
 fn ended(end: EffectEnd, learned: Learned) -> SendPermission {
     let (class, why) = match (end, learned) {
         (_, Learned { receipt: Some(receipt), .. }) => {

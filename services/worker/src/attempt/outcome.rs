@@ -1,4 +1,4 @@
-//! Makes what a handler reports, or did not come to report, the engine's report of an outcome.
+//! Converts a handler's report, or its absence, to the engine's `OutcomeReport`.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use standfast_engine::effects::ReportedEffect;
 use crate::files::FilesError;
 use crate::handlers::{HandlerFailure, HandlerFailureClass, HandlerReport, SendOutcome};
 
-/// Says how a handler ended, for the attempt's machine.
+/// Converts a handler's report to the state machine's input.
 pub(super) fn handler_result(report: &HandlerReport) -> HandlerResult {
     let class = match report {
         HandlerReport::Succeeded(_) => return HandlerResult::Succeeded,
@@ -32,7 +32,7 @@ pub(super) fn handler_result(report: &HandlerReport) -> HandlerResult {
     HandlerResult::Failed { class }
 }
 
-/// Gives the report of an attempt that needed to send nothing: an earlier one has.
+/// Returns the report of an attempt whose effect an earlier attempt has already sent.
 pub(super) fn already_confirmed(receipt: Value) -> OutcomeReport {
     OutcomeReport::Succeeded {
         output: receipt,
@@ -44,7 +44,7 @@ pub(super) fn already_confirmed(receipt: Value) -> OutcomeReport {
     }
 }
 
-/// Gives the report of a handler that failed; `sent` if its effect may have been sent.
+/// Returns the report of a failed handler. `sent` is true if its effect may have been sent.
 pub(super) fn failed(failure: HandlerFailure, sent: bool) -> OutcomeReport {
     let effect = match failure.send_outcome {
         SendOutcome::Unknown if sent => ReportedEffect::Unknown,
@@ -74,7 +74,7 @@ pub(super) fn failed(failure: HandlerFailure, sent: bool) -> OutcomeReport {
     }
 }
 
-/// Gives the report of an attempt whose files could not be made or kept.
+/// Returns the report of an attempt whose files could not be prepared or stored.
 pub(super) fn files_failed(error: &FilesError, effect: ReportedEffect) -> OutcomeReport {
     let class = match error {
         FilesError::Blobs(_) | FilesError::Io(_) => FailureClass::Retryable,
@@ -83,8 +83,8 @@ pub(super) fn files_failed(error: &FilesError, effect: ReportedEffect) -> Outcom
     with_effect(class, error.to_string(), effect)
 }
 
-/// Gives the report of an attempt that ended for another reason than its handler says, if that
-/// was started at all. `silence` is how long the handler may be silent.
+/// Returns the report for a failure that the state machine determined. `own` is the handler's
+/// outcome, if it started, and a success is kept. `silence` is the heartbeat timeout.
 pub(super) fn ended_for(
     failure: ReportedFailure,
     own: Option<OutcomeReport>,
@@ -123,7 +123,7 @@ pub(super) fn ended_for(
     OutcomeReport::Failed { class, message, retry_after, output, cost, effect, error }
 }
 
-/// Gives the word for an outcome in the log.
+/// Returns an outcome's label for logging.
 pub(super) fn label(outcome: &OutcomeReport) -> &'static str {
     match outcome {
         OutcomeReport::Succeeded { .. } => "succeeded",
@@ -131,7 +131,7 @@ pub(super) fn label(outcome: &OutcomeReport) -> &'static str {
     }
 }
 
-/// Gives what an outcome says of the step's effect.
+/// Returns the result of the step's effect that an outcome implies.
 pub(super) fn effect_of(outcome: &OutcomeReport) -> ReportedEffect {
     match outcome {
         OutcomeReport::Succeeded { output, .. } => ReportedEffect::Confirmed(output.clone()),

@@ -1,4 +1,4 @@
-//! Reports how an attempt ended, each time that its machine says so.
+//! Sends an attempt's final report whenever its state machine requests it.
 
 use standfast_attempt::{Input, ReportAnswer, ReportedFailure};
 use standfast_engine::EngineError;
@@ -16,9 +16,9 @@ pub(super) struct AttemptReporter<'a> {
     pub claimed: &'a ClaimedAttempt,
     pub intents: Option<&'a ClaimIntentRecorder>,
     pub chained: Option<ChainedClaim>,
-    /// What the handler came to; none if it was not started, or once it is reported.
+    /// The handler's outcome. `None` if it never started, or once it has been taken for reporting.
     pub outcome: Option<OutcomeReport>,
-    /// What is reported of it, until that is answered.
+    /// The report to resend, while the store has not responded to it.
     report: Option<OutcomeReport>,
     is_logged: bool,
     /// Whether an output with a program's standard output was accepted.
@@ -48,7 +48,7 @@ impl<'a> AttemptReporter<'a> {
         }
     }
 
-    /// Reports the outcome, or the failure that takes its place.
+    /// Reports the outcome, or the failure that replaces it.
     pub(super) async fn complete(&mut self, failure: Option<ReportedFailure>) {
         let report = self.report.take().or_else(|| match failure {
             Some(failure) => {
@@ -90,7 +90,7 @@ impl<'a> AttemptReporter<'a> {
                 let ClaimedAttempt { task, step, attempt, .. } = self.claimed;
                 let result = outcome::label(report);
                 tracing::info!(%task, %step, attempt, result, %refusal, "result rejected");
-                // What became of its effect is true all the same.
+                // The effect's result is still valid, so record it.
                 Box::pin(self.report_effect(report)).await;
                 ReportAnswer::Fenced
             }
@@ -98,7 +98,7 @@ impl<'a> AttemptReporter<'a> {
         }
     }
 
-    /// Hands the attempt back. A hand-back knows nothing of effects, so they are reported before.
+    /// Hands the attempt back. A hand-back carries no effect result, so that is reported first.
     pub(super) async fn hand_back(&mut self) {
         if let Some(outcome) = self.outcome.take() {
             self.report_effect(&outcome).await;
@@ -117,8 +117,7 @@ impl<'a> AttemptReporter<'a> {
         driver.handle(Input::ReportAnswered { answer });
     }
 
-    /// Gives what became of the attempt, once it is over. A result that nobody has heard of is in
-    /// the log at least.
+    /// Returns how the attempt ended. Logs a result that was never reported.
     pub(super) fn end(mut self, acknowledge: bool) -> AttemptEnd {
         if let Some(unheard) = self.report.or(self.outcome) {
             let ClaimedAttempt { task, step, attempt, .. } = self.claimed;
@@ -134,7 +133,7 @@ impl<'a> AttemptReporter<'a> {
     }
 
     fn held(&mut self, error: StoreError) -> ReportAnswer {
-        let outage = EngineError::Store(error.clone()).is_outage(); // said once for all
+        let outage = EngineError::Store(error.clone()).is_outage(); // outages are logged centrally
         if !outage && !self.is_logged {
             let ClaimedAttempt { task, step, .. } = self.claimed;
             tracing::warn!(%task, %step, %error, "failed to store the result; retrying");

@@ -1,4 +1,4 @@
-//! A handler's run: where it runs, and what a panic of it means.
+//! Runs a handler on its executor, and converts panics to failures.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -13,16 +13,15 @@ use crate::thread_pool::HandlerThreadPool;
 /// Where handlers run.
 #[derive(Clone)]
 pub(crate) enum HandlerExecutor {
-    /// Those that may block, on threads of their own: one that does holds nobody up.
+    /// Handlers that may block run on the thread pool, so that they delay nothing else.
     OnThreads(Arc<HandlerThreadPool>),
-    /// All within their attempts, on the worker's runtime: for runs that are the same under one
-    /// seed.
+    /// All handlers run on the worker's runtime, for deterministic simulation.
     Inline,
 }
 
-/// Runs the handler so that a panic and an endless one are only its own. One that may block its
-/// thread runs apart: heartbeats, and all else that the worker does, share the runtime's few
-/// threads. Dropping the future ends the handler where it next waits.
+/// Runs a handler so that a panic or a hang affects only its own attempt. A handler that may block
+/// runs on the thread pool, because heartbeats and all other work share the runtime's few threads.
+/// Dropping the future stops the handler at its next await point.
 pub(super) async fn run_handler(
     handler: Arc<dyn Handler>,
     job: HandlerJob,
@@ -34,7 +33,7 @@ pub(super) async fn run_handler(
     report
 }
 
-/// Gives what the handler reports, or that it did not come to a report.
+/// Returns the handler's report, or a retryable failure if it produced none.
 async fn run_to_report(
     handler: Arc<dyn Handler>,
     job: HandlerJob,
@@ -48,7 +47,7 @@ async fn run_to_report(
             let running = async move {
                 let running = AssertUnwindSafe(handler.run(job)).catch_unwind();
                 if let Some(ran) = dropped.run_until_cancelled(running).await {
-                    let _ = sender.send(ran); // nobody waits for one that overran its time
+                    let _ = sender.send(ran); // the receiver is gone if the handler was abandoned
                 }
             };
             if let Err(error) = pool.run(running) {

@@ -14,7 +14,7 @@ use crate::thread_pool::HandlerThreadPool;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Blocks its thread until it is let go.
+/// Blocks its thread until it is released.
 struct BlockingHandler(Mutex<Receiver<()>>);
 
 #[async_trait]
@@ -35,14 +35,14 @@ impl Handler for BlockingHandler {
         let gate = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match gate.recv_timeout(WAIT_TIMEOUT) {
             Ok(()) => HandlerReport::Succeeded(HandlerSuccess::default()),
-            Err(error) => panic!("nobody let it go: {error}"),
+            Err(error) => panic!("never released: {error}"),
         }
     }
 }
 
-// The runtime has one thread: on it, the handler would block what lets it go.
+// The runtime has one thread, so a handler running on it would block the code that releases it.
 #[tokio::test(flavor = "current_thread")]
-async fn handlers_that_block_their_threads_hold_nobody_up() {
+async fn blocking_handlers_do_not_block_the_runtime() {
     let folder = tempfile::tempdir().unwrap();
     let run = HandlerExecutor::OnThreads(Arc::new(HandlerThreadPool::new()));
     let mut running = Vec::new();
@@ -55,7 +55,7 @@ async fn handlers_that_block_their_threads_hold_nobody_up() {
         let run = run.clone();
         running.push(tokio::spawn(async move { run_handler(handler, job, &run).await }));
     }
-    tokio::task::yield_now().await; // all of them have begun
+    tokio::task::yield_now().await; // let all handlers start
     for gate in gates {
         gate.send(()).unwrap();
     }
@@ -65,7 +65,7 @@ async fn handlers_that_block_their_threads_hold_nobody_up() {
     }
 }
 
-/// Says that it never keeps its thread, and panics.
+/// A non-blocking handler that panics.
 struct PanickingHandler;
 
 #[async_trait]
@@ -87,19 +87,19 @@ impl Handler for PanickingHandler {
     }
 
     async fn run(&self, _: HandlerJob) -> HandlerReport {
-        panic!("it was to panic")
+        panic!("intentional panic")
     }
 }
 
 #[tokio::test]
-async fn a_panic_is_a_failure_of_its_own_attempt() {
+async fn a_panic_fails_only_its_own_attempt() {
     let folder = tempfile::tempdir().unwrap();
     let run = HandlerExecutor::OnThreads(Arc::new(HandlerThreadPool::new()));
     let (gate, opened) = channel();
     drop(gate);
     let blocking = Arc::new(BlockingHandler(Mutex::new(opened)));
     let handlers: [(Arc<dyn Handler>, _); 2] =
-        [(blocking, "nobody let it go"), (Arc::new(PanickingHandler), "it was to panic")];
+        [(blocking, "never released"), (Arc::new(PanickingHandler), "intentional panic")];
     for (handler, text) in handlers {
         let report = run_handler(handler, job(folder.path(), Value::Null), &run).await;
         let HandlerReport::Failed(failure) = report else { panic!("{report:?}") };

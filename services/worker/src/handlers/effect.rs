@@ -1,5 +1,5 @@
-//! The gate to the outside world: a handler asks it before it sends anything that its step
-//! declares as an effect, and says afterwards what it knows of it.
+//! Side effects as handlers see them. A handler requests permission before it sends the step's
+//! declared effect, and reports the result afterwards.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,30 +14,29 @@ use super::{HandlerFailure, HandlerReport, HandlerSuccess};
 /// Whether an effect may be sent.
 #[derive(Debug)]
 pub enum SendPermission {
-    /// Yes, if sending begins before this moment of [`IntentRecorder::monotonic`].
+    /// Allowed, if sending starts before this time of [`IntentRecorder::monotonic`].
     Before(Duration),
-    /// No: it has happened, and this is its receipt.
+    /// The effect has already happened. Holds its receipt.
     AlreadyConfirmed(Value),
-    /// No: the attempt has ended this way.
+    /// The attempt must end with this failure, without sending.
     Ended(HandlerFailure),
 }
 
-/// Records what an attempt is about to send.
+/// Records an attempt's intent to send an effect.
 #[async_trait]
 pub trait IntentRecorder: Send + Sync {
     /// Records that the step's declared effect is about to be sent by a request that takes at
     /// most `request_timeout`.
     async fn may_send(&self, request_timeout: Duration) -> SendPermission;
 
-    /// Gives the sender's own monotonic time.
+    /// Returns the time of the worker's monotonic clock.
     fn monotonic(&self) -> Duration;
 }
 
 /// The one effect that a step declares, as its handler sees it.
 pub struct HandlerEffect {
-    /// Its class.
     pub class: EffectClass,
-    /// The key under which the outside world may know it, the same on every repeat.
+    /// The idempotency key for the remote service, unchanged across retries.
     pub key: String,
     /// True if an earlier attempt may have sent it under the same key.
     pub is_repeated: bool,
@@ -45,32 +44,32 @@ pub struct HandlerEffect {
     is_requested: AtomicBool,
 }
 
-/// What is known of an effect when its attempt has failed.
+/// The state of an effect after its attempt has failed.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum SendOutcome {
-    /// Nothing: it may have happened.
+    /// It may or may not have happened.
     #[default]
     Unknown,
     /// It was not sent.
     NotSent,
-    /// The other side refused it.
+    /// The remote service refused it.
     Refused,
-    /// It has happened all the same; this is the receipt.
+    /// It has happened despite the failure. Holds the receipt.
     Confirmed(Value),
 }
 
 impl HandlerEffect {
-    /// Makes the effect of one attempt, which no earlier one has sent.
+    /// Creates an effect that no earlier attempt has sent.
     pub fn new(class: EffectClass, key: String, intents: Arc<dyn IntentRecorder>) -> Self {
         Self { class, key, is_repeated: false, intents, is_requested: AtomicBool::new(false) }
     }
 
-    /// Says whether an earlier attempt may have sent it.
+    /// Sets whether an earlier attempt may have sent the effect.
     pub fn repeated(self, is_repeated: bool) -> Self {
         Self { is_repeated, ..self }
     }
 
-    /// Asks whether it may be sent now.
+    /// Requests permission to send the effect now.
     pub async fn may_send(&self, request_timeout: Duration) -> SendPermission {
         let answer = self.intents.may_send(request_timeout).await;
         if matches!(answer, SendPermission::Before(_)) {
@@ -79,18 +78,19 @@ impl HandlerEffect {
         answer
     }
 
-    /// True while sending may still begin; asked right before it does.
+    /// Returns true if the deadline `moment` has not passed. Call this immediately before sending.
     pub fn can_still_send(&self, moment: Duration) -> bool {
         self.intents.monotonic() < moment
     }
 
-    /// True once it may have been sent.
+    /// Returns true once permission to send has been granted.
     pub fn may_have_been_sent(&self) -> bool {
         self.is_requested.load(Ordering::SeqCst)
     }
 }
 
-/// Asks the gate, where there is one, and gives the report of an attempt that ends here.
+/// Requests permission to send the effect, if there is one. Returns `None` to proceed, or the
+/// report with which the attempt ends instead.
 pub(super) async fn request_permission(
     effect: Option<&HandlerEffect>,
     request_timeout: Duration,

@@ -1,17 +1,17 @@
-//! Reading the fields of an input, so that every fault is found at once and named by pointer.
+//! Validates the fields of an input, collecting all errors with their JSON Pointers.
 
 use serde_json::{Map, Value};
 
 use super::InputFault;
 
-/// Walks the fields of one input and gathers what is wrong with them.
+/// Reads the fields of one input and collects validation errors.
 pub(super) struct InputFields<'a> {
     object: Option<&'a Map<String, Value>>,
     faults: Vec<InputFault>,
 }
 
 impl<'a> InputFields<'a> {
-    /// Starts with an input; anything but an object and every field not in `known` is a fault.
+    /// Records an error if the input is not an object, and one for each field not in `known`.
     pub(super) fn new(input: &'a Value, known: &[&str]) -> Self {
         let mut fields = Self { object: input.as_object(), faults: Vec::new() };
         let Some(object) = fields.object else {
@@ -25,12 +25,12 @@ impl<'a> InputFields<'a> {
         fields
     }
 
-    /// Gives a field's value unless it is absent.
+    /// Returns an optional field.
     pub(super) fn get(&self, name: &str) -> Option<&'a Value> {
         self.object.and_then(|object| object.get(name))
     }
 
-    /// Gives a field's value, and notes its absence.
+    /// Returns a required field, or records an error if it is missing.
     pub(super) fn required(&mut self, name: &str) -> Option<&'a Value> {
         let value = self.get(name);
         if value.is_none() && self.object.is_some() {
@@ -39,7 +39,7 @@ impl<'a> InputFields<'a> {
         value
     }
 
-    /// Reads a field of named texts, such as an environment.
+    /// Reads an object of strings, such as environment variables.
     pub(super) fn texts(&mut self, name: &str) -> Vec<(String, String)> {
         let Some(value) = self.get(name).filter(|value| !is_template(value)) else {
             return Vec::new();
@@ -62,7 +62,7 @@ impl<'a> InputFields<'a> {
         texts
     }
 
-    /// Reads a field that is a whole number of a range; a template passes.
+    /// Reads an integer in an inclusive range. A template yields `None` without an error.
     pub(super) fn number(&mut self, name: &str, from: u64, to: u64) -> Option<u64> {
         let value = self.get(name).filter(|value| !is_template(value))?;
         let number = value.as_u64().filter(|number| (from..=to).contains(number));
@@ -74,18 +74,18 @@ impl<'a> InputFields<'a> {
         number
     }
 
-    /// Notes a fault.
+    /// Records a validation error.
     pub(super) fn fault(&mut self, pointer: &str, message: impl Into<String>) {
         self.faults.push(InputFault { pointer: pointer.to_owned(), message: message.into() });
     }
 
-    /// Gives all that was found.
+    /// Returns the collected errors.
     pub(super) fn finish(self) -> Vec<InputFault> {
         self.faults
     }
 }
 
-/// Says whether a value is a text that a template may still replace, whatever its type.
+/// Returns true if the value is a string containing a template, which may evaluate to any type.
 pub(super) fn is_template(value: &Value) -> bool {
     value.as_str().is_some_and(|text| text.contains("${{"))
 }
@@ -105,7 +105,7 @@ pub(super) fn one_or_more(value: &Value) -> Option<&[Value]> {
     (!items.is_empty()).then_some(items)
 }
 
-/// Names the type of a value, as messages use it.
+/// Returns the name of a value's type, for error messages.
 pub(super) fn type_name(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
@@ -117,7 +117,7 @@ pub(super) fn type_name(value: &Value) -> &'static str {
     }
 }
 
-/// Shows a value within a message, shortened.
+/// Formats and truncates a value for an error message.
 pub(super) fn display_value(value: &Value) -> String {
     format!("`{}`", super::shorten(&value.to_string(), 80))
 }

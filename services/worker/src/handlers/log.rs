@@ -16,27 +16,27 @@ use tokio::sync::watch;
 
 use super::secrets::SecretMasker;
 
-/// Bytes of a line that is shown without waiting for its end, so that endless lines neither
-/// fill the memory nor stay unseen.
+/// An incomplete line longer than this many bytes is flushed, so that endless lines neither exhaust
+/// the memory nor stay invisible.
 const LINE_BYTES_MAX: usize = 16 * 1024;
-/// Bytes that an unfinished line may hold back because a secret may lie across its cut.
+/// The maximum number of bytes of an incomplete line that are buffered to avoid splitting a secret.
 const PENDING_BYTES_MAX: usize = 1024 * 1024;
-/// Stands before what Standfast itself says in a log.
+/// The prefix of log lines written by Standfast itself.
 const NOTE_MARK: &str = "standfast: ";
 
-/// How much of a log is kept where.
+/// The size limits of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogLimits {
-    /// Bytes kept of the beginning, inline.
+    /// The number of bytes stored inline from the start of the log.
     pub head_bytes_max: usize,
-    /// Bytes kept of the end, inline.
+    /// The number of bytes stored inline from the end of the log.
     pub tail_bytes_max: usize,
-    /// Bytes that the spool file may have.
+    /// The maximum size of the spool file, in bytes.
     pub spool_bytes_max: u64,
 }
 
 impl Default for LogLimits {
-    /// A log that fits inline beside its attempt, and a file that one blob can take.
+    /// The head and tail fit inline with the attempt, and the spool file fits in one blob.
     fn default() -> Self {
         Self {
             head_bytes_max: 32 * 1024,
@@ -46,7 +46,7 @@ impl Default for LogLimits {
     }
 }
 
-/// Where a piece of the log comes from.
+/// The stream that log output comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogSource {
     /// The standard output of a process.
@@ -55,35 +55,34 @@ pub enum LogSource {
     Stderr,
 }
 
-/// What is kept of a log at one moment.
+/// The retained content of a log at one point in time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogSnapshot {
-    /// The beginning.
+    /// The start of the log.
     pub head: String,
     /// Bytes between head and tail that are not kept inline.
     pub dropped_bytes: u64,
-    /// The end; empty while everything fits into the head.
+    /// The end of the log. Empty while everything fits in the head.
     pub tail: String,
-    /// Bytes of the whole log.
+    /// The size of the whole log, in bytes.
     pub total_bytes: u64,
-    /// The spool file, if there is one and nothing went wrong with it.
+    /// The spool file, if it exists and no write to it has failed.
     pub spool: Option<PathBuf>,
     /// Bytes in the spool file; fewer than `total_bytes` if it reached its limit.
     pub spooled_bytes: u64,
 }
 
-/// A part of a log, for a reader who follows it.
+/// A part of a log, for a reader that follows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogChunk {
-    /// Where the text begins; later than asked for if what was there is no longer kept.
+    /// The byte offset of `text`. It is later than requested if the requested bytes were dropped.
     pub from: u64,
-    /// The text.
     pub text: String,
-    /// Where to go on.
+    /// The byte offset for the next read.
     pub next: u64,
 }
 
-/// Takes an attempt's log. Clones write to the same log.
+/// Collects an attempt's log. Clones write to the same log.
 #[derive(Clone)]
 pub struct LogSink {
     log: Arc<Mutex<LogState>>,
@@ -91,9 +90,9 @@ pub struct LogSink {
 }
 
 impl LogSink {
-    /// Makes an empty log; with a path, its beginning is also written to a file there, which is
-    /// made with the first line. A file that cannot be made or written costs the spool, never
-    /// the attempt.
+    /// Creates an empty log. With `spool`, the log is also written to that file, up to the spool
+    /// limit. The file is created on the first line. An I/O error disables the spool, but never
+    /// fails the attempt.
     pub fn new(limits: LogLimits, spool: Option<&Path>) -> Self {
         let spool = spool.map(|path| LogSpool { file: None, path: path.to_owned(), bytes: 0 });
         let log = LogState {
@@ -108,26 +107,26 @@ impl LogSink {
         Self { log: Arc::new(Mutex::new(log)), total: Arc::new(watch::Sender::new(0)) }
     }
 
-    /// Hides secrets in everything written from now on.
+    /// Masks secrets in everything written from now on.
     pub fn hide(&self, masker: SecretMasker) {
         self.lock().masker = masker;
     }
 
-    /// Takes bytes of a process as they come; they are shown by the line.
+    /// Appends raw process output, which becomes visible line by line.
     pub fn write(&self, source: LogSource, bytes: &[u8]) {
         let mut log = self.lock();
         log.write(source, bytes);
         self.notify_readers(&log);
     }
 
-    /// Takes note that a source has ended: its last line needs no line end.
+    /// Marks the end of a stream, and flushes its last line even if it has no newline.
     pub fn end(&self, source: LogSource) {
         let mut log = self.lock();
         log.end(source);
         self.notify_readers(&log);
     }
 
-    /// Adds what Standfast or a handler itself has to say.
+    /// Appends a message from Standfast or from the handler itself.
     pub fn note(&self, text: &str) {
         let mut log = self.lock();
         let masked = log.masker.text(text);
@@ -137,7 +136,7 @@ impl LogSink {
         self.notify_readers(&log);
     }
 
-    /// Gives what is kept at this moment.
+    /// Returns the currently retained content.
     pub fn snapshot(&self) -> LogSnapshot {
         let log = self.lock();
         LogSnapshot {
@@ -154,28 +153,28 @@ impl LogSink {
         }
     }
 
-    /// True while nothing was written.
+    /// Returns true if nothing has been written.
     pub fn is_empty(&self) -> bool {
         self.lock().total == 0
     }
 
-    /// True once there is a spool file.
+    /// Returns true if the spool file exists.
     pub fn is_spooled(&self) -> bool {
         self.lock().spool.as_ref().is_some_and(LogSpool::exists)
     }
 
-    /// Gives what follows a position; positions are bytes of the whole log.
+    /// Reads from a byte offset in the whole log.
     pub fn read(&self, from: u64) -> LogChunk {
         self.lock().read(from)
     }
 
-    /// Gives a watch on the log's length, for readers who wait for more.
+    /// Subscribes to the log's length in bytes, to wait for new output.
     pub fn watch(&self) -> watch::Receiver<u64> {
         self.total.subscribe()
     }
 
     fn lock(&self) -> MutexGuard<'_, LogState> {
-        // A log stays usable whatever happened to one of its writers.
+        // The log stays usable even if a writer panicked.
         self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -187,7 +186,7 @@ impl LogSink {
 struct LogState {
     limits: LogLimits,
     masker: SecretMasker,
-    /// The begun lines of stdout and stderr.
+    /// The incomplete lines of stdout and stderr.
     unfinished: [Vec<u8>; 2],
     head: String,
     tail: VecDeque<u8>,
@@ -196,7 +195,7 @@ struct LogState {
 }
 
 struct LogSpool {
-    /// Made with the first line.
+    /// Created on the first write.
     file: Option<File>,
     path: PathBuf,
     bytes: u64,
@@ -228,7 +227,7 @@ fn source_index(source: LogSource) -> usize {
 impl LogState {
     fn write(&mut self, source: LogSource, bytes: &[u8]) {
         let mut pending = std::mem::take(&mut self.unfinished[source_index(source)]);
-        // What is pending holds no line end, so only the new bytes are searched.
+        // The pending bytes contain no newline, so only the new ones are searched.
         let (whole, begun) =
             bytes.split_at(bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1));
         pending.extend_from_slice(whole);
@@ -244,7 +243,7 @@ impl LogState {
         self.unfinished[source_index(source)] = pending;
     }
 
-    /// Shows as much of a long line as is safe; gives back the rest.
+    /// Flushes as much of a long line as possible without splitting a secret, and returns the rest.
     fn cut_line(&mut self, pending: Vec<u8>) -> Vec<u8> {
         let text = String::from_utf8_lossy(&pending[..whole_characters(&pending)]);
         let begun = &pending[whole_characters(&pending)..];
@@ -273,7 +272,7 @@ impl LogState {
             let end = text.floor_char_boundary(usize::try_from(left).unwrap_or(usize::MAX));
             if let Err(error) = spool.write(&text.as_bytes()[..end]) {
                 tracing::warn!(path = %spool.path.display(), %error, "failed to write a log");
-                let _ = std::fs::remove_file(&spool.path); // half a log is none
+                let _ = std::fs::remove_file(&spool.path); // discard the incomplete file
                 self.spool = None;
             }
         }
@@ -291,7 +290,7 @@ impl LogState {
         self.tail.extend(&rest.as_bytes()[kept..]);
         let over = self.tail.len().saturating_sub(self.limits.tail_bytes_max);
         self.tail.drain(..over);
-        // A character that lost its first bytes goes with them.
+        // Drop the remainder of a character whose first bytes were removed.
         while self.tail.front().is_some_and(|byte| is_continuation(*byte)) {
             self.tail.pop_front();
         }
@@ -325,7 +324,8 @@ impl LogState {
     }
 }
 
-/// Gives how many bytes end with a whole character; faulty bytes count as characters.
+/// Returns the length without a trailing incomplete UTF-8 sequence. Invalid bytes count as complete
+/// characters.
 fn whole_characters(bytes: &[u8]) -> usize {
     match std::str::from_utf8(&bytes[bytes.len().saturating_sub(3)..]) {
         Ok(_) => bytes.len(),
@@ -337,7 +337,7 @@ fn whole_characters(bytes: &[u8]) -> usize {
     }
 }
 
-/// Gives how many bytes the character has that begins with this one.
+/// Returns the length of the UTF-8 sequence that starts with this byte.
 fn character_length(first: u8) -> usize {
     match first {
         0xc2..=0xdf => 2,
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_log_is_whole() {
+    fn a_small_log_is_not_truncated() {
         let log = written(small(), &["abc\n", "0123456789ab\n"]);
         let snapshot = log.snapshot();
         assert_eq!(snapshot.head + &snapshot.tail, "abc\n0123456789ab\n");
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn sources_do_not_break_into_each_others_lines() {
+    fn streams_are_not_interleaved_within_a_line() {
         let log = LogSink::new(LogLimits::default(), None);
         log.write(LogSource::Stdout, b"out ");
         log.write(LogSource::Stderr, b"err\n");
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn characters_stay_whole_and_faulty_bytes_are_replaced() {
+    fn characters_are_not_split_and_invalid_bytes_are_replaced() {
         let limits = LogLimits { head_bytes_max: 1 << 20, ..small() };
         let log = LogSink::new(limits, None);
         let text = "ü€😀".repeat(10_000);
@@ -454,7 +454,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_reader_is_woken_by_more() {
+    async fn new_output_wakes_a_reader() {
         let log = LogSink::new(LogLimits::default(), None);
         let mut watch = log.watch();
         let writer = log.clone();

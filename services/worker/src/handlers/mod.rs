@@ -1,6 +1,6 @@
-//! The code that a step's `uses` names, as a worker runs it: the contract of a handler and
-//! the built-in ones, `exec` and `http`. A handler knows nothing of claims, heartbeats,
-//! stores or queues: it is given one attempt and reports how it ended.
+//! Handlers, which implement a step's `uses`: the [`Handler`] trait and the built-in `exec` and
+//! `http`. A handler knows nothing of claims, heartbeats, stores or queues. It runs one attempt and
+//! reports the result.
 
 mod effect;
 mod fields;
@@ -28,69 +28,71 @@ use standfast_domain::plan::LiteralInput;
 use standfast_domain::state::record::EffectClass;
 use tokio_util::sync::CancellationToken;
 
-/// Bytes of what one attempt may produce and of what it may be told in its outcome file:
-/// what a worker can hold in memory for each of its slots.
+/// The maximum size in bytes of an attempt's output, and of its outcome file. A worker must be able
+/// to hold this much in memory for each slot.
 pub const OUTPUT_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Bytes of a failure's message: enough for a command, a cause and its last line.
+/// The maximum size in bytes of a failure message: enough for a command, a cause and its last line.
 pub const MESSAGE_BYTES_MAX: usize = 4 * 1024;
-/// Bytes of each text that a failure's output keeps, so that histories of retries stay small.
+/// The maximum size in bytes of each string in a failure's output, so that retry histories stay
+/// small.
 pub const FAILURE_TEXT_BYTES_MAX: usize = 16 * 1024;
 
-/// What one attempt is given. The worker loop fills it in; a handler only reads it.
+/// The input of one attempt. The worker fills it in, and the handler only reads it.
 pub struct HandlerJob {
-    /// The task's id.
+    /// The task ID.
     pub task: String,
-    /// The step's id within its plan.
+    /// The step's ID within its plan.
     pub step: String,
-    /// The attempt's number within its step; rises with every start and is never reused.
+    /// The attempt number within the step. It increases with every start and is never reused.
     pub attempt: u32,
-    /// The round of a `redo`, from one.
+    /// The `redo` round, starting at one.
     pub round: u32,
-    /// The step's `with` after its templates; only `${{ secrets.NAME }}` is still to come.
+    /// The step's `with` with its templates evaluated. Only `${{ secrets.NAME }}` is still
+    /// unresolved.
     pub input: Value,
     /// The part of the input that came from `args`, in which secrets are not resolved.
     pub literal: LiteralInput,
-    /// A fresh directory of this attempt that exists; holds `inputs/STEP/NAME` already.
+    /// The attempt's newly created directory, which already contains `inputs/STEP/NAME`.
     pub directory: PathBuf,
     /// The task's workspace, if the step has one. Commands then run there.
     pub workspace: Option<PathBuf>,
     /// A relative path that must exist after success; the worker loop checks it.
     pub artifact: Option<String>,
-    /// What is left of the attempt's time.
+    /// The time remaining for the attempt.
     pub deadline: Duration,
-    /// Is cancelled when the attempt has to end early.
+    /// Cancelled when the attempt must stop early.
     pub cancel: CancellationToken,
-    /// Takes the attempt's log, readable while the attempt runs.
+    /// The attempt's log, which can be read while the attempt runs.
     pub log: LogSink,
     /// W3C trace context of the task's submission.
     pub traceparent: Option<String>,
-    /// What the attempt before last said of its progress, in the same round.
+    /// The last progress details of the previous attempt in the same round.
     pub last_details: Option<String>,
-    /// Takes the handler's signs of life; a step's `timeout.heartbeat` is the longest time
-    /// without one.
+    /// Receives the handler's progress signals. A step's `timeout.heartbeat` is the maximum time
+    /// between them.
     pub progress: ProgressSignal,
-    /// Gives the values of `${{ secrets.NAME }}` at the moment they are used.
+    /// Resolves `${{ secrets.NAME }}` at the time of use.
     pub secrets: Arc<dyn Secrets>,
-    /// What the step changes outside, if it declares that it does: asked before it is sent.
+    /// The step's declared side effect, if any. The handler must request permission before sending
+    /// it.
     pub effect: Option<Arc<HandlerEffect>>,
 }
 
 /// Code that a step can name in `uses`.
 #[async_trait]
 pub trait Handler: Send + Sync {
-    /// Gives the name that plans use.
+    /// Returns the name that plans use.
     fn name(&self) -> &str;
 
-    /// Looks at an input before anything runs. Values that still hold a template are left
-    /// alone; everything else that could never run is a fault.
+    /// Validates an input before anything runs, and returns its errors. Values that still contain a
+    /// template are skipped.
     fn check(&self, input: &Value) -> Vec<InputFault>;
 
-    /// Gives the class of what this input changes outside unless the plan says otherwise; an
-    /// error where the plan must say it.
+    /// Returns the default effect class for this input, or an error if the plan must declare one.
     fn effect(&self, input: &Value) -> Result<EffectClass, String>;
 
-    /// Checks a receipt that a person gives: it becomes the step's output, so it must look like
-    /// one. Says what was expected.
+    /// Validates a receipt supplied by an operator. It becomes the step's output, so it must have
+    /// the same shape. The error describes what was expected.
     fn check_receipt(&self, _receipt: &Value) -> Result<(), String> {
         Ok(())
     }
@@ -100,102 +102,102 @@ pub trait Handler: Send + Sync {
         false
     }
 
-    /// Says whether attempts use their directory besides a step's artifact and inputs. Where it
-    /// is false and there are none of those, [`HandlerJob::directory`] names a place that does not
-    /// exist.
+    /// Returns true if attempts use their directory for more than the step's artifact and inputs.
+    /// If this is false and the step has neither, [`HandlerJob::directory`] does not exist.
     fn uses_directory(&self) -> bool {
         true
     }
 
-    /// Says whether a run may keep its thread: by blocking calls or by long work between its waits.
-    /// Then it gets threads apart; one that only waits runs among the worker's own tasks.
+    /// Returns true if a run may block its thread, through blocking calls or long computations
+    /// between awaits. Such handlers run on a separate thread pool, and others on the worker's
+    /// runtime.
     fn may_block(&self) -> bool {
         true
     }
 
-    /// Says of a failed run as the check of an effect that the effect has not happened. Any
-    /// other failure says nothing of it.
+    /// Returns true if this failure of an effect's check proves that the effect has not happened.
+    /// Any other failure is inconclusive.
     fn means_not_happened(&self, _: &HandlerFailure) -> bool {
         false
     }
 
-    /// Runs one attempt. Dropping the future ends whatever the attempt had started.
+    /// Runs one attempt. Dropping the future stops everything that the attempt started.
     async fn run(&self, job: HandlerJob) -> HandlerReport;
 }
 
-/// What is wrong with an input: a JSON Pointer within it, and why.
+/// A validation error in a handler's input.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InputFault {
-    /// Where, as a JSON Pointer from the step's `with`; empty for the whole.
+    /// A JSON Pointer relative to the step's `with`. Empty for the whole input.
     pub pointer: String,
-    /// What is wrong there: lower case, no full stop.
+    /// The error message, in lower case and without a full stop.
     pub message: String,
 }
 
 /// How an attempt ended.
 #[derive(Clone, Debug, PartialEq)]
 pub enum HandlerReport {
-    /// The handler did what was asked.
     Succeeded(HandlerSuccess),
-    /// It did not; the class says what may follow.
+    /// The failure's class determines whether the step can be retried.
     Failed(HandlerFailure),
 }
 
-/// What a successful attempt hands over.
+/// The result of a successful attempt.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct HandlerSuccess {
     /// The step's output.
     pub output: Value,
-    /// Paths within the attempt's directory to keep beside the step's `artifact`.
+    /// Paths within the attempt's directory to store in addition to the step's `artifact`.
     pub artifacts: Vec<String>,
     /// What the attempt cost.
     pub cost: Amounts,
-    /// Names a checkpoint to set at this point.
+    /// The name of a checkpoint to set at this point.
     pub checkpoint: Option<String>,
     /// Steps that the handler proposes to add.
     pub added_steps: Vec<Value>,
     /// Sets the task's result.
     pub result: Option<Value>,
-    /// True if nothing ran: the output is the receipt of what an earlier attempt has sent.
+    /// True if nothing ran, and the output is the receipt of an effect that an earlier attempt
+    /// sent.
     pub is_already_confirmed: bool,
 }
 
 /// Why an attempt failed.
 #[derive(Clone, Debug, PartialEq)]
 pub struct HandlerFailure {
-    /// What kind of failure it is.
     pub class: HandlerFailureClass,
-    /// What happened, for people: lower case, no full stop, up to [`MESSAGE_BYTES_MAX`].
+    /// A human-readable message in lower case, without a full stop, of up to [`MESSAGE_BYTES_MAX`]
+    /// bytes.
     pub message: String,
-    /// The earliest moment of the next attempt, counted from now.
+    /// The minimum delay before the next attempt.
     pub retry_after: Option<Duration>,
-    /// What is known of the failed attempt, for `failure.output` in later templates.
+    /// Details of the failure, available as `failure.output` in later templates.
     pub output: Option<Value>,
-    /// What the attempt cost all the same.
+    /// The cost incurred despite the failure.
     pub cost: Amounts,
-    /// What is known of the step's effect.
+    /// Whether the step's effect was sent, and with what result.
     pub send_outcome: SendOutcome,
 }
 
-/// The kinds of failure; retries look at nothing else.
+/// The kind of a failure. Retry policies match only on this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HandlerFailureClass {
     /// Another attempt may succeed.
     Retryable,
     /// No attempt with this input can succeed.
     Permanent,
-    /// The other side asked for a pause.
+    /// A remote service asked for a delay.
     RateLimited,
-    /// The attempt's time was over.
+    /// The attempt timed out.
     Timeout,
-    /// The attempt was told to end.
+    /// The attempt was cancelled.
     Cancelled,
-    /// The attempt's worker went away; handlers report it only on another's behalf.
+    /// The attempt's worker was lost. A handler reports this only on behalf of another worker.
     Lost,
 }
 
 impl HandlerFailureClass {
-    /// Gives the name that outcome files, records and people use.
+    /// Returns the name used in outcome files, records and user-facing output.
     pub fn name(self) -> &'static str {
         match self {
             Self::Retryable => "retryable",
@@ -207,7 +209,7 @@ impl HandlerFailureClass {
         }
     }
 
-    /// Reads a class by its name.
+    /// Parses a class name.
     pub fn parse(name: &str) -> Option<Self> {
         [
             Self::Retryable,
@@ -223,7 +225,7 @@ impl HandlerFailureClass {
 }
 
 impl HandlerFailure {
-    /// Makes a failure that is only a class and a message; long messages are cut.
+    /// Creates a failure from a class and a message. Long messages are truncated.
     pub fn new(class: HandlerFailureClass, message: impl Into<String>) -> Self {
         let message = shorten(&message.into(), MESSAGE_BYTES_MAX);
         Self {
@@ -236,7 +238,7 @@ impl HandlerFailure {
         }
     }
 
-    /// Adds what is known of the attempt.
+    /// Sets the failure's output.
     pub fn with_output(self, output: Value) -> Self {
         Self { output: Some(output), ..self }
     }
@@ -248,7 +250,7 @@ impl From<HandlerFailure> for HandlerReport {
     }
 }
 
-/// Joins faults into one line, for an attempt whose input turned out to be wrong.
+/// Combines input validation errors into one permanent failure with a single-line message.
 fn faults_failure(handler: &str, faults: &[InputFault]) -> HandlerFailure {
     let listed: Vec<String> = faults
         .iter()
@@ -257,7 +259,8 @@ fn faults_failure(handler: &str, faults: &[InputFault]) -> HandlerFailure {
     HandlerFailure::new(HandlerFailureClass::Permanent, format!("{handler}: {}", listed.join("; ")))
 }
 
-/// Cuts a text to a number of bytes, between characters, and says so.
+/// Truncates a string to `bytes_max` bytes at a character boundary, marking the cut with an
+/// ellipsis.
 fn shorten(text: &str, bytes_max: usize) -> String {
     const MARK: &str = "…";
     if text.len() <= bytes_max {
@@ -275,7 +278,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn classes_read_back_by_name() {
+    fn class_names_round_trip() {
         for name in ["retryable", "permanent", "rate_limited", "timeout", "cancelled", "lost"] {
             assert_eq!(HandlerFailureClass::parse(name).map(HandlerFailureClass::name), Some(name));
         }
@@ -283,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn long_messages_are_cut_between_characters() {
+    fn long_messages_are_truncated_at_a_character_boundary() {
         let failure =
             HandlerFailure::new(HandlerFailureClass::Permanent, "ü".repeat(MESSAGE_BYTES_MAX));
         assert!(failure.message.len() <= MESSAGE_BYTES_MAX);

@@ -1,13 +1,13 @@
-//! Signs of life of one attempt: what its handler says of its progress, and that it does anything
-//! at all. An attempt whose handler gives none for too long is ended.
+//! Progress signals from a handler, with optional details. An attempt is cancelled if its handler
+//! sends none within the heartbeat timeout.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Takes each sign of life; true if it came with new details.
+/// Called on each signal, with true if it has new details.
 type SignalListener = Arc<dyn Fn(bool) + Send + Sync>;
 
-/// Takes the signs of life of one attempt; cheap to clone. The default one goes unheard.
+/// Receives the progress signals of one attempt. Cheap to clone. The default has no listener.
 #[derive(Clone, Default)]
 pub struct ProgressSignal {
     details: Arc<Mutex<Option<String>>>,
@@ -15,17 +15,17 @@ pub struct ProgressSignal {
 }
 
 impl ProgressSignal {
-    /// Makes one whose signs of life are passed on.
+    /// Creates a handle that forwards each signal to `listener`.
     pub(crate) fn new(listener: impl Fn(bool) + Send + Sync + 'static) -> Self {
         Self { details: Arc::default(), listener: Some(Arc::new(listener)) }
     }
 
-    /// Gives a sign of life.
+    /// Signals that the handler is alive.
     pub fn signal(&self) {
         self.pass_on(false);
     }
 
-    /// Says how far the attempt is, which is a sign of life too. No secret may be in it.
+    /// Reports progress details, which also counts as a signal. They must not contain secrets.
     pub fn report_progress(&self, details: impl Into<String>) {
         let details = Some(details.into());
         let mut known = self.details.lock().unwrap_or_else(PoisonError::into_inner);
@@ -35,7 +35,7 @@ impl ProgressSignal {
         self.pass_on(is_new);
     }
 
-    /// Gives what was last said.
+    /// Returns the latest progress details.
     pub(crate) fn details(&self) -> Option<String> {
         self.details.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_new_words_are_details() {
+    fn only_changed_details_are_reported_as_new() {
         let heard = Arc::new(Mutex::new(Vec::new()));
         let list = heard.clone();
         let progress = ProgressSignal::new(move |is_new| list.lock().unwrap().push(is_new));

@@ -1,5 +1,5 @@
-//! Secrets: put in place of their references right before use, and kept out of everything
-//! that is stored or shown.
+//! Resolves secret references immediately before use, and masks the values in everything that is
+//! stored or displayed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,19 +8,19 @@ use serde_json::Value;
 use standfast_domain::plan::LiteralInput;
 use standfast_engine::runtime::resolve::{secret_names, secret_references};
 
-/// Bytes below which a secret is not masked: shorter ones occur in ordinary text by chance,
-/// and masking every `1` or `no` would make logs unreadable without hiding anything.
+/// The minimum length of a masked secret, in bytes. Shorter values occur in ordinary text by
+/// chance, and masking every `1` or `no` would make logs unreadable without hiding anything.
 const MASKED_BYTES_MIN: usize = 4;
-/// What stands in place of a secret.
+/// The replacement for a masked secret.
 const MASK: &str = "***";
 
-/// Gives the values of secrets, from the worker's environment or files.
+/// A source of secret values, such as the worker's environment or files.
 ///
-/// A reference can also come in with data: a fetched page may hold the text
-/// `${{ secrets.TOKEN }}`. So what a handler is given must answer only the names that the
-/// step's own definition mentions; [`NamedSecrets`] sees to that.
+/// A reference can also be injected through data: a fetched page may contain the string
+/// `${{ secrets.TOKEN }}`. The source passed to a handler must therefore resolve only the names
+/// that the step's own definition mentions. [`NamedSecrets`] enforces this.
 pub trait Secrets: Send + Sync {
-    /// Gives the value of one secret.
+    /// Returns the value of a secret.
     fn resolve(&self, name: &str) -> Result<String, SecretError>;
 
     /// Returns false if the step does not use this secret, so a reference to it is plain text.
@@ -29,7 +29,7 @@ pub trait Secrets: Send + Sync {
     }
 }
 
-/// Says why a secret has no value here; never holds one.
+/// Why a secret could not be resolved. Never contains its value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SecretError {
     /// The worker has no secret of that name.
@@ -38,24 +38,20 @@ pub enum SecretError {
     /// The step's definition does not mention the name.
     #[error("secret `{0}` is not referenced in this step's `with`, so it cannot be used")]
     NotNamed(String),
-    /// The secret is there, but cannot be read.
+    /// The secret exists, but cannot be read.
     #[error("secret `{name}` cannot be read: {why}")]
-    Unreadable {
-        /// The secret's name.
-        name: String,
-        /// What stands in the way.
-        why: String,
-    },
+    Unreadable { name: String, why: String },
 }
 
-/// Gives only the secrets of a list of names.
+/// Restricts a source of secrets to an allowlist of names.
 pub struct NamedSecrets {
     names: BTreeSet<String>,
     all: Arc<dyn Secrets>,
 }
 
 impl NamedSecrets {
-    /// Takes the names from a step's `with` as its plan has it, before any template.
+    /// Allows the names referenced in a step's `with` as written in the plan, before templates are
+    /// evaluated.
     pub fn named_in(definition: &Value, all: Arc<dyn Secrets>) -> Self {
         Self { names: secret_names(definition), all }
     }
@@ -74,7 +70,7 @@ impl Secrets for NamedSecrets {
     }
 }
 
-/// Puts values in place of references and remembers them for masking.
+/// Replaces references with secret values, and remembers the values for masking.
 pub(super) struct SecretResolver<'a> {
     secrets: &'a dyn Secrets,
     literal: &'a LiteralInput,
@@ -82,7 +78,6 @@ pub(super) struct SecretResolver<'a> {
 }
 
 impl<'a> SecretResolver<'a> {
-    /// Starts with nothing resolved.
     pub(super) fn new(secrets: &'a dyn Secrets, literal: &'a LiteralInput) -> Self {
         Self { secrets, literal, used: Vec::new() }
     }
@@ -110,7 +105,7 @@ impl<'a> SecretResolver<'a> {
         Ok((resolved, self.used.len() > used_before))
     }
 
-    /// Resolves all texts within a value; keys stay as they are.
+    /// Resolves the secrets in all strings within a value. Object keys are left unchanged.
     pub(super) fn value(&mut self, field: &str, value: &Value) -> Result<Value, SecretError> {
         Ok(match value {
             Value::String(text) => Value::String(self.text(field, text)?.0),
@@ -125,24 +120,24 @@ impl<'a> SecretResolver<'a> {
         })
     }
 
-    /// Gives what hides all that was resolved.
+    /// Returns a masker for all resolved values.
     pub(super) fn masker(self) -> SecretMasker {
         SecretMasker::new(self.used)
     }
 }
 
-/// Hides the values of secrets wherever they occur in a text.
+/// Masks secret values wherever they occur in a string.
 ///
-/// Looks for each value as it is, as JSON and URLs write it, and line by line, because logs
-/// are masked by the line. A program that encodes a secret in another way (base64, reversed)
-/// is not caught: masking guards against accidents, not against the program itself.
+/// Matches each value verbatim, JSON-escaped, URL-encoded, and line by line, because logs are
+/// masked per line. Other encodings (base64, reversed) are not detected: masking protects against
+/// accidents, not against a malicious program.
 #[derive(Clone, Debug, Default)]
 pub struct SecretMasker {
     patterns: Vec<String>,
 }
 
 impl SecretMasker {
-    /// Makes a masker of values; those below four bytes are left out.
+    /// Creates a masker for these values. Values shorter than four bytes are ignored.
     pub fn new(values: impl IntoIterator<Item = String>) -> Self {
         let mut patterns = BTreeSet::new();
         for value in values {
@@ -156,7 +151,7 @@ impl SecretMasker {
         Self { patterns: patterns.into_iter().collect() }
     }
 
-    /// Gives a text without the secrets in it.
+    /// Masks the secrets in a string.
     pub fn text(&self, text: &str) -> String {
         let mut masked = String::with_capacity(text.len());
         let mut from = 0;
@@ -169,7 +164,7 @@ impl SecretMasker {
         masked
     }
 
-    /// Gives a value without the secrets in its texts and keys.
+    /// Masks the secrets in the strings, numbers and keys of a JSON value.
     pub fn value(&self, value: Value) -> Value {
         if self.patterns.is_empty() {
             return value;
@@ -189,16 +184,16 @@ impl SecretMasker {
         }
     }
 
-    /// Gives where an unfinished text may be cut: no secret lies across the place, and none
-    /// can be completed across it by what follows.
+    /// Returns a byte offset at which an incomplete string can be split without splitting a secret,
+    /// including one that later input may complete.
     pub(super) fn cut(&self, text: &str) -> usize {
         let cut = text.floor_char_boundary(text.len().saturating_sub(self.longest() - 1));
         let across = self.spans(text).into_iter().find(|(start, end)| *start < cut && cut < *end);
         across.map_or(cut, |(start, _)| start)
     }
 
-    /// Gives where a text that lost its beginning may start: behind what could be the end of
-    /// a secret that was cut.
+    /// Returns the first safe byte offset in a string whose beginning was truncated. It skips
+    /// anything that could be the remainder of a secret.
     pub(super) fn start(&self, text: &str) -> usize {
         let start = text.ceil_char_boundary((self.longest() - 1).min(text.len()));
         let across = self.spans(text).into_iter().find(|(from, to)| *from < start && start < *to);
@@ -209,7 +204,7 @@ impl SecretMasker {
         self.patterns.iter().map(String::len).max().unwrap_or(1)
     }
 
-    /// Gives the places of all secrets in order; those that overlap are one.
+    /// Returns the sorted byte ranges of all secrets, with overlapping ranges merged.
     fn spans(&self, text: &str) -> Vec<(usize, usize)> {
         let mut spans: Vec<(usize, usize)> = Vec::new();
         for pattern in &self.patterns {
@@ -241,7 +236,7 @@ impl SecretMasker {
     }
 }
 
-/// Gives the ways a value is written in a URL: in its path and in its query.
+/// Returns a value's encodings in a URL query and in a URL path.
 fn url_encodings(value: &str) -> Vec<String> {
     let Ok(mut url) = reqwest::Url::parse("http://host/") else { return Vec::new() };
     url.query_pairs_mut().append_pair("v", value);
@@ -294,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn data_may_not_ask_for_what_the_plan_does_not_name() {
+    fn only_secrets_named_in_the_plan_are_resolved() {
         let all = FixedSecrets::new(&[("A", "aaaa"), ("B", "bbbb")]);
         let named = NamedSecrets::named_in(&json!({ "env": { "X": "${{ secrets.A }}" } }), all);
         assert_eq!(named.resolve("A").as_deref(), Ok("aaaa"));
@@ -302,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn masks_hide_values_in_every_usual_writing() {
+    fn secrets_are_masked_in_common_encodings() {
         let cases: [(&[&str], &str, &str); 8] = [
             (&["s3cret"], "a s3cret b s3cret", "a *** b ***"),
             (&["a\"b\nc d"], r#"{"k":"a\"b\nc d"}"#, r#"{"k":"***"}"#),
@@ -319,14 +314,14 @@ mod tests {
     }
 
     #[test]
-    fn masks_reach_keys_texts_and_numbers_of_a_value() {
+    fn secrets_are_masked_in_json_keys_strings_and_numbers() {
         let masker = SecretMasker::new(["s3cret".to_owned(), "987654".to_owned()]);
         let value = json!({ "s3cret": [1, "x s3cret", 987_654], "n": null });
         assert_eq!(masker.value(value), json!({ "***": [1, "x ***", "***"], "n": null }));
     }
 
     #[test]
-    fn a_cut_leaves_secrets_whole() {
+    fn truncation_does_not_split_secrets() {
         let masker = SecretMasker::new(["s3cret".to_owned()]);
         assert_eq!(masker.cut("0123456789"), 5);
         assert_eq!(masker.cut("012s3cret"), 3);

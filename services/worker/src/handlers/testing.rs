@@ -1,4 +1,4 @@
-//! What the tests of several handlers share.
+//! Fixtures shared by the handler tests.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,7 +17,7 @@ use super::{
     IntentRecorder, LogLimits, LogSink, ProgressSignal, SecretError, Secrets, SendPermission,
 };
 
-/// Secrets of a fixed list.
+/// A fixed set of secrets.
 pub(super) struct FixedSecrets(BTreeMap<String, String>);
 
 impl FixedSecrets {
@@ -33,7 +33,7 @@ impl Secrets for FixedSecrets {
     }
 }
 
-/// A job in a directory, with a minute of time and two secrets.
+/// Creates a job in a directory, with a one-minute deadline and two secrets.
 pub(crate) fn job(directory: &Path, input: Value) -> HandlerJob {
     HandlerJob {
         task: "t07-4k9v2mq8r5x1c".to_owned(),
@@ -56,10 +56,10 @@ pub(crate) fn job(directory: &Path, input: Value) -> HandlerJob {
     }
 }
 
-/// The time of every sender.
+/// The fixed time of the fake intent recorder's clock.
 pub(crate) const NOW: Duration = Duration::from_secs(1_000);
 
-/// Intents that are answered as a test says, and counted.
+/// An intent recorder that returns a configured response and counts its requests.
 pub(crate) struct FakeIntentRecorder {
     pub answer: Box<dyn Fn() -> SendPermission + Send + Sync>,
     pub requests: AtomicU32,
@@ -77,7 +77,7 @@ impl IntentRecorder for FakeIntentRecorder {
     }
 }
 
-/// An effect whose intents are answered so.
+/// Creates an effect whose intents get the response that `answer` returns.
 pub(crate) fn effect(
     class: EffectClass,
     answer: impl Fn() -> SendPermission + Send + Sync + 'static,
@@ -87,7 +87,7 @@ pub(crate) fn effect(
     (Arc::new(HandlerEffect::new(class, "t1/pay/main/1".to_owned(), told.clone())), told)
 }
 
-/// The answer that lets an effect be sent.
+/// Returns a permission to send the effect.
 pub(crate) fn send_allowed() -> SendPermission {
     SendPermission::Before(NOW + Duration::from_secs(10))
 }
@@ -118,10 +118,10 @@ pub(super) fn failed(
     }
 }
 
-/// Asserts that the page of the built-in handlers has a row for each of a handler's fields.
+/// Asserts that the handler reference has a table row for each of a handler's fields.
 pub(super) fn assert_documented(handler: &str, fields: &[&str]) {
     let page = include_str!("../../../../docs/reference/handlers.md");
-    let start = page.find(&format!("## `{handler}`")).expect("the handler has a part");
+    let start = page.find(&format!("## `{handler}`")).expect("the handler has a section");
     let part = &page[start..];
     let part = part[1..].find("\n## ").map_or(part, |end| &part[..end]);
     for field in fields {

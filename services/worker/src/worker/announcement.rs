@@ -1,4 +1,4 @@
-//! Says again and again that the worker lives, and how full it is.
+//! Periodically announces the worker and its load to the registry.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,13 +11,13 @@ use standfast_engine::dispatch::registry::{
 
 use super::runtime::WorkerRuntime;
 
-/// The shortest time between becoming full or free and saying so: short attempts make a worker
-/// both many times a second.
+/// The delay before announcing that the worker is full or has a free slot again. With short
+/// attempts, this changes many times per second.
 const LOAD_ANNOUNCE_DELAY: Duration = Duration::from_secs(1);
 
 impl WorkerRuntime {
-    /// Says again and again that this worker lives, at once when it takes from one queue more or
-    /// one fewer, and soon when it has become full or has room again.
+    /// Announces the worker periodically, immediately when a subscription is gained or lost, and
+    /// shortly after it becomes full or has a free slot again.
     pub(super) async fn announce(self: Arc<Self>) {
         let worker = &self.worker;
         let names: Vec<HandlerName> = worker.names.iter().cloned().collect();

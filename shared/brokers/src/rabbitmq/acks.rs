@@ -1,11 +1,11 @@
-//! Ends deliveries, many in one frame.
+//! Batches acknowledgements.
 //!
-//! A channel numbers what it delivers from one on, and one acknowledgement may speak for all up
-//! to a number. One task a channel takes all that wait to be acked: those whose numbers follow
-//! without a gap on what has ended go in one frame. The others wait a moment for the gap to close,
-//! then go each in its own, so that an attempt that runs for long holds up nobody's. Each frame is
-//! a command in the log of a quorum queue, so a few milliseconds of gathering are worth it where
-//! the prefetch leaves room: nobody waits for an ack but who has no room for the next delivery.
+//! Delivery tags count up from one on each channel, and one ack with `multiple` covers all tags up
+//! to its own. One task per channel collects the pending acks, and sends those that extend the
+//! contiguous range of ended deliveries in one frame. The others wait briefly for the gap to close
+//! and are then sent individually, so a long-running attempt delays no other acks. Each frame is a
+//! command in a quorum queue's log, so a few milliseconds of batching pay off if the prefetch is
+//! large enough: a late ack only delays a consumer whose prefetch is exhausted.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,14 +22,14 @@ use tokio::time::{sleep, timeout};
 use super::counters::SharedRabbitCounters;
 use super::settings::CALL_TIMEOUT;
 
-/// Deliveries that one round takes.
+/// The maximum number of acks and rejections taken by the blocking receive that starts a round.
 const ROUND_MAX: usize = 512;
-/// How long what has ended gathers before it is acked.
+/// How long acks are collected before they are sent.
 const GATHER_DELAY: Duration = Duration::from_millis(2);
-/// The least prefetch that leaves room for that.
+/// The minimum prefetch at which acks are delayed for batching.
 const GATHER_PREFETCH_MIN: u16 = 8;
 
-/// Acknowledges what one channel has delivered.
+/// Acknowledges the deliveries of one channel.
 #[derive(Clone)]
 pub(crate) struct AckWriter {
     ended: mpsc::UnboundedSender<DeliveryEnd>,
@@ -38,13 +38,13 @@ pub(crate) struct AckWriter {
 
 /// How a delivery has ended.
 enum DeliveryEnd {
-    /// To be acked; answers whether that was written.
+    /// Requests an ack. The sender reports whether it was written.
     Ack(u64, oneshot::Sender<bool>),
-    /// Was ended on its own.
+    /// Already rejected in a frame of its own.
     Rejected(u64),
 }
 
-/// Ends a delivery on the channel that it came by; no tag ever leaves that channel.
+/// Acks or rejects a delivery on the channel that delivered it. Tags are only valid there.
 struct RabbitAcker {
     tag: u64,
     acker: lapin::Acker,
@@ -52,8 +52,9 @@ struct RabbitAcker {
 }
 
 impl AckWriter {
-    /// Starts the task of a channel of so much prefetch; it ends with the last acker. Acks gather
-    /// only with `apart`: where nobody waits for one before the next delivery.
+    /// Spawns the channel's ack task, which exits when the last acker is dropped. Acks are delayed
+    /// for batching only if `apart` is set, meaning that the subscriber does not wait for an ack
+    /// before it takes the next delivery.
     pub(crate) fn start(
         channel: Channel,
         prefetch: u16,
@@ -66,14 +67,14 @@ impl AckWriter {
         Self { ended, counts }
     }
 
-    /// Makes what ends one delivery.
+    /// Creates the acker of one delivery.
     pub(crate) fn acker(&self, tag: u64, acker: lapin::Acker) -> Box<dyn Acker> {
         Box::new(RabbitAcker { tag, acker, acks: self.clone() })
     }
 }
 
 impl RabbitAcker {
-    /// Counts an end that was not written.
+    /// Counts an ack or reject that was not written, and returns `written`.
     fn count_lost(&self, written: bool) -> bool {
         if !written {
             self.acks.counts.acks_lost.add(1);
@@ -94,39 +95,39 @@ impl Acker for RabbitAcker {
         let reject = self.acker.reject(BasicRejectOptions { requeue: false });
         let written = matches!(timeout(CALL_TIMEOUT, reject).await, Ok(Ok(true)));
         if written {
-            // the channel may be gone
+            // The ack task may have exited.
             let _ = self.acks.ended.send(DeliveryEnd::Rejected(self.tag));
         }
         self.count_lost(written)
     }
 }
 
-/// Which deliveries of a channel have ended.
+/// Tracks which deliveries of a channel have ended, by an ack or a reject.
 #[derive(Debug, Default)]
 struct EndedDeliveries {
-    /// All up to this one.
+    /// All deliveries up to this tag have ended.
     ended_up_to: u64,
-    /// And these, further on: the first of each stretch without a gap, and its last. Behind one
-    /// attempt that takes days there are few stretches, however many deliveries.
+    /// The ended ranges beyond a gap, as first tag to last tag. Even behind an attempt that takes
+    /// days there are few ranges, however many deliveries they cover.
     later_ranges: BTreeMap<u64, u64>,
-    /// Those that are to be acked and were not; true once one has waited for a gap to close.
+    /// Tags whose ack is not yet written. The value is true if it may not wait another round for a
+    /// gap to close.
     unacked: BTreeMap<u64, bool>,
 }
 
 /// The acks of one round.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct AckFrames {
-    /// Speaks for all up to it.
+    /// Acknowledges all tags up to this one.
     multiple: Option<u64>,
-    /// Each speaks for itself.
+    /// Tags that are acknowledged individually.
     single: Vec<u64>,
 }
 
 impl EndedDeliveries {
-    /// Takes in deliveries that have ended, and gives the acks to be written now. The one that
-    /// speaks for others must be one that was not acked before: the broker closes a channel that
-    /// acks a number which it does not know any more. With `hold`, those beyond a gap wait for
-    /// the next round.
+    /// Records the tags to ack (`done`) and those already rejected (`apart`), and returns the acks
+    /// to write now. The `multiple` tag must still be unacknowledged, because the broker closes a
+    /// channel that acks an unknown tag. With `hold`, acks beyond a gap wait for the next round.
     fn take(&mut self, done: &[u64], apart: &[u64], hold: bool) -> AckFrames {
         done.iter().chain(apart).for_each(|tag| self.add(*tag));
         self.unacked.extend(done.iter().map(|tag| (*tag, !hold)));
@@ -140,7 +141,7 @@ impl EndedDeliveries {
         AckFrames { multiple: within.into_keys().max(), single }
     }
 
-    /// Adds one that has ended, once, to the stretches that it touches.
+    /// Adds an ended tag and merges it with adjacent ranges. Each tag must be added only once.
     fn add(&mut self, tag: u64) {
         let last = self.later_ranges.remove(&(tag + 1)).unwrap_or(tag);
         match self.later_ranges.range_mut(..tag).next_back() {
@@ -150,7 +151,7 @@ impl EndedDeliveries {
     }
 }
 
-/// Acks what ends until nothing more can; `gather` lets it wait for company.
+/// Writes acks until all ackers are dropped. With `gather`, it delays them to form batches.
 async fn write(channel: Channel, gather: bool, mut arriving: mpsc::UnboundedReceiver<DeliveryEnd>) {
     let (mut ends, mut answers) = (EndedDeliveries::default(), BTreeMap::new());
     let mut round = Vec::new();
@@ -184,8 +185,8 @@ async fn write(channel: Channel, gather: bool, mut arriving: mpsc::UnboundedRece
     }
 }
 
-/// Writes acks and tells who waits for them. All are under way at once, so that nobody waits for
-/// more than one bound. A write that hangs longer may still arrive, which does no harm: the work is
+/// Writes acks and notifies their waiters. The writes are concurrent, so no waiter waits longer
+/// than one timeout. A write that times out may still arrive, which is harmless because the work is
 /// already stored.
 async fn send(
     channel: &Channel,
@@ -203,17 +204,17 @@ async fn send(
     if let Some(tag) = together {
         let beyond = answers.split_off(&(tag + 1));
         for answer in std::mem::replace(answers, beyond).into_values() {
-            let _ = answer.send(written); // it may have gone
+            let _ = answer.send(written); // the waiter may be gone
         }
     }
     for (tag, written) in single.into_iter().zip(alone) {
         if let Some(answer) = answers.remove(&tag) {
-            let _ = answer.send(written); // likewise
+            let _ = answer.send(written); // the waiter may be gone
         }
     }
 }
 
-/// True once the frame was written.
+/// Returns true if the frame was written.
 async fn ack(channel: &Channel, tag: u64, multiple: bool) -> bool {
     let call = channel.basic_ack(tag, BasicAckOptions { multiple });
     channel.status().connected() && matches!(timeout(CALL_TIMEOUT, call).await, Ok(Ok(())))
@@ -228,18 +229,18 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_without_a_gap_goes_together_and_nothing_else_does() {
+    fn only_contiguous_tags_are_acked_together() {
         let mut ends = EndedDeliveries::default();
         assert_eq!(ends.take(&[2, 1, 4], &[], false), frames(Some(2), &[4]));
         assert_eq!(ends.take(&[6], &[], false), frames(None, &[6]));
-        // The third was long; the fourth has been acked before, the fifth is not done.
+        // Tag 3 ends late. Tag 4 is already acked, and tag 5 is still running.
         assert_eq!(ends.take(&[3], &[], false), frames(Some(3), &[]));
         assert_eq!(ends.take(&[], &[5], false), frames(None, &[]));
         assert_eq!(ends.take(&[7], &[], false), frames(Some(7), &[]));
     }
 
     #[test]
-    fn what_ends_behind_one_that_goes_on_is_kept_as_a_few_stretches() {
+    fn tags_beyond_a_gap_are_merged_into_ranges() {
         let mut ends = EndedDeliveries::default();
         for tag in (4..10_000).step_by(2).chain((3..10_000).step_by(2)).filter(|tag| *tag != 77) {
             ends.take(&[tag], &[], false);
@@ -252,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_beyond_a_gap_waits_for_one_round() {
+    fn acks_beyond_a_gap_wait_for_one_round() {
         let mut ends = EndedDeliveries::default();
         assert_eq!(ends.take(&[2, 3, 5], &[], true), frames(None, &[]));
         assert_eq!(ends.take(&[1, 7], &[], true), frames(Some(3), &[5]));

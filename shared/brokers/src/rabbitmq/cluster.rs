@@ -18,7 +18,7 @@ use super::connection::log_in;
 use super::settings::{BrokerNode, CALL_TIMEOUT, RabbitSettings, short_string};
 use super::{RabbitBroker, probe, topology};
 
-/// Lookups of the queue on another node, which may learn of it a moment later.
+/// How many times to look up the queue on another node, which may learn of it with a delay.
 const LOOKUPS: u32 = 10;
 const LOOKUP_DELAY: Duration = Duration::from_millis(200);
 /// AMQP reply codes.

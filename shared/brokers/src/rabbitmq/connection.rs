@@ -1,10 +1,11 @@
-//! One connection that is opened again for as long as the process lives.
+//! A connection that reconnects indefinitely.
 //!
-//! The library's own recovery stays off: it gives up after some minutes, does not bring back
-//! channels that the broker closed, and leaves their consumers waiting for ever. Here a loop
-//! opens the connection, watches it, and on its loss opens the next; whoever needs it waits
-//! for the newest one. Publishing and consuming each have their own, because a broker with a
-//! memory or disk alarm stops reading from connections that publish, acknowledgements included.
+//! Lapin's automatic recovery is disabled: it gives up after a few minutes, does not restore
+//! channels that the broker closed, and leaves their consumers waiting forever. Instead, a loop
+//! opens the connection, monitors it and reconnects when it is lost, and callers wait for the
+//! current connection. Publishing and consuming use separate connections, because during a memory
+//! or disk alarm the broker stops reading from connections that publish, including their
+//! acknowledgements.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,36 +25,35 @@ use super::probe;
 use super::settings::{BrokerNode, CALL_TIMEOUT, RabbitSettings};
 use super::topology;
 
-/// First and longest pause between two attempts. The first is short, since most losses are a
-/// restart of the broker's listener; the longest is what a person waits after mending it.
+/// The initial and maximum reconnect delays. The first is short, because most disconnects are a
+/// restart of the broker's listener. The maximum is how long an operator waits after fixing it.
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
-/// A connection that lived this long starts the pauses anew; one that dies at once does not.
+/// A connection that lasts this long resets the backoff.
 pub(crate) const STABLE_AFTER: Duration = Duration::from_secs(5);
-/// Longest wait for the broker's greeting and the log-in: RabbitMQ itself allows that long.
+/// The timeout for the greeting and for the login. It matches RabbitMQ's own handshake timeout.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The head start of each node over the next one in the list.
 const NODE_DELAY: Duration = Duration::from_millis(250);
-/// How often the connection's state is looked at, should an event have been missed.
+/// The poll interval of the connection status, in case an event was missed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Longest wait for a polite goodbye.
+/// The timeout for a graceful close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The connection of the moment.
+/// An open connection.
 #[derive(Clone)]
 pub(crate) struct RabbitConnection {
     pub(crate) connection: Arc<Connection>,
-    /// Rises with each connection, so that an old one is never mistaken for the newest.
+    /// Incremented on each reconnection, to distinguish the current connection from earlier ones.
     pub(crate) generation: u64,
 }
 
-/// What is known of the connection.
 #[derive(Clone, Default)]
 pub(crate) struct ConnectionState {
     pub(crate) live: Option<RabbitConnection>,
-    /// The broker's reason while it reads nothing from publishers.
+    /// The broker's reason for blocking publishers, while it does.
     pub(crate) blocked: Option<String>,
-    /// Why the last attempt failed or the last connection was lost; none while connected.
+    /// Why the last attempt failed or the last connection was lost. `None` while connected.
     pub(crate) fault: Option<ConnectionFault>,
     generation: u64,
 }
@@ -68,17 +68,17 @@ impl ConnectionState {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ConnectionFault {
     pub(crate) text: String,
-    /// True if trying again is of no use before a person changes something.
+    /// True if retrying cannot succeed until an operator intervenes.
     pub(crate) refused: bool,
 }
 
-/// A handle to one kept connection; the loop ends with the last handle's owner.
+/// A handle to a reconnecting connection. The loop runs until its [`ReconnectTask`] is dropped.
 #[derive(Clone)]
 pub(crate) struct ConnectionHandle {
     state: watch::Receiver<ConnectionState>,
 }
 
-/// Ends a kept connection's loop when dropped.
+/// Aborts the reconnect loop when dropped.
 pub(crate) struct ReconnectTask(AbortHandle);
 
 impl Drop for ReconnectTask {
@@ -99,20 +99,19 @@ impl ConnectionHandle {
         (Self { state }, ReconnectTask(task.abort_handle()))
     }
 
-    /// Gives what is known now.
     pub(crate) fn state(&self) -> ConnectionState {
         self.state.borrow().clone()
     }
 
-    /// Waits for a connection without end; none once the loop has ended.
+    /// Waits indefinitely for a connection. Returns `None` once the loop has stopped.
     pub(crate) async fn wait(&self) -> Option<RabbitConnection> {
         let mut state = self.state.clone();
         let found = state.wait_for(|state| state.live.is_some()).await.ok()?;
         found.live.clone()
     }
 
-    /// Waits without end for a connection that the broker reads from; none once the loop has
-    /// ended.
+    /// Waits indefinitely for a connection that is not blocked. Returns `None` once the loop has
+    /// stopped.
     pub(crate) async fn wait_unblocked(&self) -> Option<RabbitConnection> {
         let mut state = self.state.clone();
         let open = |state: &ConnectionState| state.live.is_some() && state.blocked.is_none();
@@ -120,13 +119,13 @@ impl ConnectionHandle {
         found.live.clone()
     }
 
-    /// Waits until the connection of a generation is lost or another has come.
+    /// Waits until the connection with this generation is lost or replaced.
     pub(crate) async fn wait_for_loss(&self, generation: u64) {
         let mut state = self.state.clone();
         let other = |state: &ConnectionState| {
             state.live.as_ref().is_none_or(|live| live.generation != generation)
         };
-        let _ = state.wait_for(other).await; // the loop's end is one too
+        let _ = state.wait_for(other).await; // a stopped loop also counts as a loss
     }
 
     /// Waits for a connection until `deadline`.
@@ -141,7 +140,7 @@ impl ConnectionHandle {
         }
     }
 
-    /// Waits until the first attempts settle: connected, refused for good, or out of time.
+    /// Waits until the connection is established, is permanently refused, or the deadline passes.
     pub(crate) async fn wait_for_first_attempt(
         &self,
         deadline: Instant,
@@ -154,7 +153,7 @@ impl ConnectionHandle {
         }
     }
 
-    /// True if the broker lets us in no more.
+    /// Returns true if the last attempt was permanently refused.
     pub(crate) fn is_refused(&self) -> bool {
         self.state.borrow().is_refused()
     }
@@ -175,7 +174,7 @@ fn pauses() -> ExponentialBackoff {
         .build()
 }
 
-/// Gives pauses that grow with jitter and never end.
+/// An endless exponential backoff with jitter.
 pub(crate) struct RetryBackoff {
     pauses: ExponentialBackoff,
     begun: bool,
@@ -186,7 +185,7 @@ impl RetryBackoff {
         Self { pauses: pauses(), begun: false }
     }
 
-    /// True once it gave a pause.
+    /// Returns true once a delay has been taken.
     pub(crate) fn have_begun(&self) -> bool {
         self.begun
     }
@@ -197,7 +196,7 @@ impl RetryBackoff {
     }
 }
 
-/// Opens, watches, opens again. Losing and regaining are logged once each.
+/// Runs the reconnect loop. Logs each outage and each recovery once.
 async fn keep_connected(
     settings: Arc<RabbitSettings>,
     purpose: &'static str,
@@ -209,7 +208,7 @@ async fn keep_connected(
     let (mut ever, mut again, mut first) = (false, false, 0);
     loop {
         let opened = match &settings.nodes[..] {
-            // The usual start needs no greeting, which RabbitMQ logs as a broken connection.
+            // Skip the greeting probe at first: RabbitMQ logs it as a broken connection.
             [node] if !again => log_in(&settings, node, purpose).await.map(|it| (it, 0)),
             _ => open(&settings, purpose, first).await,
         };
@@ -308,7 +307,7 @@ fn login_timeout(node: &BrokerNode) -> ConnectionFault {
     ConnectionFault { text: format!("login to {} timed out", node.address()), refused: false }
 }
 
-/// Says in whole words why the broker was not reached, and whether it said no.
+/// Describes a connection error, and determines whether it is permanent.
 fn connection_fault(node: &BrokerNode, error: &lapin::Error) -> ConnectionFault {
     let place = node.address();
     match error.kind() {
@@ -328,8 +327,9 @@ fn connection_fault(node: &BrokerNode, error: &lapin::Error) -> ConnectionFault 
     }
 }
 
-/// Explains code 530, which has two causes: the virtual host is missing or closed to the user, or
-/// there are as many connections as may be. Of those some may end, so that is no refusal for good.
+/// Explains reply code 530, which has two causes: the virtual host is missing or closed to the
+/// user, or a connection limit is reached. The latter is not permanent, because other connections
+/// may close.
 fn not_allowed(node: &BrokerNode, said: &str) -> ConnectionFault {
     let text = format!(
         "{} denied access to user `{}`: create the virtual host and grant access, or, if a \
@@ -343,7 +343,7 @@ fn not_allowed(node: &BrokerNode, said: &str) -> ConnectionFault {
 fn unreachable(node: &BrokerNode, error: &std::io::Error) -> ConnectionFault {
     let (place, text) = (node.address(), error.to_string());
     let says = |part: &str| text.contains(part);
-    // Of an authority that nobody has named, or that has changed its key.
+    // The certificate authority is not trusted, or has changed its key.
     let unknown_authority = says("UnknownIssuer") || says("BadSignature");
     let refused = unknown_authority || says("invalid peer certificate");
     let text = if says("lookup address") || says("resolve") {
@@ -356,12 +356,12 @@ fn unreachable(node: &BrokerNode, error: &std::io::Error) -> ConnectionFault {
     ConnectionFault { text, refused }
 }
 
-/// Shows a connection to all who wait and watches it until it ends; gives the reason.
+/// Makes a connection available to waiters and monitors it. Returns the reason why it closed.
 async fn watch_connection(
     connection: Arc<Connection>,
     state: &watch::Sender<ConnectionState>,
 ) -> String {
-    // Events are handed to one listener only, so this is the only one.
+    // Each event goes to only one listener, so there must be no other.
     let mut events = Box::pin(connection.events_listener());
     state.send_modify(|state| {
         state.generation += 1;
@@ -383,7 +383,7 @@ async fn watch_connection(
                     info!("the broker is accepting messages again");
                     state.send_modify(|state| state.blocked = None);
                 }
-                // Errors of single channels come here too; their owners see to those.
+                // Channel errors also arrive here. The channel's owner handles them.
                 Some(Event::Error(error)) => last_error = Some(error.to_string()),
                 Some(_) => {}
                 None => break "the connection ended".to_owned(),
@@ -402,13 +402,13 @@ async fn watch_connection(
     reason
 }
 
-/// Says goodbye; what a frozen broker does not answer is left to its heartbeats.
+/// Closes the current connection. If the broker is frozen, its heartbeat timeout cleans up.
 pub(crate) async fn close_current(link: &ConnectionHandle) {
     let Some(live) = link.state().live else { return };
     close_connection(&live).await;
 }
 
-/// Opens a connection that is one owner's alone, and that nobody opens again.
+/// Opens a dedicated connection, which does not reconnect.
 pub(crate) async fn open_separate(
     settings: &RabbitSettings,
     purpose: &str,
@@ -418,7 +418,7 @@ pub(crate) async fn open_separate(
     Ok(RabbitConnection { connection: Arc::new(connection), generation: 0 })
 }
 
-/// Closes a connection, politely if the broker answers in time.
+/// Closes a connection, gracefully if the broker responds in time.
 pub(crate) async fn close_connection(live: &RabbitConnection) {
     let Ok(text) = super::settings::short_string("goodbye") else { return };
     let _ = timeout(CLOSE_TIMEOUT, live.connection.close(200, text)).await;
@@ -438,7 +438,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_not_let_in_learns_of_both_causes_and_waits_where_it_is_a_limit() {
+    fn code_530_names_both_causes_and_is_retryable_only_for_limits() {
         let settings = RabbitSettings::parse("amqp://ana:s3cret@mq/jobs").unwrap();
         let refused = |said: &str| {
             let ConnectionFault { text, refused } = not_allowed(&settings.nodes[0], said);
@@ -447,7 +447,7 @@ mod tests {
             }
             refused
         };
-        // As RabbitMQ words them.
+        // RabbitMQ's actual error messages.
         let closed = "NOT_ALLOWED - access to vhost 'jobs' refused for user 'ana'";
         assert!(refused("NOT_ALLOWED - vhost jobs not found") && refused(closed));
         assert!(!refused(&format!("{closed}: connection limit (9) is reached")));

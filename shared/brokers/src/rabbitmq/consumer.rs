@@ -1,15 +1,16 @@
-//! Consuming, for as long as the process lives.
+//! Consumers that resubscribe automatically.
 //!
-//! A task of its own holds each subscription, so that one whose owner is busy comes back too.
-//! Whatever ends the stream unasked has one cure: a new channel, the declarations, the prefetch, a
-//! new consumer. Deliveries of a channel that is gone are dropped unseen; the broker sends them
-//! again. A queue over which the broker fails within itself would cost the others their connection
-//! each time: it is tried over one of its own (`queue_repair`).
+//! Each subscription has its own task, so it recovers even while the subscriber is busy. When the
+//! stream ends unexpectedly, the task opens a new channel, redeclares the topology, sets the
+//! prefetch and creates a new consumer. Buffered deliveries of a closed channel are dropped, and
+//! the broker redelivers them. A queue that causes an internal broker error would close the shared
+//! connection on every retry, so it is retried on a dedicated one (`queue_repair`).
 //!
-//! The broker may also cancel a consumer and keep its channel: its queue was deleted, or, from
-//! RabbitMQ 4.3 on, a delivery was not acknowledged in time. Then the broker is there, so the next
-//! consumer is made at once. The old channel lives on for the acks of what its owner has taken;
-//! what nobody has taken yet is given back, since nothing else would free it before that.
+//! The broker may also cancel a consumer and keep its channel open: when the queue is deleted or,
+//! from RabbitMQ 4.3 on, when a delivery is not acknowledged in time. The broker is reachable in
+//! that case, so the task resubscribes immediately. The old channel stays open for the acks of
+//! deliveries that the subscriber has taken. Buffered deliveries are requeued, because they would
+//! otherwise be held until that channel closes.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -39,10 +40,10 @@ use super::settings::{CALL_TIMEOUT, RabbitSettings, short_string};
 use super::subscription::{ConsumerMode, DeliveryInbox, RabbitSubscription};
 use super::topology::{self, TopologyError};
 
-/// What keeps subscriptions from being made, by queue; shown by health.
+/// The current subscription errors by queue name, shown by the health check.
 pub(crate) type SubscriptionFaults = Arc<Mutex<BTreeMap<String, String>>>;
 
-/// What a subscription's task needs.
+/// The dependencies of a consumer task.
 #[derive(Clone)]
 pub(crate) struct ConsumerContext {
     pub(crate) link: ConnectionHandle,
@@ -51,8 +52,8 @@ pub(crate) struct ConsumerContext {
     pub(crate) faults: SubscriptionFaults,
 }
 
-/// Subscribes and waits for the first attempt: a topology fault is an error, a broker that is
-/// away is not, because the task goes on trying.
+/// Subscribes and waits for the first attempt. A topology conflict is an error. An unavailable
+/// broker is not, because the task keeps retrying.
 pub(crate) async fn subscribe(
     context: ConsumerContext,
     source: MessageSource,
@@ -65,7 +66,7 @@ pub(crate) async fn subscribe(
         queue: context.settings.names.source(&source),
         context,
         source,
-        // Zero would mean no bound at all.
+        // In AMQP, zero means unlimited.
         prefetch: prefetch.max(1),
         inbox: inbox.clone(),
         mode: stopped,
@@ -88,24 +89,23 @@ struct ConsumerTask {
     prefetch: u16,
     inbox: Arc<DeliveryInbox>,
     mode: watch::Receiver<ConsumerMode>,
-    /// Queues that a listener to control has had.
+    /// The number of queues that this control listener has declared.
     opened: AtomicU64,
     failures: QueueFailures,
 }
 
-/// A consumer that was made.
 struct OpenedConsumer {
     channel: Channel,
     consumer: Consumer,
-    /// Its connection, if that is not the one that all share.
+    /// The dedicated connection, if the shared one is not used.
     own: Option<RabbitConnection>,
 }
 
-/// Why none was made.
+/// Why a consumer could not be created.
 enum ConsumerError {
     /// The broker serves the connection, but not this queue.
     Queue(String),
-    /// It failed within itself over what all queues need, which ended the connection.
+    /// Declaring the shared topology caused an internal broker error, which closed the connection.
     Shared(String),
     Other(BrokerError),
 }
@@ -113,13 +113,13 @@ enum ConsumerError {
 /// Why a consumer ended.
 enum ConsumerEnd {
     Requested,
-    /// The broker ended it and keeps its channel.
+    /// The broker cancelled the consumer and kept its channel open.
     Cancelled,
     Lost(String),
 }
 
-/// Gives the pause before the next consumer is made: none after the broker has cancelled one,
-/// unless it does so in a row.
+/// Returns the delay before resubscribing. There is none after a cancellation by the broker, unless
+/// the backoff has already started.
 fn pause_after(ended: &ConsumerEnd, pauses: &mut RetryBackoff) -> Duration {
     let in_a_row = pauses.have_begun();
     let pause = pauses.next();
@@ -157,7 +157,7 @@ impl ConsumerTask {
                         return;
                     }
                     (ever, warned) = (true, true);
-                    // One that is ended again and again at once is not made at once.
+                    // Only a stable consumer resets the backoff.
                     if since.elapsed() >= STABLE_AFTER {
                         pauses = RetryBackoff::new();
                         self.failures.reset();
@@ -177,7 +177,7 @@ impl ConsumerTask {
         }
     }
 
-    /// Takes what a consumer gives until it ends, and sees to what it leaves behind.
+    /// Forwards deliveries until the consumer ends, and then cleans up.
     async fn serve(
         &mut self,
         OpenedConsumer { channel, mut consumer, own }: OpenedConsumer,
@@ -212,7 +212,7 @@ impl ConsumerTask {
         }
     }
 
-    /// Logs that the subscription is gone, and notes it for health until it is back.
+    /// Logs the lost subscription, and reports it to the health check until it is restored.
     fn record_loss(&self, reason: &str) {
         self.inbox.clear();
         warn!(queue = self.queue, %reason, "lost the subscription; retrying");
@@ -220,16 +220,16 @@ impl ConsumerTask {
         self.faults().insert(self.queue.clone(), text);
     }
 
-    /// Leaves a consumer that the broker has cancelled.
+    /// Cleans up after the broker has cancelled a consumer.
     async fn cancelled(&self, channel: &Channel, consumer: &Consumer) {
         let untaken = self.inbox.take_all();
         self.record_loss("the broker cancelled it: an ack took too long, or the queue was deleted");
-        // RabbitMQ may go on with it once a late ack has come, and nobody would hear what it gives.
+        // RabbitMQ may resume the consumer after a late ack, and its deliveries would go unread.
         cancel(channel, consumer).await;
         give_back(untaken).await;
     }
 
-    /// Notes a failed attempt; logs the first of a row.
+    /// Records a failed attempt. Only the first of consecutive failures is logged.
     fn record_failure(&self, fault: &BrokerError, warned: bool) -> bool {
         let mut text = match fault {
             BrokerError::Topology(text) => text.clone(),
@@ -252,8 +252,8 @@ impl ConsumerTask {
         self.context.faults.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes a consumer, over the connection that all share or, once there is reason to, over one
-    /// of its own; none once the broker's link has ended.
+    /// Creates a consumer on the shared connection, or on a dedicated one if the queue is isolated.
+    /// Returns `None` once the reconnect loop has stopped.
     async fn open(&mut self) -> Option<Result<OpenedConsumer, BrokerError>> {
         let live = self.context.link.wait().await?;
         if self.failures.is_isolated() {
@@ -272,8 +272,7 @@ impl ConsumerTask {
         Some(Err(fault))
     }
 
-    /// Tries over a connection of its own; a queue that is given up is declared anew and tried
-    /// once more.
+    /// Subscribes on a dedicated connection. A broken, dispensable queue is recreated and retried.
     async fn open_separate(&mut self) -> Result<OpenedConsumer, BrokerError> {
         loop {
             let own = open_separate(&self.context.settings, "consume (dedicated)").await?;
@@ -299,7 +298,7 @@ impl ConsumerTask {
         }
     }
 
-    /// Holds a refusal against the queue. No error: it was declared anew, or others are served.
+    /// Records a refusal. Returns `Ok` if the queue was recreated or has other consumers.
     async fn handle_refusal(&mut self, text: String) -> Result<(), BrokerError> {
         let given_up = self.failures.record_refusal(Instant::now());
         if !given_up || !is_dispensable(&self.source) {
@@ -323,7 +322,7 @@ impl ConsumerTask {
         }
     }
 
-    /// Opens a channel, declares, sets the prefetch, subscribes.
+    /// Opens a channel, declares the topology, sets the prefetch and subscribes.
     async fn attempt(
         &self,
         live: &RabbitConnection,
@@ -357,7 +356,7 @@ impl ConsumerTask {
         }
     }
 
-    /// Tells a broker that answers nothing from one that does not answer about this queue.
+    /// Distinguishes an unresponsive broker from an unresponsive queue.
     async fn unanswered(&self, live: &RabbitConnection) -> ConsumerError {
         let text = format!("timed out subscribing to `{}`", self.queue);
         match open_channel(live).await {
@@ -366,8 +365,9 @@ impl ConsumerTask {
         }
     }
 
-    /// Gives the queue to consume. A listener to control has a new one each time: the broker may
-    /// not have noticed yet that the connection before is gone, and the queue of it with it.
+    /// Returns the name of the queue to consume. A control listener declares a new queue each time,
+    /// because the broker may not yet have noticed that the previous connection is gone, and may
+    /// still hold its exclusive queue.
     async fn own_queue(&self, channel: &Channel) -> Result<String, BrokerError> {
         let MessageSource::Control { topic, .. } = self.source else {
             return Ok(self.queue.clone());
@@ -379,13 +379,13 @@ impl ConsumerTask {
         Ok(queue)
     }
 
-    /// Ends a live consumer. One that only ceases keeps its channel for the acks of what it has
-    /// given, until it is closed or the channel dies; what it has not given goes back.
+    /// Stops a live consumer. On cancellation, buffered deliveries are requeued, and the channel
+    /// stays open for outstanding acks until the subscription is closed or the channel fails.
     async fn end(&mut self, channel: &Channel, mut consumer: Consumer) {
         if *self.mode.borrow() == ConsumerMode::Cancel {
             cancel(channel, &consumer).await;
             let mut left = self.inbox.take_all();
-            // After its cancel the stream gives what had arrived, and ends.
+            // After the cancel, the stream yields the deliveries already received and ends.
             while let Ok(Some(Ok(delivery))) = timeout(CALL_TIMEOUT, consumer.next()).await {
                 left.push(delivery.acker);
             }
@@ -436,7 +436,7 @@ impl ConsumerTask {
     }
 }
 
-/// Lays a fault over what all queues need to nobody's queue.
+/// Classifies an error in the shared topology, which does not count against any queue.
 fn shared_error(fault: TopologyError) -> ConsumerError {
     match fault {
         TopologyError::Internal(text) => ConsumerError::Shared(text),
@@ -446,7 +446,7 @@ fn shared_error(fault: TopologyError) -> ConsumerError {
     }
 }
 
-/// Lays an internal error to the queue. Silence before it was subscribed to says nothing.
+/// Attributes an internal error to the queue. A timeout while declaring it is inconclusive.
 fn queue_error(fault: TopologyError) -> ConsumerError {
     match fault {
         TopologyError::Internal(text) => ConsumerError::Queue(text),
@@ -456,15 +456,14 @@ fn queue_error(fault: TopologyError) -> ConsumerError {
     }
 }
 
-/// Tells the broker that a consumer is to be given nothing more; one that it has cancelled itself
-/// is no error.
+/// Cancels a consumer. It is not an error if the broker has already cancelled it.
 async fn cancel(channel: &Channel, consumer: &Consumer) {
     let cancel = channel.basic_cancel(consumer.tag(), BasicCancelOptions::default());
     let _ = timeout(CALL_TIMEOUT, cancel).await;
 }
 
-/// Puts deliveries back into their queue. A nack, since from RabbitMQ 4.3 on a reject counts as a
-/// failed delivery, of which a message may have only so many.
+/// Requeues deliveries. It uses a nack because, from RabbitMQ 4.3 on, a reject counts towards the
+/// delivery limit.
 async fn give_back(left: Vec<lapin::Acker>) {
     for acker in left {
         let back = acker.nack(BasicNackOptions { multiple: false, requeue: true });
@@ -481,12 +480,12 @@ fn answer(
     }
 }
 
-/// Waits until the owner wants no more deliveries, or drops the subscription.
+/// Waits until the subscription is cancelled, closed or dropped.
 async fn stop_requested(stopped: &mut watch::Receiver<ConsumerMode>) {
     let _ = stopped.wait_for(|wish| *wish >= ConsumerMode::Cancel).await;
 }
 
-/// Shows headers as text; other types in their debug form.
+/// Converts headers to strings. Non-string values use their `Debug` format.
 pub(crate) fn text_headers(table: Option<&FieldTable>) -> Vec<(String, String)> {
     let Some(table) = table else { return Vec::new() };
     let text = |value: &AMQPValue| match value {
@@ -502,7 +501,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cancelled_consumer_is_made_again_at_once_and_one_cancelled_in_a_row_is_not() {
+    fn only_the_first_cancellation_resubscribes_without_delay() {
         let lost = ConsumerEnd::Lost("the connection ended".to_owned());
         assert!(pause_after(&lost, &mut RetryBackoff::new()) > Duration::ZERO);
         let mut pauses = RetryBackoff::new();

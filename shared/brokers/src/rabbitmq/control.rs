@@ -1,8 +1,8 @@
-//! Says things to all listeners at once, over a fanout exchange, without confirms.
+//! Broadcasts to all listeners through a fanout exchange, without confirms.
 //!
-//! What is said is a hint that saves time; nobody waits for it, and it may be lost. So it has a
-//! channel of its own, on which a fault harms nothing else, and a line that is cut when it is
-//! full. The exchange is declared on each new channel: someone may have deleted it.
+//! A broadcast is a hint that reduces latency, so it may be lost and callers do not wait for it. It
+//! uses a dedicated channel, whose failure affects nothing else, and a bounded buffer that drops
+//! new messages when full. The exchange is redeclared on each new channel in case it was deleted.
 
 use std::time::Duration;
 
@@ -19,14 +19,16 @@ use super::connection::{ConnectionHandle, RabbitConnection, RetryBackoff, open_c
 use super::settings::{PREFIX, short_string};
 use super::topology;
 
-/// Words that wait while the broker is away; more are dropped. Some 200 bytes each.
+/// The number of messages buffered while the broker is unavailable, about 200 bytes each. Further
+/// messages are dropped.
 const PENDING_MESSAGES_MAX: usize = 10_000;
-/// Not persistent, in AMQP's numbers: a word is of no use after a restart.
+/// AMQP's transient delivery mode. A broadcast is useless after a broker restart.
 const TRANSIENT: u8 = 1;
-/// Longest wait for a word to be written: a broker that reads nothing gets it later or never.
+/// The timeout for writing a message. If the broker is not reading, the message arrives late or
+/// never.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Speaks for as long as it lives.
+/// Publishes broadcasts in the background until dropped.
 pub(crate) struct ControlPublisher {
     messages: mpsc::Sender<Bytes>,
     task: AbortHandle,
@@ -39,14 +41,13 @@ impl Drop for ControlPublisher {
 }
 
 impl ControlPublisher {
-    /// Begins to speak over a connection.
     pub(crate) fn start(exchange: String, link: ConnectionHandle) -> Self {
         let (messages, said) = mpsc::channel(PENDING_MESSAGES_MAX);
         let task = tokio::spawn(run_publisher(exchange, link, said)).abort_handle();
         Self { messages, task }
     }
 
-    /// Takes a word, or drops it if too many wait.
+    /// Queues a message, or drops it if the buffer is full.
     pub(crate) fn publish(&self, body: Bytes) {
         if self.messages.try_send(body).is_err() {
             debug!("a broadcast was dropped because the buffer is full");
@@ -54,7 +55,8 @@ impl ControlPublisher {
     }
 }
 
-/// Opens channel after channel and sends what waits. A fault that stays is logged once.
+/// Publishes queued messages, reopening the channel after each failure. A persistent error is
+/// logged once.
 async fn run_publisher(exchange: String, link: ConnectionHandle, mut said: mpsc::Receiver<Bytes>) {
     let mut next = None;
     let mut pauses = RetryBackoff::new();
@@ -86,7 +88,8 @@ async fn open(exchange: &str, live: &RabbitConnection) -> Result<Channel, Broker
     Ok(channel)
 }
 
-/// Sends until the channel fails; none once nobody speaks any more.
+/// Publishes until the channel fails, and returns the error. Returns `None` once the sender is
+/// dropped.
 async fn send(
     exchange: &str,
     channel: &Channel,
@@ -102,7 +105,7 @@ async fn send(
             Ok(Ok(())) => *next = None,
             Ok(Err(fault)) => return Some(fault),
             Err(_) => {
-                *next = None; // whether it was written is not known, and it is old by now
+                *next = None; // it may have been written, and is stale by now
                 return Some(BrokerError::Unavailable(
                     "the broker is not reading from the connection".to_owned(),
                 ));

@@ -1,8 +1,8 @@
-//! What the broker's adapter counts, for metrics.
+//! Metrics of the RabbitMQ adapter.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// One count that only rises.
+/// A monotonic counter.
 #[derive(Debug, Default)]
 pub(crate) struct AtomicCounter(AtomicU64);
 
@@ -43,34 +43,34 @@ impl SharedRabbitCounters {
     }
 }
 
-/// What happened since the process started; each number only rises.
+/// Monotonic counters since the process started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RabbitCounters {
-    /// Connections opened again after a loss, of both kinds.
+    /// Reconnections of the publishing and consuming connections combined.
     pub reconnections: u64,
-    /// Subscriptions made again after the broker or the network ended them.
+    /// Subscriptions restored after the broker or the network ended them.
     pub resubscriptions: u64,
-    /// Queues deleted and declared anew because the broker could not serve them.
+    /// Queues recreated because the broker could not serve them.
     pub recreations: u64,
     /// Messages that the broker confirmed and did not return.
     pub confirmed: u64,
-    /// Messages that found no queue.
+    /// Messages returned as unroutable.
     pub returned: u64,
     /// Messages that the broker refused with a nack.
     pub nacked: u64,
-    /// Messages without an answer within their bound; they may be in the queue.
+    /// Messages not confirmed before their deadline. They may still have been queued.
     pub unanswered: u64,
-    /// Acknowledgements that did not reach the broker; those deliveries come again.
+    /// Acknowledgements that did not reach the broker. Those messages are redelivered.
     pub acks_lost: u64,
 }
 
-/// What stands at the moment of asking.
+/// The current status of the connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RabbitStatus {
     /// The connection for publishing is open.
     pub publishing: bool,
     /// The connection for consuming is open.
     pub consuming: bool,
-    /// The broker reads nothing from publishers: a memory or disk alarm.
+    /// The broker is blocking publishers because of a memory or disk alarm.
     pub blocked: bool,
 }

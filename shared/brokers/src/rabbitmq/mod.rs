@@ -1,9 +1,10 @@
-//! RabbitMQ, from 3.10 on: quorum queues, confirms, mandatory, manual acknowledgements.
+//! The adapter for RabbitMQ 3.10 and later. It uses quorum queues, publisher confirms, mandatory
+//! publishing and manual acknowledgements.
 //!
-//! The module owns its reconnect loop (`connection`), its returns (`publisher`) and its
-//! subscriptions (`consumer`); the reasons stand there. `suspect` sees to queues that the broker
-//! can no longer serve, `rejected` holds the tools for what
-//! could not be accepted, `probe` asks the broker for its name and version.
+//! It implements reconnection (`connection`), matching of returned messages (`publisher`) and
+//! resubscription (`consumer`) itself; those modules explain why. `queue_repair` handles queues
+//! that the broker can no longer serve, `rejected` manages rejected messages, and `probe` reads the
+//! broker's product and version.
 
 mod acks;
 mod cluster;
@@ -68,35 +69,34 @@ pub use self::settings::RabbitSettings;
 pub use self::settings::RabbitSettingsError;
 pub use self::topology::DELIVERY_LIMIT;
 
-/// What the names of direct replies start with. No queue stands behind them: the broker hands such
-/// a message to who waits for it, or drops it. It never says which, and up to RabbitMQ 4.1 it
-/// returns a mandatory one as unroutable either way.
+/// The prefix of direct reply-to addresses. They have no queue: the broker delivers the message to
+/// the waiting client or drops it, without reporting which. Up to RabbitMQ 4.1, a mandatory message
+/// is returned as unroutable in both cases.
 const DIRECT_REPLY: &str = "amq.rabbitmq.reply-to.";
 
-/// Persistent, in AMQP's numbers: anything else is lost when the broker restarts.
+/// AMQP's persistent delivery mode. Other messages are lost when the broker restarts.
 const PERSISTENT: u8 = 2;
 
-/// Talks to one RabbitMQ (cluster) over two connections that are kept for as long as this
-/// lives.
+/// A client of one RabbitMQ node or cluster. It keeps two connections open until it is dropped.
 pub struct RabbitBroker {
     settings: Arc<RabbitSettings>,
     publisher: Publisher,
     publish_probe: PublishProbe,
-    /// One per topic, so that a burst on one drops no message of another.
+    /// One per topic, so that a burst on one topic drops no messages of another.
     control_publishers: [ControlPublisher; Topic::ALL.len()],
     publishing: ConnectionHandle,
     consuming: ConnectionHandle,
     counts: Arc<SharedRabbitCounters>,
     faults: SubscriptionFaults,
     product: tokio::sync::Mutex<BrokerProduct>,
-    /// End the connections' loops, and with them all subscriptions.
+    /// Dropping these stops the reconnect loops, and with them all subscriptions.
     _reconnect_tasks: [ReconnectTask; 2],
 }
 
 impl RabbitBroker {
-    /// Starts the connections. With `wait`, the first attempt has that long, a broker that
-    /// refuses user or virtual host ends it at once, and exchanges and common queues are
-    /// declared; without it, this returns at once and goes on trying for ever.
+    /// Starts the connections. With `wait`, this waits up to that long for them and declares the
+    /// exchanges and shared queues. It fails immediately if the broker refuses the user or virtual
+    /// host. Without `wait`, it returns immediately and keeps connecting in the background.
     pub async fn connect(
         settings: RabbitSettings,
         wait: Option<Duration>,
@@ -131,8 +131,8 @@ impl RabbitBroker {
         Ok(broker)
     }
 
-    /// Waits for the connections and declares what all share. What breaks off in the midst of
-    /// it has what is left of the time to come back.
+    /// Waits for the connections and declares the shared topology. If a connection is lost
+    /// meanwhile, retries until the deadline.
     async fn begin(&self, deadline: Instant) -> Result<(), BrokerError> {
         let mut pauses = RetryBackoff::new();
         loop {
@@ -153,13 +153,12 @@ impl RabbitBroker {
         self.declare_base(deadline).await
     }
 
-    /// Gives the counts since the start, for metrics.
+    /// Returns the counters since startup, for metrics.
     pub fn counters(&self) -> RabbitCounters {
         self.counts.read()
     }
 
-    /// Gives what stands now, for metrics: whether it is connected for publishing and for
-    /// consuming, and whether the broker blocks publishers.
+    /// Returns the current connection status, for metrics.
     pub fn status(&self) -> RabbitStatus {
         let (publishing, consuming) = (self.publishing.state(), self.consuming.state());
         RabbitStatus {
@@ -169,21 +168,19 @@ impl RabbitBroker {
         }
     }
 
-    /// Gives the settings in use.
     pub fn settings(&self) -> &RabbitSettings {
         &self.settings
     }
 
-    /// Closes both connections politely. Dropping the value does it rudely; either way the
-    /// broker hands unacknowledged deliveries to others.
+    /// Closes both connections gracefully, whereas dropping the value aborts them. In both cases
+    /// the broker redelivers unacknowledged messages to other consumers.
     pub async fn close(self) {
         close_current(&self.consuming).await;
         close_current(&self.publishing).await;
     }
 
-    /// Deletes all queues and exchanges under this broker's prefix, with these step queues. For
-    /// what was made for a while under a prefix of its own, such as a benchmark; nothing may use
-    /// it any more.
+    /// Deletes the exchanges and shared queues under this broker's prefix, and these step queues.
+    /// Intended for a temporary prefix, such as a benchmark's, that is no longer in use.
     pub async fn remove_all(&self, queues: &[Queue]) -> Result<(), BrokerError> {
         let live = self.consuming.wait_until(Instant::now() + CALL_TIMEOUT).await?;
         topology::remove(&open_channel(&live).await?, &self.settings.names, queues).await
@@ -195,7 +192,7 @@ impl RabbitBroker {
         Ok(topology::declare_base(&channel, &self.settings.names).await?)
     }
 
-    /// Declares over the consuming connection, which the broker reads during an alarm too.
+    /// Declares on the consuming connection, which the broker keeps reading during an alarm.
     async fn declare_source(&self, source: &MessageSource) -> Result<(), BrokerError> {
         let live = self.consuming.wait_until(Instant::now() + CALL_TIMEOUT).await?;
         let channel = open_channel(&live).await?;
@@ -211,7 +208,7 @@ impl RabbitBroker {
 
     fn outgoing(&self, message: &BrokerMessage) -> Result<AmqpMessage, BrokerError> {
         check_message(message)?;
-        // The default exchange leads to the queue of that name.
+        // The default exchange routes to the queue named by the routing key.
         let (exchange, routing_key) = match &message.destination {
             MessageDestination::Steps(queue) => (String::new(), self.settings.names.steps(queue)),
             MessageDestination::Rejected => (String::new(), self.settings.names.rejected()),
@@ -249,8 +246,8 @@ impl RabbitBroker {
         })
     }
 
-    /// Sends again what found no queue, once, after declaring the queues anew: someone deleted
-    /// them behind our back. Reply queues are not ours to declare.
+    /// Redeclares the queues of returned messages, which were deleted externally, and republishes
+    /// those messages once. Reply queues belong to clients and are never declared here.
     async fn retry_returned(
         &self,
         messages: &[BrokerMessage],
@@ -288,14 +285,14 @@ impl RabbitBroker {
     }
 }
 
-/// True for a message that a channel may have died of: the broker closes one that publishes to an
-/// exchange which is not there.
+/// Returns true if the message may have closed its channel, as publishing to a missing exchange
+/// does.
 fn may_lack_exchange(sent: &Result<PublishOutcome, BrokerError>, message: &BrokerMessage) -> bool {
     matches!(sent, Ok(PublishOutcome::Unknown(_)))
         && matches!(message.destination, MessageDestination::Events(_))
 }
 
-/// Puts the publisher's word into the port's.
+/// Converts a publish outcome to the result type of the `Broker` port.
 fn publish_result(
     sent: Result<PublishOutcome, BrokerError>,
     message: &BrokerMessage,
@@ -350,7 +347,7 @@ impl Broker for RabbitBroker {
             self.retry_returned(&messages, &mut sent, deadline).await;
         }
         if sent.iter().zip(&messages).any(|(sent, message)| may_lack_exchange(sent, message)) {
-            // Someone deleted it behind our back; what was lost with the channel is sent again.
+            // The exchange may have been deleted externally. Redeclare it for the caller's retry.
             let _ = timeout_at(deadline, self.declare_base(deadline)).await;
         }
         sent.into_iter()
@@ -426,7 +423,7 @@ impl Broker for RabbitBroker {
 }
 
 impl RabbitBroker {
-    /// Says how many messages wait in a source's queue and how many consumers it has.
+    /// Returns the number of ready messages and consumers of a source's queue.
     pub async fn depth_of(&self, source: &MessageSource) -> Result<QueueDepth, BrokerError> {
         let live = self.consuming.wait_until(Instant::now() + CALL_TIMEOUT).await?;
         let channel = open_channel(&live).await?;
@@ -438,7 +435,7 @@ impl RabbitBroker {
                 ready: u64::from(found.message_count()),
                 consumers: u64::from(found.consumer_count()),
             }),
-            // A queue that nobody declared yet holds nothing.
+            // An undeclared queue counts as empty.
             Ok(Err(error)) if is_not_found(&error) => Ok(QueueDepth::default()),
             Ok(Err(error)) => Err(BrokerError::Unavailable(error.to_string())),
             Err(_) => Err(BrokerError::Unavailable("timed out counting messages".to_owned())),
@@ -450,7 +447,8 @@ impl RabbitBroker {
         faults.values().cloned().collect()
     }
 
-    /// Asks for product and version once a connection: an upgrade always ends connections.
+    /// Returns the product and version, read once per connection: an upgrade always closes
+    /// connections.
     async fn product(&self, generation: Option<u64>) -> String {
         let mut product = self.product.lock().await;
         if let Some(generation) = generation

@@ -1,7 +1,8 @@
-//! Asks a broker for its product and version.
+//! Reads a broker's product, version and cluster name.
 //!
-//! The client library reads them at log-in and keeps them to itself, so this opens a connection
-//! of its own, reads the greeting (`connection.start`, which comes before any log-in) and leaves.
+//! Lapin reads these properties at login but does not expose them. This module therefore opens its
+//! own connection, reads the greeting (`connection.start`, which precedes the login) and
+//! disconnects.
 
 use std::time::Duration;
 
@@ -13,18 +14,17 @@ use tokio::time::timeout;
 
 use super::settings::{BrokerNode, RabbitSettings};
 
-/// Longest wait for the greeting.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
-/// What a client says first: AMQP 0-9-1.
+/// The AMQP 0-9-1 protocol header.
 const HELLO: &[u8; 8] = b"AMQP\x00\x00\x09\x01";
-/// Type, channel and length stand before a frame's payload.
+/// The size of a frame header: type, channel and length.
 const FRAME_HEAD_BYTES: usize = 7;
-/// Class, method and the protocol's version stand before the server's properties.
+/// The size of the fields before the server properties: class, method and protocol version.
 const START_HEAD_BYTES: usize = 6;
-/// A greeting has some 500 bytes; anything far beyond is not one.
+/// A greeting has about 500 bytes, so a much larger frame is not one.
 const GREETING_BYTES_MAX: usize = 64 * 1024;
 
-/// The last answer, and the connection during which it was asked.
+/// The cached product string, and the generation of the connection for which it was read.
 #[derive(Default)]
 pub(crate) struct BrokerProduct {
     pub(crate) generation: u64,

@@ -1,11 +1,10 @@
-//! Publishes to nobody again and again, to know whether publishing is possible.
+//! Periodically publishes an unroutable message to check that publishing works.
 //!
-//! An open connection does not say so: the broker tells of an alarm only to who publishes, a
-//! right that was taken away shows at the next publish, and a broker that hangs keeps its
-//! connections open. So a message without a queue goes out every few seconds; the broker confirms
-//! it and drops it. It takes the same way as step messages do, the default exchange, and needs the
-//! same right. Each goes over a new channel, because a channel asks for a right once and remembers
-//! the answer for as long as it is in use.
+//! An open connection is no proof: the broker reports an alarm only to publishers, a revoked
+//! permission only fails the next publish, and a hung broker keeps its connections open. The broker
+//! confirms and discards each probe. Probes use the default exchange, as step messages do, so they
+//! need the same permission. Each uses a new channel, because an active channel caches its
+//! permission checks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,17 +19,18 @@ use tracing::{info, warn};
 use super::connection::{ConnectionHandle, RabbitConnection, open_channel};
 use super::settings::{RabbitSettings, short_string};
 
-/// How often it publishes. Three may fail before an operator's usual 30 s are over.
+/// The probe interval. It leaves time for three failed probes within the 30 s that operators
+/// usually allow.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-/// How soon it publishes again after a failure, so that health turns good soon.
+/// The shorter interval after a failure, so that the health check recovers quickly.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a lost connection or an alarm may take to be known as that: twice the time between
-/// two looks at the connection.
+/// The time allowed for a lost connection or an alarm to show in the connection state: twice the
+/// interval at which the connection is checked.
 const STATE_DELAY: Duration = Duration::from_secs(1);
-/// Longest wait for the confirm; a healthy broker answers within milliseconds.
+/// The confirm timeout. A healthy broker responds within milliseconds.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Publishes for as long as it lives.
+/// Probes in the background until dropped.
 pub(crate) struct PublishProbe {
     fault: watch::Receiver<Option<PublishFault>>,
     task: AbortHandle,
@@ -50,21 +50,20 @@ impl Drop for PublishProbe {
 }
 
 impl PublishProbe {
-    /// Begins to publish over a connection.
     pub(crate) fn start(settings: Arc<RabbitSettings>, link: ConnectionHandle) -> Self {
         let (told, fault) = watch::channel(None);
         let task = tokio::spawn(run_probe(settings, link, told)).abort_handle();
         Self { fault, task }
     }
 
-    /// Says why publishing is not possible over the connection of that generation.
+    /// Returns the error of the last probe, if it failed on the connection with this generation.
     pub(crate) fn fault(&self, generation: u64) -> Option<String> {
         let fault = self.fault.borrow();
         fault.as_ref().filter(|fault| fault.generation == generation).map(|f| f.text.clone())
     }
 }
 
-/// Publishes again and again. Losing and regaining are logged once each.
+/// Runs the probe loop. Logs each outage and each recovery once.
 async fn run_probe(
     settings: Arc<RabbitSettings>,
     link: ConnectionHandle,
@@ -79,7 +78,7 @@ async fn run_probe(
         }
         let ended = link.state().live.is_none_or(|live| live.generation != generation);
         if ended || (failed.is_some() && link.state().blocked.is_some()) {
-            continue; // the connection itself tells what is wrong
+            continue; // the connection state already reports the problem
         }
         let before = told.borrow().is_some();
         match &failed {
@@ -125,7 +124,7 @@ async fn publish(settings: &RabbitSettings, live: &RabbitConnection) -> Result<(
     }
 }
 
-/// Says what to do about a broker that said no.
+/// Describes a publish error, with advice if a permission is missing.
 fn explain(settings: &RabbitSettings, error: &lapin::Error) -> String {
     match error.kind() {
         ErrorKind::ProtocolError(fault) if fault.get_id() == 403 => format!(

@@ -1,19 +1,18 @@
 //! Publishing with confirms.
 //!
-//! A few channels share one line of requests. Each takes what waits, sends it all and collects
-//! the confirms, so that callers who come together share the broker's round trip. A channel is
-//! used by one task only: the library numbers a publish and writes it in two steps, which two
-//! tasks could interleave.
+//! A few channels share one request queue. Each takes the pending requests, publishes them as a
+//! batch and collects the confirms, so concurrent callers share a round trip. Only one task uses
+//! each channel, because lapin numbers a publish and writes it in two steps, which two tasks could
+//! interleave.
 //!
-//! **Returns.** A message without a queue comes back before its confirm. The library keeps the
-//! returns of a channel in one line and hands the oldest to whichever confirm completes next,
-//! so a return says nothing about the publish it is handed out with. What holds: a confirm that
-//! was handed none found the line empty, hence every message confirmed up to that moment has
-//! had its return, if there is one, handed to a confirm that completed earlier. So a message's
-//! fate is known once its own confirm came without a return, or once any confirm that completed
-//! after it did, or once nothing is pending; returns are matched by their own message id,
-//! exchange and routing key. After each confirm all others that are ready are read before
-//! anything is decided, so that no earlier one is missed.
+//! **Returns.** An unroutable message is returned before its confirm. Lapin keeps a channel's
+//! returns in one FIFO queue and attaches the oldest to whichever confirm completes next, so a
+//! return may belong to a different publish. However, a confirm without a return found that queue
+//! empty. The returns of all messages confirmed up to then have therefore been attached to earlier
+//! confirms. A message's outcome is thus known once its own confirm or any later one completes
+//! without a return, or once nothing is pending. Returns are matched by message ID, exchange and
+//! routing key. After each confirm, all other ready confirms are read before any outcome is
+//! decided, so that no earlier one is missed.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -36,16 +35,16 @@ use super::connection::{ConnectionHandle, RabbitConnection, open_channel};
 use super::counters::SharedRabbitCounters;
 use super::settings::CALL_TIMEOUT;
 
-/// Channels that publish. More than a few bring nothing: the broker serves one connection with
-/// one reader.
+/// The number of publishing channels. More would not help, because the broker has one reader per
+/// connection.
 const CHANNELS: usize = 4;
-/// Messages that one channel has under way before it waits for their confirms. Large enough to
-/// hide the round trip, small enough that a broken channel leaves little in doubt.
+/// The number of in-flight messages per channel before it waits for confirms. Large enough to hide
+/// the round trip, and small enough that a channel failure leaves few outcomes unknown.
 const BATCH_MAX: usize = 512;
-/// Requests that wait for a channel; more wait with their callers, each for its own bound.
+/// The capacity of the request queue. Further callers wait, each until its own deadline.
 const PENDING_REQUESTS_MAX: usize = 1_024;
-/// After this long without all confirms a channel is given up, so that one queue that cannot
-/// confirm does not keep the channel from the others.
+/// The timeout for all confirms of a batch. The channel is then discarded, so that one queue that
+/// cannot confirm does not block publishing to the others.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One message, ready to be written.
@@ -55,20 +54,20 @@ pub(crate) struct AmqpMessage {
     pub(crate) routing_key: ShortString,
     pub(crate) properties: BasicProperties,
     pub(crate) body: Bytes,
-    /// True if the broker is to return it where no queue takes it.
+    /// True if the broker should return the message when it is unroutable.
     pub(crate) mandatory: bool,
 }
 
-/// What became of one message.
+/// The result of publishing one message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum PublishOutcome {
-    /// The broker has it, in a queue if the message was mandatory.
+    /// The broker confirmed it. A mandatory message is also known to be in a queue.
     Accepted,
-    /// No queue takes it.
+    /// It was unroutable.
     Returned,
-    /// The broker said no.
+    /// The broker rejected it.
     Nacked,
-    /// Nobody knows; the reason.
+    /// It may or may not have been published. Holds the reason.
     Unknown(String),
 }
 
@@ -78,7 +77,7 @@ struct PublishRequest {
     answer: oneshot::Sender<Vec<PublishOutcome>>,
 }
 
-/// The line of requests before the channels.
+/// Queues publish requests for the channel tasks.
 pub(crate) struct Publisher {
     requests: mpsc::Sender<PublishRequest>,
     link: ConnectionHandle,
@@ -86,7 +85,7 @@ pub(crate) struct Publisher {
 }
 
 impl Publisher {
-    /// Starts the channels' tasks, which end with this value.
+    /// Spawns the channel tasks, which exit when this value is dropped.
     pub(crate) fn start(link: ConnectionHandle, counts: Arc<SharedRabbitCounters>) -> Self {
         let (requests, waiting) = mpsc::channel(PENDING_REQUESTS_MAX);
         let waiting = Arc::new(Mutex::new(waiting));
@@ -96,7 +95,7 @@ impl Publisher {
         Self { requests, link, counts }
     }
 
-    /// Sends messages in order and answers for each by `deadline`.
+    /// Publishes messages in order, and returns an outcome for each by `deadline`.
     pub(crate) async fn send(
         &self,
         items: Vec<AmqpMessage>,
@@ -137,7 +136,7 @@ struct ConfirmChannel {
     generation: u64,
 }
 
-/// Serves requests over one channel until the line ends.
+/// Serves requests on one channel until the request queue is closed.
 async fn run_channel(
     link: ConnectionHandle,
     waiting: Arc<Mutex<mpsc::Receiver<PublishRequest>>>,
@@ -150,7 +149,7 @@ async fn run_channel(
         if open.as_ref().is_none_or(|open| !usable(open, &live)) {
             open = open_confirm_channel(&live).await;
         }
-        // Nobody waits for these any more; what was not sent is better not sent late.
+        // Drop abandoned and expired requests instead of publishing them late.
         requests.retain(|request| !request.answer.is_closed() && request.deadline > Instant::now());
         let Some(ConfirmChannel { channel, .. }) = &open else {
             for request in requests {
@@ -176,7 +175,8 @@ async fn open_confirm_channel(live: &RabbitConnection) -> Option<ConfirmChannel>
     Some(ConfirmChannel { channel, generation: live.generation })
 }
 
-/// Takes the requests that wait, up to about [`BATCH_MAX`] messages; none at the line's end.
+/// Takes pending requests, up to about [`BATCH_MAX`] messages. Returns `None` once the request
+/// queue is closed.
 async fn take_requests(
     waiting: &Mutex<mpsc::Receiver<PublishRequest>>,
 ) -> Option<Vec<PublishRequest>> {
@@ -191,31 +191,31 @@ async fn take_requests(
     Some(requests)
 }
 
-/// One message under way.
+/// An in-flight message.
 struct PendingMessage {
-    /// Which request, and which place in it.
+    /// The index of its request in the batch.
     request: usize,
     outgoing: AmqpMessage,
     confirmed: Option<ConfirmReply>,
     decided: Option<PublishOutcome>,
 }
 
-/// What a message's own confirm said.
+/// The broker's confirm of a message.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ConfirmReply {
     Ack,
     Nack,
 }
 
-/// What identifies a returned message.
+/// Identifies a returned message: exchange, routing key and message ID.
 type ReturnKey = (String, String, String);
 
 /// Requests that are sent together.
 struct PublishBatch {
     items: Vec<PendingMessage>,
-    /// The requests' answers, and how many of their messages are undecided.
+    /// For each request, its response channel and the number of undecided messages.
     answers: Vec<Option<(oneshot::Sender<Vec<PublishOutcome>>, usize)>>,
-    /// Returned messages that are not yet laid to an item.
+    /// Counts of returned messages that are not yet matched to an item.
     returned: HashMap<ReturnKey, usize>,
 }
 
@@ -234,15 +234,15 @@ impl PublishBatch {
         Self { items, answers, returned: HashMap::new() }
     }
 
-    /// Sends all and answers each request as soon as its messages' fates are known. False: the
-    /// channel is of no more use.
+    /// Publishes the batch, and responds to each request as soon as all its outcomes are known.
+    /// Returns false if the channel is no longer usable.
     async fn run(
         mut self,
         channel: &Channel,
         link: &ConnectionHandle,
         counts: &SharedRabbitCounters,
     ) -> bool {
-        // Polled first in this order, so written in this order.
+        // The futures are first polled in this order, so the messages are written in order.
         let mut pending: FuturesUnordered<_> = self
             .items
             .iter()
@@ -251,7 +251,7 @@ impl PublishBatch {
             .map(|(index, outgoing)| async move { (index, publish(channel, outgoing).await) })
             .collect();
         let mut deadline = Instant::now() + BATCH_TIMEOUT;
-        // Confirmed items whose own confirm brought somebody's return.
+        // Confirmed items whose confirm carried a return, possibly of another message.
         let mut doubtful: Vec<usize> = Vec::new();
         loop {
             let first = tokio::select! {
@@ -261,7 +261,7 @@ impl PublishBatch {
                 },
                 () = sleep_until(deadline) => {
                     if link.state().blocked.is_some() {
-                        // The messages stand in the socket and will be read after the alarm.
+                        // The messages are buffered in the socket until the alarm clears.
                         deadline = Instant::now() + BATCH_TIMEOUT;
                         continue;
                     }
@@ -272,7 +272,7 @@ impl PublishBatch {
             let mut ready = vec![first];
             take_ready(&mut pending, &mut ready);
             let (sure, unsure) = self.record_confirms(ready, counts);
-            // A confirm of this round without a return completed after all of earlier rounds.
+            // A confirm without a return also decides the items of all earlier rounds.
             let mut known = sure;
             if !known.is_empty() {
                 known.append(&mut doubtful);
@@ -284,7 +284,8 @@ impl PublishBatch {
         channel.status().connected()
     }
 
-    /// Records what came; gives the acked items without and with a return at hand.
+    /// Records confirms. Returns the indexes of the items confirmed without a return, and of those
+    /// confirmed with one.
     fn record_confirms(
         &mut self,
         ready: Vec<(usize, lapin::Result<Confirmation>)>,
@@ -354,7 +355,7 @@ impl PublishBatch {
         }
     }
 
-    /// Records one message's fate and answers its request if that was the last one.
+    /// Records a message's outcome, and responds to its request if all its outcomes are known.
     fn settle(&mut self, index: usize, sent: PublishOutcome) {
         self.items[index].decided = Some(sent);
         let request = self.items[index].request;
@@ -364,7 +365,7 @@ impl PublishBatch {
             return;
         }
         let Some((answer, _)) = self.answers[request].take() else { return };
-        // Requests lie one behind the other: the search is over this request's items only.
+        // Items are sorted by request, so only this request's items are scanned.
         let start = self.items.partition_point(|item| item.request < request);
         let mine = self.items[start..].iter().take_while(|item| item.request == request);
         // The caller may have stopped waiting.
@@ -372,7 +373,7 @@ impl PublishBatch {
     }
 }
 
-/// Notes that a stream wants to be asked again at once.
+/// A waker that records whether the stream should be polled again immediately.
 #[derive(Default)]
 struct WakeFlag(AtomicBool);
 
@@ -382,8 +383,8 @@ impl Wake for WakeFlag {
     }
 }
 
-/// Takes everything that is ready. `FuturesUnordered` may pause while more is ready, but then
-/// it wakes itself: only a pause without a wake means that nothing is left.
+/// Collects all ready outputs. `FuturesUnordered` may yield while more are ready, but then it wakes
+/// itself, so only `Pending` without a wake means that none is left.
 fn take_ready<F: Future>(pending: &mut FuturesUnordered<F>, ready: &mut Vec<F::Output>) {
     let again = Arc::new(WakeFlag::default());
     let waker = Waker::from(again.clone());

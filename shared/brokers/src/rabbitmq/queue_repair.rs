@@ -1,13 +1,13 @@
-//! A queue that the broker can no longer serve, though it serves the connection.
+//! Detects and repairs queues that an otherwise healthy broker can no longer serve.
 //!
-//! A kill at a bad moment can leave a quorum queue whose record is there and whose server is not,
-//! or whose server never finds a leader. Declaring such a queue succeeds, consuming it fails
-//! within the broker, at once or after a minute, and that error ends the whole connection. So a
-//! queue of which this is feared is tried over a connection of its own.
+//! Killing the broker at the wrong moment can leave a quorum queue that has metadata but no server
+//! process, or that never elects a leader. Declaring such a queue succeeds, but consuming from it
+//! causes an internal broker error, immediately or after a minute, which closes the whole
+//! connection. A suspect queue is therefore retried on a dedicated connection.
 //!
-//! Messages of a step queue only wake, and those of dead steps are only counted: what is lost
-//! with them comes again. Such a queue is deleted and declared anew once it has been refused
-//! often enough. All others hold what people sent, and are left to a person.
+//! Step messages are only wake-ups, and dead step messages are only counted, so losing them loses
+//! no work. These queues are deleted and redeclared after repeated failures. All other queues hold
+//! user submissions and are left to an operator.
 
 use std::time::Duration;
 
@@ -20,30 +20,30 @@ use super::connection::{RabbitConnection, close_connection, open_channel, open_s
 use super::settings::{CALL_TIMEOUT, RabbitSettings, short_string};
 use super::topology;
 
-/// Refusals in a row, over connections of the queue's own, before it is given up.
+/// The number of consecutive refusals on dedicated connections before a queue is considered broken.
 const REFUSALS_MIN: u32 = 3;
-/// The shortest time from the first of them to the last: a broker that has just started, or a
-/// cluster that has just lost a node, gets that long to find itself.
+/// The minimum time between the first and the last of those refusals. It gives a broker that has
+/// just started, or a cluster that has just lost a node, time to recover.
 const REFUSAL_PERIOD_MIN: Duration = Duration::from_secs(10);
-/// The same for a queue that was declared anew again and again to no avail: it doubles each time.
+/// The upper bound of that period, which doubles after each unsuccessful recreation.
 const REFUSAL_PERIOD_MAX: Duration = Duration::from_secs(600);
-/// Longest wait for a queue's answer over a connection of its own: four times what a broker
-/// under load gets, since silence proves less than an error.
+/// The timeout for subscribing on a dedicated connection. It is four times the normal call timeout,
+/// because a timeout is weaker evidence than an error.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What is held against one queue.
+/// The failure history of one queue.
 #[derive(Debug, Default)]
 pub(crate) struct QueueFailures {
     is_isolated: bool,
-    /// When the first refusal of a row came.
+    /// The time of the first of the consecutive refusals.
     since: Option<Instant>,
     refusals: u32,
-    /// Times that it was declared anew in a row.
+    /// The number of consecutive recreations.
     recreations: u32,
 }
 
 impl QueueFailures {
-    /// From now on the queue is tried over a connection of its own.
+    /// Makes further attempts use a dedicated connection.
     pub(crate) fn isolate(&mut self) {
         self.is_isolated = true;
     }
@@ -52,12 +52,13 @@ impl QueueFailures {
         self.is_isolated
     }
 
-    /// True if it was declared anew and is still not served.
+    /// Returns true if the queue was recreated and still fails.
     pub(crate) fn persists_after_recreation(&self) -> bool {
         self.recreations > 0
     }
 
-    /// Notes a refusal over a connection of its own; true if the queue is to be given up.
+    /// Records a refusal on a dedicated connection. Returns true if the queue is now considered
+    /// broken.
     pub(crate) fn record_refusal(&mut self, now: Instant) -> bool {
         let since = *self.since.get_or_insert(now);
         self.refusals += 1;
@@ -66,30 +67,30 @@ impl QueueFailures {
         self.refusals >= REFUSALS_MIN && now.duration_since(since) >= least
     }
 
-    /// Ends the row: something else was in the way.
+    /// Resets the consecutive refusals, for example after a failure unrelated to the queue.
     pub(crate) fn reset_refusals(&mut self) {
         (self.since, self.refusals) = (None, 0);
     }
 
-    /// Begins a new row after the queue was declared anew.
+    /// Counts a recreation and resets the consecutive refusals.
     pub(crate) fn record_recreation(&mut self) {
         self.reset_refusals();
         self.recreations = self.recreations.saturating_add(1);
     }
 
-    /// Ends it: the broker gave a consumer.
+    /// Ends the isolation after a consumer was created.
     pub(crate) fn record_success(&mut self) {
         self.reset_refusals();
         self.is_isolated = false;
     }
 
-    /// Forgets also how often it was declared anew: the consumer has lived for a while.
+    /// Also resets the recreation count. Called once a consumer has been stable.
     pub(crate) fn reset(&mut self) {
         *self = Self::default();
     }
 }
 
-/// True for a queue whose messages may be lost with it.
+/// Returns true if the queue's messages can safely be lost.
 pub(crate) fn is_dispensable(source: &MessageSource) -> bool {
     match source {
         MessageSource::Steps(_) | MessageSource::DeadSteps => true,
@@ -100,7 +101,7 @@ pub(crate) fn is_dispensable(source: &MessageSource) -> bool {
     }
 }
 
-/// Says what becomes of a queue that is not served, and what a person can do.
+/// Describes what happens to a broken queue, and what an operator can do.
 pub(crate) fn advice(source: &MessageSource, queue: &str, suspicion: &QueueFailures) -> String {
     match source {
         MessageSource::Steps(_) | MessageSource::DeadSteps
@@ -122,17 +123,17 @@ pub(crate) fn advice(source: &MessageSource, queue: &str, suspicion: &QueueFailu
     }
 }
 
-/// What came of declaring a queue anew.
+/// The result of recreating a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum QueueRecreation {
     Done,
-    /// Somebody takes from it, so it is served: nothing was done.
+    /// The queue has a consumer, so it works and was left alone.
     NotNeeded,
 }
 
-/// Deletes a queue and declares it anew, unless somebody takes from it meanwhile. Others may be
-/// at the same: whoever comes last leaves a queue behind, consumers that were cancelled come
-/// back, and what was published in between is woken again by the sweep.
+/// Deletes and redeclares a queue, unless it has a consumer by now. Concurrent recreations are
+/// safe: the last one leaves a queue behind, cancelled consumers resubscribe, and the sweep
+/// republishes the messages that were lost in between.
 pub(crate) async fn recreate_queue(
     settings: &RabbitSettings,
     source: &MessageSource,
@@ -143,15 +144,15 @@ pub(crate) async fn recreate_queue(
     if served {
         return Ok(QueueRecreation::NotNeeded);
     }
-    let live = open_separate(settings, "renew").await?; // the look may have cost the one before
+    let live = open_separate(settings, "renew").await?; // the check may have closed the first one
     let outcome = delete_and_declare(&live, settings, source).await;
     close_connection(&live).await;
     outcome.map(|()| QueueRecreation::Done)
 }
 
-/// Twice: RabbitMQ 3.10 deletes a queue without a server and keeps that server's name, looks for
-/// that one when it starts the next time, and the queue is dead again. A queue that lives takes
-/// its name along.
+/// Deletes and declares twice. When RabbitMQ 3.10 deletes a queue that has no server process, it
+/// keeps the server's name and tries to recover that server at the next start, which breaks the
+/// queue again. Deleting a healthy queue removes the name too.
 async fn delete_and_declare(
     live: &RabbitConnection,
     settings: &RabbitSettings,
@@ -165,7 +166,7 @@ async fn delete_and_declare(
     Ok(())
 }
 
-/// True if the broker knows a consumer of a queue.
+/// Returns true if the queue has a consumer.
 async fn is_served(live: &RabbitConnection, queue: &str) -> bool {
     let look = async {
         let channel = open_channel(live).await.ok()?;
@@ -181,7 +182,8 @@ async fn is_served(live: &RabbitConnection, queue: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// Notes refusals at these seconds; gives the first at which the queue is given up.
+    /// Records refusals at these seconds, and returns the first at which the queue is considered
+    /// broken.
     fn given_up_at(suspicion: &mut QueueFailures, seconds: &[u64]) -> Option<u64> {
         let start = Instant::now();
         seconds
@@ -191,13 +193,13 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_is_given_up_after_some_refusals_over_some_time() {
+    fn a_queue_is_broken_after_the_minimum_refusals_and_period() {
         assert_eq!(given_up_at(&mut QueueFailures::default(), &[0, 1, 2, 3, 9, 10]), Some(10));
         assert_eq!(given_up_at(&mut QueueFailures::default(), &[0, 60, 61]), Some(61));
     }
 
     #[test]
-    fn a_row_that_was_interrupted_begins_anew() {
+    fn a_reset_restarts_the_refusal_count() {
         let mut suspicion = QueueFailures::default();
         assert_eq!(given_up_at(&mut suspicion, &[0, 60]), None);
         suspicion.reset_refusals();
@@ -205,21 +207,21 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_help_is_done_ever_more_seldom() {
+    fn unsuccessful_recreations_back_off_exponentially() {
         let mut suspicion = QueueFailures::default();
         for least in [10, 20, 40, 80, 160, 320, 600, 600] {
             let seconds: Vec<u64> = (0..=700).collect();
             assert_eq!(given_up_at(&mut suspicion, &seconds), Some(least));
             suspicion.record_recreation();
         }
-        suspicion.record_success(); // a consumer that ends at once is no better
+        suspicion.record_success(); // a short-lived consumer does not reset the backoff
         assert_eq!(given_up_at(&mut suspicion, &[0, 1, 599]), None);
         suspicion.reset();
         assert_eq!(given_up_at(&mut suspicion, &[0, 1, 10]), Some(10));
     }
 
     #[test]
-    fn only_what_wakes_or_counts_is_dispensable() {
+    fn intake_and_control_queues_are_not_dispensable() {
         let listener = "w".to_owned();
         assert!(
             !is_dispensable(&MessageSource::Intake)

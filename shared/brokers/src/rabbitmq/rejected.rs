@@ -1,9 +1,9 @@
-//! Tools for what could not be accepted: look at it, send it again, drop it.
+//! Lists, requeues and drops rejected messages.
 //!
-//! Looking takes messages without acknowledging them and hands them back at the end, over a
-//! channel of its own; if the process dies in between, the broker hands them back. Sending
-//! again publishes with a confirm first and acknowledges afterwards: a crash between the two
-//! leaves the message twice, and its id makes the second one harmless.
+//! Listing fetches messages on a dedicated channel without acknowledging them, and returns them to
+//! the queue at the end. If the process dies in between, the broker returns them. Requeueing
+//! publishes with a confirm first and acknowledges afterwards. A crash between the two duplicates
+//! the message, and its ID makes the duplicate harmless.
 
 use bytes::Bytes;
 use lapin::message::BasicGetMessage;
@@ -25,62 +25,63 @@ use super::{PERSISTENT, RabbitBroker, is_not_found};
 pub const REASON_HEADER: &str = "standfast-reason";
 /// Carries the routing key that a rejected message was first sent with.
 pub const ROUTING_KEY_HEADER: &str = "standfast-routing-key";
-/// Carries when a message was rejected (RFC 3339), where the intake did that.
+/// Carries the time of rejection (RFC 3339), if the intake rejected the message.
 pub const REJECTED_AT_HEADER: &str = "standfast-rejected-at";
-/// What the intake calls a message that its sender gave no id.
+/// The intake's placeholder for a missing message ID.
 const NO_ID: &str = "none";
-/// Hex digits of a name that is made of a body.
+/// The number of hex digits in a name derived from the hash of a body.
 const BODY_NAME_DIGITS: usize = 12;
-/// Carries the proof of who first sent a rejected message.
+/// Carries the proof of a rejected message's original sender.
 pub const SENDER_HEADER: &str = "standfast-sender";
-/// Carries the publisher's token, in messages that the broker itself gave up.
+/// Carries the publisher's token, in messages that the broker itself dead-lettered.
 const TOKEN_HEADER: &str = "standfast-token";
-/// The most messages that one listing gives: each is taken with its body.
+/// The maximum number of messages in one listing, since each is fetched with its body.
 pub const REJECTED_LIST_MAX: usize = 1_000;
-/// How many messages one search for an id, or one pass over all, looks at; a larger backlog
+/// The maximum number of messages that one search by ID or one full pass scans. A larger backlog
 /// takes several passes.
 pub const REJECTED_SCAN_MAX: usize = 10_000;
 
 /// One message in the rejected queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RejectedMessage {
-    /// The sender's message id.
+    /// The message ID that the sender set.
     pub message_id: Option<String>,
-    /// The routing key it was first sent with, such as `submit`; none if nothing tells it.
+    /// The original routing key, such as `submit`, if known.
     pub routing_key: Option<String>,
-    /// The problem document, or the broker's word if it died of its own (`delivery_limit`).
+    /// The problem document, or the broker's reason (such as `delivery_limit`) if the broker
+    /// dead-lettered the message.
     pub reason: Option<String>,
-    /// All headers as text.
+    /// All headers, converted to strings.
     pub headers: Vec<(String, String)>,
-    /// The body as it came.
+    /// The original body.
     pub body: Bytes,
-    /// When it was rejected, if the intake or the broker says so; else when it was sent, if its
-    /// sender does.
+    /// The time of rejection as recorded by the intake or the broker, or else the sender's
+    /// timestamp.
     pub at: Option<Time>,
 }
 
 impl RejectedMessage {
-    /// Names it for [`RejectedSelection::One`]: by its id, or, without one, by its body.
+    /// Returns its name for [`RejectedSelection::One`]: its ID, or else a hash of its body.
     pub fn name(&self) -> String {
         name_of(self.message_id.as_deref(), &self.body)
     }
 }
 
-/// What one pass over rejected messages did.
+/// The result of one pass over the rejected messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RejectedSummary {
-    /// Messages that were sent again or removed.
+    /// The number of messages requeued or dropped.
     pub done: usize,
-    /// Why others stay, a sentence each.
+    /// One reason for each message that was skipped.
     pub skipped_reasons: Vec<String>,
 }
 
-/// Which rejected messages are meant.
+/// Selects rejected messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RejectedSelection {
-    /// All that are there when the pass begins.
+    /// All messages in the queue when the pass starts.
     All,
-    /// The first with this name, see [`RejectedMessage::name`].
+    /// The first message with this name; see [`RejectedMessage::name`].
     One(String),
 }
 
@@ -104,9 +105,9 @@ impl RejectedSelection {
 }
 
 impl RabbitBroker {
-    /// Shows up to `limit` rejected messages, at most [`REJECTED_LIST_MAX`], and leaves them.
-    /// A listing that does not reach the end may be followed by one that begins further on:
-    /// the broker queues what is handed back behind what was handed back before.
+    /// Lists up to `limit` rejected messages, at most [`REJECTED_LIST_MAX`], without removing them.
+    /// After a partial listing, the next one may start further on, because the broker queues
+    /// returned messages behind those returned earlier.
     pub async fn rejected_list(&self, limit: usize) -> Result<Vec<RejectedMessage>, BrokerError> {
         let channel = self.rejected_channel().await?;
         let mut taken = Vec::new();
@@ -119,8 +120,8 @@ impl RabbitBroker {
         Ok(shown)
     }
 
-    /// Says how many rejected messages there are. It takes one and hands it back, because a queue
-    /// that the broker lists and cannot serve looks empty to those who only ask for its depth.
+    /// Counts the rejected messages. It fetches and returns one, because a queue that the broker
+    /// lists but cannot serve reports a depth of zero.
     pub async fn rejected_count(&self) -> Result<u64, BrokerError> {
         let channel = self.rejected_channel().await?;
         let first = self.rejected_next(&channel).await?;
@@ -129,8 +130,8 @@ impl RabbitBroker {
         Ok(count)
     }
 
-    /// Sends rejected messages again to where they were first sent, and says how many. They keep
-    /// their senders: a message that does not prove its own stays where it is.
+    /// Republishes rejected messages with their original routing key. They keep their senders, so a
+    /// message without a verified sender is skipped.
     pub async fn rejected_requeue(
         &self,
         pick: &RejectedSelection,
@@ -138,7 +139,7 @@ impl RabbitBroker {
         self.rejected_each(pick, true).await
     }
 
-    /// Removes rejected messages for good and says how many.
+    /// Permanently deletes rejected messages.
     pub async fn rejected_drop(
         &self,
         pick: &RejectedSelection,
@@ -158,7 +159,7 @@ impl RabbitBroker {
         while looked < most {
             let Some(message) = self.rejected_next(&channel).await? else { break };
             if looked == 0 {
-                // What is rejected again meanwhile is not part of this pass.
+                // Exclude messages that are rejected again during this pass.
                 most = most.min(message.message_count as usize + 1);
             }
             looked += 1;
@@ -173,7 +174,7 @@ impl RabbitBroker {
                     other => outcome = Err(after(pass.done, other)),
                 }
                 match outcome.is_ok() && !pick.is_one() {
-                    true => continue, // the others may go
+                    true => continue, // the remaining messages may still succeed
                     false => break,
                 }
             }
@@ -241,9 +242,9 @@ impl RabbitBroker {
         }
     }
 
-    /// True if the intake will know the message's own sender: by the proof that the intake made
-    /// when it rejected it, by a token that the broker kept, or since the sender was the very
-    /// user of this connection.
+    /// Returns true if the intake can identify the original sender: from the proof that it added on
+    /// rejection, from a token that the broker preserved, or because the sender is this
+    /// connection's user.
     fn proves_sender(&self, message: &BasicGetMessage, headers: &[(String, String)]) -> bool {
         let proven =
             headers.iter().any(|(name, _)| [SENDER_HEADER, TOKEN_HEADER].contains(&name.as_str()));
@@ -252,8 +253,8 @@ impl RabbitBroker {
         proven || (own && !headers.iter().any(|(name, _)| name == REASON_HEADER))
     }
 
-    /// Keeps what the sender said and takes away what the rejection added. The broker checks
-    /// that a user id is that of the connection, so the sender's own cannot be repeated.
+    /// Returns the sender's properties without the headers that the rejection added. The broker
+    /// requires the user ID to match the connection's, so the original one is replaced.
     fn properties_again(&self, old: &BasicProperties) -> Result<BasicProperties, BrokerError> {
         let mut headers = FieldTable::default();
         for (name, value) in old.headers().iter().flatten() {
@@ -278,16 +279,16 @@ impl RabbitBroker {
     }
 }
 
-/// Hands messages back, oldest first: a quorum queue gives what was handed back before what is
-/// new, in the order in which it came back. The answer to the channel's end says that the broker
-/// has taken them: what another channel asks for next finds them.
+/// Returns messages to the queue, oldest first. A quorum queue delivers returned messages before
+/// new ones, in the order of their return. The response to the channel close confirms that the
+/// broker has processed them, so the next fetch on another channel finds them.
 async fn requeue_all(channel: &Channel, messages: Vec<BasicGetMessage>) {
     for message in messages {
         let back = message.acker.nack(BasicNackOptions { multiple: false, requeue: true });
-        // If this does not reach the broker, the end of the channel hands the message back.
+        // If the nack is lost, closing the channel requeues the message.
         let _ = timeout(CALL_TIMEOUT, back).await;
     }
-    let _ = timeout(CALL_TIMEOUT, channel.close(200, "looked".into())).await; // it ends either way
+    let _ = timeout(CALL_TIMEOUT, channel.close(200, "looked".into())).await; // best effort
 }
 
 async fn acknowledge(message: &BasicGetMessage) -> Result<(), BrokerError> {
@@ -328,7 +329,8 @@ fn describe(message: &BasicGetMessage) -> RejectedMessage {
     }
 }
 
-/// Keeps what the intake reads but the id: the intake's own word for none is no key.
+/// Copies the properties that the intake reads, except the message ID: the placeholder for a
+/// missing ID must not become an idempotency key.
 fn without_id(old: &BasicProperties) -> BasicProperties {
     let mut new = BasicProperties::default();
     if let Some(kind) = old.content_type() {
@@ -346,12 +348,12 @@ fn without_id(old: &BasicProperties) -> BasicProperties {
     new
 }
 
-/// Gives the moment that AMQP tells in seconds since 1970.
+/// Converts an AMQP timestamp, in seconds since the Unix epoch.
 fn parse_timestamp(seconds: u64) -> Option<Time> {
     i64::try_from(seconds).ok()?.checked_mul(1_000).map(Time)
 }
 
-/// Names a message by its id, or, without one, by its body.
+/// Returns a message's ID, or else a name derived from the hash of its body.
 fn name_of(id: Option<&str>, body: &[u8]) -> String {
     if let Some(id) = id.filter(|id| *id != NO_ID) {
         return id.to_owned();
@@ -360,7 +362,7 @@ fn name_of(id: Option<&str>, body: &[u8]) -> String {
     format!("sha256:{}", &digest[..BODY_NAME_DIGITS])
 }
 
-/// Says of a fault what was done before it.
+/// Adds the number of messages already processed to an `Unavailable` error.
 fn after(done: usize, fault: BrokerError) -> BrokerError {
     match (done, fault) {
         (1.., BrokerError::Unavailable(why)) => {

@@ -1,4 +1,4 @@
-//! Where the broker is and what our things on it are called.
+//! Connection settings, and the names of exchanges and queues.
 
 use std::fmt;
 use std::time::Duration;
@@ -8,27 +8,27 @@ use lapin::uri::AMQPUri;
 use standfast_domain::ids::{Queue, check_name};
 use standfast_engine::ports::{BrokerError, MessageSource, Topic};
 
-/// Seconds between heartbeats unless the URL says otherwise: a dead peer is noticed after twice
-/// that. The broker's own default of 60 s would leave a worker deaf for two minutes.
+/// The heartbeat interval in seconds, unless the URL sets one. A dead peer is detected after two
+/// intervals, so with the broker's default of 60 s a worker would receive nothing for two minutes.
 pub const HEARTBEAT_SECONDS: u16 = 10;
 
-/// What every name on the broker starts with unless another prefix is set.
+/// The default prefix of all exchange and queue names.
 pub const PREFIX: &str = "standfast";
 
-/// Longest wait for one exchange with the broker that is not a publish: opening a channel,
-/// declaring, counting, acknowledging. A healthy broker answers within milliseconds.
+/// The timeout of any broker call other than a publish: opening a channel, declaring, counting or
+/// acknowledging. A healthy broker responds within milliseconds.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Bytes of the smallest frame that we work with, which is RabbitMQ's default: all headers of a
-/// message go into one, a rejected one's with its problem too, and a larger frame than agreed
-/// ends the connection.
+/// The smallest supported `frame_max` in bytes, which is RabbitMQ's default. All headers of a
+/// message must fit in one frame, including the problem document of a rejected message, and an
+/// oversized frame closes the connection.
 const FRAME_BYTES_MIN: u32 = 131_072;
 
 /// The query parameters that a URL may carry.
 const PARAMETERS: [&str; 5] =
     ["heartbeat", "frame_max", "channel_max", "connection_timeout", "auth_mechanism"];
 
-/// Says what is wrong with a broker's URL or prefix; the text fits after "failed to".
+/// An invalid broker URL or prefix. The message is worded to follow "failed to".
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("read the broker's settings: {0}")]
 pub struct RabbitSettingsError(String);
@@ -61,7 +61,7 @@ impl BrokerNode {
             return Err(malformed("a URL has several hosts"));
         }
         if let Some(host) = bracketed_host(url) {
-            // The URL parser hands out no host for an IPv6 address and would take localhost.
+            // The URL parser returns no host for an IPv6 address and would default to localhost.
             uri.authority.host = host;
         }
         if uri.vhost.is_empty() {
@@ -134,7 +134,7 @@ impl RabbitSettings {
         Ok(self)
     }
 
-    /// Gives the names of exchanges and queues under these settings.
+    /// Returns the names of exchanges and queues under the configured prefix.
     pub fn names(&self) -> &BrokerNames {
         &self.names
     }
@@ -194,8 +194,8 @@ fn bracketed_host(url: &str) -> Option<String> {
     Some(host.split_once(']')?.0.to_owned())
 }
 
-/// What our exchanges and queues are called. A prefix has up to 64 bytes and so has a queue's
-/// own name: no name here reaches the 255 bytes of AMQP.
+/// The names of exchanges and queues. The prefix and a queue's own name have at most 64 bytes each,
+/// so no name reaches AMQP's limit of 255 bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BrokerNames {
     prefix: String,
@@ -207,12 +207,12 @@ impl BrokerNames {
         self.prefix.clone()
     }
 
-    /// The exchange of messages that died: `standfast.dead`.
+    /// The dead-letter exchange: `standfast.dead`.
     pub fn dead_exchange(&self) -> String {
         format!("{}.dead", self.prefix)
     }
 
-    /// The queue of what other services send: `standfast.intake`.
+    /// The queue of messages from other services: `standfast.intake`.
     pub fn intake(&self) -> String {
         format!("{}.intake", self.prefix)
     }
@@ -222,17 +222,17 @@ impl BrokerNames {
         format!("{}.steps.{queue}", self.prefix)
     }
 
-    /// The queue of step messages that died: `standfast.dead.steps`.
+    /// The queue of dead-lettered step messages: `standfast.dead.steps`.
     pub fn dead_steps(&self) -> String {
         format!("{}.dead.steps", self.prefix)
     }
 
-    /// The queue of what could not be accepted: `standfast.rejected`.
+    /// The queue of rejected messages: `standfast.rejected`.
     pub fn rejected(&self) -> String {
         format!("{}.rejected", self.prefix)
     }
 
-    /// The exchange of what all workers are to hear at once: `standfast.control`.
+    /// The fanout exchange that broadcasts cancel notices to all workers: `standfast.control`.
     pub fn control_exchange(&self) -> String {
         format!("{}.control", self.prefix)
     }
@@ -248,17 +248,17 @@ impl BrokerNames {
         }
     }
 
-    /// The exchange of what happens to tasks: `standfast.events`.
+    /// The topic exchange of task events: `standfast.events`.
     pub fn events_exchange(&self) -> String {
         format!("{}.events", self.prefix)
     }
 
-    /// The queue of one that listens to it: `standfast.control.LISTENER`.
+    /// A listener's queue on the control exchange: `standfast.control.LISTENER`.
     pub fn control(&self, listener: &str) -> String {
         format!("{}.control.{listener}", self.prefix)
     }
 
-    /// The queue that is never declared: what is published to it proves that publishing works.
+    /// The target of the publish probe. This queue is never declared.
     pub(crate) fn probe_queue(&self) -> String {
         format!("{}.pulse", self.prefix)
     }
@@ -277,7 +277,7 @@ impl BrokerNames {
     }
 }
 
-/// Makes an AMQP short string; the library's `into` panics on more than 255 bytes.
+/// Converts to an AMQP short string. Lapin's `into` panics on more than 255 bytes.
 pub(crate) fn short_string(text: impl Into<String>) -> Result<ShortString, BrokerError> {
     ShortString::try_new(text).map_err(|fault| BrokerError::Refused(fault.to_string()))
 }

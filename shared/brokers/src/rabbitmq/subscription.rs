@@ -1,4 +1,4 @@
-//! A subscription as its owner holds it, and the inbox that its task fills.
+//! The handle of a subscription, and the inbox that its consumer task fills.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -13,17 +13,17 @@ use tokio::time::timeout;
 
 use super::settings::CALL_TIMEOUT;
 
-/// Deliveries between the task and the subscription's owner. The prefetch bounds it.
+/// Buffers deliveries between the consumer task and the subscriber. Bounded by the prefetch.
 #[derive(Default)]
 pub(crate) struct DeliveryInbox {
-    /// Each with its acker once more, for giving it back.
+    /// Each delivery with a clone of its acker, for requeueing.
     arrived: Mutex<VecDeque<(Delivery, lapin::Acker)>>,
     pub(crate) changed: Notify,
-    /// True while a listener to control is to be told that something may have been missed.
+    /// True until a control listener has been notified that it may have missed messages.
     pub(crate) may_have_missed: AtomicBool,
     pub(crate) subscribed: AtomicBool,
     ended: AtomicBool,
-    /// Deliveries that went back when it ceased.
+    /// The number of deliveries requeued on cancellation.
     pub(crate) requeued: AtomicUsize,
 }
 
@@ -37,7 +37,7 @@ impl DeliveryInbox {
         self.changed.notify_one();
     }
 
-    /// Takes what its owner has not, to be given back.
+    /// Drains the deliveries that the subscriber has not taken, so that they can be requeued.
     pub(crate) fn take_all(&self) -> Vec<lapin::Acker> {
         self.lock().drain(..).map(|(_, acker)| acker).collect()
     }
@@ -54,7 +54,7 @@ impl DeliveryInbox {
     }
 }
 
-/// What a subscription's owner wants of its task.
+/// The state that the subscriber requests of the consumer task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ConsumerMode {
     Consume,
@@ -62,7 +62,7 @@ pub(crate) enum ConsumerMode {
     Close,
 }
 
-/// Deliveries of one source, for as long as its owner wants them.
+/// A subscription to one source, kept alive until it is cancelled, closed or dropped.
 pub(crate) struct RabbitSubscription {
     pub(crate) inbox: Arc<DeliveryInbox>,
     /// Dropping it ends the task, as [`ConsumerMode::Close`] does.
@@ -98,7 +98,7 @@ impl Subscription for RabbitSubscription {
                 self.inbox.changed.notified().await;
             }
         };
-        // a broker that is away has nothing to give back
+        // If the broker is unavailable, there is nothing to requeue.
         let _ = timeout(CALL_TIMEOUT, ended).await;
         self.inbox.requeued.load(Ordering::Acquire)
     }
@@ -112,7 +112,7 @@ impl Subscription for RabbitSubscription {
     }
 }
 
-/// Makes the delivery by which a listener learns that something may have been missed.
+/// Creates the empty delivery that notifies a listener that it may have missed messages.
 fn missed_messages_delivery() -> Delivery {
     Delivery {
         body: Bytes::new(),

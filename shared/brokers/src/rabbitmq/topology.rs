@@ -2,26 +2,26 @@
 //!
 //! ```text
 //! exchange standfast ── submit, signal, stop ──▶ standfast.intake
-//!                                                      │ died
+//!                                                      │ dead-lettered
 //!                                                      ▼
-//! standfast.steps.QUEUE ── died ──▶ exchange standfast.dead
+//! standfast.steps.QUEUE ── dead ──▶ exchange standfast.dead
 //!                                       │ steps       │ rejected
 //!                                       ▼             ▼
 //!                           standfast.dead.steps   standfast.rejected
 //!
 //! exchanges of other services ──▶ standfast.trigger.NAME
-//! standfast.deferred: submissions that wait for room in a step queue
+//! standfast.deferred: submissions waiting for capacity in a step queue
 //!
-//! exchange standfast.control ── to all ──▶ standfast.control.LISTENER.N, one a process
-//! exchanges standfast.referrals and standfast.results: the same
-//! exchange standfast.events ── hold.opened.KIND, task.completed.KIND, … ──▶ queues of others
+//! exchange standfast.control ── fanout ──▶ standfast.control.LISTENER.N, one per process
+//! exchanges standfast.referrals and standfast.results: fanout, like standfast.control
+//! exchange standfast.events ── hold.opened.KIND, task.completed.KIND, … ──▶ external queues
 //! ```
 //!
-//! All queues but the last are durable quorum queues. Dead-lettering is at least once, which needs
-//! `x-overflow=reject-publish` beside the strategy. Lengths and time-outs are left to
-//! policies, because an argument can never be changed on a queue that exists. Nothing is deleted
-//! here but by [`remove`], which only those call who made names for a while, and by [`delete`],
-//! for a queue whose messages only wake and that the broker serves no more.
+//! Except for the listeners' control queues, all queues declared here are durable quorum queues.
+//! Dead-lettering is at-least-once, which requires `x-overflow=reject-publish` in addition to the
+//! strategy. Length limits and timeouts are left to policies, because the arguments of an existing
+//! queue cannot be changed. Only two functions delete queues: [`remove`], for temporary prefixes,
+//! and [`delete`], for a deleted trigger's queue or a broken queue whose messages are dispensable.
 
 use std::time::Duration;
 
@@ -37,17 +37,17 @@ use tokio::time::timeout;
 
 use super::settings::{BrokerNames, CALL_TIMEOUT, short_string};
 
-/// Deliveries after which a message dies. A message that kills its consumer this often will
-/// do so again. RabbitMQ 4 has the same default, earlier ones have none; an explicit number
-/// makes all versions alike.
+/// The number of deliveries after which a message is dead-lettered. A message that crashes its
+/// consumer this often will do so again. RabbitMQ 4 has the same default and earlier versions have
+/// none, so an explicit limit makes all versions behave alike.
 pub const DELIVERY_LIMIT: i32 = 20;
 
-/// Deliveries of messages that already died, where the next death would be a loss: looking
-/// through them counts as a delivery each time, so the limit is out of reach. (Without the
-/// argument RabbitMQ 4 would drop them after twenty looks.)
+/// The delivery limit of queues without a dead-letter exchange, where reaching it would lose the
+/// message. Every listing counts as a delivery, so the limit is set out of reach. Without the
+/// argument, RabbitMQ 4 would drop a message after twenty listings.
 const DELIVERY_LIMIT_KEPT: i32 = 1_000_000_000;
 
-/// The routing keys that other services send with.
+/// The routing keys that other services publish with.
 pub(crate) const INTAKE_KEYS: [&str; 5] =
     ["submit", "signal", "stop", "trigger", "source.announce"];
 
@@ -55,15 +55,15 @@ pub(crate) const INTAKE_KEYS: [&str; 5] =
 const DEAD_STEPS_KEY: &str = "steps";
 const DEAD_INTAKE_KEY: &str = "rejected";
 
-/// Longest wait for a deletion: RabbitMQ asks a queue's server for five seconds, and does without
-/// it then.
+/// The timeout for deleting a queue. RabbitMQ waits five seconds for the queue's server process,
+/// and then proceeds without it.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Messages that wait for one listener to control; the oldest go first. A process that hangs
-/// must not fill the broker, and what it misses its heartbeats tell.
+/// The maximum length of a listener's control queue; the oldest messages are dropped first. A hung
+/// process must not fill the broker, and its heartbeats make up for missed messages.
 const CONTROL_MESSAGES_MAX: i32 = 10_000;
 
-/// Declares what a source needs; repeating it changes nothing.
+/// Declares the exchanges and queues that a source needs. Idempotent.
 pub(crate) async fn declare(
     channel: &Channel,
     names: &BrokerNames,
@@ -73,7 +73,7 @@ pub(crate) async fn declare(
     Ok(declare_own(channel, names, source).await?)
 }
 
-/// Declares what a source needs beside that which all share.
+/// Declares a source's own queue, without the shared topology.
 pub(crate) async fn declare_own(
     channel: &Channel,
     names: &BrokerNames,
@@ -81,7 +81,8 @@ pub(crate) async fn declare_own(
 ) -> Result<(), TopologyError> {
     match source {
         MessageSource::Steps(queue) => declare_steps(channel, names, queue).await,
-        // Their messages wait while a step queue is full, which must not use up deliveries.
+        // These messages wait while a step queue is full, which must not exhaust the delivery
+        // limit.
         MessageSource::Deferred | MessageSource::Trigger(_) => {
             declare_queue(channel, &names.source(source), retained_arguments()?).await
         }
@@ -121,7 +122,7 @@ pub(crate) async fn unbind_trigger(
     call_with_timeout(&format!("binding of `{queue}`"), call).await
 }
 
-/// Deletes one queue with all that is in it; one that is not there is no error.
+/// Deletes a queue and its messages. A missing queue is not an error.
 pub(crate) async fn delete(channel: &Channel, queue: &str) -> Result<(), TopologyError> {
     let call = channel.queue_delete(short_string(queue)?, QueueDeleteOptions::default());
     match timeout(DELETE_TIMEOUT, call).await {
@@ -131,14 +132,13 @@ pub(crate) async fn delete(channel: &Channel, queue: &str) -> Result<(), Topolog
     }
 }
 
-/// Says why the broker did not do what was asked of it.
+/// Why a topology operation failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum TopologyError {
-    /// It failed within itself over this (541), which ends the connection.
+    /// The broker had an internal error (541), which closes the connection.
     Internal(String),
-    /// It did not answer in time.
+    /// The operation timed out.
     Unanswered(String),
-    /// All else.
     Other(BrokerError),
 }
 
@@ -206,12 +206,12 @@ pub(crate) async fn declare_base(
     Ok(())
 }
 
-/// Declares the exchange of what all listeners are to hear.
+/// Declares a fanout exchange for broadcasts.
 pub(crate) async fn declare_control(channel: &Channel, exchange: &str) -> Result<(), BrokerError> {
     Ok(declare_exchange(channel, exchange, ExchangeKind::Fanout).await?)
 }
 
-/// Declares a listener's own queue, which goes with its connection or its consumer.
+/// Declares a listener's exclusive queue, which is deleted with its connection or its consumer.
 pub(crate) async fn declare_listener(
     channel: &Channel,
     exchange: &str,
@@ -220,7 +220,7 @@ pub(crate) async fn declare_listener(
     declare_control(channel, exchange).await?;
     let options = QueueDeclareOptions { exclusive: true, auto_delete: true, ..Default::default() };
     let arguments = table([
-        ("x-queue-type", text("classic")), // the only one that can be exclusive
+        ("x-queue-type", text("classic")), // the only type that can be exclusive
         ("x-max-length", AMQPValue::LongInt(CONTROL_MESSAGES_MAX)),
         ("x-overflow", text("drop-head")),
     ])?;
@@ -238,8 +238,8 @@ async fn declare_steps(
     declare_queue(channel, &names.steps(queue), arguments).await
 }
 
-/// Arguments of a queue whose messages die after [`DELIVERY_LIMIT`] deliveries and then go to
-/// `dead` with `key`.
+/// Returns the arguments of a queue that dead-letters messages to the exchange `dead` with `key`
+/// after [`DELIVERY_LIMIT`] deliveries.
 fn dead_letter_arguments(dead: &str, key: &str) -> Result<FieldTable, BrokerError> {
     table([
         ("x-queue-type", text("quorum")),
@@ -251,7 +251,7 @@ fn dead_letter_arguments(dead: &str, key: &str) -> Result<FieldTable, BrokerErro
     ])
 }
 
-/// Arguments of a queue that keeps its messages until someone takes them.
+/// Returns the arguments of a queue that retains its messages until they are consumed.
 fn retained_arguments() -> Result<FieldTable, BrokerError> {
     table([
         ("x-queue-type", text("quorum")),
@@ -320,7 +320,7 @@ async fn call_with_timeout<T>(
     }
 }
 
-/// Tells a topology that is wrong, and a queue that is broken, from a broker that is away.
+/// Classifies an error as a topology conflict, a broken queue or an unavailable broker.
 pub(crate) fn explain(what: &str, error: &lapin::Error) -> TopologyError {
     let away = || TopologyError::Other(BrokerError::Unavailable(error.to_string()));
     let ErrorKind::ProtocolError(fault) = error.kind() else { return away() };
@@ -348,13 +348,13 @@ pub(crate) fn explain(what: &str, error: &lapin::Error) -> TopologyError {
     TopologyError::Other(BrokerError::Topology(topology))
 }
 
-/// True if the broker refuses for a limit of queues, exchanges or connections. It ends such
-/// sentences with `queue limit in vhost '/' (100) is reached` and the like.
+/// Returns true if a broker error reports a limit on queues, exchanges or connections. Such
+/// messages end like `queue limit in vhost '/' (100) is reached`.
 pub(crate) fn is_limit_reached(said: &str) -> bool {
     said.contains("limit") && said.ends_with("is reached")
 }
 
-/// Reads RabbitMQ's sentence, such as `inequivalent arg 'x-overflow' for queue 'q' in vhost
+/// Parses a RabbitMQ error, such as `inequivalent arg 'x-overflow' for queue 'q' in vhost
 /// '/': received the value 'reject-publish' of type 'longstr' but current is none`.
 fn explain_mismatch(what: &str, said: &str) -> String {
     let advice = "delete it when it is empty, or set another prefix";
@@ -386,7 +386,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mismatch_names_queue_argument_wanted_and_found() {
+    fn a_mismatch_names_the_argument_and_both_values() {
         let said = "PRECONDITION_FAILED - inequivalent arg 'x-message-ttl' for queue 'a.steps.q' \
                     in vhost '/': received none but current is the value '5000' of type 'long'";
         assert_eq!(
@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_that_is_reached_is_no_mismatch() {
+    fn a_reached_limit_is_not_a_mismatch() {
         let limit = "PRECONDITION_FAILED - cannot declare queue 'q': queue limit in vhost '/' (1) \
                      is reached";
         assert!(is_limit_reached(limit));
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sentence_that_is_not_known_is_passed_on() {
+    fn an_unrecognized_error_message_is_preserved() {
         let text = explain_mismatch("queue `q`", "PRECONDITION_FAILED - something else");
         assert!(text.contains("queue `q`") && text.contains("something else"), "{text}");
     }

@@ -1,60 +1,59 @@
-//! The handler `http`: sends one request and reads its answer.
+//! The `http` handler, which sends one request and reads its response.
 //!
 //! # Input
 //!
-//! - `url`: where; `http` or `https`, without user and password
+//! - `url`: an `http` or `https` URL without a user or password
 //! - `method`: `GET` (the default), `HEAD`, `POST`, `PUT`, `PATCH` or `DELETE`
-//! - `body`: what is sent with `POST`, `PUT`, `PATCH` and `DELETE`: a text as it is, any other
-//!   JSON in its compact form, as `application/json` unless a header says otherwise
-//! - `headers`: further headers; `host`, `connection` and those of the body's framing are refused
-//! - `query`: names and texts to add to the URL
-//! - `expect_status`: the statuses of success, as numbers or classes such as `"2xx"`; `["2xx"]`
-//!   if absent
-//! - `response_limit`: bytes of the body that are accepted, 1 MiB if absent, up to 64 MiB
-//! - `cost`: what the request has cost, each as the place of its amount in the answer's body, such
-//!   as `{usd: /usage/cost}` (a JSON Pointer)
-//! - `follow_redirects`: how many redirects are followed, from 0 to 5; 5 if absent; a request
-//!   that writes follows none
+//! - `body`: for `POST`, `PUT`, `PATCH` and `DELETE`; a string is sent unchanged, and any other
+//!   value as compact JSON, with the type `application/json` unless a header overrides it
+//! - `headers`: additional headers; `host`, `connection` and framing headers are rejected
+//! - `query`: query parameters to append to the URL
+//! - `expect_status`: the successful statuses, as numbers or classes such as `"2xx"`; defaults to
+//!   `["2xx"]`
+//! - `response_limit`: the maximum body size in bytes; defaults to 1 MiB, at most 64 MiB
+//! - `cost`: for each meter, a JSON Pointer to its amount in the response body, such
+//!   as `{usd: /usage/cost}`
+//! - `follow_redirects`: the maximum number of redirects, from 0 to 5; defaults to 5; write
+//!   methods follow none
 //!
-//! `${{ secrets.NAME }}` in a text of `url`, `headers` or `query` is replaced when the request
-//! is sent. On a redirect to another origin `authorization`, `cookie` and every header that
-//! held a secret stay behind. The attempt's time is the request's; there is no other time-out
-//! but that of connecting.
+//! `${{ secrets.NAME }}` in a string of `url`, `headers`, `query` or `body` is resolved when the
+//! request is sent. A cross-origin redirect removes `authorization`, `cookie` and every header that
+//! contained a secret. The request uses the attempt's deadline, and the only other timeout is the
+//! connect timeout.
 //!
 //! # Output
 //!
-//! `{ "status": 200, "url": …, "headers": {…}, "body": … }`: `url` is where the answer came
-//! from, without its query; header names are in lower case, values of the same name are
-//! joined, `set-cookie` is left out because it is a credential. `body` is the JSON value if
-//! the content type says JSON and the body is valid, else a string. Compression and charsets
-//! are decoded; a body that is not text is in `body_base64` instead. `HEAD` has none.
+//! `{ "status": 200, "url": …, "headers": {…}, "body": … }`: `url` is the final URL, without its
+//! query. Header names are in lower case, repeated headers are joined, and `set-cookie` is omitted
+//! because it is a credential. `body` is a JSON value if the content type is JSON and the body is
+//! valid, and otherwise a string. Compression and charsets are decoded, and a binary body is in
+//! `body_base64` instead. For `HEAD`, `body` is null.
 //!
 //! # Failure
 //!
-//! Unknown host, no connection, a broken answer, 408 and 5xx: `retryable`; 429, and 503 with
-//! `Retry-After`: `rate_limited`; any other status that is not expected, a refused address,
-//! too large an answer, too many redirects: `permanent`. The output has status, headers and
-//! the beginning of the body if there was an answer.
+//! DNS errors, connection errors, interrupted responses, 408 and 5xx are `retryable`. 429, and 503
+//! with `Retry-After`, are `rate_limited`. Any other unexpected status, a refused address, an
+//! oversized response and too many redirects are `permanent`. After an unexpected status, the
+//! failure's output contains the status, the headers and the start of the body.
 //!
 //! # Effects
 //!
-//! Unless the step declares otherwise, GET and HEAD change nothing, PUT and DELETE are
-//! `idempotent`, POST and PATCH `irreversible`. A request with an effect carries its key as
-//! `Idempotency-Key`, the same on every repeat, unless the plan sets that header. It is not
-//! given up once it is under way, not even for a stop: its answer is waited for until the
-//! attempt's time is over, so that nothing becomes uncertain that need not be. An expected
-//! status is the receipt. It has not happened if no connection was made, and where the other
-//! side refused: 307, 308, 4xx, 501 and 505. Any other status, and no answer, says nothing; nor
-//! does 409 if an earlier attempt may have sent the request, since it means that the first one
-//! with this key is still running: it is `retryable` then.
-//! As the `check` of an effect, an expected status says that it has happened, 404 and 410 that
-//! it has not.
+//! Unless the step declares otherwise, GET and HEAD have no side effects, PUT and DELETE are
+//! `idempotent`, and POST and PATCH are `irreversible`. A request with an effect sends its key as
+//! `Idempotency-Key`, unchanged across retries, unless the plan sets that header. Cancellation does
+//! not abort such a request once it is in flight: the handler waits for the response until the
+//! attempt's deadline, so that the effect does not become uncertain needlessly. A response with an
+//! expected status is the receipt. The effect has not happened if no connection was made, or if the
+//! server refused it with 307, 308, 4xx, 501 or 505. Any other status, or no response, is
+//! inconclusive. So is 409 if an earlier attempt may have sent the request: it means that the first
+//! request with this key is still running, and the failure is `retryable`. When used as an effect's
+//! `check`, an expected status means that the effect has happened, and 404 or 410 that it has not.
 //!
 //! # Addresses
 //!
-//! Unless the worker's operator allows it, a request reaches public addresses only: literal
-//! ones are judged before each hop, names by the addresses that the connection will be made
-//! to. No proxy is used, whatever the environment says.
+//! Requests can only reach public addresses, unless the worker's operator allows private ones. IP
+//! literals are checked before each hop, and host names by the resolved addresses that the
+//! connection will use. Proxy settings in the environment are ignored.
 
 mod decode;
 mod request;
@@ -75,9 +74,9 @@ use super::{
     OUTPUT_BYTES_MAX, SendOutcome, effect, faults_failure,
 };
 
-/// Bytes of a body if the plan names no limit.
+/// The default of `response_limit`, in bytes.
 const RESPONSE_BYTES_DEFAULT: u64 = 1024 * 1024;
-/// Redirects that are followed at most: an honest chain is shorter.
+/// The maximum number of redirects. Legitimate chains are shorter.
 const REDIRECTS_MAX: u64 = 5;
 /// The fields of an input.
 const FIELDS: [&str; 9] = [
@@ -91,7 +90,7 @@ const FIELDS: [&str; 9] = [
     "follow_redirects",
     "cost",
 ];
-/// The methods, and what each changes unless the plan says otherwise (RFC 9110, section 9.2).
+/// The supported methods and their default effect classes (RFC 9110, section 9.2).
 const METHODS: [(&str, EffectClass); 6] = [
     ("GET", EffectClass::None),
     ("HEAD", EffectClass::None),
@@ -100,7 +99,7 @@ const METHODS: [(&str, EffectClass); 6] = [
     ("POST", EffectClass::Irreversible),
     ("PATCH", EffectClass::Irreversible),
 ];
-/// Headers that belong to the connection, not to the plan.
+/// Connection-level headers, which a plan cannot set.
 const RESERVED_HEADERS: [&str; 9] = [
     "host",
     "connection",
@@ -113,15 +112,15 @@ const RESERVED_HEADERS: [&str; 9] = [
     "proxy-authorization",
 ];
 
-/// The handler `http`.
+/// The `http` handler.
 pub struct HttpHandler {
     client: reqwest::Client,
     allow_private: bool,
 }
 
 impl HttpHandler {
-    /// Makes the handler. `allow_private_addresses` is the operator's decision that plans may
-    /// reach what this machine reaches.
+    /// Creates the handler. With `allow_private_addresses`, the operator lets plans reach any
+    /// address that this machine can reach.
     pub fn new(allow_private_addresses: bool) -> Result<Self, reqwest::Error> {
         let client = guarded_client(allow_private_addresses).build()?;
         Ok(Self { client, allow_private: allow_private_addresses })
@@ -167,7 +166,7 @@ impl Handler for HttpHandler {
         false
     }
 
-    /// The statuses 404 and 410 say so.
+    /// Returns true for the statuses 404 and 410.
     fn means_not_happened(&self, failure: &HandlerFailure) -> bool {
         let status = failure.output.as_ref().map(|output| &output["status"]);
         status.is_some_and(|status| *status == 404 || *status == 410)
@@ -235,7 +234,7 @@ impl ExpectedStatus {
     }
 }
 
-/// An input whose shape is right; its texts may still name secrets.
+/// A validated input. Its strings may still contain secret references.
 #[derive(Clone, Debug, PartialEq)]
 struct HttpRequestInput {
     url: String,
@@ -246,7 +245,7 @@ struct HttpRequestInput {
     expect_status: Vec<ExpectedStatus>,
     response_limit: usize,
     follow_redirects: usize,
-    /// The pointer to each amount in the answer's body.
+    /// For each meter, the JSON Pointer to its amount in the response body.
     cost: Vec<(Meter, String)>,
 }
 
@@ -309,7 +308,7 @@ fn read_url(fields: &mut InputFields<'_>) -> Option<String> {
     Some(text.to_owned())
 }
 
-/// Reads a URL that this handler may ask; the same for every hop.
+/// Parses and validates a request URL or a redirect target.
 fn parse_url(text: &str) -> Result<Url, String> {
     let url = Url::parse(text).map_err(|fault| format!("invalid URL: {fault}"))?;
     if !matches!(url.scheme(), "http" | "https") {
@@ -321,7 +320,7 @@ fn parse_url(text: &str) -> Result<Url, String> {
     Ok(url)
 }
 
-/// True for methods that send something to be taken in.
+/// Returns true for methods that may modify the resource.
 fn is_write_method(method: &str) -> bool {
     !matches!(method, "GET" | "HEAD")
 }

@@ -1,4 +1,4 @@
-//! One attempt of `http`: hop by hop to an answer.
+//! Sends the request of one `http` attempt and follows its redirects.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -20,19 +20,19 @@ use super::{HttpRequestInput, parse_url};
 use standfast_http_client::addresses::{RefusedAddress, check_literal_host};
 /// The header that carries an effect's key (draft-ietf-httpapi-idempotency-key-header).
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
-/// Headers that never leave their origin.
+/// Headers that are removed on a cross-origin redirect.
 const CREDENTIALS: [&str; 2] = ["authorization", "cookie"];
 
-/// What is sent, with its secrets in place.
+/// A request with its secrets resolved.
 struct PreparedRequest {
     url: Url,
     headers: HeaderMap,
-    /// Names of headers that are for the first origin only.
+    /// Headers that are sent only to the original origin.
     origin_only_headers: Vec<HeaderName>,
     body: Option<String>,
 }
 
-/// Runs one attempt whose input is right. Time and cancellation are the caller's.
+/// Runs one attempt with a validated input. The caller handles timeouts and cancellation.
 pub(super) async fn run(
     client: &Client,
     allow_private: bool,
@@ -64,7 +64,7 @@ fn mask(failure: HandlerFailure, masker: &SecretMasker) -> HandlerFailure {
     }
 }
 
-/// Makes a failure that comes before anything was sent.
+/// Creates a permanent failure for a request that was not sent.
 fn unsent(message: impl std::fmt::Display) -> HandlerFailure {
     HandlerFailure { send_outcome: SendOutcome::NotSent, ..permanent(message) }
 }
@@ -127,7 +127,7 @@ fn body(
     })
 }
 
-/// Goes from hop to hop; each is judged like the first.
+/// Sends the request and follows redirects, applying the same address checks to every hop.
 async fn follow_redirects(
     client: &Client,
     allow_private: bool,
@@ -149,7 +149,7 @@ async fn follow_redirects(
         }
         crash::point("send.before");
         let response = sent.send().await.map_err(|error| send_failure(&url, error))?;
-        crash::point("send.sent"); // the other side has it, and its answer is not read
+        crash::point("send.sent"); // the server has the request; the response body is unread
         job.progress.signal();
         let status = response.status().as_u16();
         job.log.note(&format!("{method} {} returned {status}", display_url(&url)));
@@ -175,7 +175,7 @@ async fn follow_redirects(
     }
 }
 
-/// Gives where an answer sends to; `None` if it is the answer itself.
+/// Returns the redirect target, or `None` if the response is final.
 fn redirect(
     url: &Url,
     response: &Response,
@@ -196,7 +196,7 @@ fn redirect(
     Ok(Some(next))
 }
 
-/// Names a URL within messages: without its query, which may hold what is private.
+/// Formats a URL for messages, without its query, which may contain sensitive data.
 fn display_url(url: &Url) -> String {
     let mut place = url.clone();
     place.set_query(None);

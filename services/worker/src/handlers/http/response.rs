@@ -1,4 +1,4 @@
-//! What an answer is to the step: output, failure, or a pause.
+//! Converts an HTTP response to a step's output or failure.
 
 use std::time::{Duration, SystemTime};
 
@@ -17,13 +17,14 @@ use super::super::{
 };
 use super::{HttpRequestInput, decode};
 
-/// Bytes of all headers that are kept; they are for a look, not for data.
+/// The maximum total size in bytes of the headers in the output. They are meant for inspection, not
+/// for carrying data.
 const HEADERS_BYTES_MAX: usize = 32 * 1024;
-/// The status of a request whose key belongs to one that is still running
+/// The status returned while another request with the same idempotency key is still running
 /// (draft-ietf-httpapi-idempotency-key-header, section 2.6).
 const CONFLICT: u16 = 409;
 
-/// An answer, read to its end.
+/// A response with its body buffered.
 pub(super) struct HttpResponse {
     status: u16,
     display_url: String,
@@ -31,7 +32,7 @@ pub(super) struct HttpResponse {
     body: Vec<u8>,
 }
 
-/// Reads an answer's body up to the limit.
+/// Reads a response body up to the limit.
 pub(super) async fn read(
     mut response: Response,
     place: String,
@@ -72,8 +73,8 @@ fn expected(input: &HttpRequestInput, status: u16) -> bool {
     input.expect_status.iter().any(|expected| expected.matches(status))
 }
 
-/// Decides the report; no secret is in it. `repeated` if an earlier request may have been sent
-/// under the same key.
+/// Builds the handler's report, with secrets masked. `repeated` is true if an earlier request may
+/// have been sent with the same key.
 pub(super) fn report(
     input: &HttpRequestInput,
     answer: &HttpResponse,
@@ -110,7 +111,7 @@ pub(super) fn report(
     HandlerFailure { retry_after, send_outcome, cost, ..failure }.into()
 }
 
-/// Finds what the request has cost in the answer's body. An amount that is not there is zero.
+/// Extracts the request's cost from the response body. A missing amount counts as zero.
 fn cost(input: &HttpRequestInput, answer: &HttpResponse) -> Amounts {
     if input.cost.is_empty() {
         return Amounts::default();
@@ -124,8 +125,8 @@ fn cost(input: &HttpRequestInput, answer: &HttpResponse) -> Amounts {
     found.collect()
 }
 
-/// What a status that was not expected says of the request's effect: whether the other side
-/// has refused it (RFC 9110, section 15) or may have carried it out.
+/// Classifies an unexpected status: the server either refused the request (RFC 9110, section 15) or
+/// may have executed it.
 fn send_outcome(status: u16) -> SendOutcome {
     match status {
         307 | 308 | 400..=499 | 501 | 505 => SendOutcome::Refused,

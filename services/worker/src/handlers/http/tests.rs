@@ -1,4 +1,4 @@
-//! `http` against small servers of the tests' own.
+//! Tests of the `http` handler against local test servers.
 
 mod formats;
 
@@ -16,7 +16,8 @@ use super::super::testing::{NOW, assert_documented, effect, failed, job, send_al
 use super::super::{HandlerEffect, SendPermission};
 use super::*;
 
-/// A server that gives each request's first line and headers to a function.
+/// A server that records the head of each request, and passes its path to a function that returns
+/// the response.
 struct HttpTestServer {
     base_url: String,
     requests: Arc<Mutex<Vec<String>>>,
@@ -76,7 +77,7 @@ async fn run(input: Value) -> HandlerReport {
 }
 
 #[test]
-fn a_receipt_that_a_person_gives_must_look_like_an_answer() {
+fn a_manual_receipt_must_have_the_shape_of_a_response() {
     let http = HttpHandler::new(false).unwrap();
     for receipt in [json!({"status": 201, "body": {"id": "p-7"}}), json!({"status": 204})] {
         assert_eq!(http.check_receipt(&receipt), Ok(()), "{receipt}");
@@ -119,7 +120,7 @@ async fn other_bodies_are_text_or_base64() {
 }
 
 #[tokio::test]
-async fn head_asks_without_a_body() {
+async fn a_head_response_has_no_body() {
     let server = HttpTestServer::fixed("200", "x-b: 3\r\n", b"").await;
     let output = succeeded(run(json!({ "url": server.base_url, "method": "HEAD" })).await).output;
     assert_eq!((&output["body"], &output["headers"]["x-b"]), (&Value::Null, &json!("3")));
@@ -143,7 +144,7 @@ async fn other_methods_are_refused_before_anything_is_sent() {
 }
 
 #[test]
-fn what_a_method_changes_follows_from_it() {
+fn the_method_determines_the_effect_class() {
     let http = HttpHandler::new(false).unwrap();
     for (input, class) in [
         (json!({}), EffectClass::None),
@@ -159,7 +160,7 @@ fn what_a_method_changes_follows_from_it() {
 }
 
 #[tokio::test]
-async fn a_write_asks_once_and_carries_its_key_and_body() {
+async fn a_write_records_one_intent_and_sends_its_key_and_body() {
     let server = HttpTestServer::fixed("201", "", br#""made""#).await;
     let (effect, told) = effect(EffectClass::Irreversible, send_allowed);
     let input = json!({ "url": server.base_url, "method": "POST", "body": { "a": [1] } });
@@ -193,7 +194,7 @@ async fn a_conflict_of_a_repeated_key_means_that_the_first_request_is_still_runn
 }
 
 #[tokio::test]
-async fn nothing_is_sent_unless_the_gate_lets_it() {
+async fn nothing_is_sent_without_permission() {
     let server = HttpTestServer::fixed("200", "", b"").await;
     let input = json!({ "url": server.base_url, "method": "POST" });
     let kept = || SendPermission::AlreadyConfirmed(json!({ "id": 7 }));
@@ -214,7 +215,7 @@ async fn nothing_is_sent_unless_the_gate_lets_it() {
 }
 
 #[tokio::test]
-async fn a_failure_says_what_it_knows_of_the_effect() {
+async fn a_failure_reports_the_send_outcome() {
     let closed = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let nobody = format!("http://{}", closed.local_addr().unwrap());
     drop(closed);
@@ -234,7 +235,7 @@ async fn a_failure_says_what_it_knows_of_the_effect() {
         cases.push((server.base_url.clone(), sent));
         servers.push(server);
     }
-    let silent = HttpTestServer::new(|_| Vec::new()).await; // takes the request and breaks off
+    let silent = HttpTestServer::new(|_| Vec::new()).await; // closes without a response
     cases.push((silent.base_url.clone(), SendOutcome::Unknown));
     for (url, sent) in cases {
         let input = json!({ "url": url, "method": "POST", "body": "x" });
@@ -246,12 +247,12 @@ async fn a_failure_says_what_it_knows_of_the_effect() {
 }
 
 #[tokio::test]
-async fn a_write_under_way_is_not_given_up_when_told_to_end() {
+async fn cancellation_does_not_abort_a_write_in_flight() {
     let directory = tempfile::tempdir().unwrap();
     let job = job(directory.path(), json!({}));
     let cancel = job.cancel.clone();
     let server = HttpTestServer::new(move |_| {
-        cancel.cancel(); // the request is here: now its attempt is told to end
+        cancel.cancel(); // cancel the attempt once its request has arrived
         whole("200", "", b"paid")
     })
     .await;
@@ -308,7 +309,7 @@ async fn secrets_are_sent_and_masked() {
 }
 
 #[tokio::test]
-async fn statuses_have_their_class() {
+async fn statuses_map_to_failure_classes() {
     let pause = "retry-after: 7\r\n";
     let date = "date: Thu, 01 Jan 1970 00:00:01 GMT\r\n\
                 retry-after: Thu, 01 Jan 1970 00:00:10 GMT\r\n";
@@ -349,7 +350,7 @@ async fn other_statuses_can_be_expected() {
 }
 
 #[tokio::test]
-async fn too_large_an_answer_is_refused() {
+async fn an_oversized_response_is_refused() {
     let server = HttpTestServer::fixed("200", "", &[b'x'; 1001]).await;
     let input = json!({ "url": server.base_url, "response_limit": 1000 });
     failed(run(input).await, HandlerFailureClass::Permanent, "more than 1000 bytes");
@@ -363,7 +364,7 @@ async fn too_large_an_answer_is_refused() {
 }
 
 #[tokio::test]
-async fn no_connection_no_host_and_a_broken_answer_are_retryable() {
+async fn connection_errors_dns_errors_and_truncated_responses_are_retryable() {
     let closed = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/", closed.local_addr().unwrap());
     drop(closed);
@@ -397,7 +398,7 @@ async fn redirects_are_followed_up_to_the_limit() {
 }
 
 #[tokio::test]
-async fn redirects_in_a_circle_are_told() {
+async fn redirect_loops_are_detected() {
     let server = HttpTestServer::new(|path| {
         let next = if path == "/a" { "/b" } else { "/a#x" };
         whole("301", &format!("location: {next}\r\n"), b"")
@@ -409,7 +410,7 @@ async fn redirects_in_a_circle_are_told() {
 }
 
 #[tokio::test]
-async fn credentials_stay_with_their_origin() {
+async fn credentials_are_removed_on_cross_origin_redirects() {
     let other = HttpTestServer::fixed("200", "", b"").await;
     let away = format!("location: {}/\r\n", other.base_url);
     let first = HttpTestServer::new(move |path| {
@@ -446,7 +447,7 @@ async fn redirects_may_not_leave_http_or_carry_a_password() {
 }
 
 #[tokio::test]
-async fn every_way_to_write_an_inner_address_is_refused() {
+async fn private_addresses_are_refused_in_every_notation() {
     let server = HttpTestServer::fixed("200", "", b"inside").await;
     let port = server.base_url.rsplit(':').next().unwrap();
     for host in [
@@ -488,7 +489,7 @@ async fn every_way_to_write_an_inner_address_is_refused() {
 }
 
 #[test]
-fn every_hop_is_judged_by_the_address_it_names() {
+fn literal_hosts_must_be_public_addresses() {
     for (url, allowed) in [
         ("http://169.254.169.254/latest", false),
         ("http://[::ffff:127.0.0.1]/", false),
@@ -503,7 +504,7 @@ fn every_hop_is_judged_by_the_address_it_names() {
 }
 
 #[tokio::test]
-async fn time_and_cancellation_end_a_request() {
+async fn a_timeout_or_cancellation_aborts_a_request() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/", listener.local_addr().unwrap());
     let directory = tempfile::tempdir().unwrap();
