@@ -40,7 +40,7 @@ pub trait AttemptDirectories: Send + Sync {
 
 /// Returns the path of the log spool file, next to the attempt's directory.
 pub(crate) fn log_spool_path(directory: &Path) -> PathBuf {
-    directory.with_extension("log")
+    directory.with_added_extension("log")
 }
 
 /// Directories in one folder of the local file system.
@@ -110,5 +110,16 @@ impl AttemptDirectories for LocalDirectories {
             }
             Ok(()) | Err(_) => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn steps_whose_ids_differ_only_after_a_dot_have_their_own_spool_files() {
+        let spool = log_spool_path(Path::new("/w/task-build.linux-1"));
+        assert_eq!(spool, Path::new("/w/task-build.linux-1.log"));
     }
 }

@@ -50,7 +50,7 @@ impl Drop for WorkerFolder {
 }
 
 fn lock_of(folder: &Path) -> PathBuf {
-    folder.with_extension(LOCK)
+    folder.with_added_extension(LOCK)
 }
 
 /// Creates and locks the lock file. Retries because another starting worker may mistake it for a
@@ -58,8 +58,10 @@ fn lock_of(folder: &Path) -> PathBuf {
 fn own_lock(path: &Path) -> io::Result<File> {
     loop {
         let file = File::create(path)?;
-        if file.try_lock().is_ok() && path.exists() {
-            return Ok(file);
+        match file.try_lock() {
+            Ok(()) if path.exists() => return Ok(file),
+            Ok(()) | Err(TryLockError::WouldBlock) => {}
+            Err(TryLockError::Error(error)) => return Err(error),
         }
     }
 }
