@@ -18,7 +18,7 @@ use crate::commands::inspect::{
     report, status, steps, workers,
 };
 use crate::commands::serve::{api, dev, scheduler, worker};
-use crate::commands::start::{init, plan, result, run, submit};
+use crate::commands::start::{function, init, plan, result, run, submit};
 
 /// Durable tasks for long-running agents.
 #[derive(Debug, Parser)]
@@ -34,9 +34,11 @@ pub struct CliArgs {
 pub enum CliCommand {
     /// Create a Python or TypeScript project with an example task and a test
     Init(init::InitArgs),
+    /// Start a durable function
+    Start(function::StartArgs),
     /// Run a plan locally, without a server
     Run(run::RunArgs),
-    /// Start a durable function or a plan, or a batch of them
+    /// Start a plan, or a batch of plans or functions
     Submit(submit::SubmitArgs),
     /// Wait for a task's result and print it as JSON
     Result(result::ResultArgs),
@@ -156,7 +158,7 @@ pub enum CliCommand {
 
 /// The sections of the help, one for each folder of `commands`.
 const GROUPS: &[(&str, &[&str])] = &[
-    ("Start", &["init", "run", "submit", "result", "plan"]),
+    ("Start", &["init", "start", "run", "submit", "result", "plan"]),
     (
         "Inspect",
         &[
@@ -227,6 +229,7 @@ const GROUPS: &[(&str, &[&str])] = &[
 
 const EXAMPLES: &str = "\
 Examples:
+  standfast start support ticket=\"Order 17 arrived broken\" --wait
   standfast run examples/release-notes.yaml --input count=5
   standfast list --state blocked
   standfast status t07-4k9v2mq8r5x1c
@@ -310,6 +313,7 @@ mod tests {
         for (group, names) in GROUPS {
             for name in *names {
                 let module = match *name {
+                    "start" => "function",
                     "reject" => "approve",
                     "cancel" => "stop",
                     "resume" => "pause",

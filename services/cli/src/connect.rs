@@ -90,6 +90,8 @@ pub enum IfMissing {
     Refuse,
     /// Create it.
     Create,
+    /// Return an error, also if it exists but no server is running.
+    RequireServer,
 }
 
 /// A connection to the API.
@@ -123,8 +125,13 @@ pub async fn connect(place: &ServerArgs, missing: IfMissing) -> Result<ApiConnec
     if let Some(endpoint) = endpoint::find_answering(&place.data).await {
         return connect_to(&endpoint, place.acting_as.as_ref(), None);
     }
-    if missing == IfMissing::Refuse {
-        require_state(&place.data, "--url")?;
+    match missing {
+        IfMissing::Create => {}
+        IfMissing::Refuse => require_state(&place.data, "--url")?,
+        IfMissing::RequireServer => {
+            let error = CliError::new(format!("no server is running for {}", place.data.display()));
+            return Err(error.and("start `standfast dev -- YOUR_WORKER`, or pass --data or --url"));
+        }
     }
     let own = embedded::open(&place.data).await?;
     let endpoint = own.endpoint().clone();

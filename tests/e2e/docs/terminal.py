@@ -98,7 +98,7 @@ class Terminal:
         process = subprocess.Popen(
             ["bash", "-c", f'. "$0"\n{script}', HERE / "prelude.sh"],
             cwd=self.folder,
-            env=inherited | paths,
+            env=inherited | paths | {"STANDFAST_WORKER_TIMEOUT": f"{TIMEOUT_SECONDS}s"},
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=subprocess.STDOUT,

@@ -16,7 +16,7 @@ use crate::commands::inspect::{
     report, status, steps, workers,
 };
 use crate::commands::serve::{api, dev, scheduler, worker};
-use crate::commands::start::{init, plan, result, run, submit};
+use crate::commands::start::{function, init, plan, result, run, submit};
 use crate::exit::Exit;
 use crate::failure::CliError;
 use crate::output;
@@ -51,6 +51,7 @@ pub fn refuse(error: &clap::Error) -> Exit {
 async fn dispatch(command: CliCommand) -> Result<Exit, CliError> {
     match command {
         CliCommand::Init(args) => init::execute(&args),
+        CliCommand::Start(args) => interruptible(function::execute(args)).await,
         CliCommand::Run(args) => run::execute(args).await,
         CliCommand::Submit(args) => interruptible(submit::execute(args)).await,
         CliCommand::Result(args) => interruptible(result::execute(args)).await,

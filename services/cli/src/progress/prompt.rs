@@ -4,6 +4,7 @@ use std::io::{self, BufRead, IsTerminal, Write};
 
 use serde_json::Value;
 use standfast_domain::json::{JsonLimits, read};
+use standfast_protocol::problem::ProblemKind;
 use standfast_protocol::questions::{AnswerBody, Question};
 use standfast_protocol::tasks::TaskView;
 use standfast_sdk::Client;
@@ -64,6 +65,11 @@ async fn put(
     loop {
         let (lines, asked) = (std::mem::take(&mut shown), question.clone());
         let said = screen.aside(move || ask(&lines, &asked)).await??;
+        // The request may have been decided in the console while the prompt was open.
+        if is_closed(client, question).await {
+            output::note("this request is no longer pending");
+            return Ok(true);
+        }
         let Some(said) = said else { return Ok(false) };
         match client.respond(&question.task, Some(&question.step), &said).await {
             Ok(_) => return Ok(true),
@@ -72,6 +78,13 @@ async fn put(
             }
         }
     }
+}
+
+async fn is_closed(client: &Client, question: &Question) -> bool {
+    let current = client.question(&question.task, &question.step).await;
+    current.is_err_and(|error| {
+        matches!(error.problem(), Some(ProblemKind::NotApplicable | ProblemKind::NotFound))
+    })
 }
 
 /// Shows a request and reads the answer, or `None` to postpone.

@@ -31,7 +31,8 @@ pub async fn name_successor<T>(
     })
 }
 
-fn successor(output: &Value) -> Option<&str> {
+/// Returns the ID of the next task, if a task with this output continued as new.
+pub fn successor(output: &Value) -> Option<&str> {
     output.as_object().filter(|fields| fields.len() == 1)?.get("$continued_as")?.as_str()
 }
 

@@ -5,7 +5,7 @@ pub mod answer;
 pub mod approve;
 pub mod attempt;
 pub mod bulk;
-mod continuation;
+pub mod continuation;
 pub mod correct;
 pub mod escalate;
 pub mod fork;

@@ -6,13 +6,13 @@ use clap::Args;
 use serde_json::Value;
 use standfast_protocol::tasks::{SubmitRequest, SubmitResponse};
 
+use super::submitted::{self, WaitOptions};
 use super::warnings;
 use crate::connect::{ApiConnection, IfMissing, ServerArgs, connect};
 use crate::exit::Exit;
 use crate::failure::CliError;
-use crate::output::{self, OutputStyle};
+use crate::output;
 use crate::plan_file::{PlanArgs, PlanFile, Plans};
-use crate::progress::{FollowOptions, ProgressDisplay, Prompts, follow, head};
 
 /// The arguments of `standfast submit`.
 #[derive(Args, Debug)]
@@ -22,8 +22,8 @@ Examples:
   standfast submit plan.yaml --key nightly-2026-11-29 --url https://standfast.example
   generate-plans | standfast submit - --batch --key import-2026-11
 
-To start a durable function that a worker has registered, submit its name and arguments:
-  echo '{function: support, input: {ticket: T-42}}' | standfast submit - --wait
+A plan can also name a durable function, with options that `standfast start` lacks:
+  echo '{function: support, input: {ticket: T-42}, deadline: 1h}' | standfast submit - --wait
 
 Submitting the same plan with the same key returns the same task.
 
@@ -74,7 +74,7 @@ pub async fn execute(args: SubmitArgs) -> Result<Exit, CliError> {
             let submitted = submit(&connection, file, args.key.as_deref()).await?;
             match args.wait {
                 true => wait(&connection, &args, &submitted).await?,
-                false => print_submitted(&args, &submitted, connection.embedded.is_none())?,
+                false => print_submitted(&connection, &args, &submitted)?,
             }
         }
     };
@@ -98,21 +98,13 @@ pub async fn submit(
 }
 
 fn print_submitted(
+    connection: &ApiConnection,
     args: &SubmitArgs,
-    submitted: &SubmitResponse,
-    works: bool,
+    task: &SubmitResponse,
 ) -> Result<Exit, CliError> {
-    if args.json {
-        output::json(submitted)?;
-        return Ok(Exit::Completed);
-    }
-    output::line(&submitted.id)?;
-    let place = args.server.arguments();
-    let word = if submitted.created { "accepted" } else { "already exists" };
-    let (id, state) = (&submitted.id, submitted.state);
-    output::note(&format!("{word}, {state}; see: standfast explain {id}{place}"));
-    if !works && !state.is_ended() {
-        output::note(&args.server.idle_note(Some(id)));
+    submitted::print(task, &args.server, args.json)?;
+    if !args.json && connection.embedded.is_some() && !task.state.is_ended() {
+        output::note(&args.server.idle_note(Some(&task.id)));
     }
     Ok(Exit::Completed)
 }
@@ -120,37 +112,10 @@ fn print_submitted(
 async fn wait(
     connection: &ApiConnection,
     args: &SubmitArgs,
-    submitted: &SubmitResponse,
+    task: &SubmitResponse,
 ) -> Result<Exit, CliError> {
-    let look = OutputStyle::for_stdout();
-    let watch = FollowOptions {
-        client: &connection.client,
-        task: &submitted.id,
-        is_new: submitted.created,
-        wait_for_people: args.wait_for_people,
-        prompts: Prompts::of_terminal(&look, args.json),
-        style: look,
-    };
-    let place = args.server.arguments();
-    let screen = ProgressDisplay::of(&look, args.json);
-    let id = &submitted.id;
-    let whereabouts = format!("details: standfast explain {id}{place}");
-    for line in head(&connection.client.get(id).await?, &whereabouts, &look) {
-        screen.settled(&line)?;
-    }
-    let ended = tokio::select! {
-        ended = follow(&watch, &screen) => ended?,
-        _ = tokio::signal::ctrl_c() => {
-            screen.finish();
-            output::note(&format!("the task continues; see: standfast explain {id}{place}"));
-            return Ok(Exit::Interrupted);
-        }
-    };
-    if args.json {
-        output::json(&ended.to_json())?;
-    } else {
-        output::line(&ended.summary(&look))?;
-        output::lines(ended.reasons(&place, None, &look))?;
-    }
-    Ok(ended.exit)
+    let options =
+        WaitOptions { server: &args.server, json: args.json, for_people: args.wait_for_people };
+    let ended = submitted::follow(&connection.client, &task.id, task.created, &options).await?;
+    submitted::print_outcome(&ended, &options)
 }

@@ -1,0 +1,127 @@
+//! `standfast start`: starts a durable function by name.
+
+mod arguments;
+
+use std::time::Duration;
+
+use clap::Args;
+use serde_json::{Value, json};
+use standfast_domain::time::Span;
+use standfast_protocol::problem::ProblemKind;
+use standfast_protocol::tasks::{SubmitRequest, SubmitResponse};
+use standfast_sdk::{Client, Error};
+use tokio::time::Instant;
+
+use super::submitted::{self, WaitOptions};
+use crate::commands::control::continuation::successor;
+use crate::connect::{IfMissing, ServerArgs, connect};
+use crate::exit::Exit;
+use crate::failure::CliError;
+use crate::{output, text, values};
+
+/// How often the submission is repeated while the function is unknown.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// Where the server reports an unknown function, in the one-step plan that it builds for it.
+const FUNCTION_POINTER: &str = "/steps/0/uses";
+
+/// The arguments of `standfast start`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  standfast start support ticket=\"Order 17 arrived broken\" --wait
+  standfast start report days=7 regions='[\"eu\", \"us\"]' account='\"1042\"'
+  TASK=$(standfast start support ticket=Hello --key ticket-42)
+
+A value is read as JSON, or else as a string. To pass digits or `true` as a string, quote them as
+`account` does above. Starting the same function with the same arguments and key returns the same
+task.
+
+With --wait, a terminal prompts for approvals. Without one, the command prints how to approve and
+exits with code 4.")]
+pub struct StartArgs {
+    /// Name of a function that a worker has registered
+    function: String,
+    /// The function's arguments
+    #[arg(value_name = "NAME=VALUE")]
+    arguments: Vec<String>,
+    /// Wait for the result; the exit code reflects the task's outcome
+    #[arg(long)]
+    wait: bool,
+    /// With --wait: keep waiting if the task is blocked or needs an approval, input or a signal
+    #[arg(long, requires = "wait")]
+    wait_for_people: bool,
+    /// Idempotency key; defaults to a generated one
+    #[arg(long)]
+    key: Option<String>,
+    /// Priority of the task's steps, from 0 to 9 (most urgent); defaults to the function's own
+    #[arg(long, value_parser = clap::value_parser!(u8).range(..=9))]
+    priority: Option<u8>,
+    /// How long to wait for a worker to register a new function
+    #[arg(long, env = "STANDFAST_WORKER_TIMEOUT", hide_env_values = true)]
+    #[arg(value_name = "DURATION", default_value = "10s", value_parser = values::duration)]
+    worker_timeout: Span,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    server: ServerArgs,
+}
+
+/// Starts the function, and with `--wait` follows it to its result.
+pub async fn execute(args: StartArgs) -> Result<Exit, CliError> {
+    let mut plan =
+        json!({ "function": args.function, "input": arguments::parse(&args.arguments)? });
+    if let Some(priority) = args.priority {
+        plan["priority"] = priority.into();
+    }
+    let connection = connect(&args.server, IfMissing::RequireServer).await?;
+    let client = &connection.client;
+    let started = submit_once_registered(client, &args, plan).await?;
+    if !args.wait {
+        submitted::print(&started, &args.server, args.json)?;
+        return Ok(Exit::Completed);
+    }
+    let options =
+        WaitOptions { server: &args.server, json: args.json, for_people: args.wait_for_people };
+    let mut ended = submitted::follow(client, &started.id, started.created, &options).await?;
+    while let Some(next) = ended.result.as_ref().and_then(|result| successor(&result.output)) {
+        ended = submitted::follow(client, next, started.created, &options).await?;
+    }
+    submitted::print_outcome(&ended, &options)
+}
+
+/// Repeats the submission until a worker has registered the function. Using `wait_for_handlers`
+/// instead would start the task without the function's options, such as its budget.
+async fn submit_once_registered(
+    client: &Client,
+    args: &StartArgs,
+    plan: Value,
+) -> Result<SubmitResponse, CliError> {
+    let request = SubmitRequest { plan, plan_dir: None };
+    let key = args.key.clone().unwrap_or_else(|| uuid::Uuid::now_v7().to_string());
+    let deadline = Instant::now() + args.worker_timeout.to_std();
+    let name = text::plain(&args.function);
+    let mut is_first = true;
+    loop {
+        match client.submit_keyed(&request, &key).await {
+            Err(error) if is_unknown_function(&error) => {}
+            result => return Ok(result?),
+        }
+        if Instant::now() >= deadline {
+            let error = CliError::new(format!("no worker has registered a function `{name}`"));
+            let advice = "check the name, and that its worker is running: standfast workers";
+            return Err(error.and(format!("{advice}{}", args.server.arguments())));
+        }
+        if std::mem::take(&mut is_first) {
+            output::note(&format!("waiting for a worker to register `{name}`"));
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+fn is_unknown_function(error: &Error) -> bool {
+    let Error::Problem(problem) = error else { return false };
+    problem.known() == Some(ProblemKind::InvalidPlan)
+        && matches!(&problem.errors[..], [error]
+            if error.pointer == FUNCTION_POINTER && error.message.starts_with("unknown handler"))
+}

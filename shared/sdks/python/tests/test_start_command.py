@@ -1,0 +1,122 @@
+"""`standfast start`, with functions that a Python worker defines."""
+
+import json
+import os
+import pty
+import select
+import subprocess
+import tempfile
+from typing import Any
+
+from function_harness import FunctionTest
+from harness import PATIENCE_SECONDS, PROGRAM
+from standfast import continue_as_new
+
+
+class StartCommand(FunctionTest):
+    def spawn(self, *arguments: str, **options: Any) -> subprocess.Popen[str]:
+        pipes = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+        options = {"cwd": self.server.folder.name, **pipes, **options}
+        process = subprocess.Popen([PROGRAM, "start", *arguments], text=True, **options)
+        self.addCleanup(process.communicate)
+        self.addCleanup(process.kill)
+        return process
+
+    def start(self, *arguments: str, code: int = 0, **options: Any) -> tuple[str, str]:
+        process = self.spawn(*arguments, **options)
+        stdout, stderr = process.communicate(timeout=PATIENCE_SECONDS)
+        self.assertEqual(process.returncode, code, stdout + stderr)
+        return stdout.strip(), stderr
+
+    def define_payment(self, name: str) -> None:
+        @self.app.step(name=f"{name}_pay", effect="irreversible", approval=True)
+        async def pay(cents: int) -> str:
+            self.runs.append(cents)
+            return f"paid {cents}"
+
+        @self.app.task(name=name)
+        async def checkout(cents: int) -> str:
+            return await pay(cents)
+
+        self.serve()
+
+    def prompt(self, *arguments: str) -> tuple[subprocess.Popen[str], int]:
+        """Starts the command on a terminal, and waits for its prompt."""
+        terminal, child = pty.openpty()
+        self.addCleanup(os.close, terminal)
+        self.addCleanup(os.close, child)
+        process = self.spawn(*arguments, "--wait", stdin=child, stdout=child)
+        self.read_until(terminal, "[a]pprove")
+        return process, terminal
+
+    def read_until(self, terminal: int, text: str) -> None:
+        output = b""
+        while text.encode() not in output:
+            self.assertTrue(select.select([terminal], [], [], PATIENCE_SECONDS)[0], output)
+            output += os.read(terminal, 4096)
+
+    def test_arguments_arrive_as_typed_and_a_key_starts_one_task(self) -> None:
+        @self.app.task
+        async def describe(text: str, count: int, tags: list[str], zip: str = "") -> list[Any]:
+            return await self.echo([text, count, tags, zip])
+
+        self.serve()
+        arguments = ["describe", "text=${{ 1 }} a=b", "count=3", 'tags=["x"]', "zip=01234"]
+        task = self.start(*arguments, "--key", "k")[0]
+        ended = json.loads(self.start(*arguments, "--key", "k", "--wait", "--json")[0])
+        self.assertEqual(ended["id"], task)
+        self.assertEqual(ended["result"]["output"], ["${{ 1 }} a=b", 3, ["x"], "01234"])
+        self.assertEqual(len(self.runs), 1)
+        self.assertIn("cuont", self.start("describe", "text=", "cuont=3", "--wait", code=4)[0])
+
+    def test_a_new_function_starts_with_its_lease_once_a_worker_registers_it(self) -> None:
+        @self.app.task(lease={"limits": {"usd": 2}})
+        async def late() -> str:
+            return "done"
+
+        process = self.spawn("late", "--worker-timeout", "60s")
+        assert process.stdout and process.stderr
+        self.assertIn("waiting for a worker", process.stderr.readline())
+        self.serve()
+        lease = self.client.lease(process.stdout.readline().strip())
+        self.assertEqual([limit["limit_micros"] for limit in lease["limits"]], [2_000_000])
+
+    def test_an_unknown_function_or_a_missing_server_starts_nothing(self) -> None:
+        error = self.start("absent", "--worker-timeout", "1ms", code=1)[1]
+        self.assertIn("no worker has registered a function `absent`", error)
+        with tempfile.TemporaryDirectory() as empty:
+            self.assertIn("standfast dev", self.start("absent", code=1, cwd=empty)[1])
+            self.assertEqual(os.listdir(empty), [])
+
+    def test_waiting_follows_a_continuation(self) -> None:
+        @self.app.task
+        async def countdown(left: int) -> str:
+            if left:
+                await continue_as_new(left - 1)
+            return "liftoff"
+
+        self.serve()
+        self.assertTrue(self.start("countdown", "left=2", "--wait")[0].endswith('"liftoff"'))
+
+    def test_without_a_terminal_nothing_is_approved(self) -> None:
+        self.define_payment("piped")
+        self.assertIn("approve", self.start("piped", "cents=5", "--wait", code=4)[0])
+        self.assertEqual(self.runs, [])
+
+    def test_a_terminal_prompts_for_the_approval(self) -> None:
+        self.define_payment("prompted")
+        process, terminal = self.prompt("prompted", "cents=7")
+        self.assertEqual(self.runs, [])
+        os.write(terminal, b"a\n")
+        self.read_until(terminal, '"paid 7"')
+        self.assertEqual((process.wait(PATIENCE_SECONDS), self.runs), (0, [7]))
+
+    def test_a_prompt_ends_if_the_request_was_decided_elsewhere(self) -> None:
+        self.define_payment("elsewhere")
+        process, terminal = self.prompt("elsewhere", "cents=9", "--key", "e")
+        handle = self.client.task(self.start("elsewhere", "cents=9", "--key", "e")[0])
+        self.answer(handle, "elsewhere_pay-1", "approve")
+        self.finish(handle)
+        os.write(terminal, b"l\n")
+        self.read_until(terminal, '"paid 9"')
+        self.assertEqual((process.wait(PATIENCE_SECONDS), self.runs), (0, [9]))
