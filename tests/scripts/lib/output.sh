@@ -4,7 +4,8 @@
 STAGES_DONE=0
 STAGE=""
 STAGE_START=0
-TESTS_COUNTED=""
+TESTS_PASSED=0
+LEFT_FOR_LONG=""
 
 usage_error() {
     echo "tests/run: $1; try --help" >&2
@@ -32,15 +33,25 @@ on_exit() {
     local code=$?
     if [ "$code" -eq 0 ] || [ -z "$STAGE" ]; then return; fi
     printf '\nfailed: stage %s after %d s\n' "$STAGE" $((SECONDS - STAGE_START))
-    if [ "$STAGE" = tests ]; then
+    if [[ "$STAGE" =~ ^(tests|named|parts|quick)$ ]]; then
         echo "A seeded test prints its seed when it fails. To reproduce the failure:"
         echo "    STANDFAST_TEST_SEED=<seed> ./tests/run <test name>"
     fi
 }
 trap on_exit EXIT
 
+without_colors() { # FILE
+    sed -E $'s/\033\\[[0-9;]*m//g' "$1"
+}
+
+# Adds up the numbers on standard input.
+sum() {
+    awk '{ sum += $1 } END { print sum + 0 }'
+}
+
 summary() {
     echo
-    if [ -n "$TESTS_COUNTED" ]; then echo "$TESTS_COUNTED"; fi
+    if [ "$TESTS_PASSED" -gt 0 ]; then echo "tests: $TESTS_PASSED passed, 0 failed"; fi
+    if [ -n "$LEFT_FOR_LONG" ]; then echo "left for --long: $LEFT_FOR_LONG"; fi
     echo "ok: $STAGES_DONE stages in $SECONDS s"
 }

@@ -1,6 +1,10 @@
 # shellcheck shell=bash
 # One function per stage, called by run_stage. Sourced by tests/run.
 
+PYTHON_SDK=shared/sdks/python
+TYPESCRIPT_SDK=shared/sdks/typescript
+CONSOLE=services/console
+
 stage_tools() {
     command -v cargo >/dev/null || fail "cargo is not on the PATH; install Rust 1.95 or newer"
     cargo fmt --version >/dev/null 2>&1 || fail "rustfmt is missing: rustup component add rustfmt"
@@ -46,74 +50,87 @@ stage_build() {
     [ -x "$STANDFAST_TEST_BINARY" ] || fail "the build did not produce $STANDFAST_TEST_BINARY"
 }
 
-# Lists the packages with files that differ from the main branch or are not committed.
-changed_packages() {
-    local base file folder
-    base=$(git merge-base HEAD origin/main 2>/dev/null || git merge-base HEAD main 2>/dev/null || echo HEAD)
-    { git diff --name-only "$base"; git ls-files --others --exclude-standard; } |
-        while IFS= read -r file; do
-            folder=$(dirname "$file")
-            while [ "$folder" != . ] && [ ! -f "$folder/Cargo.toml" ]; do folder=$(dirname "$folder"); done
-            [ "$folder" = . ] || sed -n 's/^name = "\(.*\)"/\1/p;/^name/q' "$folder/Cargo.toml"
-        done | sort -u
-}
-
-stage_quick() {
-    local package packages=()
-    for package in $(changed_packages); do packages+=(-p "$package"); done
-    if [ ${#packages[@]} -eq 0 ]; then
-        echo "no package differs from main"
-        return
-    fi
-    echo "packages: ${packages[*]}"
-    cargo test --locked --lib --bins "${packages[@]}"
+# With --workspace, Cargo selects the same features as for the tests, and reuses their build.
+build_binary() {
+    cargo build --workspace --bin standfast --locked
 }
 
 stage_tests() {
-    local log="$TARGET/tests.log"
-    if cargo nextest --version >/dev/null 2>&1; then
+    use_python
+    rust_tests --workspace --lib --bins --tests --examples --
+    [ "$TESTS_PASSED" -gt 0 ] || fail "no tests ran"
+    if [ "$NEXTEST_PROFILE" != long ]; then count_long_tests; fi
+}
+
+# Builds and runs Rust tests. Filters also match tests that the default run leaves for --long.
+rust_tests() { # CARGO_OPTION… -- [FILTER]…
+    local log="$TARGET/tests.log" options=() passed
+    while [ "$1" != -- ]; do options+=("$1") && shift; done
+    shift
+    if has_nextest; then
         # Many tests mostly wait for other processes, so run more tests than there are cores.
-        local threads=$(($(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN) + 3))
-        cargo nextest run --workspace --locked --profile "$NEXTEST_PROFILE" \
-            --test-threads "$threads" \
-            ${FILTERS[@]+--ignore-default-filter "${FILTERS[@]}"} 2>&1 | tee "$log"
+        cargo nextest run --locked "${options[@]}" --profile "$NEXTEST_PROFILE" --no-tests=pass \
+            --test-threads $(($(getconf _NPROCESSORS_ONLN) + 3)) ${1+--ignore-default-filter "$@"} 2>&1 |
+            tee "$log"
     else
         echo "cargo-nextest is not installed; using cargo test"
-        cargo test --workspace --lib --bins --tests --examples --locked --no-fail-fast \
-            -- ${FILTERS[@]+"${FILTERS[@]}"} 2>&1 | tee "$log"
+        cargo test --locked "${options[@]}" --no-fail-fast -- "$@" 2>&1 | tee "$log"
     fi
-    count_tests "$log"
-}
-
-# Counts the tests for the summary. Running no tests is a failure.
-count_tests() {
-    local passed
-    passed=$(sed -E 's/\x1b\[[0-9;]*m//g' "$1" | sed -nE \
+    passed=$(without_colors "$log" | sed -nE \
         -e 's/^ *Summary \[.*\] .*[ :]([0-9]+) passed.*/\1/p' \
-        -e 's/^test result: ok\. ([0-9]+) passed.*/\1/p' | awk '{ sum += $1 } END { print sum + 0 }')
-    [ "$passed" -gt 0 ] || fail "no tests ran; check the name filter"
-    TESTS_COUNTED="tests: $passed passed, 0 failed"
+        -e 's/^test result: ok\. ([0-9]+) passed.*/\1/p' | sum)
+    TESTS_PASSED=$((TESTS_PASSED + passed))
 }
 
-# The console, whose built files are committed, and the TypeScript SDK.
+has_nextest() {
+    cargo nextest --version >/dev/null 2>&1
+}
+
+# Counts the tests that only --long runs. Without nextest, no Rust test is left out.
+count_long_tests() {
+    local rust=0 python typescript
+    if has_nextest; then
+        rust=$(cargo nextest list --workspace --lib --bins --tests --examples --locked --cargo-quiet \
+            --message-format json | select_tests audit)
+    fi
+    python=$(cd "$PYTHON_SDK" && "$STANDFAST_TEST_PYTHON" -B -m pytest --collect-only -q -m long \
+        tests/agents/long_*.py | grep -c ::)
+    typescript=$(git grep --untracked -hcE '^ *(test|it)[.(]' -- '*.long.test.ts' | sum)
+    LEFT_FOR_LONG="$rust Rust, $python Python and $typescript TypeScript tests"
+    LEFT_FOR_LONG="$LEFT_FOR_LONG, larger workloads, and the stages $LONG_STAGES"
+}
+
 stage_node() {
-    [ -d shared/sdks/typescript/dist ] || build_typescript_sdk
+    [ -d "$TYPESCRIPT_SDK/dist" ] || build_typescript_sdk
+    [ -n "$FULL_RUN" ] || build_binary
     require_chromium
     use_python
-    local package folders="shared/sdks/typescript services/console"
-    npm_install services/console
-    for package in $folders; do npm --prefix "$package" run check; done
-    npm --prefix services/console run build -- --outDir "$TARGET/console" --emptyOutDir
-    diff -r services/console/dist "$TARGET/console" ||
-        fail "services/console/dist is out of date; run 'npm run build' in services/console"
+    check_node_package "$TYPESCRIPT_SDK"
+    check_node_package "$CONSOLE"
     # The SDK's tests mostly wait for the server, so they run beside the console's.
     local sdk_tests status=0
-    npm --prefix shared/sdks/typescript test >"$TARGET/typescript-tests.log" 2>&1 &
+    npm --prefix "$TYPESCRIPT_SDK" test >"$TARGET/typescript-tests.log" 2>&1 &
     sdk_tests=$!
-    npm --prefix services/console test || status=$?
+    npm --prefix "$CONSOLE" test 2>&1 | tee "$TARGET/console-tests.log" || status=$?
     wait "$sdk_tests" || status=$?
     cat "$TARGET/typescript-tests.log"
     [ "$status" -eq 0 ] || exit "$status"
+    count_node_tests "$TARGET/typescript-tests.log"
+    count_node_tests "$TARGET/console-tests.log"
+}
+
+check_node_package() { # FOLDER
+    npm_install "$1"
+    npm --prefix "$1" run check
+    [ "$1" = "$CONSOLE" ] || return 0
+    # The console's built files are committed.
+    npm --prefix "$CONSOLE" run build -- --outDir "$TARGET/console" --emptyOutDir
+    diff -r "$CONSOLE/dist" "$TARGET/console" ||
+        fail "$CONSOLE/dist is out of date; run 'npm run build' in $CONSOLE"
+}
+
+count_node_tests() { # LOG
+    TESTS_PASSED=$((TESTS_PASSED + $(without_colors "$1" | sed -nE 's/^ *Tests +([0-9]+) passed.*/\1/p' | sum)))
 }
 
 stage_doctests() {
@@ -130,15 +147,16 @@ stage_deny() {
 }
 
 stage_scripts() {
-    local sdk=shared/sdks/python
+    local sdk=$PYTHON_SDK
     require_shellcheck
-    shellcheck --external-sources --check-sourced .ci/run tests/run services/release/build
+    shellcheck --external-sources --check-sourced .ci/run tests/run services/release/build \
+        examples/support-agent/run
     find tests/scripts -maxdepth 1 -type f -exec shellcheck --external-sources {} +
     find examples -name node_modules -prune -o -name '*.sh' -exec shellcheck --severity=warning {} +
     use_python
     "$STANDFAST_TEST_PYTHON" -m ruff check --no-cache --config $sdk/pyproject.toml $sdk examples tests services/cli
     "$STANDFAST_TEST_PYTHON" -m mypy --config-file $sdk/pyproject.toml --cache-dir "$TARGET/mypy" \
-        $sdk/src $sdk/tests tests/e2e/docs services/cli/src/commands/start/init/python
+        $sdk/src $sdk/tests tests/e2e/docs tests/scripts/lib services/cli/src/commands/start/init/python
     require_programs prometheus promtool
     promtool test rules services/prometheus/alerts.test.yaml
 }
@@ -153,9 +171,20 @@ stage_compose() {
     fi
     compose --project-directory . -f "$file" config --quiet
     compose --project-directory . -f "$file" -f tests/scripts/lib/compose.yaml config --quiet
+    if [ "$NEXTEST_PROFILE" = long ]; then build_binary; fi
     tests/scripts/deployment
 }
 
 stage_installation() {
     tests/scripts/installation
+}
+
+# Without Clippy, because a mutant may leave unused code behind.
+stage_mutants() {
+    env -u RUSTC_WORKSPACE_WRAPPER -u STANDFAST_TEST_LONG tests/scripts/mutants
+}
+
+stage_chaos() {
+    stage_services
+    tests/scripts/chaos
 }

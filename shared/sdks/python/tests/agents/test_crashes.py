@@ -13,7 +13,6 @@ from scripted_model import Reply, results
 from world import World
 
 
-@pytest.mark.long
 def test_a_kill_repeats_only_the_interrupted_call(world: World, tmp_path: Path) -> None:
     ledger, killed = tmp_path / "ledger", threading.Event()
     ledger.touch()

@@ -48,7 +48,6 @@ def test_at_most_five_lines_change(world: World, framework: str) -> None:
     assert world.spent(handle)["usd"] > 0
 
 
-@pytest.mark.long
 def test_the_refund_agent_with_its_scripted_model(
     world: World, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -36,7 +36,6 @@ def test_an_agent_stops_at_its_budget_and_continues_after_a_grant(world: World, 
     assert world.spent(handle)["usd"] == 0.26
 
 
-@pytest.mark.long
 def test_parallel_runs_stay_parallel_under_a_budget(world: World, agent: Any) -> None:
     together = threading.Barrier(3, timeout=PATIENCE_SECONDS)
 
@@ -51,7 +50,6 @@ def test_parallel_runs_stay_parallel_under_a_budget(world: World, agent: Any) ->
     assert world.finish(handle) == prompts
 
 
-@pytest.mark.long
 def test_parallel_runs_wait_for_a_tight_budget(world: World, agent: Any) -> None:
     prompts, run = [world.model.script("done") for _ in range(6)], agent(model_step={"retry": 1})
     lease = {"limits": {"usd": 0.3}}
@@ -80,7 +78,6 @@ def test_an_unknown_price_fails_only_under_a_dollar_limit(world: World, agent: A
     assert world.spent(handle)["usd"] == 0.00012
 
 
-@pytest.mark.long
 def test_a_listed_price_applies_and_a_budget_bounds_the_output(world: World, agent: Any) -> None:
     prompt = world.model.script("done")
     handle = world.start(agent(model="gpt-4o", settings={}), prompt, lease=BUDGET)
@@ -90,7 +87,6 @@ def test_a_listed_price_applies_and_a_budget_bounds_the_output(world: World, age
     assert world.spent(handle)["usd"] == 0.00035
 
 
-@pytest.mark.long
 def test_a_response_without_usage_costs_its_estimate(world: World, agent: Any) -> None:
     lease = {"limits": {"tokens": 10_000}}
     handle = world.start(agent(model="no-usage"), world.model.script("done"), lease=lease)
@@ -98,7 +94,6 @@ def test_a_response_without_usage_costs_its_estimate(world: World, agent: Any) -
     assert world.spent(handle)["tokens"] > 1000
 
 
-@pytest.mark.long
 def test_an_agent_inside_a_step_is_metered(world: World, agent: Any) -> None:
     run, prompt = agent(echo), world.model.script(ECHO, results)
     handle = world.start(lambda text: run_step("whole", lambda: run(text)), prompt, lease=BUDGET)
@@ -118,7 +113,6 @@ def test_only_standfast_retries_and_honours_retry_after(
     assert (replies, delay.seconds >= 49) == ([], True)
 
 
-@pytest.mark.long
 def test_a_rejected_request_blocks_the_task_until_a_retry(world: World, agent: Any) -> None:
     replies: list[Reply] = [Failure(401), "done"]
     prompt = world.model.script(lambda _: replies.pop(0))
@@ -130,7 +124,6 @@ def test_a_rejected_request_blocks_the_task_until_a_retry(world: World, agent: A
     assert world.finish(handle) == "done"
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("stream", [False, True])
 def test_a_truncated_response_is_charged_and_not_retried(
     world: World, agent: Any, stream: bool
@@ -157,7 +150,6 @@ def test_deltas_are_streamed_to_clients(world: World, agent: Any) -> None:
     assert world.spent(handle)["usd"] == 0.04
 
 
-@pytest.mark.long
 def test_200_turns_store_no_more_for_a_late_turn(world: World, agent: Any) -> None:
     turns = 200
     calls = ([("echo", {"text": f"{n:03}" * 300})] for n in range(turns))

@@ -24,8 +24,6 @@ from standfast import TaskBlocked
 from standfast.openai_agents import Runner, as_tool, step_options
 from world import World
 
-pytestmark = pytest.mark.long
-
 
 def build(world: World, name: str = "agent", **options: Any) -> Agent[None]:
     return Agent(name=name, model=openai_model(world.model.url), **options)

@@ -19,8 +19,6 @@ from scripted_model import Failure, results
 from standfast.pydantic_ai import Durability
 from world import World
 
-pytestmark = pytest.mark.long
-
 IRREVERSIBLE = {"standfast": {"effect": "irreversible"}}
 
 

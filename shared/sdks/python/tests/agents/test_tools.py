@@ -86,7 +86,6 @@ def test_the_model_gets_a_rejection_and_the_tool_gets_modified_arguments(
     assert paid == [500]
 
 
-@pytest.mark.long
 def test_a_standing_approval_covers_later_calls(world: World, agent: Any) -> None:
     paid: list[int] = []
     prompt = world.model.script([REFUND], [("refund", {"order": "18", "cents": 5})], "done")
@@ -95,7 +94,6 @@ def test_a_standing_approval_covers_later_calls(world: World, agent: Any) -> Non
     assert (world.finish(handle), paid) == ("done", [1999, 5])
 
 
-@pytest.mark.long
 def test_the_lease_limits_tools_and_loops(world: World, agent: Any) -> None:
     same = [("lookup", {"order": "17"})]
     prompt = world.model.script(same, [("lookup", {"order": "18"})], same, same, "done")
@@ -106,7 +104,6 @@ def test_the_lease_limits_tools_and_loops(world: World, agent: Any) -> None:
     assert world.finish(handle) == "done"
 
 
-@pytest.mark.long
 def test_a_rewind_reuses_receipts_and_can_undo(world: World, agent: Any) -> None:
     booked, cancelled = [], []
 
@@ -130,7 +127,6 @@ def test_a_rewind_reuses_receipts_and_can_undo(world: World, agent: Any) -> None
     assert (booked, cancelled) == (["4", "4"], [{"booking": "4"}])
 
 
-@pytest.mark.long
 def test_an_exception_makes_an_effect_uncertain(world: World, agent: Any) -> None:
     async def refund(order: str, cents: int) -> str:
         raise ConnectionError("reset")
@@ -142,7 +138,6 @@ def test_an_exception_makes_an_effect_uncertain(world: World, agent: Any) -> Non
 
 
 @pytest.mark.parametrize("arguments", ['{"order": "17"', {"order": "17", "cents": "many"}])
-@pytest.mark.long
 def test_invalid_arguments_go_back_to_the_model(world: World, agent: Any, arguments: Any) -> None:
     paid: list[int] = []
     tool = refunds(paid)
@@ -151,7 +146,6 @@ def test_invalid_arguments_go_back_to_the_model(world: World, agent: Any, argume
     assert (world.finish(world.start(agent(tool), prompt)), paid) == ("done", [1999])
 
 
-@pytest.mark.long
 def test_tools_may_be_steps_and_sub_agents_may_be_child_tasks(world: World, agent: Any) -> None:
     class Order(BaseModel):
         id: str
@@ -181,7 +175,6 @@ def test_tools_may_be_steps_and_sub_agents_may_be_child_tasks(world: World, agen
     assert world.spent(handle)["usd"] == 0.1
 
 
-@pytest.mark.long
 def test_a_tool_may_have_the_name_of_a_built_in_step(world: World, agent: Any) -> None:
     async def exec(command: str) -> str:
         return command
@@ -191,7 +184,6 @@ def test_a_tool_may_have_the_name_of_a_built_in_step(world: World, agent: Any) -
     assert "tool.exec-1" in world.steps(handle)
 
 
-@pytest.mark.long
 def test_tools_share_the_workspace(world: World, agent: Any) -> None:
     def write(text: str) -> str:
         return str((current_attempt().workspace / text).write_text(text))
@@ -206,7 +198,6 @@ def test_tools_share_the_workspace(world: World, agent: Any) -> None:
     assert world.finish(world.start(run, prompt)) == "1 | 2 | a bb"
 
 
-@pytest.mark.long
 def test_an_option_that_needs_a_step_names_the_fix(world: World, agent: Any) -> None:
     async def run(prompt: str) -> Any:
         return await agent(Tool(lookup, options={"queue": "gpu"}))(prompt)
@@ -216,7 +207,6 @@ def test_an_option_that_needs_a_step_names_the_fix(world: World, agent: Any) -> 
         handle.result(PATIENCE_SECONDS)
 
 
-@pytest.mark.long
 def test_the_test_kit_crashes_an_agent_at_every_call(world: World, agent: Any) -> None:
     task = world.task(agent(refunds([])))
     prompt = world.model.script([REFUND], results)

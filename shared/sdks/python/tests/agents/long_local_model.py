@@ -36,7 +36,6 @@ def llama() -> Iterator[str]:
 
 
 # Even on its own, Pydantic AI loses the arguments in llama.cpp's stream of the Responses API.
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("framework", "responses_api"),
     [("pydantic_ai", False), ("openai_agents", False), ("openai_agents", True)],
