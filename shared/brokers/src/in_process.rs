@@ -13,7 +13,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use standfast_domain::ids::Queue;
-use standfast_engine::ports::{
+use standfast_ports::{
     Acker, Broker, BrokerError, BrokerHealth, BrokerMessage, Delivery, MessageDestination,
     MessageSource, QueueDepth, Subscription, Topic,
 };

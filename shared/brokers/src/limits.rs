@@ -1,7 +1,7 @@
 //! Message limits. They are the same for every broker, so that work that runs in embedded mode also
 //! runs on RabbitMQ.
 
-use standfast_engine::ports::{BrokerError, BrokerMessage, MessageDestination};
+use standfast_ports::{BrokerError, BrokerMessage, MessageDestination};
 
 /// The maximum size of an AMQP 0-9-1 short string, whose length is stored in one byte. Applies to
 /// queue names, routing keys, message IDs, correlation IDs and header names.

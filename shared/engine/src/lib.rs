@@ -9,13 +9,13 @@ pub mod commands;
 pub mod compact_log;
 pub mod dispatch;
 pub mod installation;
-pub mod ports;
 pub mod queries;
 mod request_error;
 pub mod runtime;
 pub mod streams;
 
 use standfast_domain::error::CommandRejection;
+pub use standfast_ports as ports;
 
 pub use crate::dispatch::claims::effects;
 use crate::ports::StoreError;

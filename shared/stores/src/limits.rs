@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use standfast_domain::commit::{Commit, CommitId};
-use standfast_engine::ports::{BATCH_MAX, IndexRange, LoadRequest, MARKERS_MAX};
+use standfast_ports::{BATCH_MAX, IndexRange, LoadRequest, MARKERS_MAX};
 
 /// Checks sizes, that no record is written twice, and that each event starts with the id.
 pub(crate) fn check_commits(commits: &[Commit]) {

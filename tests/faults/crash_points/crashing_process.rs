@@ -2,7 +2,7 @@
 
 use std::os::unix::process::ExitStatusExt;
 
-use standfast_engine::runtime::crash::POINTS;
+use standfast_engine::ports::crash::POINTS;
 use standfast_tests::binary::ChildProcess;
 use standfast_tests::processes::ServiceInstallation;
 use standfast_tests::wait;

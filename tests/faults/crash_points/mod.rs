@@ -1,4 +1,4 @@
-//! Crashes at the named points in `standfast_engine::runtime::crash`. After each crash the task
+//! Crashes at the named points in `standfast_engine::ports::crash`. After each crash the task
 //! continues, and committed work is not repeated.
 
 mod archive;

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use standfast_engine::runtime::crash::POINTS;
+use standfast_engine::ports::crash::POINTS;
 use standfast_tests::{binary, processes::output_text};
 
 const VARIABLE: &str = "STANDFAST_CRASH";
@@ -11,8 +11,7 @@ const VARIABLE: &str = "STANDFAST_CRASH";
 #[test]
 fn a_build_without_debug_assertions_has_no_crash_points() {
     let folder = tempfile::tempdir().unwrap();
-    let module =
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../shared/engine/src/runtime/crash.rs");
+    let module = Path::new(env!("CARGO_MANIFEST_DIR")).join("../shared/ports/src/crash.rs");
     let (main, built) = (folder.path().join("main.rs"), folder.path().join("main"));
     let calls: String =
         POINTS.iter().map(|name| format!("    crash::point({name:?});\n")).collect();

@@ -4,7 +4,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use futures::FutureExt;
-use standfast_engine::runtime::crash;
+use standfast_engine::ports::crash;
 use tokio_util::sync::CancellationToken;
 
 use crate::handlers::{Handler, HandlerFailure, HandlerFailureClass, HandlerJob, HandlerReport};

@@ -15,7 +15,7 @@ use async_trait::async_trait;
 use futures::future::join_all;
 use lapin::Channel;
 use lapin::options::{BasicAckOptions, BasicRejectOptions};
-use standfast_engine::ports::Acker;
+use standfast_ports::Acker;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 

@@ -11,7 +11,7 @@ use futures::future::join_all;
 use lapin::options::QueueDeclareOptions;
 use lapin::types::FieldTable;
 use lapin::{Connection, ErrorKind};
-use standfast_engine::ports::BrokerError;
+use standfast_ports::BrokerError;
 use tokio::time::{sleep, timeout};
 
 use super::connection::log_in;

@@ -14,7 +14,7 @@ use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use lapin::{Connection, ConnectionProperties, ErrorKind, Event};
-use standfast_engine::ports::BrokerError;
+use standfast_ports::BrokerError;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, interval, sleep, timeout, timeout_at};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use lapin::options::BasicPublishOptions;
 use lapin::{BasicProperties, Channel};
-use standfast_engine::ports::BrokerError;
+use standfast_ports::BrokerError;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;

@@ -31,7 +31,7 @@ use lapin::BasicProperties;
 use lapin::options::QueueDeclareOptions;
 use lapin::types::{AMQPValue, FieldTable};
 use standfast_domain::ids::Queue;
-use standfast_engine::ports::{
+use standfast_ports::{
     Binding, Broker, BrokerError, BrokerHealth, BrokerMessage, MessageDestination, MessageSource,
     QueueDepth, Subscription, Topic,
 };

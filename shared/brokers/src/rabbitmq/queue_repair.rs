@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use lapin::options::QueueDeclareOptions;
 use lapin::types::FieldTable;
-use standfast_engine::ports::{BrokerError, MessageSource};
+use standfast_ports::{BrokerError, MessageSource};
 use tokio::time::{Instant, timeout};
 
 use super::connection::{RabbitConnection, close_connection, open_channel, open_separate};
@@ -226,7 +226,7 @@ mod tests {
         assert!(
             !is_dispensable(&MessageSource::Intake)
                 && !is_dispensable(&MessageSource::Control {
-                    topic: standfast_engine::ports::Topic::Results,
+                    topic: standfast_ports::Topic::Results,
                     listener
                 })
         );

@@ -12,7 +12,7 @@ use lapin::types::{AMQPValue, FieldTable};
 use lapin::{BasicProperties, Channel};
 use sha2::{Digest, Sha256};
 use standfast_domain::time::Time;
-use standfast_engine::ports::BrokerError;
+use standfast_ports::BrokerError;
 use tokio::time::{Instant, timeout};
 
 use super::connection::open_channel;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use lapin::types::ShortString;
 use lapin::uri::AMQPUri;
 use standfast_domain::ids::{Queue, check_name};
-use standfast_engine::ports::{BrokerError, MessageSource, Topic};
+use standfast_ports::{BrokerError, MessageSource, Topic};
 
 /// The heartbeat interval in seconds, unless the URL sets one. A dead peer is detected after two
 /// intervals, so with the broker's default of 60 s a worker would receive nothing for two minutes.

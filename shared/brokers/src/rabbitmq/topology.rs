@@ -32,7 +32,7 @@ use lapin::options::{
 use lapin::types::{AMQPValue, FieldTable};
 use lapin::{Channel, ErrorKind, ExchangeKind};
 use standfast_domain::ids::Queue;
-use standfast_engine::ports::{Binding, BrokerError, MessageSource, Topic};
+use standfast_ports::{Binding, BrokerError, MessageSource, Topic};
 use tokio::time::timeout;
 
 use super::settings::{BrokerNames, CALL_TIMEOUT, short_string};

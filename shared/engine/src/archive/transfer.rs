@@ -9,8 +9,8 @@ use standfast_domain::time::{Span, Time};
 use super::format::{FROZEN, MARKER, STUB_HEADER, Stub, encode_archive, find, size};
 use super::store::{ArchivingStore, StoredState};
 use super::summary::kept_records;
+use crate::ports::crash;
 use crate::ports::{BATCH_MAX, ScopeContents, StoreError};
-use crate::runtime::crash;
 
 /// The index of tasks to check again, with members `SINCE|TASK`. An entry is due once the
 /// scheduler's archive delay has passed since its time.

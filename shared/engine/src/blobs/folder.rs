@@ -5,7 +5,7 @@ use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::{io, process};
 
-use crate::runtime::disk::sync_folder;
+use crate::ports::disk::sync_folder;
 
 /// Creates a marker file unless it exists, and returns its content.
 pub(super) fn take(root: &Path, name: &str, content: &str) -> io::Result<String> {

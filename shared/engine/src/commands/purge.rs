@@ -16,8 +16,8 @@ use crate::blobs::BlobStore;
 use crate::commands::bulk::{BulkOutcome, BulkPage, BulkQuota};
 use crate::commands::removal::TaskRemover;
 use crate::ports::StoreError;
+use crate::ports::crash;
 use crate::queries::listing::matching_tasks;
-use crate::runtime::crash;
 use crate::{Engine, EngineError, RequestError};
 
 /// How long a scheduler waits before it takes over a deletion from the request that began it.

@@ -14,8 +14,8 @@ use super::{Assignment, Worker};
 use crate::EngineError;
 use crate::dispatch::claims::ClaimedAttempt;
 use crate::ports::Acker;
+use crate::ports::crash;
 use crate::runtime::cancel_notices::CancelListener;
-use crate::runtime::crash;
 
 /// The delay between tries of a claim while the store is unavailable.
 const CLAIM_RETRY_DELAY: Duration = Duration::from_millis(500);

@@ -26,12 +26,12 @@ use crate::blobs::BlobBackedStore;
 use crate::commands::children::ActiveDrivers;
 use crate::dispatch::claims::effects::DurabilityCache;
 use crate::installation::webhooks::KnownWebhooks;
+use crate::ports::crash;
 use crate::ports::{
     Broker, BrokerMessage, Clock, LoadRequest, MessageDestination, RandomSource, Store, StoreError,
     Topic,
 };
 use crate::runtime::cancel_notices;
-use crate::runtime::crash;
 use crate::runtime::labeled_counter::LabeledCounter;
 use crate::runtime::observation::{Latency, Observers};
 use crate::runtime::outbox::{Outbox, OutboxSummary};

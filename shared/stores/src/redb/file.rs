@@ -12,8 +12,8 @@ use std::sync::{Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use ::redb::{Database, DatabaseError, Durability, Error, WriteTransaction};
-use standfast_engine::ports::StoreError;
-use standfast_engine::runtime::disk::sync_folder;
+use standfast_ports::StoreError;
+use standfast_ports::disk::sync_folder;
 
 use super::RedbOpenError;
 use super::tables::{self, FORMAT};

@@ -27,7 +27,7 @@ use async_trait::async_trait;
 use standfast_domain::commit::{Commit, CommitResult, Guard, IndexScope, Scope, StoredRecord};
 use standfast_domain::ids::TaskId;
 use standfast_domain::time::{Span, Time};
-use standfast_engine::ports::{
+use standfast_ports::{
     IndexRange, Inventory, ListableStore, LoadRequest, ScopeContents, Store, StoreError,
     StoreHealth,
 };

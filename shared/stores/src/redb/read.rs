@@ -6,7 +6,7 @@ use std::ops::Bound;
 use ::redb::{Database, Error, ReadableDatabase, ReadableTable};
 use standfast_domain::commit::{IndexScope, Scope};
 use standfast_domain::time::Time;
-use standfast_engine::ports::{IndexRange, LoadRequest};
+use standfast_ports::{IndexRange, LoadRequest};
 
 use super::tables::{
     EVENTS, EncodedRecords, INDEXES, META, RECORDS, SIZES, index_scope_name, scope_name,

@@ -3,7 +3,7 @@
 use ::redb::{ReadableTable, TableDefinition, WriteTransaction};
 use standfast_domain::commit::{CommitId, IndexScope, Scope, StoredRecord};
 use standfast_domain::ids::{Partition, TaskId};
-use standfast_engine::ports::StoreError;
+use standfast_ports::StoreError;
 
 /// (scope, field) -> version in 8 bytes, big endian, and the record.
 pub(super) const RECORDS: TableDefinition<(&str, &str), &[u8]> = TableDefinition::new("records");

@@ -10,7 +10,7 @@ use ::redb::{Database, Error, ReadableTable, Table, WriteTransaction};
 use standfast_domain::commit::{Commit, CommitResult, Guard, Scope};
 use standfast_domain::ids::TaskId;
 use standfast_domain::time::Time;
-use standfast_engine::ports::{ScopeContents, StoreError};
+use standfast_ports::{ScopeContents, StoreError};
 use tokio::sync::oneshot;
 
 use super::MonotonicTime;

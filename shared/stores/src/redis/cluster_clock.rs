@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use standfast_domain::time::{Span, Time};
-use standfast_engine::ports::StoreError;
+use standfast_ports::StoreError;
 use tokio::time::Instant;
 
 use super::primaries::Primary;

@@ -12,7 +12,7 @@ use std::time::Duration;
 use ::redis::{Cmd, ErrorKind, Pipeline, RedisResult, RedisWrite, ServerErrorKind};
 use deadpool_redis::Connection;
 use standfast_domain::commit::{IndexScope, Scope};
-use standfast_engine::ports::{BATCH_MAX, HistoryMark, StoreError};
+use standfast_ports::{BATCH_MAX, HistoryMark, StoreError};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 

@@ -18,7 +18,7 @@ use std::sync::{Arc, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
-use standfast_engine::ports::StoreError;
+use standfast_ports::StoreError;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 

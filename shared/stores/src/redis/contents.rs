@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use ::redis::RedisWrite;
 use async_trait::async_trait;
 use standfast_domain::commit::{Guard, Scope, StoredRecord};
-use standfast_engine::ports::{BATCH_MAX, Inventory, ListableStore, ScopeContents, StoreError};
+use standfast_ports::{BATCH_MAX, Inventory, ListableStore, ScopeContents, StoreError};
 
 use super::keys::StoredKey;
 use super::{RedisStore, key_command, reply_parser};

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use standfast_domain::time::{Span, Time};
-use standfast_engine::ports::{MEMORY_PERCENT_MAX, StoreHealth};
+use standfast_ports::{MEMORY_PERCENT_MAX, StoreHealth};
 
 /// The oldest Redis with all commands and guarantees used here.
 const VERSION_MIN: (u32, u32) = (6, 2);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use ::redis::{RedisResult, Value};
 use futures::future::try_join_all;
 use standfast_domain::commit::IndexScope;
-use standfast_engine::ports::{Store, StoreError, StoreHealth};
+use standfast_ports::{Store, StoreError, StoreHealth};
 use tokio::time::Instant;
 
 use super::health::{self, RedisHealthInput};

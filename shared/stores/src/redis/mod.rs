@@ -37,7 +37,7 @@ use futures::future::join_all;
 use standfast_domain::commit::{Commit, CommitResult, Guard, IndexScope, Scope, StoredRecord};
 use standfast_domain::ids::TaskId;
 use standfast_domain::time::Time;
-use standfast_engine::ports::{
+use standfast_ports::{
     HistoryMark, IndexRange, LoadRequest, ScopeContents, Store, StoreError, StoreHealth,
 };
 use tokio::time::Instant;

@@ -13,7 +13,7 @@ use ::redis::{
 use deadpool_redis::{Connection, Manager, Pool, PoolError, Runtime};
 use standfast_domain::commit::IndexScope;
 use standfast_domain::ids::Partition;
-use standfast_engine::ports::StoreError;
+use standfast_ports::StoreError;
 use tokio::time::Instant;
 
 use super::connection::SharedRedisConnection;

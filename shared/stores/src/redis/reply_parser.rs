@@ -4,7 +4,7 @@
 use ::redis::{ErrorKind, RedisError, RedisResult, Value};
 use standfast_domain::commit::{CommitId, StoredRecord};
 use standfast_domain::time::Time;
-use standfast_engine::ports::StoreError;
+use standfast_ports::StoreError;
 
 fn unexpected_reply(wanted: &str, found: &Value) -> StoreError {
     let kind = match found {

@@ -7,7 +7,7 @@ use ::redis::{Cmd, RedisWrite, Value};
 use standfast_domain::commit::{Commit, CommitResult, Guard, IndexChange, IndexScope, Scope};
 use standfast_domain::ids::TaskId;
 use standfast_domain::time::Time;
-use standfast_engine::ports::{BATCH_MAX, StoreError};
+use standfast_ports::{BATCH_MAX, StoreError};
 
 use super::keys::RedisKeyPrefix;
 use super::reply_parser::{array, integer, records};

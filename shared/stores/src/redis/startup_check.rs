@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use ::redis::{ConnectionInfo, ErrorKind, RedisError};
-use standfast_engine::ports::StoreError;
+use standfast_ports::StoreError;
 
 use super::link::Connector;
 use super::topology::{SentinelGroup, Topology, at_address};

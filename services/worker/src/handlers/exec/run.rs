@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use serde_json::Value;
-use standfast_engine::runtime::crash;
+use standfast_engine::ports::crash;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};

@@ -8,7 +8,7 @@ use reqwest::header::{
 };
 use reqwest::{Client, Method, Response, Url};
 use serde_json::Value;
-use standfast_engine::runtime::crash;
+use standfast_engine::ports::crash;
 
 use super::super::secrets::{SecretMasker, SecretResolver};
 use super::super::{

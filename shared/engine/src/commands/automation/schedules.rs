@@ -17,8 +17,9 @@ use standfast_expressions::EvaluationContext;
 
 use super::{Automation, evaluate_input, require_name, require_valid};
 use crate::commands::submission::flow::check_template;
+use crate::ports::crash;
 use crate::ports::{BATCH_MAX, IndexRange};
-use crate::runtime::{crash, versioned};
+use crate::runtime::versioned;
 use crate::{EngineError, RequestError, retry_on_conflict};
 
 /// The index of all schedules, by name.

@@ -14,8 +14,8 @@ use standfast_domain::state::record::{Key, Outgoing, Record};
 use tokio::sync::mpsc;
 
 use super::EngineCore;
+use crate::ports::crash;
 use crate::ports::{BrokerError, BrokerMessage, LoadRequest, StoreError};
-use crate::runtime::crash;
 use crate::runtime::outbox::{
     OUTBOX_MAX, OutboxEntry, OutboxSummary, OutgoingMessage, StoredPromise,
 };

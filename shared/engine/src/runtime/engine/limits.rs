@@ -18,9 +18,10 @@ use standfast_domain::state::view::{Attempt, View};
 use standfast_domain::time::Span;
 
 use super::Engine;
+use crate::ports::crash;
 use crate::ports::{BATCH_MAX, IndexRange, READ_RETRY_TIMEOUT};
 use crate::runtime::core::limiter::{LIMITS, LimitOperation, load_request};
-use crate::runtime::{crash, versioned};
+use crate::runtime::versioned;
 use crate::{EngineError, ExecutionResult};
 
 /// A limit and its current state.

@@ -11,7 +11,8 @@ use standfast_domain::rules::{Command, Submission};
 use standfast_domain::state::record::{FLOW_FORMAT, Key, Record, StopMode};
 
 use super::Engine;
-use crate::runtime::{crash, versioned};
+use crate::ports::crash;
+use crate::runtime::versioned;
 use crate::{EngineError, ExecutionResult, retry_on_conflict};
 
 /// Serialises a process's submissions with one key, so that few are created only to be withdrawn.

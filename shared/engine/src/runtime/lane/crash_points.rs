@@ -3,7 +3,7 @@
 use standfast_domain::rules::Command;
 
 use super::TaskBatch;
-use crate::runtime::crash;
+use crate::ports::crash;
 
 /// The stages of a commit that have crash points.
 #[derive(Clone, Copy)]

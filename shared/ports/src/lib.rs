@@ -1,6 +1,10 @@
 //! The interfaces to the store, broker, clock and source of randomness.
 //!
 //! Stores move bytes and compare versions, and brokers move messages. Neither contains rules.
+//! Adapters depend on this crate alone, so a change to the engine does not rebuild them.
+
+pub mod crash;
+pub mod disk;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,7 +28,7 @@ pub const MARKERS_MAX: usize = 16;
 /// existing tasks finish.
 pub const MEMORY_PERCENT_MAX: u8 = 85;
 /// How long a read is retried while the store is unavailable.
-pub(crate) const READ_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
+pub const READ_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An error from a store.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
