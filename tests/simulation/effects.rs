@@ -122,8 +122,8 @@ fn is_behind(process: &SimulatedProcess) -> bool {
 
 /// Answers the question of a step's check.
 pub async fn answer_check(process: &Arc<SimulatedProcess>, job: &HandlerJob) -> HandlerReport {
-    let place = (job.task.as_str(), job.step.as_str(), MAIN_EFFECT);
-    match external_system::check(process, place, &job.input["seen"]).await {
+    let (task, step) = (job.task.as_str(), job.step.as_str());
+    match external_system::check(process, task, step, MAIN_EFFECT, &job.input["seen"]).await {
         Some(Some(receipt)) => HandlerReport::Succeeded(HandlerSuccess {
             output: receipt,
             ..HandlerSuccess::default()
@@ -293,8 +293,10 @@ impl NamedEffect<'_> {
 
     /// Asks the outside what an earlier attempt has left; `None`: it may be recorded anew.
     async fn check_earlier(&self, at: &Attempt) -> Result<Option<Value>, HandlerFailure> {
-        let place = (self.job.task.as_str(), self.job.step.as_str(), self.name.as_str());
-        match external_system::check(self.process, place, &self.job.input["seen"]).await {
+        let (task, step) = (self.job.task.as_str(), self.job.step.as_str());
+        match external_system::check(self.process, task, step, &self.name, &self.job.input["seen"])
+            .await
+        {
             Some(Some(receipt)) => {
                 self.report_effect(at, Ok(receipt.clone())).await;
                 Ok(Some(receipt))

@@ -321,7 +321,9 @@ pub async fn send(
 /// Asks the outside whether something has happened; `None`: it gives no answer.
 pub async fn check(
     process: &Arc<SimulatedProcess>,
-    (task, step, name): (&str, &str, &str),
+    task: &str,
+    step: &str,
+    name: &str,
     about: &Value,
 ) -> Option<Option<Value>> {
     let world = &process.world;

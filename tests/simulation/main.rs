@@ -48,7 +48,7 @@ use crate::faults::InjectedFault;
 use crate::runner::{PANICS, SimulationResult, run_seed};
 
 /// Worlds of a daily run, and of a long one.
-const SEEDS: (u64, u64) = (60, 300);
+const SEEDS: SeedCounts = SeedCounts { daily: 60, long: 300 };
 /// Worlds from which on every kind of fault and state must have occurred.
 const SEEDS_FOR_COVERAGE: u64 = 250;
 
@@ -205,9 +205,15 @@ fn guarantees_hold_when_features_are_combined() {
     let required: Vec<String> = guarantees::coverage::commands_and_step_types().collect();
     let (seeds, counts) =
         run_seeds("guarantees", guarantees::SEEDS, guarantees::run_seed, &required);
-    if seeds >= guarantees::SEEDS.1 {
+    if seeds >= guarantees::SEEDS.long {
         assert_occurred(guarantees::coverage::combinations(), &counts);
     }
+}
+
+/// The number of seeds in a default run and in a long run.
+struct SeedCounts {
+    daily: u64,
+    long: u64,
 }
 
 /// Runs the seeds that the environment selects. Returns their number and what occurred in them.
@@ -216,17 +222,17 @@ fn guarantees_hold_when_features_are_combined() {
 /// more seeds until it has, because any change to the product changes what each seed reaches.
 fn run_seeds(
     name: &str,
-    (daily, long): (u64, u64),
+    planned: SeedCounts,
     run: fn(u64) -> SimulationResult,
     required: &[String],
 ) -> (u64, BTreeMap<String, u64>) {
     record_panics();
     let only = number("STANDFAST_TEST_SEED");
     let from = only.or(number("STANDFAST_TEST_SEED_FROM")).unwrap_or(1);
-    let usual = length::default_or_long(daily, long);
+    let usual = length::default_or_long(planned.daily, planned.long);
     let wanted = only.map_or_else(|| number("STANDFAST_TEST_SEEDS").unwrap_or(usual), |_| 1);
     let (began, mut counts, mut broken) = (Instant::now(), BTreeMap::new(), Vec::new());
-    let (required, mut seeds) = (if wanted >= daily { required } else { &[] }, 0);
+    let (required, mut seeds) = (if wanted >= planned.daily { required } else { &[] }, 0);
     while seeds < wanted
         || (seeds < SEEDS_FOR_COVERAGE && !required.iter().all(|what| counts.contains_key(what)))
     {

@@ -92,7 +92,8 @@ impl<'w> TaskOracle<'w> {
     pub fn new(
         world: &'w Simulation,
         submission: &'w GeneratedSubmission,
-        (task, client_view): (&'w TaskId, &'w ClientStopView),
+        task: &'w TaskId,
+        client_view: &'w ClientStopView,
         records: &'w Records,
         snapshot: &SimulationSnapshot,
     ) -> Self {

@@ -169,7 +169,7 @@ async fn check_result(
         let found = records::records(&snapshot.contents, task, faults);
         faults.extend(records::invariant_faults(task, &found));
         let settlement = engine.settlement(task).await;
-        let mut case = TaskOracle::new(world, drawn, (task, told), &found, snapshot);
+        let mut case = TaskOracle::new(world, drawn, task, told, &found, snapshot);
         case.check();
         if let Some(planned) = world.stops.lock().unwrap().planned(task) {
             match settlement {

@@ -95,7 +95,7 @@ async fn remove(
             return Ok(());
         }
         may_have_children = header.children > 0;
-        if !remover.remove_header(task, (header, version), Vec::new()).await? {
+        if !remover.remove_header(task, header, version, Vec::new()).await? {
             return Ok(());
         }
     }

@@ -72,26 +72,26 @@ impl Scheduler {
         let sweeps_every = shared.settings.sweeps_every;
         let takeover_every = shared.settings.claim_length.to_std() / 10;
         let mut duties = JoinSet::new();
-        let given = || (shared.clone(), shutdown.clone());
-        duties.spawn(run_periodically(Membership, SchedulerMembers::INTERVAL, given()));
-        duties.spawn(run_periodically(Timers::default(), timers_every, given()));
-        duties.spawn(run_periodically(ClaimTakeover::default(), takeover_every, given()));
-        duties.spawn(run_periodically(ReadySweep::default(), sweeps_every, given()));
-        duties.spawn(run_periodically(WorkSweep, sweeps_every, given()));
-        duties.spawn(run_periodically(OutboxSweep, sweeps_every, given()));
-        duties.spawn(run_periodically(Retention::default(), timers_every * 5, given()));
-        duties.spawn(run_periodically(Limits, timers_every * 5, given()));
+        let job = || JobContext { shared: shared.clone(), shutdown: shutdown.clone() };
+        duties.spawn(run_periodically(Membership, SchedulerMembers::INTERVAL, job()));
+        duties.spawn(run_periodically(Timers::default(), timers_every, job()));
+        duties.spawn(run_periodically(ClaimTakeover::default(), takeover_every, job()));
+        duties.spawn(run_periodically(ReadySweep::default(), sweeps_every, job()));
+        duties.spawn(run_periodically(WorkSweep, sweeps_every, job()));
+        duties.spawn(run_periodically(OutboxSweep, sweeps_every, job()));
+        duties.spawn(run_periodically(Retention::default(), timers_every * 5, job()));
+        duties.spawn(run_periodically(Limits, timers_every * 5, job()));
         if let Some(after) = shared.settings.archive_after {
             // A backlog can take hours, and archiving is safe to interrupt.
-            let job = run_periodically(Archiver::new(after), timers_every * 5, given());
-            duties.spawn(shutdown.clone().run_until_cancelled_owned(job).map(drop));
+            let archiver = run_periodically(Archiver::new(after), timers_every * 5, job());
+            duties.spawn(shutdown.clone().run_until_cancelled_owned(archiver).map(drop));
         }
         if let Some(schedules) = self.schedules {
-            duties.spawn(run_periodically(schedules, timers_every, given()));
+            duties.spawn(run_periodically(schedules, timers_every, job()));
         }
         match Webhooks::new(shared.settings.allow_private_addresses) {
             Ok(webhooks) => {
-                duties.spawn(run_periodically(webhooks, timers_every * 5, given()));
+                duties.spawn(run_periodically(webhooks, timers_every * 5, job()));
             }
             Err(error) => tracing::error!(%error, "webhook delivery is disabled"),
         }
@@ -118,13 +118,16 @@ impl PeriodicTask for Membership {
     }
 }
 
+/// The handles that each periodic job owns.
+struct JobContext {
+    shared: Arc<SchedulerContext>,
+    shutdown: CancellationToken,
+}
+
 /// Does a duty again and again. After a failure it waits longer, and says so once, unless the
 /// engine has said it for all duties.
-async fn run_periodically<D: PeriodicTask>(
-    mut duty: D,
-    interval: Duration,
-    (shared, shutdown): (Arc<SchedulerContext>, CancellationToken),
-) {
+async fn run_periodically<D: PeriodicTask>(mut duty: D, interval: Duration, job: JobContext) {
+    let JobContext { shared, shutdown } = job;
     let mut pause = interval;
     let mut failing = false;
     loop {

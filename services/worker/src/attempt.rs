@@ -101,9 +101,11 @@ impl AttemptRunner {
         handler: Arc<dyn Handler>,
         chained: Option<ChainedClaim>,
     ) -> AttemptEnd {
-        let by = (claimed.at(&self.worker), self.actor.clone());
+        let at = claimed.at(&self.worker);
+        let actor = self.actor.clone();
         let claims = self.claims.clone();
-        let claim = Arc::new(HeldClaim::new(claims, &claimed, by, requested_at, self.settings));
+        let claim =
+            Arc::new(HeldClaim::new(claims, &claimed, at, actor, requested_at, self.settings));
         let listener = claim.clone();
         let progress = ProgressSignal::new(move |details| {
             listener.driver.handle(Input::Progress { details });
@@ -166,8 +168,8 @@ impl RunningAttempt<'_> {
         let resources = self.resources(directory);
         self.claim.driver.handle(prepared);
         let intents = resources.intents.as_ref();
-        let by = (&**self.claim, self.claimed);
-        let mut reporter = AttemptReporter::new(by, intents, chained, outcome);
+        let mut reporter =
+            AttemptReporter::new(self.claim, self.claimed, intents, chained, outcome);
         let mut is_reported = false;
         while let Some(next) = self.claim.driver.next_step().await {
             match next {
@@ -181,8 +183,8 @@ impl RunningAttempt<'_> {
         }
         if reporter.has_stdout {
             let HeldClaim { claims, task, at, .. } = &**self.claim;
-            let attempt = (at, self.claimed.round);
-            Box::pin(log_storage::compact(claims, task, attempt, &resources.log)).await;
+            Box::pin(log_storage::compact(claims, task, at, self.claimed.round, &resources.log))
+                .await;
         }
         if is_made || resources.log.is_spooled() {
             self.runner.directories.remove(&resources.directory).await;

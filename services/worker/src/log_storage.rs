@@ -99,7 +99,8 @@ pub(crate) async fn store_final(claims: &ClaimService, task: &TaskId, at: &Attem
 pub(crate) async fn compact(
     claims: &ClaimService,
     task: &TaskId,
-    (at, round): (&Attempt, u32),
+    at: &Attempt,
+    round: u32,
     log: &LogSink,
 ) {
     let snapshot = log.snapshot();

@@ -175,7 +175,8 @@ impl Effects {
         &mut self,
         name: &str,
         answer: IntentAnswer,
-        (now, settings): (Duration, &AttemptSettings),
+        now: Duration,
+        settings: &AttemptSettings,
     ) {
         let Some(effect) = self.0.get_mut(name) else { return };
         if effect.state != EffectState::Intending {
@@ -231,7 +232,8 @@ impl Effects {
         &mut self,
         name: &str,
         answer: ReportAnswer,
-        (now, settings): (Duration, &AttemptSettings),
+        now: Duration,
+        settings: &AttemptSettings,
     ) {
         let Some(effect) = self.0.get_mut(name) else { return };
         let EffectState::Reporting { fact, send_at: None, then } = effect.state else { return };

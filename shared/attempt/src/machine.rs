@@ -101,7 +101,6 @@ impl AttemptMachine {
     }
 
     fn take(&mut self, input: Input, actions: &mut Vec<Action>) {
-        let at = (self.now, &self.settings);
         match input {
             Input::TimePassed => {}
             Input::HandlerReady => self.handler.ready(),
@@ -117,7 +116,7 @@ impl AttemptMachine {
                 self.effects.request(effect, terms, self.now);
             }
             Input::IntentAnswered { effect, answer } => {
-                self.effects.intent_answered(&effect, answer, at);
+                self.effects.intent_answered(&effect, answer, self.now, &self.settings);
                 match answer {
                     IntentAnswer::Ended => {
                         self.is_ended_by_api = true;
@@ -138,7 +137,7 @@ impl AttemptMachine {
                 self.handler.grant(self.now, &self.settings);
             }
             Input::EffectReported { effect, answer } => {
-                self.effects.reported(&effect, answer, at);
+                self.effects.reported(&effect, answer, self.now, &self.settings);
                 self.handler.grant(self.now, &self.settings);
             }
             Input::Shutdown => self.end_unstarted(CancelReason::Shutdown),
@@ -149,7 +148,8 @@ impl AttemptMachine {
             }
             Input::ReportAnswered { answer } => {
                 let report = self.report.as_mut();
-                let over = report.and_then(|report| report.answered(at.0, answer, at.1));
+                let over =
+                    report.and_then(|report| report.answered(self.now, answer, &self.settings));
                 if let Some(acknowledge) = over {
                     self.end(acknowledge, actions);
                 }

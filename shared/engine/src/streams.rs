@@ -97,7 +97,8 @@ fn decode<T: DeserializeOwned>(stored: Option<&StoredRecord>) -> Result<Option<T
 /// Idempotent.
 pub async fn append_chunks(
     engine: &Engine,
-    (task, at): (&TaskId, &Attempt),
+    task: &TaskId,
+    at: &Attempt,
     offset: u64,
     chunks: &[Value],
 ) -> Result<u64, RequestError> {

@@ -59,7 +59,7 @@ pub fn apply(
     };
     let new = reader.top(Some(snapshot))?;
     let totals = new.totals();
-    let diff = diff_trees(&reader, (old, new), DIFF_BYTES_MAX)?;
+    let diff = diff_trees(&reader, old, new, DIFF_BYTES_MAX)?;
     Ok(Applied { snapshot, files: totals.files, bytes: totals.bytes, diff })
 }
 

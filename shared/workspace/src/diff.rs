@@ -46,16 +46,17 @@ pub fn diff(
     bytes_max: usize,
 ) -> Result<String, Error> {
     let reader = Reader::new(objects);
-    diff_trees(&reader, (reader.top(from)?, reader.top(Some(to))?), bytes_max)
+    diff_trees(&reader, reader.top(from)?, reader.top(Some(to))?, bytes_max)
 }
 
 pub(crate) fn diff_trees(
     reader: &Reader<'_>,
-    trees: (Tree, Tree),
+    old: Tree,
+    new: Tree,
     bytes_max: usize,
 ) -> Result<String, Error> {
     let mut changes = Changes::default();
-    compare(reader, trees, Removals::EveryEntry, &mut |path, old, new| {
+    compare(reader, old, new, Removals::EveryEntry, &mut |path, old, new| {
         changes.add(path, old, new);
         Ok(())
     })?;

@@ -22,10 +22,11 @@ pub fn write_changes(
     out: impl Write,
 ) -> Result<(), Error> {
     let reader = Reader::new(objects);
-    let trees = (reader.top(from)?, reader.top(Some(to))?);
+    let old = reader.top(from)?;
+    let new = reader.top(Some(to))?;
     let mut writer = ChangeWriter::new(out, None)?;
     let mut files = Vec::new();
-    compare(&reader, trees, Removals::DirectoryOnly, &mut |path, _, new| {
+    compare(&reader, old, new, Removals::DirectoryOnly, &mut |path, _, new| {
         let path = path.to_owned();
         match new.cloned() {
             Some(Entry::File(file)) => files.push((path, file)),

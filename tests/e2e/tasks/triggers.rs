@@ -7,7 +7,7 @@ use standfast_protocol::tasks::TaskQuery;
 use standfast_tests::cluster::ProcessCluster;
 use standfast_tests::wait;
 
-async fn publish(channel: &Channel, (exchange, key): (&str, &str), id: &str, body: &str) {
+async fn publish(channel: &Channel, exchange: &str, key: &str, id: &str, body: &str) {
     let properties = BasicProperties::default().with_message_id(id.into());
     let (exchange, key) = (exchange.into(), key.into());
     let sent =
@@ -39,7 +39,7 @@ async fn each_matching_message_starts_one_task_and_invalid_ones_are_kept() {
         ("order.paid", "4", "not JSON"),
         ("order.sent", "5", r#"{"total": 30}"#),
     ] {
-        publish(&channel, (&exchange, key), id, body).await;
+        publish(&channel, &exchange, key, id, body).await;
     }
     cluster.add_process(&["scheduler"]);
     let tasks = wait::until("two tasks", async || {

@@ -127,11 +127,11 @@ impl Client {
 
     /// Sends a POST, or a GET if `body` is null. Returns the status and the response.
     pub async fn request(&self, user: &str, path: &str, key: &str, body: &Value) -> (u16, Value) {
-        self.request_by(if body.is_null() { "GET" } else { "POST" }, user, (path, key), body).await
+        self.request_by(if body.is_null() { "GET" } else { "POST" }, user, path, key, body).await
     }
 
     pub async fn delete(&self, user: &str, path: &str) -> (u16, Value) {
-        self.request_by("DELETE", user, (path, ""), &Value::Null).await
+        self.request_by("DELETE", user, path, "", &Value::Null).await
     }
 
     /// Returns true if schedulers archive finished tasks in this run.
@@ -143,7 +143,8 @@ impl Client {
         &self,
         method: &str,
         user: &str,
-        (path, key): (&str, &str),
+        path: &str,
+        key: &str,
         body: &Value,
     ) -> (u16, Value) {
         let json = if body.is_null() { String::new() } else { body.to_string() };

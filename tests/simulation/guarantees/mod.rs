@@ -27,6 +27,7 @@ use standfast_worker::BuiltinHandlers;
 
 use self::client::{Client, Endpoint};
 use self::journal::Journal;
+use crate::SeedCounts;
 use crate::external_system::ExternalSystem;
 use crate::faults::FaultInjection;
 use crate::process::SimulatedProcess;
@@ -38,7 +39,7 @@ use crate::trace::pause;
 use crate::workload::{ClaimsSlot, Workload};
 
 /// Seeds of a daily run and of a long run.
-pub const SEEDS: (u64, u64) = (60, 2_000);
+pub(crate) const SEEDS: SeedCounts = SeedCounts { daily: 60, long: 2_000 };
 /// Virtual time in which every task must end. It covers several rounds of republishing.
 const RUN_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 

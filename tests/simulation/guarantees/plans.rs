@@ -158,7 +158,8 @@ struct Generator {
 pub fn generate(
     mut random: SimulationRng,
     number: usize,
-    (shape, has_agents): (Shape, bool),
+    shape: Shape,
+    has_agents: bool,
     input: Value,
 ) -> Job {
     let has_agents = has_agents && shape == Shape::Mixed;

@@ -48,7 +48,7 @@ async fn wait_until(client: &Client, condition: impl Fn(&Journal) -> bool) {
 async fn run_job(client: &Client, key: &str, shape: Shape, expires_soon: bool) -> Option<usize> {
     let (world, job) = (&client.world, client.journal().jobs.len());
     let (random, has_agents) = (world.random.lock().unwrap().fork(), client.journal().has_agents);
-    let mut generated = plans::generate(random, job, (shape, has_agents), client.new_values());
+    let mut generated = plans::generate(random, job, shape, has_agents, client.new_values());
     if expires_soon {
         generated.plan["retention"] = json!("3s");
     }

@@ -56,7 +56,7 @@ pub(crate) async fn guard(State(api): State<Api>, request: Request, next: Next) 
         Err(fail) => fail.into_response(),
     };
     if let Some(refused) = response.extensions().get::<RefusalDetails>() {
-        note(&api, &actor, (&method, &path), response.status(), refused);
+        note(&api, &actor, &method, &path, response.status(), refused);
     }
     harden(response.headers_mut());
     response
@@ -66,7 +66,8 @@ pub(crate) async fn guard(State(api): State<Api>, request: Request, next: Next) 
 fn note(
     api: &Api,
     actor: &str,
-    (method, path): (&Method, &str),
+    method: &Method,
+    path: &str,
     status: StatusCode,
     refused: &RefusalDetails,
 ) {

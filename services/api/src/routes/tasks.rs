@@ -138,7 +138,7 @@ pub(crate) async fn pause(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<PauseResponse>, ApiError> {
-    set_paused(&api, on, (&headers, body), true).await
+    set_paused(&api, on, &headers, body, true).await
 }
 
 /// Resumes a task. Idempotent.
@@ -151,13 +151,14 @@ pub(crate) async fn resume(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<PauseResponse>, ApiError> {
-    set_paused(&api, on, (&headers, body), false).await
+    set_paused(&api, on, &headers, body, false).await
 }
 
 async fn set_paused(
     api: &Api,
     AuthorizedTask { records: base, caller, .. }: AuthorizedTask<required::Operate>,
-    (headers, body): (&HeaderMap, Body),
+    headers: &HeaderMap,
+    body: Body,
     paused: bool,
 ) -> Result<Json<PauseResponse>, ApiError> {
     let request: PauseRequest = extract::json(headers, body, REQUEST_BYTES_MAX).await?;

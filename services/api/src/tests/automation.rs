@@ -19,7 +19,7 @@ impl TestApi {
         self.send(request("PUT", path, &[JSON], body.to_string())).await
     }
 
-    async fn send_as(&self, token: &str, (method, path): (&str, &str), body: Value) -> Value {
+    async fn send_as(&self, token: &str, method: &str, path: &str, body: Value) -> Value {
         let bearer = format!("Bearer {token}");
         let headers = [JSON, ("authorization", bearer.as_str())];
         self.send(request(method, path, &headers, body.to_string())).await.json()
@@ -74,19 +74,19 @@ async fn a_schedule_belongs_to_its_creator_and_stops_with_the_token() {
     let other = api.token(Role::Publisher, "user:ben").await;
     let grant = TokenGrant::new(Principal::new("user:ana").unwrap(), Role::Publisher);
     let own = api.api.tokens().issue(grant).await.unwrap();
-    let saved = api.send_as(&own.secret, ("PUT", NIGHTLY), nightly()).await;
+    let saved = api.send_as(&own.secret, "PUT", NIGHTLY, nightly()).await;
     assert_eq!(saved["created_by"], "user:ana");
-    let listed = api.send_as(&other, ("GET", "/v1/schedules"), Value::Null).await;
+    let listed = api.send_as(&other, "GET", "/v1/schedules", Value::Null).await;
     assert_eq!(listed["schedules"], json!([]));
-    assert_eq!(api.send_as(&other, ("PUT", NIGHTLY), nightly()).await["status"], 409);
-    assert_eq!(api.send_as(&other, ("DELETE", NIGHTLY), Value::Null).await["deleted"], false);
+    assert_eq!(api.send_as(&other, "PUT", NIGHTLY, nightly()).await["status"], 409);
+    assert_eq!(api.send_as(&other, "DELETE", NIGHTLY, Value::Null).await["deleted"], false);
 
     let trigger = format!("{NIGHTLY}/trigger");
-    let run = api.send_as(&admin, ("POST", &trigger), json!({})).await;
+    let run = api.send_as(&admin, "POST", &trigger, json!({})).await;
     let path = format!("/v1/tasks/{}", run["task"].as_str().unwrap());
-    assert_eq!(api.send_as(&admin, ("GET", &path), Value::Null).await["owner"], "user:ana");
+    assert_eq!(api.send_as(&admin, "GET", &path, Value::Null).await["owner"], "user:ana");
     api.api.tokens().revoke(&own.id).await.unwrap();
-    let run = api.send_as(&admin, ("POST", &trigger), json!({})).await;
+    let run = api.send_as(&admin, "POST", &trigger, json!({})).await;
     assert!(run["error"].as_str().unwrap().contains("no longer valid"), "{run}");
 }
 

@@ -84,18 +84,19 @@ async fn grant(world: &TestApi, grant: TokenGrant) -> String {
 
 async fn send(
     world: &TestApi,
-    row: (&str, &str),
+    method: &str,
+    path: &str,
     secret: Option<&str>,
     body: &Value,
 ) -> TestResponse {
     let bearer = secret.map(|secret| format!("Bearer {secret}"));
     let mut headers = vec![JSON];
     headers.extend(bearer.as_ref().map(|value| ("authorization", value.as_str())));
-    world.send(request(row.0, row.1, &headers, body.to_string())).await
+    world.send(request(method, path, &headers, body.to_string())).await
 }
 
 async fn submitted(world: &TestApi, secret: &str, plan: &Value) -> String {
-    let made = send(world, ("POST", "/v1/tasks"), Some(secret), plan).await;
+    let made = send(world, "POST", "/v1/tasks", Some(secret), plan).await;
     assert_eq!(made.status, 201, "{}", made.json());
     made.json()["id"].as_str().unwrap().to_owned()
 }
@@ -180,7 +181,7 @@ impl RightsFixture {
             Some("hand-over") => json!({"to": task.map_or("user:owner", |at| self.owners[at])}),
             _ => json!({}),
         };
-        send(&self.world, (row.method, &path), secret, &body).await
+        send(&self.world, row.method, &path, secret, &body).await
     }
 }
 
@@ -304,7 +305,7 @@ async fn a_list_holds_what_one_may_see_page_by_page() {
         let (mut found, mut cursor) = (Vec::new(), String::new());
         loop {
             let path = format!("/v1/tasks?limit=4{filter}{cursor}");
-            let page = send(&world, ("GET", &path), Some(&ben), &Value::Null).await;
+            let page = send(&world, "GET", &path, Some(&ben), &Value::Null).await;
             assert_eq!(page.status, 200, "{}", page.json());
             let page = page.json();
             let tasks = page["tasks"].as_array().unwrap();
@@ -331,7 +332,7 @@ async fn a_task_changes_hands_and_so_do_its_rights() {
     let hand = |by: &str, to: &str| {
         let (secret, body) = (secret(by).to_owned(), json!({"to": to, "reason": "holidays"}));
         let (world, path) = (&cast.world, path.clone());
-        async move { send(world, ("POST", &path), Some(&secret), &body).await }
+        async move { send(world, "POST", &path, Some(&secret), &body).await }
     };
     for wrong in ["robot:ben", "service:standfast", ""] {
         assert_eq!(hand("owner", wrong).await.status, 422, "{wrong}");
@@ -342,7 +343,8 @@ async fn a_task_changes_hands_and_so_do_its_rights() {
     assert_eq!(hand("viewer", "user:viewer").await.status, 200, "twice is once");
     let events = send(
         &cast.world,
-        ("GET", &format!("/v1/tasks/{task}/events")),
+        "GET",
+        &format!("/v1/tasks/{task}/events"),
         Some(secret("viewer")),
         &Value::Null,
     )
@@ -356,18 +358,18 @@ async fn a_task_changes_hands_and_so_do_its_rights() {
     assert_eq!(handed[0]["data"], expected);
     for (owner, count) in [("user:owner", 0), ("user:viewer", 1)] {
         let path = format!("/v1/tasks?owner={owner}");
-        let list = send(&cast.world, ("GET", &path), Some(secret("admin")), &Value::Null).await;
+        let list = send(&cast.world, "GET", &path, Some(secret("admin")), &Value::Null).await;
         assert_eq!(list.json()["tasks"].as_array().unwrap().len(), count, "{owner}");
     }
     let verified = format!("/v1/tasks/{task}/verify");
-    let verified = send(&cast.world, ("GET", &verified), Some(secret("viewer")), &Value::Null);
+    let verified = send(&cast.world, "GET", &verified, Some(secret("viewer")), &Value::Null);
     assert_eq!(verified.await.json()["ok"], true);
     // The submitter's ceiling names owners: it may hand its own tasks to those alone.
     let own = submitted(&cast.world, secret("submitter"), &chain(&["a"])).await;
     let path = format!("/v1/tasks/{own}/hand-over");
     for (to, status) in [("user:eve", 403), ("user:owner", 200)] {
         let body = json!({"to": to});
-        let answer = send(&cast.world, ("POST", &path), Some(secret("submitter")), &body).await;
+        let answer = send(&cast.world, "POST", &path, Some(secret("submitter")), &body).await;
         assert_eq!(answer.status.as_u16(), status, "{to}");
     }
 }
@@ -381,7 +383,7 @@ async fn a_plan_beyond_its_submitters_ceiling_is_refused_with_every_place() {
     let bound = grant(&world, bound).await;
     let mut plan = chain(&["a", "b"]);
     plan["owner"] = json!("user:boss");
-    let refused = send(&world, ("POST", "/v1/tasks"), Some(&bound), &plan).await;
+    let refused = send(&world, "POST", "/v1/tasks", Some(&bound), &plan).await;
     assert_eq!((refused.status.as_u16(), refused.problem().as_str()), (403, "forbidden"));
     let places = |answer: &TestResponse| {
         let errors = answer.json()["errors"].clone();
@@ -390,7 +392,7 @@ async fn a_plan_beyond_its_submitters_ceiling_is_refused_with_every_place() {
     };
     assert_eq!(places(&refused), ["/owner", "/steps/0/uses", "/steps/1/uses"]);
     plan["gaol"] = json!("typo");
-    let faulty = send(&world, ("POST", "/v1/tasks"), Some(&bound), &plan).await;
+    let faulty = send(&world, "POST", "/v1/tasks", Some(&bound), &plan).await;
     assert_eq!((faulty.status.as_u16(), faulty.problem().as_str()), (422, "invalid_plan"));
     assert_eq!(places(&faulty), ["/gaol", "/owner", "/steps/0/uses", "/steps/1/uses"]);
 }
@@ -405,18 +407,18 @@ async fn a_worker_works_within_its_ceiling() {
     let bound = TokenGrant { ceiling, ..TokenGrant::new(who("worker:night"), Role::Worker) };
     let bound = grant(&world, bound).await;
     let ask = |queue: &str| json!({"worker": "w", "queue": queue, "handlers": ["echo"]});
-    let refused = send(&world, ("POST", "/v1/claims"), Some(&bound), &ask("default")).await;
+    let refused = send(&world, "POST", "/v1/claims", Some(&bound), &ask("default")).await;
     assert_eq!(refused.status, 403);
     assert_eq!(refused.json()["errors"][0]["pointer"], "/queue");
     let announce = json!({"worker": "w", "queues": ["night", "default"], "handlers": []});
-    let refused = send(&world, ("POST", "/v1/workers"), Some(&bound), &announce).await;
+    let refused = send(&world, "POST", "/v1/workers", Some(&bound), &announce).await;
     assert_eq!(refused.json()["errors"][0]["pointer"], "/queues/1");
     let mut named = ask("night");
     named["step"] = json!({"task": task, "step": "a", "epoch": 1, "attempt": 1});
-    let none = send(&world, ("POST", "/v1/claims"), Some(&bound), &named).await;
+    let none = send(&world, "POST", "/v1/claims", Some(&bound), &named).await;
     assert_eq!(none.status, 204, "a step of another queue is not to be had by naming it");
     let free = grant(&world, TokenGrant::new(who("worker:free"), Role::Worker)).await;
-    let claimed = send(&world, ("POST", "/v1/claims"), Some(&free), &named).await;
+    let claimed = send(&world, "POST", "/v1/claims", Some(&free), &named).await;
     assert_eq!(claimed.status, 200, "{}", claimed.json());
 }
 
@@ -428,19 +430,19 @@ async fn what_an_attempt_cost_is_told_late_by_whom_it_was_claimed_and_once() {
     let other = grant(&world, TokenGrant::new(who("worker:other"), Role::Worker)).await;
     let task = submitted(&world, &admin, &chain(&["a"])).await;
     let ask = json!({"worker": "w", "queue": "default", "handlers": ["echo"]});
-    let claim = send(&world, ("POST", "/v1/claims"), Some(&own), &ask).await.json();
+    let claim = send(&world, "POST", "/v1/claims", Some(&own), &ask).await.json();
     let stop = format!("/v1/tasks/{task}/steps/a/attempts/1/stop");
-    assert_eq!(send(&world, ("POST", &stop), Some(&admin), &json!({})).await.status, 200);
-    let next = send(&world, ("POST", "/v1/claims"), Some(&other), &ask).await.json();
+    assert_eq!(send(&world, "POST", &stop, Some(&admin), &json!({})).await.status, 200);
+    let next = send(&world, "POST", "/v1/claims", Some(&other), &ask).await.json();
     assert_eq!((&claim["attempt"], &next["attempt"]), (&json!(1), &json!(2)));
     let path = format!("/v1/claims/{task}/a/complete");
     let tell = async |secret: &str, epoch: u32| {
         let outcome = json!({"status": "succeeded", "output": 1, "cost_usd_micros": 70});
         let body = json!({"worker": "w", "attempt": 1, "epoch": epoch, "outcome": outcome});
-        let told = send(&world, ("POST", &path), Some(secret), &body).await;
+        let told = send(&world, "POST", &path, Some(secret), &body).await;
         assert_eq!(told.problem(), "fenced", "its outcome is not used");
         let path = format!("/v1/tasks/{task}");
-        let task = send(&world, ("GET", &path), Some(&admin), &Value::Null).await;
+        let task = send(&world, "GET", &path, Some(&admin), &Value::Null).await;
         task.json()["cost_usd_micros"].as_u64().unwrap()
     };
     assert_eq!(tell(&other, 1).await, 0, "another worker's cost is not its to tell");
@@ -459,7 +461,7 @@ async fn a_workers_id_is_its_principals_while_it_is_announced() {
     let say = async |secret: &str, leaving: bool| {
         let body = json!({"worker": "w", "queues": ["default"], "handlers": [{"name": "echo"}],
             "leaving": leaving});
-        let told = send(&world, ("POST", "/v1/workers"), Some(secret), &body).await;
+        let told = send(&world, "POST", "/v1/workers", Some(secret), &body).await;
         (told.status.as_u16(), world.announced().await)
     };
     assert_eq!(say(&own, false).await, (200, vec![who("worker:own")]));

@@ -69,7 +69,7 @@ fn tone(state: StepState) -> Tone {
 
 /// Formats a step. Without a terminal, the line starts with the time of its last state change.
 pub fn line(step: &StepView, widths: StepColumnWidths, look: &OutputStyle) -> String {
-    let head = head((&step.id, &step.uses), duration(step, look), widths);
+    let head = head(&step.id, &step.uses, duration(step, look), widths);
     let facts = format!("{head}{}", summary_text(step, look));
     marked(step.state, &step.since, &facts, look)
 }
@@ -98,7 +98,7 @@ pub fn failed_line(
     widths: StepColumnWidths,
     look: &OutputStyle,
 ) -> String {
-    let head = head((failed.step, failed.uses), failed.millis, widths);
+    let head = head(failed.step, failed.uses, failed.millis, widths);
     let (class, then) = (text::plain(failed.class), failed.next_action);
     // An attempt ended by a rewind or a cancellation did not fail.
     let word =
@@ -110,7 +110,7 @@ pub fn failed_line(
     marked(StepState::Failed, failed.at, &facts, look)
 }
 
-fn head((step, uses): (&str, &str), millis: Option<u64>, widths: StepColumnWidths) -> String {
+fn head(step: &str, uses: &str, millis: Option<u64>, widths: StepColumnWidths) -> String {
     let time = millis.map(span).unwrap_or_default();
     format!(
         "{}  {}  {time:>TIME_WIDTH$}   ",

@@ -214,7 +214,7 @@ async fn start(
         tasks.push(start_worker(&data, &parts, work, &shutdown, &force_shutdown, &mut watched)?);
         // `run` is temporary, so only `dev` starts scheduled runs.
         let schedules = public.as_ref().map(|_| parts.schedules(parts.retention));
-        tasks.push(start_scheduler(&data, &parts, (work, schedules), &shutdown, &mut watched));
+        tasks.push(start_scheduler(&data, &parts, work, schedules, &shutdown, &mut watched));
         admin = watched.admin();
         if let Some(address) = work.admin.admin_addr {
             tasks.push(serve_admin(address, admin.clone(), &shutdown).await?);
@@ -300,7 +300,8 @@ fn start_worker(
 fn start_scheduler(
     data: &Path,
     parts: &ServiceDependencies,
-    (work, schedules): (EmbeddedArgs, Option<standfast_scheduler::Schedules>),
+    work: EmbeddedArgs,
+    schedules: Option<standfast_scheduler::Schedules>,
     shutdown: &CancellationToken,
     watched: &mut MetricSources,
 ) -> JoinHandle<()> {

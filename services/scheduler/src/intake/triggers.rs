@@ -123,7 +123,7 @@ impl Intake {
             body: body(delivery)?,
         };
         let fired = async {
-            automation.fire_trigger((&name, &automation.trigger(&name).await?), message).await
+            automation.fire_trigger(&name, &automation.trigger(&name).await?, message).await
         };
         match fired.await {
             Ok(Some((_, true))) => Ok(IntakeAnswer::Triggered("created")),

@@ -34,7 +34,8 @@ impl HeldClaim {
     pub(crate) fn new(
         claims: Arc<ClaimService>,
         claimed: &ClaimedAttempt,
-        (at, actor): (Attempt, Principal),
+        at: Attempt,
+        actor: Principal,
         requested_at: Duration,
         settings: AttemptSettings,
     ) -> Self {

@@ -28,7 +28,8 @@ pub(super) struct AttemptReporter<'a> {
 
 impl<'a> AttemptReporter<'a> {
     pub(super) fn new(
-        (claim, claimed): (&'a HeldClaim, &'a ClaimedAttempt),
+        claim: &'a HeldClaim,
+        claimed: &'a ClaimedAttempt,
         intents: Option<&'a ClaimIntentRecorder>,
         chained: Option<ChainedClaim>,
         outcome: Option<OutcomeReport>,

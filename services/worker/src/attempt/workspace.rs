@@ -57,7 +57,7 @@ async fn save(
     let (changes, workspace) = blocking(move || Ok((workspace.changes()?, workspace))).await?;
     let snapshot = match changes {
         Some(changes) => {
-            Some(upload((claims.engine(), &blobs), (task, at), base, changes).await?.snapshot)
+            Some(upload(claims.engine(), &blobs, task, at, base, changes).await?.snapshot)
         }
         None => base,
     };

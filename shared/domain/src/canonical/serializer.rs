@@ -28,13 +28,13 @@ impl<'o> CanonicalSerializer<'o> {
     /// Starts an array. For an enum variant, it is wrapped in an object keyed by the variant's
     /// name.
     fn list(self, variant: Option<&str>) -> ArraySerializer<'o> {
-        let close = open_variant(self.out, variant, ("]", "]}"));
+        let close = open_variant(self.out, variant, "]", "]}");
         self.out.push('[');
         ArraySerializer { out: self.out, first: true, close }
     }
 
     fn object(self, variant: Option<&str>) -> ObjectSerializer<'o> {
-        let close = open_variant(self.out, variant, ("}", "}}"));
+        let close = open_variant(self.out, variant, "}", "}}");
         self.out.push('{');
         let start = self.out.len();
         ObjectSerializer { out: self.out, start, members: Vec::new(), close }
@@ -44,7 +44,8 @@ impl<'o> CanonicalSerializer<'o> {
 fn open_variant(
     out: &mut String,
     variant: Option<&str>,
-    (bare, named): (&'static str, &'static str),
+    bare: &'static str,
+    named: &'static str,
 ) -> &'static str {
     let Some(variant) = variant else { return bare };
     out.push('{');
@@ -144,7 +145,7 @@ impl<'o> Serializer for CanonicalSerializer<'o> {
         variant: &'static str,
         value: &T,
     ) -> Result<(), Error> {
-        let close = open_variant(self.out, Some(variant), ("", "}"));
+        let close = open_variant(self.out, Some(variant), "", "}");
         value.serialize(CanonicalSerializer { out: self.out })?;
         self.out.push_str(close);
         Ok(())

@@ -171,8 +171,14 @@ impl DecidedBatch {
     /// separate from deciding so that a lane can run each for many batches in a row: the code of
     /// both does not fit into the CPU's L1 cache.
     pub fn stage(&mut self, view: &mut View, id: CommitId) -> Result<(), DecideError> {
-        let keys = (&self.relied_keys[..], &self.returned_keys[..]);
-        match stage(view, &mut self.events, keys, id, self.notifies) {
+        match stage(
+            view,
+            &mut self.events,
+            &self.relied_keys[..],
+            &self.returned_keys[..],
+            id,
+            self.notifies,
+        ) {
             Ok(staged) => {
                 self.staged = staged;
                 Ok(())

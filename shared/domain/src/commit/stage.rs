@@ -74,7 +74,8 @@ impl StagedCommit {
 pub fn stage(
     view: &mut View,
     events: &mut [Event],
-    (relied, returns): (&[Key], &[Key]),
+    relied: &[Key],
+    returns: &[Key],
     id: CommitId,
     notifies: bool,
 ) -> Result<Option<StagedCommit>, DecideError> {

@@ -168,7 +168,9 @@ impl Limit {
     /// Lets a step pass, or queues it. `is_resumed` is true if this limit has woken the step.
     pub fn acquire(
         &mut self,
-        (ticket, rank, is_resumed): (&Ticket, &Rank, bool),
+        ticket: &Ticket,
+        rank: &Rank,
+        is_resumed: bool,
         request: &LimitRequest,
         now: Time,
     ) -> Acquisition {

@@ -32,10 +32,10 @@ impl Gate {
         Self { limit: Limit::default(), terms, index, woken, started, now: START }
     }
 
-    fn acquire(&mut self, ticket: Ticket, (rank, weight): (&Rank, u32), is_resumed: bool) {
+    fn acquire(&mut self, ticket: Ticket, rank: &Rank, weight: u32, is_resumed: bool) {
         let id = LimitId { kind: self.terms.kind(), key: "provider".to_owned() };
         let request = LimitRequest { id, terms: self.terms, weight };
-        match self.limit.acquire((&ticket, rank, is_resumed), &request, self.now) {
+        match self.limit.acquire(&ticket, rank, is_resumed, &request, self.now) {
             Acquisition::Granted(at) => self.started.push((ticket, at, weight)),
             Acquisition::Queued(waiter) => assert!(self.index.insert(waiter.member())),
             Acquisition::AlreadyQueued => {}
@@ -44,7 +44,7 @@ impl Gate {
     }
 
     fn arrive(&mut self, number: u32, rank: &Rank) {
-        self.acquire(ticket(number), (rank, 1), false);
+        self.acquire(ticket(number), rank, 1, false);
     }
 
     fn wake(&mut self) {
@@ -60,7 +60,7 @@ impl Gate {
     fn resume(&mut self) {
         while let Some(Waiter { ticket, weight, .. }) = self.woken.pop_front() {
             let next = Ticket { turn: ticket.turn + 1, ..ticket };
-            self.acquire(next, (&Rank::default(), weight), true);
+            self.acquire(next, &Rank::default(), weight, true);
         }
     }
 
@@ -141,7 +141,7 @@ fn a_grant_from_a_clock_that_is_ahead_does_not_stall_a_worker() {
 #[test]
 fn a_late_release_does_not_free_the_slot_of_the_next_attempt() {
     let mut gate = Gate::new(Terms::Max(1));
-    gate.acquire(Ticket { attempt: 2, ..ticket(1) }, (&Rank::default(), 1), false);
+    gate.acquire(Ticket { attempt: 2, ..ticket(1) }, &Rank::default(), 1, false);
     gate.limit.release(&ticket(1), true);
     assert_eq!(gate.limit.holders.len(), 1);
 }
@@ -165,7 +165,7 @@ fn a_rate_is_never_exceeded_and_reaches_95_percent() {
         let mut gate = Gate::new(rate(limit, per, burst));
         for number in 0..500 {
             let weight = 1 + number * 7_919 % weight_max;
-            gate.acquire(ticket(number), (&Rank::default(), weight), false);
+            gate.acquire(ticket(number), &Rank::default(), weight, false);
         }
         gate.drain();
         assert_eq!(gate.started.len(), 500);
@@ -191,7 +191,7 @@ fn a_weight_above_the_limit_starts_alone() {
     let per = Span::from_secs(60);
     let mut gate = Gate::new(rate(100, per, 100));
     for (number, weight) in [(0, 1), (1, 500), (2, 1)] {
-        gate.acquire(ticket(number), (&Rank::default(), weight), false);
+        gate.acquire(ticket(number), &Rank::default(), weight, false);
     }
     gate.drain();
     assert_eq!((gate.started.len(), gate.peak(per)), (3, 500));
@@ -252,8 +252,13 @@ fn contender(number: u32) -> Contender {
     Contender { task: task(number), created_at: START.after(Span(number.into())) }
 }
 
-fn admit(state: Option<&SingletonState>, number: u32, mode: (Exclusion, Liveness)) -> Admission {
-    SingletonState::admit(state, &contender(number), mode.0, |_| mode.1)
+fn admit(
+    state: Option<&SingletonState>,
+    number: u32,
+    exclusion: Exclusion,
+    liveness: Liveness,
+) -> Admission {
+    SingletonState::admit(state, &contender(number), exclusion, |_| liveness)
 }
 
 fn owned_by(number: u32) -> SingletonState {
@@ -264,22 +269,32 @@ fn owned_by(number: u32) -> SingletonState {
 #[test]
 fn skip_and_join_keep_an_open_owner() {
     for exclusion in [Exclusion::Skip, Exclusion::Join] {
-        let (state, open) = (owned_by(1), (exclusion, Liveness::Open));
-        assert_eq!(admit(None, 1, open), Admission::Owns(state.clone()));
-        assert_eq!(admit(Some(&state), 1, open), Admission::Owns(state.clone()));
-        assert_eq!(admit(Some(&state), 2, open), Admission::Lost(task(1)));
-        let closed = (exclusion, Liveness::Closed);
-        assert_eq!(admit(Some(&state), 2, closed), Admission::Owns(owned_by(2)));
+        let state = owned_by(1);
+        assert_eq!(admit(None, 1, exclusion, Liveness::Open), Admission::Owns(state.clone()));
+        assert_eq!(
+            admit(Some(&state), 1, exclusion, Liveness::Open),
+            Admission::Owns(state.clone())
+        );
+        assert_eq!(admit(Some(&state), 2, exclusion, Liveness::Open), Admission::Lost(task(1)));
+        assert_eq!(
+            admit(Some(&state), 2, exclusion, Liveness::Closed),
+            Admission::Owns(owned_by(2))
+        );
     }
 }
 
 #[test]
 fn replace_keeps_the_newest_task_in_any_order_of_arrival() {
-    let open = (Exclusion::Replace, Liveness::Open);
-    let Admission::Owns(state) = admit(Some(&owned_by(1)), 3, open) else { panic!("lost") };
+    let Admission::Owns(state) = admit(Some(&owned_by(1)), 3, Exclusion::Replace, Liveness::Open)
+    else {
+        panic!("lost")
+    };
     assert_eq!((&state.owner, &state.replaced[..]), (&contender(3), &[contender(1)][..]));
     assert_eq!(state.since, contender(1).created_at);
     for late in [1, 2] {
-        assert_eq!(admit(Some(&state), late, open), Admission::Lost(task(3)));
+        assert_eq!(
+            admit(Some(&state), late, Exclusion::Replace, Liveness::Open),
+            Admission::Lost(task(3))
+        );
     }
 }

@@ -20,10 +20,10 @@ impl EffectHistory {
         match &event.change {
             Change::EffectIntended { step, name, generation, intent, window, request_timeout } => {
                 let times = [at.after(*window), at.after(*window).after(*request_timeout)];
-                self.intend((step, name, *generation), intent, at, times);
+                self.intend(step, name, *generation, intent, at, times);
             }
             Change::EffectUncertain { step, generation, intent } => {
-                self.intend((step, MAIN_EFFECT, *generation), intent, at, [at; 2]);
+                self.intend(step, MAIN_EFFECT, *generation, intent, at, [at; 2]);
             }
             Change::EffectConfirmed {
                 step,
@@ -34,7 +34,7 @@ impl EffectHistory {
                 intent,
             } => {
                 if let Some(intent) = intent {
-                    self.intend((step, name, *generation), intent, at, [at; 2]);
+                    self.intend(step, name, *generation, intent, at, [at; 2]);
                 }
                 if let Some(effect) = self.0.get_mut(&(step.clone(), name.clone(), *generation)) {
                     effect.status = EffectStatus::Confirmed {
@@ -51,7 +51,9 @@ impl EffectHistory {
 
     fn intend(
         &mut self,
-        (step, name, generation): (&StepId, &str, u32),
+        step: &StepId,
+        name: &str,
+        generation: u32,
         intent: &IntentRecord,
         at: Time,
         times: [Time; 2],

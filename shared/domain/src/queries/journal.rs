@@ -36,7 +36,8 @@ pub enum CallError {
 pub fn page(
     view: &View,
     function: &StepId,
-    (from, to): (u32, u32),
+    from: u32,
+    to: u32,
 ) -> Result<Vec<JournalEntry<Option<Payload>>>, DecideError> {
     let calls = view.journal(function, from..to.min(from.saturating_add(PAGE_ENTRIES_MAX)))?;
     view.require_steps(calls.iter().copied())?;

@@ -42,7 +42,8 @@ pub fn needs_permit(view: &View, step: &StepId) -> bool {
 /// Rejects the claim of a limited step, unless it has a valid permit.
 pub(super) fn require_permit(
     view: &View,
-    (definition, state): (&Definition, &StepState),
+    definition: &Definition,
+    state: &StepState,
     permit: Option<&Permit>,
 ) -> Result<(), DecideError> {
     let (step, attempt, turn) = (definition.plan.id.clone(), state.attempt, state.turn());

@@ -422,7 +422,7 @@ fn decide_command(
         Command::OpenRoots => steps::release::open_roots(view),
         Command::ResumeTimers => stop::pause::resume_timers(view),
         Command::ReleaseStep { step, resolution, reads } => {
-            steps::release::release(view, step, (resolution, reads), given)
+            steps::release::release(view, step, resolution, reads, given)
         }
         Command::NotifyDependents { step } => steps::release::notify_dependents(view, step),
         Command::VerifyCompletion { fault, output } => verify::decide(view, fault, output, given),
@@ -436,7 +436,7 @@ fn decide_command(
         }
         Command::Flow(command) => flow::decide(view, command, given),
         Command::RenewClaim { at, details, alive, cost } => {
-            attempts::claim::renew(view, at, (details.clone(), *alive, cost.clone()), given)
+            attempts::claim::renew(view, at, details.clone(), *alive, cost.clone(), given)
         }
         Command::Rewind(wanted) => rewind::decide(view, wanted, given),
         Command::GoOnRewinding => rewind::rewind_parts::go_on(view, given),
@@ -452,7 +452,7 @@ fn decide_command(
             attempts::end_attempt::expire(view, step, *attempt, *proven, given)
         }
         Command::FireTimer { step, kind, why } => {
-            steps::timer::fire(view, step.as_ref(), (*kind, why.as_deref()), given)
+            steps::timer::fire(view, step.as_ref(), *kind, why.as_deref(), given)
         }
         Command::Answer { step, answer, note, effect, receipt } => {
             let (note, effect, receipt) = (note.as_deref(), effect.as_deref(), receipt.as_ref());

@@ -139,7 +139,8 @@ fn stale(view: &View) -> Result<Vec<(StaleSource, Option<StepId>)>, DecideError>
 /// Applies `keep` or `retry` to a hold for outdated data. `answered` records the answer.
 pub(super) fn answer(
     view: &View,
-    (hold, answer): (&Hold, Answer),
+    hold: &Hold,
+    answer: Answer,
     answered: Change,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {

@@ -96,7 +96,9 @@ impl Schedule {
     /// Creates or updates a schedule. Unless its timing changes, a run that is due stays due.
     pub fn apply(
         previous: Option<Self>,
-        (name, spec, creator): (String, ScheduleSpec, Creator),
+        name: String,
+        spec: ScheduleSpec,
+        creator: Creator,
         calendar: &Calendar,
         now: Time,
     ) -> Self {

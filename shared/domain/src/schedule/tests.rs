@@ -13,7 +13,7 @@ fn time(text: &str) -> Time {
 }
 
 /// Lists the local times of the slots after `from`, and checks that `before` agrees with them.
-fn slots((cron, zone): (&str, &str), from: &str, count: usize) -> Vec<String> {
+fn slots(cron: &str, zone: &str, from: &str, count: usize) -> Vec<String> {
     let timing = Timing { recurrence: Recurrence::Cron(cron.into()), timezone: zone.into() };
     let calendar = timing.calendar().unwrap();
     let slots: Vec<Time> = calendar.slots_after(time(from)).take(count).collect();
@@ -27,7 +27,7 @@ fn apply(previous: Option<Schedule>, mut spec: Value, now: Time) -> (Schedule, C
     spec["function"] = json!("report");
     let (spec, calendar) = read_schedule(&spec, now).unwrap();
     let creator = Creator { principal: Principal::local(), token: None };
-    (Schedule::apply(previous, ("nightly".to_owned(), spec, creator), &calendar, now), calendar)
+    (Schedule::apply(previous, "nightly".to_owned(), spec, creator, &calendar, now), calendar)
 }
 
 /// Starts every run that is due, and returns the slots.
@@ -43,7 +43,7 @@ fn run_due(schedule: &mut Schedule, calendar: &Calendar, now: Time) -> Vec<Time>
 #[test]
 fn a_fixed_time_in_a_repeated_hour_runs_once_at_its_first_occurrence() {
     assert_eq!(
-        slots(("30 1 * * *", NEW_YORK), "2026-10-31T12:00:00Z", 2),
+        slots("30 1 * * *", NEW_YORK, "2026-10-31T12:00:00Z", 2),
         ["2026-11-01T01:30:00-04:00", "2026-11-02T01:30:00-05:00"]
     );
 }
@@ -51,7 +51,7 @@ fn a_fixed_time_in_a_repeated_hour_runs_once_at_its_first_occurrence() {
 #[test]
 fn a_fixed_time_in_a_skipped_hour_runs_when_the_gap_ends() {
     assert_eq!(
-        slots(("30 2 * * *", NEW_YORK), "2026-03-07T00:00:00Z", 3),
+        slots("30 2 * * *", NEW_YORK, "2026-03-07T00:00:00Z", 3),
         ["2026-03-07T02:30:00-05:00", "2026-03-08T03:00:00-04:00", "2026-03-09T02:30:00-04:00"]
     );
 }
@@ -59,7 +59,7 @@ fn a_fixed_time_in_a_skipped_hour_runs_when_the_gap_ends() {
 #[test]
 fn an_hourly_schedule_runs_once_in_every_real_hour() {
     for (day, hours) in [("2026-11-01", 25), ("2026-03-08", 23)] {
-        let all = slots(("0 * * * *", NEW_YORK), &format!("{day}T00:00:00Z"), 40);
+        let all = slots("0 * * * *", NEW_YORK, &format!("{day}T00:00:00Z"), 40);
         assert_eq!(all.iter().filter(|slot| slot.starts_with(day)).count(), hours);
         assert!(all.windows(2).all(|it| time(&it[1]).since(time(&it[0])).0 == 3_600_000));
     }
@@ -67,17 +67,16 @@ fn an_hourly_schedule_runs_once_in_every_real_hour() {
 
 #[test]
 fn zones_with_unusual_transitions_run_once_a_day() {
-    let chatham = ("50 3 * * *", "Pacific/Chatham");
     assert_eq!(
-        slots(chatham, "2026-09-25T00:00:00Z", 3),
+        slots("50 3 * * *", "Pacific/Chatham", "2026-09-25T00:00:00Z", 3),
         ["2026-09-26T03:50:00+12:45", "2026-09-27T03:50:00+13:45", "2026-09-28T03:50:00+13:45"]
     );
     assert_eq!(
-        slots(chatham, "2026-04-03T00:00:00Z", 3),
+        slots("50 3 * * *", "Pacific/Chatham", "2026-04-03T00:00:00Z", 3),
         ["2026-04-04T03:50:00+13:45", "2026-04-05T03:50:00+12:45", "2026-04-06T03:50:00+12:45"]
     );
     assert_eq!(
-        slots(("0 23 * * *", "Antarctica/Troll"), "2026-10-24T00:00:00Z", 3),
+        slots("0 23 * * *", "Antarctica/Troll", "2026-10-24T00:00:00Z", 3),
         ["2026-10-24T23:00:00+02:00", "2026-10-25T23:00:00+00:00", "2026-10-26T23:00:00+00:00"]
     );
 }
@@ -85,7 +84,7 @@ fn zones_with_unusual_transitions_run_once_a_day() {
 #[test]
 fn a_day_that_a_month_lacks_is_skipped() {
     let days = |cron| -> Vec<String> {
-        let all = slots((cron, "UTC"), "2027-01-01T00:00:00Z", 3);
+        let all = slots(cron, "UTC", "2027-01-01T00:00:00Z", 3);
         all.iter().map(|slot| slot[..10].to_owned()).collect()
     };
     assert_eq!(days("0 0 29 2 *"), ["2028-02-29", "2032-02-29", "2036-02-29"]);

@@ -186,7 +186,7 @@ fn a_stop_applies_the_on_stop_policy_to_children() {
         (Join::None, OnStop::Stop, JoinStatus::Detaching, Some(ChildrenCommand::Detach)),
     ] {
         let mut world =
-            start_task(vec![tasks_with("all", 2, (join, OnChildFailure::Continue, on_stop))]);
+            start_task(vec![tasks_with("all", 2, join, OnChildFailure::Continue, on_stop)]);
         assert_eq!(world.tell(&id("all"), ChildrenCommand::Start(1)), Ok(true));
         assert_eq!(world.stop(), Ok(true));
         assert_eq!(world.tell(&id("all"), ChildrenCommand::Leave), Ok(true));

@@ -55,7 +55,8 @@ impl Automation<'_> {
         &self,
         caller: &Identity,
         body: Value,
-        (label, name): (&str, &str),
+        label: &str,
+        name: &str,
         key: Option<String>,
     ) -> Result<Submission, RequestError> {
         let Self { engine, registry, handlers, retention, .. } = *self;

@@ -33,14 +33,13 @@ pub struct PlanAnalysis {
 /// Analyzes a plan. It may be submitted with a different `input`, so an error that depends on the
 /// current input values is only a warning.
 pub fn analyze_plan(plan: &Plan, handlers: &dyn HandlerCatalog, now: Time) -> PlanAnalysis {
-    let present = analyze(plan, &plan.input, handlers, (false, ""));
-    let PlanAnalysis { mut faults, mut warnings } =
-        analyze(plan, &plan.input, handlers, (true, ""));
+    let present = analyze(plan, &plan.input, handlers, false, "");
+    let PlanAnalysis { mut faults, mut warnings } = analyze(plan, &plan.input, handlers, true, "");
     warnings.extend(present.warnings);
     warnings.extend(plan.typo_warnings());
     // Errors in a child task's plan are warnings, because the parent step may tolerate its failure.
     for (at, child) in plan.with_nested().into_iter().skip(1) {
-        let found = analyze(child, &Value::Object(Map::new()), handlers, (true, &at));
+        let found = analyze(child, &Value::Object(Map::new()), handlers, true, &at);
         warnings.extend(found.faults.into_iter().chain(found.warnings));
     }
     for fault in present.faults {
@@ -67,7 +66,8 @@ fn analyze(
     plan: &Plan,
     input: &Value,
     handlers: &dyn HandlerCatalog,
-    (input_may_change, base): (bool, &str),
+    input_may_change: bool,
+    base: &str,
 ) -> PlanAnalysis {
     let analyzer = Analyzer::new(KnownValues {
         input,

@@ -107,7 +107,7 @@ impl Purge<'_> {
             };
             let mut timers = Vec::from_iter(header.remove_at.map(timer).map(IndexChange::remove));
             timers.push(IndexChange::add(timer(now.after(TAKEOVER_DELAY))));
-            if remover.remove_header(task, (header.clone(), version), timers).await? {
+            if remover.remove_header(task, header.clone(), version, timers).await? {
                 return Ok((header, now));
             }
             last = Some((header, now));

@@ -52,7 +52,8 @@ impl TaskRemover<'_> {
     pub async fn remove_header(
         &self,
         task: &TaskId,
-        (header, version): (Header, CommitId),
+        header: Header,
+        version: CommitId,
         timers: Vec<IndexChange>,
     ) -> Result<bool, EngineError> {
         let indexed: &[Key] = match header.is_child {
@@ -92,7 +93,7 @@ impl TaskRemover<'_> {
             if header.children > 0 {
                 Box::pin(self.remove_children(&task, deleted_at)).await?;
             }
-            if self.remove_header(&task, (header, version), Vec::new()).await? {
+            if self.remove_header(&task, header, version, Vec::new()).await? {
                 break;
             }
         }

@@ -58,8 +58,7 @@ pub async fn rewind_task(
     let request = RewindRequest { to, ..request };
     let mut outcome = execute_rewind(engine, caller, &base.task, request.clone()).await?;
     if let RewindOutcome::Preview(plan) = &mut outcome {
-        plan.approvals =
-            approvals::after_rewind(engine, &base.task, (&request, &plan.steps)).await?;
+        plan.approvals = approvals::after_rewind(engine, &base.task, &request, &plan.steps).await?;
     }
     Ok(outcome)
 }

@@ -52,7 +52,8 @@ pub async fn require_workspace(
 pub async fn download(
     blobs: &BlobStore,
     task: &TaskId,
-    (from, to): (Option<Digest>, Digest),
+    from: Option<Digest>,
+    to: Digest,
     out: File,
 ) -> Result<(), RequestError> {
     let objects = blobs.workspace(task);
@@ -67,8 +68,10 @@ pub async fn download(
 /// Applies an attempt's changes to `base`. The result becomes the task's snapshot if the attempt
 /// succeeds. Idempotent.
 pub async fn upload(
-    (engine, blobs): (&Engine, &BlobStore),
-    (task, at): (&TaskId, &Attempt),
+    engine: &Engine,
+    blobs: &BlobStore,
+    task: &TaskId,
+    at: &Attempt,
     base: Option<Digest>,
     changes: File,
 ) -> Result<Applied, RequestError> {

@@ -48,7 +48,7 @@ impl<W: Worker> Feed<W> {
         let listener = notices.listen(&message.task, &message.step, message.attempt);
         match (self.claim(&message).await, acker) {
             (ClaimResult::Claimed(claimed, requested_at), acker) => {
-                self.run_chain(queue, (claimed, requested_at, listener), acker).await;
+                self.run_chain(queue, claimed, requested_at, listener, acker).await;
                 if W::IS_REMOTE {
                     slot.forget();
                 }
@@ -80,7 +80,8 @@ impl<W: Worker> Feed<W> {
     async fn claim(&self, message: &StepMessage) -> ClaimResult {
         let (StepMessage { task, step, attempt, .. }, stop) = (message, &self.settings.stop);
         let id = Some(self.worker.claim_request());
-        let request = self.settings.claimant.request(message.ids(), Some(*attempt), id);
+        let request =
+            self.settings.claimant.request(task.clone(), step.clone(), Some(*attempt), id);
         let mut held = None;
         while stop.run_until_cancelled(self.worker.available()).await.is_some() {
             let requested_at = self.dispatcher.engine().clock().monotonic();
@@ -108,11 +109,14 @@ impl<W: Worker> Feed<W> {
     async fn run_chain(
         &self,
         queue: &FeedQueue,
-        first: (Box<ClaimedAttempt>, Duration, CancelListener<'_>),
+        claimed: Box<ClaimedAttempt>,
+        requested_at: Duration,
+        listener: CancelListener<'_>,
         mut acker: Option<Box<dyn Acker>>,
     ) {
         let (name, claimant) = (&queue.backlog.queue, &self.settings.claimant);
-        let (mut next, mut left) = (Some(first), self.settings.chained_steps_max);
+        let mut next = Some((claimed, requested_at, listener));
+        let mut left = self.settings.chained_steps_max;
         while let Some((claimed, requested_at, listener)) = next.take() {
             let may_chain = left > 0 && !self.dispatcher.engine().is_queue_paused(name).await;
             let chain = may_chain.then(|| claimant.chain(name, self.worker.claim_request()));

@@ -119,7 +119,8 @@ impl Poll<'_> {
             let Some((_, oldest)) = heads.min_by_key(|(since, _)| *since) else { return Ok(None) };
             let ranked = oldest.next_ranked(engine).await;
             let Some(step) = ranked.or_else(|| Some(oldest.pop()?.message)) else { continue };
-            let request = self.claimant.request(step.ids(), None, request.cloned());
+            let request =
+                self.claimant.request(step.task.clone(), step.step.clone(), None, request.cloned());
             match self.dispatcher.claims.claim(&request).await {
                 Err(EngineError::Refused(_)) => {}
                 // As in a feed, one damaged task must not fail the polls for others.

@@ -49,7 +49,8 @@ impl Claimant {
     /// Builds the request that claims a step.
     pub fn request(
         &self,
-        (task, step): (TaskId, StepId),
+        task: TaskId,
+        step: StepId,
         attempt: Option<u32>,
         request: Option<ClaimRequestId>,
     ) -> StepClaimRequest {

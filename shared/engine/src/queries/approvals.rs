@@ -82,10 +82,13 @@ pub(crate) async fn reapprovals(
 pub(crate) async fn after_rewind(
     engine: &Engine,
     task: &TaskId,
-    rewind: (&RewindRequest, &[StepId]),
+    request: &RewindRequest,
+    rerun: &[StepId],
 ) -> Result<Vec<StepId>, EngineError> {
     let now = engine.now().await?;
-    engine.query(task, |view| approvals_after_rewind(view, rewind, now, &ExpressionEvaluator)).await
+    engine
+        .query(task, |view| approvals_after_rewind(view, request, rerun, now, &ExpressionEvaluator))
+        .await
 }
 
 /// Returns the steps that will wait for approval in a fork that is not created yet.

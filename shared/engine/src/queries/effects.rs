@@ -198,7 +198,7 @@ async fn read_page(
         for some in names.chunks(STEPS_AT_ONCE) {
             for (position, found) in read_steps(engine, base, some).await? {
                 for (name, latest) in &found.effects {
-                    let all = generations.of(engine, base, (&found.step, name), latest).await?;
+                    let all = generations.of(engine, base, &found.step, name, latest).await?;
                     for effect in
                         all.iter().filter(|it| !from.is_past(position, name, it.generation))
                     {

@@ -180,8 +180,7 @@ async fn open_questions(
             break;
         }
         let Some(definition) = definitions.get(&live.step) else { continue };
-        let asked = (definition, &live.state);
-        let pending = own_question(engine, &summary.records, asked).await?;
+        let pending = own_question(engine, &summary.records, definition, &live.state).await?;
         found.extend(pending.map(|pending| (live.step.clone(), pending)));
     }
     Ok(found)

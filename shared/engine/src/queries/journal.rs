@@ -30,7 +30,8 @@ pub struct Recording {
 
 /// Reads a page of a function's journal. Returns `None` for any other step.
 pub async fn recording(
-    (engine, blobs): (&Engine, &BlobStore),
+    engine: &Engine,
+    blobs: &BlobStore,
     task: &TaskId,
     step: &StepId,
     from: u32,
@@ -52,19 +53,21 @@ pub async fn recording(
         }))
     };
     let Some(recording) = engine.query(task, read).await? else { return Ok(None) };
-    let entries = entries((engine, blobs), task, step, (from, recording.length)).await?;
+    let entries = entries(engine, blobs, task, step, from, recording.length).await?;
     Ok(Some(Recording { entries, ..recording }))
 }
 
 /// Returns the first entries of a range of the journal, with their outputs.
 pub(crate) async fn entries(
-    (engine, blobs): (&Engine, &BlobStore),
+    engine: &Engine,
+    blobs: &BlobStore,
     task: &TaskId,
     function: &StepId,
-    range: (u32, u32),
+    from: u32,
+    to: u32,
 ) -> Result<Vec<JournalEntry<Value>>, EngineError> {
     let (mut entries, mut bytes) = (Vec::new(), 0);
-    for entry in engine.query(task, |view| page(view, function, range)).await? {
+    for entry in engine.query(task, |view| page(view, function, from, to)).await? {
         let result = match entry.result {
             Ok(Some(Payload::Blob { name, .. })) => {
                 let json = blobs.get(&name).await.map_err(StoreError::from)?;

@@ -54,7 +54,7 @@ pub async fn step_question(
         Some(Record::Step(state)) => state,
         _ => StepState::pending(0),
     };
-    let found = match own_question(engine, base, (&definition, &state)).await? {
+    let found = match own_question(engine, base, &definition, &state).await? {
         None if state.children.is_some() => {
             let blocked = blocked_descendants(engine, &base.task, step).await?;
             descendant_question(engine, caller, &blocked).await?
@@ -77,7 +77,8 @@ pub struct EvidenceDiffs {
 
 /// Reads the workspace diffs that are evidence for a request.
 pub async fn evidence_diffs(
-    (engine, blobs): (&Engine, &BlobStore),
+    engine: &Engine,
+    blobs: &BlobStore,
     question: &PendingQuestion,
 ) -> Result<EvidenceDiffs, RequestError> {
     let (task, mut evidence) = (&question.records.task, EvidenceDiffs::default());
@@ -104,14 +105,21 @@ pub async fn evidence_diffs(
 pub async fn read_inbox(
     engine: &Engine,
     caller: &Identity,
-    (filter, reasons): (&TaskFilter, &[HoldReason]),
+    filter: &TaskFilter,
+    reasons: &[HoldReason],
     from: Option<String>,
     limit: usize,
 ) -> Result<(Vec<(TaskRecords, Vec<InboxEntry>)>, Option<String>), RequestError> {
     let answerable = reasons.iter().copied().filter(|reason| reason.facts().ended_by.is_none());
-    let filters = (filter, &HoldFilter { reasons: answerable.collect(), older_ms: 0, as_of: None });
-    let (tasks, next) =
-        inbox_page(engine, caller, filters, from.unwrap_or_default(), limit).await?;
+    let (tasks, next) = inbox_page(
+        engine,
+        caller,
+        filter,
+        &HoldFilter { reasons: answerable.collect(), older_ms: 0, as_of: None },
+        from.unwrap_or_default(),
+        limit,
+    )
+    .await?;
     let mut page = Vec::new();
     for summary in tasks {
         let mut entries = inbox_entries(engine, caller, &summary).await?;
@@ -141,7 +149,7 @@ async fn inbox_entries(
         let question = match live.state.ask {
             Some(_) => {
                 let definition = read_definition(engine, &base.task, &live.step).await?;
-                own_question(engine, base, (&definition, &live.state)).await?
+                own_question(engine, base, &definition, &live.state).await?
             }
             None => None,
         };
@@ -161,7 +169,7 @@ pub(crate) async fn descendant_question(
         return Ok(None);
     };
     let definition = read_definition(engine, &first.records.task, &first.step).await?;
-    own_question(engine, &first.records, (&definition, &first.state)).await
+    own_question(engine, &first.records, &definition, &first.state).await
 }
 
 /// Reads a step's own pending request, if any.
@@ -169,7 +177,8 @@ pub(crate) async fn own_question(
     engine: &Engine,
     base: &TaskRecords,
 
-    (definition, state): (&Definition, &StepState),
+    definition: &Definition,
+    state: &StepState,
 ) -> Result<Option<PendingQuestion>, RequestError> {
     let (StepStatus::Held { hold }, Some(ask)) = (&state.status, &state.ask) else {
         return Ok(None);
@@ -197,7 +206,7 @@ pub(crate) async fn own_question(
     let input = input.as_ref().unwrap_or(&definition.plan.with);
     let own = definition.plan.ask().map(|ask| ask.card.clone()).unwrap_or_default();
     let card = value(&card).unwrap_or(own);
-    let asked = question((definition, ask), input, &card, state.input_modified_by());
+    let asked = question(definition, ask, input, &card, state.input_modified_by());
     Ok(Some(PendingQuestion {
         records: base.clone(),
         definition: definition.clone(),

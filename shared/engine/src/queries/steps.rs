@@ -172,7 +172,7 @@ async fn read_steps<'a>(
     let workers = workers_if_ready(registry, &records).await?;
     let mut steps = Vec::with_capacity(names.len());
     for name in names {
-        if let Some(step) = take_details(engine, base, name, &mut records, (now, &workers)).await? {
+        if let Some(step) = take_details(engine, base, name, &mut records, now, &workers).await? {
             steps.push(step);
         }
     }
@@ -198,7 +198,8 @@ async fn take_details<'a>(
     base: &'a TaskRecords,
     step: &StepId,
     records: &mut RecordMap,
-    (now, workers): (Time, &[WorkerInfo]),
+    now: Time,
+    workers: &[WorkerInfo],
 ) -> Result<Option<StepDetails<'a>>, RequestError> {
     let definition = match records.remove(&Key::Definition(step.clone())) {
         Some(Record::Definition(definition)) => definition,

@@ -21,7 +21,8 @@ type Visit<'a> = dyn FnMut(&str, Option<&Entry>, Option<&Entry>) -> Result<(), E
 /// Visits the paths that differ, parents first. A directory that both sides have is not visited.
 pub(crate) fn compare(
     reader: &Reader<'_>,
-    (old, new): (Tree, Tree),
+    old: Tree,
+    new: Tree,
     removals: Removals,
     visit: &mut Visit<'_>,
 ) -> Result<(), Error> {

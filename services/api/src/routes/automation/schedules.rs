@@ -57,7 +57,7 @@ pub(crate) async fn apply(
     headers: HeaderMap,
     body: Body,
 ) -> Response<ScheduleView> {
-    save(&api, &caller, &path, (&headers, body), false).await
+    save(&api, &caller, &path, &headers, body, false).await
 }
 
 /// Validates a schedule and returns its next run times, without saving it.
@@ -72,21 +72,25 @@ pub(crate) async fn preview(
     headers: HeaderMap,
     body: Body,
 ) -> Response<ScheduleView> {
-    save(&api, &caller, &path, (&headers, body), true).await
+    save(&api, &caller, &path, &headers, body, true).await
 }
 
 async fn save(
     api: &Api,
     caller: &Caller,
     path: &PathParams,
-    (headers, body): (&HeaderMap, Body),
+    headers: &HeaderMap,
+    body: Body,
     is_preview: bool,
 ) -> Response<ScheduleView> {
     let definition: Value = extract::json(headers, body, DEFINITION_BYTES_MAX).await?;
     extract::check_depth(&definition, "")?;
-    let (by, automation) = ((&caller.identity, &caller.creator()), api.automation());
+    let creator = caller.creator();
+    let automation = api.automation();
     Ok(Json(schedule(
-        &automation.apply_schedule(by, (path.name(), &definition), is_preview).await?,
+        &automation
+            .apply_schedule(&caller.identity, &creator, path.name(), &definition, is_preview)
+            .await?,
     )))
 }
 
@@ -167,9 +171,10 @@ pub(crate) async fn backfill(
         let expected = "expected a time with a UTC offset, such as `2026-11-29T00:00Z`";
         Time::parse(text).ok_or_else(|| bad_parameter(pointer, expected))
     };
-    let range = (time("/from", &request.from)?, request.to.map(|to| time("/to", &to)).transpose()?);
+    let from = time("/from", &request.from)?;
+    let to = request.to.map(|to| time("/to", &to)).transpose()?;
     let (of, runs) =
-        api.automation().backfill_schedule(&caller.identity, path.name(), range).await?;
+        api.automation().backfill_schedule(&caller.identity, path.name(), from, to).await?;
     let mut response = BackfillResponse::default();
     response.runs = runs.iter().map(|(slot, outcome)| run(&of, *slot, outcome)).collect();
     Ok(Json(response))

@@ -47,8 +47,11 @@ pub(crate) async fn apply(
 ) -> Result<Json<TriggerView>, ApiError> {
     let definition: Value = extract::json(&headers, body, DEFINITION_BYTES_MAX).await?;
     extract::check_depth(&definition, "")?;
-    let (by, name) = ((&caller.identity, &caller.creator()), path.name());
-    Ok(Json(trigger(name, &api.automation().apply_trigger(by, (name, &definition)).await?)))
+    let creator = caller.creator();
+    let name = path.name();
+    let applied =
+        api.automation().apply_trigger(&caller.identity, &creator, name, &definition).await?;
+    Ok(Json(trigger(name, &applied)))
 }
 
 /// Deletes a trigger and the messages that it has not processed.
@@ -86,7 +89,7 @@ pub(crate) async fn send(
     let headers = trace.into_iter().map(|it| (TRACEPARENT.to_owned(), it.to_owned())).collect();
     let message = TriggerMessage { id, routing_key, headers, body };
     let mut response = TriggerEventResponse::default();
-    if let Some((task, created)) = automation.fire_trigger((name, &trigger), message).await? {
+    if let Some((task, created)) = automation.fire_trigger(name, &trigger, message).await? {
         (response.task, response.created) = (Some(task.to_string()), created);
     }
     Ok(Json(response))

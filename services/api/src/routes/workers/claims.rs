@@ -28,7 +28,7 @@ use crate::middleware::auth::{Authorized, Caller, required};
 use crate::middleware::extract::{self, PathParams, check_note};
 use crate::middleware::problems::ApiError;
 use crate::routes::workers::effects;
-use crate::routes::workers::fence::{fence, fence_by, found_or_fenced, step_status};
+use crate::routes::workers::fence::{ClaimHolder, fence, fence_by, found_or_fenced, step_status};
 use crate::routes::workers::outcomes::{amounts, report};
 
 /// Renders a claim. Its times are durations from now, because a worker's clock may be wrong.
@@ -90,9 +90,9 @@ pub(crate) async fn heartbeat(
     body: Body,
 ) -> Result<Json<HeartbeatResponse>, ApiError> {
     let beat: HeartbeatBody = extract::report(&headers, body, REQUEST_BYTES_MAX).await?;
-    let holder = (beat.worker.as_str(), beat.attempt, beat.epoch);
-    let held = fence(&api, &caller, &path, holder).await?;
-    renew(&api, &caller, &path, held, beat).await.map(Json)
+    let holder = ClaimHolder::new(&beat.worker, beat.attempt, beat.epoch);
+    let (task, at) = fence(&api, &caller, &path, holder).await?;
+    renew(&api, &caller, &path, task, at, beat).await.map(Json)
 }
 
 /// Renews the claim of an attempt whose holder has been checked.
@@ -100,7 +100,8 @@ pub(crate) async fn renew(
     api: &Api,
     caller: &Caller,
     path: &PathParams,
-    (task, at): (TaskId, Attempt),
+    task: TaskId,
+    at: Attempt,
     beat: HeartbeatBody,
 ) -> Result<HeartbeatResponse, ApiError> {
     let actor = caller.principal().clone();
@@ -126,7 +127,7 @@ pub(crate) async fn reserve(
     body: Body,
 ) -> Result<Json<HeartbeatResponse>, ApiError> {
     let request: ReserveRequest = extract::json(&headers, body, REQUEST_BYTES_MAX).await?;
-    let holder = (request.worker.as_str(), request.attempt, request.epoch);
+    let holder = ClaimHolder::new(&request.worker, request.attempt, request.epoch);
     let (task, at) = fence(&api, &caller, &path, holder).await?;
     let cost = amounts(&request.cost, "/cost")?;
     let actor = caller.principal().clone();
@@ -156,12 +157,12 @@ pub(crate) async fn complete(
     body: Body,
 ) -> Result<Json<EndAttemptResponse>, ApiError> {
     let request: Completion = extract::report(&headers, body, COMPLETE_BYTES_MAX).await?;
-    let holder = (request.worker.as_str(), request.attempt, request.epoch);
+    let holder = ClaimHolder::new(&request.worker, request.attempt, request.epoch);
     // Whoever holds a later attempt does not keep an earlier one from telling its cost.
     let of_it = |claim: &StoredClaim| claim.attempt == request.attempt;
     let (task, at) = fence_by(&api, &caller, &path, holder, of_it).await?;
     let (step, attempt) = (at.step.clone(), at.attempt);
-    store_outcome(&api, &caller, &path, (task.clone(), at), request, None).await?;
+    store_outcome(&api, &caller, &path, task.clone(), at, request, None).await?;
     step_status(&api, &task, &step, attempt).await
 }
 
@@ -180,7 +181,8 @@ pub(crate) async fn store_outcome(
     api: &Api,
     caller: &Caller,
     path: &PathParams,
-    (task, at): (TaskId, Attempt),
+    task: TaskId,
+    at: Attempt,
     completion: Completion,
     pushed: Option<PushedClaim>,
 ) -> Result<Option<ClaimedAttempt>, ApiError> {
@@ -197,7 +199,8 @@ pub(crate) async fn store_call(
     api: &Api,
     caller: &Caller,
     path: &PathParams,
-    (task, at): (TaskId, Attempt),
+    task: TaskId,
+    at: Attempt,
     completion: Completion,
     pushed: PushedClaim,
 ) -> Result<Value, ApiError> {
@@ -232,10 +235,10 @@ pub(crate) async fn hand_back(
     body: Body,
 ) -> Result<Json<EndAttemptResponse>, ApiError> {
     let request: HandBackRequest = extract::report(&headers, body, REQUEST_BYTES_MAX).await?;
-    let holder = (request.worker.as_str(), request.attempt, request.epoch);
+    let holder = ClaimHolder::new(&request.worker, request.attempt, request.epoch);
     let (task, at) = fence(&api, &caller, &path, holder).await?;
     let step = at.step.clone();
-    release(&api, &caller, &path, (task.clone(), at), request.reason).await?;
+    release(&api, &caller, &path, task.clone(), at, request.reason).await?;
     step_status(&api, &task, &step, request.attempt).await
 }
 
@@ -244,7 +247,8 @@ pub(crate) async fn release(
     api: &Api,
     caller: &Caller,
     path: &PathParams,
-    (task, at): (TaskId, Attempt),
+    task: TaskId,
+    at: Attempt,
     reason: Option<String>,
 ) -> Result<(), ApiError> {
     check_note(reason.as_deref(), "/reason")?;

@@ -15,7 +15,7 @@ use crate::Api;
 use crate::middleware::auth::{Authorized, required};
 use crate::middleware::extract::{self, PathParams};
 use crate::middleware::problems::ApiError;
-use crate::routes::workers::fence::{found_or_fenced, named_attempt};
+use crate::routes::workers::fence::{ClaimHolder, found_or_fenced, named_attempt};
 
 /// Concurrent control requests. Their polls cost less than the heartbeats of their attempts.
 pub(crate) const WAITING_MAX: usize = 2_000;
@@ -40,7 +40,8 @@ pub(crate) async fn control(
 ) -> Result<Json<ControlResponse>, ApiError> {
     let query: ControlQuery = extract::query(&uri)?;
     let longest = extract::wait(query.wait_ms)?;
-    let (task, at) = named_attempt(&path, (&query.worker, query.attempt, query.epoch))?;
+    let holder = ClaimHolder::new(&query.worker, query.attempt, query.epoch);
+    let (task, at) = named_attempt(&path, holder)?;
     // It listens before it looks, so that nothing falls in between.
     let listener = api.dispatcher().cancel_listener(&task, &at.step, at.attempt);
     let _permit = match longest.is_zero() {

@@ -29,7 +29,9 @@ use crate::Api;
 use crate::middleware::auth::{Authorized, required};
 use crate::middleware::extract::{self, PathParams, bad_parameter};
 use crate::middleware::problems::ApiError;
-use crate::routes::workers::fence::{fence, found_or_fenced, named_attempt, step_status};
+use crate::routes::workers::fence::{
+    ClaimHolder, fence, found_or_fenced, named_attempt, step_status,
+};
 
 /// Records the intent to perform a side effect. Idempotent.
 #[utoipa::path(post, path = paths::EFFECT, tag = "claims", request_body = IntentRequest,
@@ -49,7 +51,7 @@ pub(crate) async fn intend(
     body: Body,
 ) -> Result<Json<IntentResponse>, ApiError> {
     let request: IntentRequest = extract::json(&headers, body, EFFECT_BYTES_MAX).await?;
-    let holder = (request.worker.as_str(), request.attempt, request.epoch);
+    let holder = ClaimHolder::new(&request.worker, request.attempt, request.epoch);
     let (task, at) = fence(&api, &caller, &path, holder).await?;
     let ask = read_intent(path.name(), request)?;
     if caller.identity.ceiling.effects.as_ref().is_some_and(|set| !set.contains(&ask.class)) {
@@ -85,7 +87,7 @@ pub(crate) async fn receipt(
 ) -> Result<Json<EndAttemptResponse>, ApiError> {
     let request: ReceiptRequest = extract::json(&headers, body, COMPLETE_BYTES_MAX).await?;
     extract::check_depth(&request.receipt, "/receipt")?;
-    let holder = (request.worker.as_str(), request.attempt, request.epoch);
+    let holder = ClaimHolder::new(&request.worker, request.attempt, request.epoch);
     let (task, at) = named_attempt(&path, holder)?;
     let by = effect_reporter(api.engine(), &caller.identity, &task, at, path.name().into()).await?;
     let step = by.step.clone();
@@ -111,7 +113,7 @@ pub(crate) async fn not_landed(
     body: Body,
 ) -> Result<Json<EndAttemptResponse>, ApiError> {
     let request: NotAppliedRequest = extract::json(&headers, body, REQUEST_BYTES_MAX).await?;
-    let holder = (request.worker.as_str(), request.attempt, request.epoch);
+    let holder = ClaimHolder::new(&request.worker, request.attempt, request.epoch);
     let (task, at) = named_attempt(&path, holder)?;
     let by = effect_reporter(api.engine(), &caller.identity, &task, at, path.name().into()).await?;
     let (step, how) = (by.step.clone(), not_applied_reason(request.how));

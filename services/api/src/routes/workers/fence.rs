@@ -16,12 +16,26 @@ use crate::middleware::problems::{ApiError, fenced};
 use crate::views::error_details::fault_views;
 use crate::{Api, views};
 
+/// The worker, attempt and epoch that a request names, before they are checked.
+#[derive(Clone, Copy)]
+pub(crate) struct ClaimHolder<'a> {
+    pub worker: &'a str,
+    pub attempt: u32,
+    pub epoch: u32,
+}
+
+impl<'a> ClaimHolder<'a> {
+    pub(crate) fn new(worker: &'a str, attempt: u32, epoch: u32) -> Self {
+        Self { worker, attempt, epoch }
+    }
+}
+
 /// Parses the attempt of a request and checks that the caller claimed it.
 pub(crate) async fn fence(
     api: &Api,
     caller: &Caller,
     path: &PathParams,
-    holder: (&str, u32, u32),
+    holder: ClaimHolder<'_>,
 ) -> Result<(TaskId, Attempt), ApiError> {
     fence_by(api, caller, path, holder, |_| true).await
 }
@@ -31,7 +45,7 @@ pub(crate) async fn fence_by(
     api: &Api,
     caller: &Caller,
     path: &PathParams,
-    holder: (&str, u32, u32),
+    holder: ClaimHolder<'_>,
     applies: impl Fn(&Claim) -> bool,
 ) -> Result<(TaskId, Attempt), ApiError> {
     let (task, at) = named_attempt(path, holder)?;
@@ -42,8 +56,9 @@ pub(crate) async fn fence_by(
 /// Parses the attempt that a request names, without checking who holds it.
 pub(crate) fn named_attempt(
     path: &PathParams,
-    (worker, attempt, epoch): (&str, u32, u32),
+    holder: ClaimHolder<'_>,
 ) -> Result<(TaskId, Attempt), ApiError> {
+    let ClaimHolder { worker, attempt, epoch } = holder;
     let (task, step) = (path.task()?, path.step()?);
     match WorkerId::new(worker) {
         Ok(worker) => Ok((task, Attempt { step, attempt, epoch, worker })),

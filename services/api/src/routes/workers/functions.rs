@@ -17,7 +17,7 @@ use standfast_protocol::paths;
 use tokio::sync::OnceCell;
 
 use super::claims::claim_view;
-use super::fence::{fence, found_or_fenced};
+use super::fence::{ClaimHolder, fence, found_or_fenced};
 use crate::middleware::auth::{Authorized, Caller, required};
 use crate::middleware::extract::{self, PathParams, bad_parameter};
 use crate::middleware::problems::ApiError;
@@ -38,9 +38,9 @@ pub(crate) async fn sync(
     body: Body,
 ) -> Result<Json<SyncResponse>, ApiError> {
     let request: SyncRequest = extract::json(&headers, body, COMPLETE_BYTES_MAX).await?;
-    let holder = (request.worker.as_str(), request.attempt, request.epoch);
-    let held = fence(&api, &caller, &path, holder).await?;
-    execute(&api, &caller, &path, held, request, &OnceCell::new()).await.map(Json)
+    let holder = ClaimHolder::new(&request.worker, request.attempt, request.epoch);
+    let (task, at) = fence(&api, &caller, &path, holder).await?;
+    execute(&api, &caller, &path, task, at, request, &OnceCell::new()).await.map(Json)
 }
 
 /// Executes a request whose holder has been checked. `context` is cached for the attempt.
@@ -48,7 +48,8 @@ pub(crate) async fn execute(
     api: &Api,
     caller: &Caller,
     path: &PathParams,
-    (task, at): (TaskId, Attempt),
+    task: TaskId,
+    at: Attempt,
     request: SyncRequest,
     context: &OnceCell<FunctionContext>,
 ) -> Result<SyncResponse, ApiError> {

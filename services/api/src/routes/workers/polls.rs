@@ -61,7 +61,10 @@ pub(crate) async fn claim(
     let claimed = match criteria.named.clone() {
         Some((ids, attempt)) => match is_queue_allowed(api.engine(), &caller.identity, &ids).await?
         {
-            true => criteria.claim(&api, ids, Some(attempt)).await?,
+            true => {
+                let (task, step) = ids;
+                criteria.claim(&api, task, step, Some(attempt)).await?
+            }
             false => None,
         },
         None => match criteria.claim_again(&api).await? {
@@ -117,10 +120,11 @@ impl Criteria {
     async fn claim(
         &self,
         api: &Api,
-        ids: (TaskId, StepId),
+        task: TaskId,
+        step: StepId,
         attempt: Option<u32>,
     ) -> Result<Option<ClaimedAttempt>, ApiError> {
-        let request = self.claimant.request(ids, attempt, self.request.clone());
+        let request = self.claimant.request(task, step, attempt, self.request.clone());
         match api.claims().claim(&request).await {
             Err(EngineError::Refused(_)) => Ok(None),
             claimed => Ok(Some(claimed?)),
@@ -131,7 +135,7 @@ impl Criteria {
     async fn claim_again(&self, api: &Api) -> Result<Option<ClaimedAttempt>, ApiError> {
         let Some(request) = &self.request else { return Ok(None) };
         match api.claims().find_claimed(request).await? {
-            Some(ids) => self.claim(api, ids, None).await,
+            Some((task, step)) => self.claim(api, task, step, None).await,
             None => Ok(None),
         }
     }

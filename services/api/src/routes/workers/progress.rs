@@ -18,7 +18,7 @@ use crate::Api;
 use crate::middleware::auth::{Authorized, required};
 use crate::middleware::extract::{self, PathParams};
 use crate::middleware::problems::ApiError;
-use crate::routes::workers::fence::fence;
+use crate::routes::workers::fence::{ClaimHolder, fence};
 
 /// Appends chunks to the task's stream. The offset makes this idempotent.
 #[utoipa::path(post, path = paths::CLAIM_CHUNKS, tag = "claims", request_body = ChunksRequest,
@@ -35,12 +35,12 @@ pub(crate) async fn chunks(
     body: Body,
 ) -> Result<Json<ChunksResponse>, ApiError> {
     let request: ChunksRequest = extract::report(&headers, body, CHUNKS_BYTES_MAX).await?;
-    let holder = (request.worker.as_str(), request.attempt, request.epoch);
+    let holder = ClaimHolder::new(&request.worker, request.attempt, request.epoch);
     let (task, at) = fence(&api, &caller, &path, holder).await?;
     request.chunks.iter().try_for_each(|chunk| extract::check_depth(chunk, "/chunks"))?;
     let mut response = ChunksResponse::default();
     response.next_offset =
-        append_chunks(api.engine(), (&task, &at), request.offset, &request.chunks).await?;
+        append_chunks(api.engine(), &task, &at, request.offset, &request.chunks).await?;
     Ok(Json(response))
 }
 
@@ -60,7 +60,8 @@ pub(crate) async fn source(
 ) -> Result<Json<Value>, ApiError> {
     let SourceDeclaration { worker, attempt, epoch, name, version, .. } =
         extract::json(&headers, body, REQUEST_BYTES_MAX).await?;
-    let (task, at) = fence(&api, &caller, &path, (&worker, attempt, epoch)).await?;
+    let holder = ClaimHolder::new(&worker, attempt, epoch);
+    let (task, at) = fence(&api, &caller, &path, holder).await?;
     let forbidden = format!("the task's lease does not allow source `{name}`");
     let (declaration, actor) = (Declaration { at, name, version }, caller.principal().clone());
     match declare_source(api.engine(), &task, declaration, actor).await? {

@@ -19,7 +19,7 @@ use crate::Api;
 use crate::middleware::auth::{Authorized, required};
 use crate::middleware::extract::{self, PathParams};
 use crate::middleware::problems::ApiError;
-use crate::routes::workers::fence::fence;
+use crate::routes::workers::fence::{ClaimHolder, fence};
 
 // The engine enforces the limit that the protocol documents.
 const _: () = assert!(UPLOAD_BYTES_MAX == ARTIFACTS_PUT_BYTES_MAX);
@@ -46,7 +46,7 @@ pub(crate) async fn log(
     let text = String::from_utf8(bytes).map_err(|_| {
         ApiError::invalid("the log text is not valid UTF-8; replace invalid bytes before sending")
     })?;
-    let holder = (query.worker.as_str(), query.attempt, query.epoch);
+    let holder = ClaimHolder::new(&query.worker, query.attempt, query.epoch);
     let (task, at) = fence(&api, &caller, &path, holder).await?;
     let next_offset = append_log_text(api.claims(), &task, &at, query.offset, &text).await?;
     Ok(Json(LogAppendResponse { next_offset }))
@@ -72,7 +72,7 @@ pub(crate) async fn artifact(
 ) -> Result<Json<ArtifactView>, ApiError> {
     let query: AttemptQuery = extract::query(&uri)?;
     check_artifact_name(path.name())?;
-    let holder = (query.worker.as_str(), query.attempt, query.epoch);
+    let holder = ClaimHolder::new(&query.worker, query.attempt, query.epoch);
     let (task, at) = fence(&api, &caller, &path, holder).await?;
     check_upload(api.engine(), &task, &at, path.name()).await?;
     let mut file = tempfile::NamedTempFile::new().map_err(|error| ApiError::internal(&error))?;

@@ -21,7 +21,7 @@ use crate::Api;
 use crate::middleware::auth::{Authorized, required};
 use crate::middleware::extract::{self, PathParams};
 use crate::middleware::problems::ApiError;
-use crate::routes::workers::fence::fence;
+use crate::routes::workers::fence::{ClaimHolder, fence};
 
 /// The bytes of a download that are read at a time.
 const READ_BYTES: usize = 256 * 1024;
@@ -48,15 +48,14 @@ pub(crate) async fn download(
     uri: Uri,
 ) -> Result<Response, ApiError> {
     let query: WorkspaceDownloadQuery = extract::query(&uri)?;
-    let (task, at) =
-        fence(&api, &caller, &path, (&query.worker, query.attempt, query.epoch)).await?;
+    let holder = ClaimHolder::new(&query.worker, query.attempt, query.epoch);
+    let (task, at) = fence(&api, &caller, &path, holder).await?;
     require_workspace(api.engine(), &task, &at).await?;
     let from = query.from.map(|id| parse_snapshot("from", &id)).transpose()?;
-    let snapshots = (from, parse_snapshot("snapshot", &query.snapshot)?);
+    let to = parse_snapshot("snapshot", &query.snapshot)?;
     // Written to a file first, so that an error gets a status instead of a truncated body.
     let mut file = tempfile::tempfile().map_err(internal)?;
-    workspaces::download(api.blobs(), &task, snapshots, file.try_clone().map_err(internal)?)
-        .await?;
+    workspaces::download(api.blobs(), &task, from, to, file.try_clone().map_err(internal)?).await?;
     let length = file.stream_position().map_err(internal)?.to_string();
     file.rewind().map_err(internal)?;
     let body = ReaderStream::with_capacity(tokio::fs::File::from_std(file), READ_BYTES);
@@ -83,14 +82,14 @@ pub(crate) async fn upload(
 ) -> Result<Json<WorkspaceSnapshot>, ApiError> {
     let query: WorkspaceUploadQuery = extract::query(&uri)?;
     let base = query.base.map(|id| parse_snapshot("base", &id)).transpose()?;
-    let (task, at) =
-        fence(&api, &caller, &path, (&query.worker, query.attempt, query.epoch)).await?;
+    let holder = ClaimHolder::new(&query.worker, query.attempt, query.epoch);
+    let (task, at) = fence(&api, &caller, &path, holder).await?;
     require_workspace(api.engine(), &task, &at).await?;
     let mut file = tempfile::tempfile().map_err(internal)?;
     let most = usize::try_from(UPLOAD_BYTES_MAX).unwrap_or(usize::MAX);
     extract::read_chunks(&headers, body, most, |it| file.write_all(&it).map_err(internal)).await?;
     file.rewind().map_err(internal)?;
-    let new = workspaces::upload((api.engine(), api.blobs()), (&task, &at), base, file).await?;
+    let new = workspaces::upload(api.engine(), api.blobs(), &task, &at, base, file).await?;
     let mut view = WorkspaceSnapshot::default();
     (view.snapshot, view.files, view.bytes) = (new.snapshot.to_string(), new.files, new.bytes);
     Ok(Json(view))

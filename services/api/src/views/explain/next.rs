@@ -30,7 +30,7 @@ pub(super) fn next(facts: &ExplainContext<'_>, view: &TaskView) -> UpcomingSteps
                     after.into_iter().filter(|step| !moving.contains(step)).collect::<Vec<_>>(),
                 );
             }
-            Some(hold) => text.push(after_answers(facts, (live, hold), &mut steps)),
+            Some(hold) => text.push(after_answers(facts, live, hold, &mut steps)),
         }
     }
     if !moving.is_empty() {
@@ -70,15 +70,15 @@ fn run_text(steps: &[StepId], reapprovals: &[StepId]) -> String {
 /// Describes the consequence of each answer to a hold.
 fn after_answers(
     facts: &ExplainContext<'_>,
-    (live, hold): (&ActiveStep, &Hold),
+    live: &ActiveStep,
+    hold: &Hold,
     steps: &mut Vec<NextStep>,
 ) -> String {
     let Some(definition) = facts.definitions.get(&live.step) else { return String::new() };
     let from = |step: &StepId| [vec![step.clone()], facts.following_steps(step)].concat();
     let mut text = Vec::new();
     for answer in hold.answers() {
-        let next = match forecast((definition, &live.state), &facts.summary.records.header, *answer)
-        {
+        let next = match forecast(definition, &live.state, &facts.summary.records.header, *answer) {
             None => continue,
             Some(Forecast::Runs) => Ok(from(&live.step)),
             Some(Forecast::AsksAgain) => Err("approval is requested again"),

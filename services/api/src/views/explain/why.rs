@@ -207,7 +207,8 @@ fn is_in_paused_queue(facts: &ExplainContext<'_>, live: &ActiveStep) -> bool {
 fn worker_lines(
     facts: &ExplainContext<'_>,
     live: &ActiveStep,
-    (reason, queue): (WaitingFor, &str),
+    reason: WaitingFor,
+    queue: &str,
     waited: &str,
 ) -> Vec<String> {
     let name = &live.step;
@@ -275,7 +276,7 @@ fn not_starting_lines(
                     .to_owned(),
             ]
         }
-        (Some(reason), None) => worker_lines(facts, live, (reason, queue), &waited),
+        (Some(reason), None) => worker_lines(facts, live, reason, queue, &waited),
         (None, None) => {
             vec![format!("`{name}` has waited {waited} for a free worker on queue `{queue}`")]
         }

@@ -91,17 +91,18 @@ pub async fn approve(args: ApproveArgs) -> Result<Exit, CliError> {
         }
         Ok(Some(args.digest.unwrap_or_else(|| question.digest.clone())))
     };
-    decide(args.decision, ("approve", args.always), confirmed_digest).await
+    decide(args.decision, "approve", args.always, confirmed_digest).await
 }
 
 /// Shows a request and rejects it.
 pub async fn reject(args: RejectArgs) -> Result<Exit, CliError> {
-    decide(args.decision, ("reject", false), |_| Ok(None)).await
+    decide(args.decision, "reject", false, |_| Ok(None)).await
 }
 
 async fn decide(
     args: DecisionArgs,
-    (answer, always): (&str, bool),
+    answer: &str,
+    always: bool,
     digest: impl FnOnce(&Question) -> Result<Option<String>, CliError>,
 ) -> Result<Exit, CliError> {
     let connection = connect(&args.server, IfMissing::Refuse).await?;

@@ -25,7 +25,8 @@ fn apply(
 /// Returns the steps that will wait for approval after a rewind. `rerun` is from its preview.
 pub fn approvals_after_rewind(
     view: &View,
-    (request, rerun): (&RewindRequest, &[StepId]),
+    request: &RewindRequest,
+    rerun: &[StepId],
     now: Time,
     evaluator: &dyn Evaluator,
 ) -> Result<Vec<StepId>, DecideError> {

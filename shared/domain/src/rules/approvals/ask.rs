@@ -138,15 +138,14 @@ pub(crate) fn answer(
         }
         _ => return refuse(format!("step `{step}` is not held")),
     };
-    let who = (&said.groups, said.may_answer);
     if let (Verdict::Respond(output), true) = (&said.verdict, take::is_by_hand(hold.reason)) {
-        require_asked(hold, who, given)?;
-        return take::settle(view, (definition, &state), hold, (output, &said.note));
+        require_asked(hold, &said.groups, said.may_answer, given)?;
+        return take::settle(view, definition, &state, hold, output, &said.note);
     }
     let Some(ask) = &state.ask else {
         return Err(CommandRejection::answer_not_applicable(answer, hold.reason).into());
     };
-    require_asked(hold, who, given)?;
+    require_asked(hold, &said.groups, said.may_answer, given)?;
     require_other_than_owner(view, ask, &said.groups, given)?;
     // The timer may not have fired yet, for example because no scheduler is running.
     if let Some(due) = view.gate()?.hold_ends_at(hold, given.now).filter(|due| *due <= given.now) {
@@ -155,14 +154,16 @@ pub(crate) fn answer(
     if matches!(answer, Answer::Approve | Answer::Modify) {
         require_digest(ask, said, answer)?;
     }
-    vote(view, (definition, &state), (ask, hold.reason), said, given)
+    vote(view, definition, &state, ask, hold.reason, said, given)
 }
 
 /// Applies a validated decision to a request.
 fn vote(
     view: &View,
-    (definition, state): (&Definition, &StepState),
-    (ask, reason): (&AskState, HoldReason),
+    definition: &Definition,
+    state: &StepState,
+    ask: &AskState,
+    reason: HoldReason,
     said: &AskAnswer,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
@@ -170,8 +171,10 @@ fn vote(
     if said.verdict == Verdict::ApproveAlways {
         decision.changes.extend(standing::grant(
             view,
-            (definition, state),
-            (ask, &said.groups),
+            definition,
+            state,
+            ask,
+            &said.groups,
             given,
         )?);
     }
@@ -187,9 +190,9 @@ fn vote(
                 return Ok(decision);
             }
             let input = current_input(view, definition, state)?;
-            approved(view, (definition, state), ask, &input, given)?
+            approved(view, definition, state, ask, &input, given)?
         }
-        Verdict::Modify(input) => modify(view, (definition, state), ask, input, given)?,
+        Verdict::Modify(input) => modify(view, definition, state, ask, input, given)?,
         Verdict::Reject => {
             let why = said.note.as_ref().map_or_else(String::new, |note| format!(": {note}"));
             let message = format!("rejected by {}{why}", given.actor);
@@ -206,7 +209,8 @@ fn vote(
 /// Replaces the input. This counts as the approver's vote, and discards earlier votes.
 fn modify(
     view: &View,
-    (definition, state): (&Definition, &StepState),
+    definition: &Definition,
+    state: &StepState,
     ask: &AskState,
     input: &Value,
     given: &DecisionContext,
@@ -226,13 +230,13 @@ fn modify(
     let card = card(view, definition, state)?;
     let (step, number) = (definition.plan.id.clone(), ask.modified_inputs + 1);
     let ask = AskState {
-        digest: approval_digest(&question((definition, ask), input, &card, Some(&given.actor))),
+        digest: approval_digest(&question(definition, ask, input, &card, Some(&given.actor))),
         modified_inputs: number,
         modified_by: Some(given.actor.clone()),
         ..ask.clone()
     };
     let mut decision = match ask.quorum {
-        1 => approved(view, (definition, state), &ask, input, given)?,
+        1 => approved(view, definition, state, &ask, input, given)?,
         _ => Decision::default(),
     };
     decision
@@ -261,7 +265,8 @@ pub(crate) fn require_open(view: &View, definition: &Definition) -> Result<(), D
 /// Rejects an actor who is not an approver.
 fn require_asked(
     hold: &Hold,
-    (groups, may_answer): (&Groups, bool),
+    groups: &Groups,
+    may_answer: bool,
     given: &DecisionContext,
 ) -> Result<(), DecideError> {
     if is_asked(hold, groups, may_answer, given) {
@@ -359,17 +364,18 @@ fn card(view: &View, definition: &Definition, state: &StepState) -> Result<Value
 /// step.
 fn approved(
     view: &View,
-    (definition, state): (&Definition, &StepState),
+    definition: &Definition,
+    state: &StepState,
     ask: &AskState,
     input: &Value,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
-    let ask = with_all_guards(view, (definition, state), (ask, input))?;
+    let ask = with_all_guards(view, definition, state, ask, input)?;
     if let Some(renewal) = &ask.renewal
         && renewal.current as usize + 1 < renewal.guards.len()
     {
-        let next = address(view, definition, ask.clone(), renewal.current + 1, given)?;
-        return Ok(asked((definition, state), next, None).into());
+        let (next, hold) = address(view, definition, ask.clone(), renewal.current + 1, given)?;
+        return Ok(asked(definition, state, next, hold, None).into());
     }
     if let Uses::Task(_) = definition.plan.uses {
         return Ok(Change::StepReopened { step: definition.plan.id.clone() }.into());
@@ -402,7 +408,8 @@ pub(crate) fn succeeded(definition: &Definition, state: &StepState, output: Payl
 /// Applies `on_expiry` to a request that has expired.
 pub(crate) fn expired(
     view: &View,
-    (definition, state): (&Definition, &StepState),
+    definition: &Definition,
+    state: &StepState,
     hold: &Hold,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {

@@ -19,7 +19,8 @@ use crate::time::Time;
 /// Returns the approval that a step must request because its guards do not cover it.
 pub(crate) fn renewal(
     view: &View,
-    (definition, state): (&Definition, &StepState),
+    definition: &Definition,
+    state: &StepState,
     reads: &StepReads,
 ) -> Result<Option<Renewal>, DecideError> {
     let header = view.header()?;
@@ -45,7 +46,7 @@ pub(crate) fn renewal(
         }
     }
     if reason.is_none() && definition.plan.effect_class() != EffectClass::None {
-        return renewal_after_undo(view, (definition, state));
+        return renewal_after_undo(view, definition, state);
     }
     Ok(reason.map(|reason| Renewal { reason, guards, current: 0 }))
 }
@@ -54,7 +55,8 @@ pub(crate) fn renewal(
 /// sent at `sent_at`, which has used up all approvals requested before.
 pub(crate) fn renewal_to_resend(
     view: &View,
-    (definition, state): (&Definition, &StepState),
+    definition: &Definition,
+    state: &StepState,
     sent_at: Time,
 ) -> Result<Option<Renewal>, DecideError> {
     let mut guards = Vec::new();
@@ -72,7 +74,8 @@ pub(crate) fn renewal_to_resend(
 /// declares none was released without one, although an operator may have steered its function.
 pub(crate) fn renewal_at_intent(
     view: &View,
-    (definition, state): (&Definition, &StepState),
+    definition: &Definition,
+    state: &StepState,
 ) -> Result<Option<Renewal>, DecideError> {
     if let (Some(function), None) = (definition.called_by(), &state.ask) {
         let mut guards = Vec::new();
@@ -88,7 +91,7 @@ pub(crate) fn renewal_at_intent(
             return Ok(Some(Renewal { reason, guards, current: 0 }));
         }
     }
-    renewal_after_undo(view, (definition, state))
+    renewal_after_undo(view, definition, state)
 }
 
 /// Returns true if a function was rewound since an approval, or has received a manual output.
@@ -121,7 +124,8 @@ pub fn has_replaced_approved_output(view: &View) -> Result<bool, DecideError> {
 /// undone an effect that used the approval. The step may replace that effect under a new ID.
 fn renewal_after_undo(
     view: &View,
-    (definition, state): (&Definition, &StepState),
+    definition: &Definition,
+    state: &StepState,
 ) -> Result<Option<Renewal>, DecideError> {
     let is_rerun = definition.added_by.is_some() && (definition.follows_rerun || state.round > 1);
     let is_guarded = definition.guards.len() + state.upstream_guards.len() > 0;
@@ -129,7 +133,7 @@ fn renewal_after_undo(
         return Ok(None);
     }
     let sent_at = undo::last_undone_at(view)?;
-    sent_at.map_or(Ok(None), |sent_at| renewal_to_resend(view, (definition, state), sent_at))
+    sent_at.map_or(Ok(None), |sent_at| renewal_to_resend(view, definition, state, sent_at))
 }
 
 /// Returns the guards in a step's definition and those added later, and requests their records.

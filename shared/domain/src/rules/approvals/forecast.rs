@@ -40,7 +40,7 @@ pub fn steps_to_approve(
         }
         if let (Some(reads), StepStatus::Pending) = (reads.get(&step), &state.status)
             && (definition.plan.approval.is_some()
-                || renewal(&view, (definition, &state), reads)?.is_some())
+                || renewal(&view, definition, &state, reads)?.is_some())
         {
             found.push(step.clone());
         }

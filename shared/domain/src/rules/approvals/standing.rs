@@ -21,7 +21,8 @@ const STANDING_MAX: usize = 100;
 /// Returns a step's tool and approvers, or why it cannot have a standing approval.
 fn subject(
     view: &View,
-    (definition, state): (&Definition, &StepState),
+    definition: &Definition,
+    state: &StepState,
     request: &AskState,
 ) -> Result<Result<(HandlerName, ApprovalGuard), String>, DecideError> {
     let (Uses::Handler(tool), Some(plan), None, None) =
@@ -42,13 +43,15 @@ fn subject(
 /// Extends the actor's vote for a step to all later calls of its tool.
 pub(super) fn grant(
     view: &View,
-    step: (&Definition, &StepState),
-    (request, groups): (&AskState, &Groups),
+    definition: &Definition,
+    state: &StepState,
+    request: &AskState,
+    groups: &Groups,
     given: &DecisionContext,
 ) -> Result<Option<Change>, DecideError> {
     let refuse =
         |why| CommandRejection::AnswerNotApplicable { answer: Answer::Approve, why }.into();
-    let (tool, approvers) = subject(view, step, request)?.map_err(refuse)?;
+    let (tool, approvers) = subject(view, definition, state, request)?.map_err(refuse)?;
     let (named, standing) = (&approvers.by, view.gate()?.standing);
     if !named.is_empty() && !named.iter().any(|it| ask::stands_for(it, groups, given)) {
         return Err(refuse("an escalation covers only this request".to_owned()));
@@ -74,14 +77,15 @@ fn votes_for<'a>(
 /// Returns a request with its votes, if standing approvals reach its quorum.
 pub(super) fn approve(
     view: &View,
-    step: (&Definition, &StepState),
+    definition: &Definition,
+    state: &StepState,
     request: &AskState,
 ) -> Result<Option<AskState>, DecideError> {
     let standing = view.gate()?.standing;
     if standing.is_empty() {
         return Ok(None);
     }
-    let Ok((tool, approvers)) = subject(view, step, request)? else { return Ok(None) };
+    let Ok((tool, approvers)) = subject(view, definition, state, request)? else { return Ok(None) };
     let mut votes: Vec<Vote> = votes_for(&standing, &tool, &approvers).cloned().collect();
     let ApprovalGuard { quorum, without_owner, .. } = approvers;
     if without_owner {

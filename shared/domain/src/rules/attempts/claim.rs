@@ -76,14 +76,14 @@ pub(crate) fn claim(
     if flow::is_expired(view, given)? {
         return refuse("belongs to a task that has expired");
     }
-    if let Some(instead) = ask_first(view, (definition, &state), given)? {
+    if let Some(instead) = ask_first(view, definition, &state, given)? {
         return Ok(instead);
     }
     let permit = match leases::permit_start(view, definition, &state, given)? {
         Ok(permit) => permit,
         Err(instead) => return Ok(instead),
     };
-    flow::require_permit(view, (definition, &state), ask.permit)?;
+    flow::require_permit(view, definition, &state, ask.permit)?;
     let (longest, heartbeat) = time_limits(definition);
     let ends_at =
         permit.ends_at.into_iter().chain(give_up_at).fold(given.now.after(longest), Ord::min);
@@ -118,10 +118,11 @@ pub(crate) fn claim(
 /// Returns the hold that replaces a start whose approval or data is no longer valid.
 fn ask_first(
     view: &View,
-    (definition, state): (&Definition, &StepState),
+    definition: &Definition,
+    state: &StepState,
     given: &DecisionContext,
 ) -> Result<Option<Decision>, DecideError> {
-    let request = ask::check_at_claim(view, (definition, state), given)?;
+    let request = ask::check_at_claim(view, definition, state, given)?;
     if request.is_some() || definition.plan.effect_class() == EffectClass::None {
         return Ok(request);
     }
@@ -221,7 +222,9 @@ pub(crate) fn held_claim<'v>(view: &'v View, at: &Attempt) -> Result<&'v Claim, 
 pub(crate) fn renew(
     view: &View,
     at: &Attempt,
-    (details, alive, cost): (Option<String>, bool, Option<Amounts>),
+    details: Option<String>,
+    alive: bool,
+    cost: Option<Amounts>,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
     let claim = held_claim(view, at)?;

@@ -30,7 +30,7 @@ pub(crate) fn hand_back(
     view.attempt(at)?;
     let Some(claim) = view.claim(&at.step)? else { return Ok(Decision::unchanged()) };
     let failure = Failure::new(FailureClass::Cancelled, format!("handed back: {why}"));
-    end_without_charge(view, &at.step, claim, (&failure, &Amounts::default()), given)
+    end_without_charge(view, &at.step, claim, &failure, &Amounts::default(), given)
 }
 
 /// Ends an attempt without charging it. Unless the task is ending, the step is ready again
@@ -40,10 +40,11 @@ pub(crate) fn end_without_charge(
     view: &View,
     step: &StepId,
     claim: &Claim,
-    (failure, cost): (&Failure, &Amounts),
+    failure: &Failure,
+    cost: &Amounts,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
-    let after = end_uncharged(view, step, claim, (failure, cost), given)?;
+    let after = end_uncharged(view, step, claim, failure, cost, given)?;
     let (mut changes, payloads) = (after.changes, after.payloads);
     if is_closing(&view.header()?.phase) {
         return Ok(Decision { changes, payloads });
@@ -68,7 +69,8 @@ pub(crate) fn end_uncharged(
     view: &View,
     step: &StepId,
     claim: &Claim,
-    (failure, cost): (&Failure, &Amounts),
+    failure: &Failure,
+    cost: &Amounts,
     given: &DecisionContext,
 ) -> Result<EffectAssessment, DecideError> {
     let mut after = effects::assess_effects(view, step, claim, failure, given)?;
@@ -206,7 +208,7 @@ pub(crate) fn after_failure(
     let (definition, state) = (view.definition(step)?, view.step(step)?);
     if leases::is_over(view, definition, given.now)? {
         // The expired lease forced the attempt to end, so the step is not charged for it.
-        return end_without_charge(view, step, claim, (failure, cost), given);
+        return end_without_charge(view, step, claim, failure, cost, given);
     }
     let ending = is_closing(&header.phase);
     let mut failed = attempt_failed(step, claim, failure, cost, !ending);

@@ -63,7 +63,7 @@ pub(crate) fn decide(
     if let Some(claim) = view.claim(step)? {
         let failure = Failure::new(FailureClass::Cancelled, message);
         let cost = end_attempt::cost_unheard(definition, claim);
-        let ended = end_attempt::end_uncharged(view, step, claim, (&failure, &cost), given)?;
+        let ended = end_attempt::end_uncharged(view, step, claim, &failure, &cost, given)?;
         changes = end_attempt::mark_taken(view, ended.changes)?;
         payloads = ended.payloads;
         hold = ended.hold.unwrap_or(hold);
@@ -80,9 +80,11 @@ pub(crate) fn is_by_hand(reason: HoldReason) -> bool {
 /// Completes a step with the output that an operator supplied.
 pub(crate) fn settle(
     view: &View,
-    (definition, state): (&Definition, &StepState),
+    definition: &Definition,
+    state: &StepState,
     hold: &Hold,
-    (output, note): (&Value, &Option<String>),
+    output: &Value,
+    note: &Option<String>,
 ) -> Result<Decision, DecideError> {
     let (step, answer) = (&definition.plan.id, Answer::Respond);
     if let Uses::Approval(_) = definition.plan.uses {

@@ -111,13 +111,14 @@ pub(super) fn intend(
         Some(_) => intent.request_sha256.clone(),
         None => input_digest(view, view.definition(&at.step)?, &state)?,
     };
-    let request = (intent.name.as_str(), sha256.as_str());
-    if let Some(hold) = superseded::hold_repeat(view, (definition, &state), request, given.now)? {
+    if let Some(hold) =
+        superseded::hold_repeat(view, definition, &state, &intent.name, &sha256, given.now)?
+    {
         let held = Change::StepHeld { step: at.step.clone(), hold };
         return end_uncharged(view, at, "its effect may repeat an earlier one", vec![held]);
     }
-    if let Some(renewal) = approvals::renewal_at_intent(view, (definition, &state))? {
-        let request = ask::renew(view, (definition, &state), renewal, given)?;
+    if let Some(renewal) = approvals::renewal_at_intent(view, definition, &state)? {
+        let request = ask::renew(view, definition, &state, renewal, given)?;
         return end_uncharged(view, at, "its effect needs a new approval", request);
     }
     let decision = record_intent(view, at, intent, sha256, given)?;
@@ -140,8 +141,14 @@ fn end_if_stale(
     };
     let claim = view.claim(&at.step)?.ok_or_else(|| end_attempt::fenced(at))?;
     let failure = Failure::new(FailureClass::Cancelled, "the task has used outdated data");
-    let ended = (&failure, &Amounts::default());
-    let mut decision = end_attempt::end_without_charge(view, &at.step, claim, ended, given)?;
+    let mut decision = end_attempt::end_without_charge(
+        view,
+        &at.step,
+        claim,
+        &failure,
+        &Amounts::default(),
+        given,
+    )?;
     let is_held = view.gate()?.holds.iter().any(|other| other.reason == hold.reason);
     if view.header()?.phase == Phase::Main && !is_held {
         decision.changes.push(Change::TaskHeld { hold });
@@ -169,7 +176,7 @@ fn record_intent(
     match &effect.status {
         EffectStatus::Confirmed { .. } if same => {
             let (step, name) = (at.step.clone(), intent.name.clone());
-            Ok(match superseded::is_listed(view, (&step, &name), effect.generation)? {
+            Ok(match superseded::is_listed(view, &step, &name, effect.generation)? {
                 true => Change::ReceiptReused { step, name, request_sha256: sha256 }.into(),
                 false => Decision::unchanged(),
             })
@@ -223,7 +230,7 @@ fn end_before_sending(
     };
     let claim = view.claim(&at.step)?.ok_or_else(|| end_attempt::fenced(at))?;
     let (failure, none) = (Failure::new(FailureClass::Cancelled, why), Amounts::default());
-    let ended = end_attempt::end_without_charge(view, &at.step, claim, (&failure, &none), given)?;
+    let ended = end_attempt::end_without_charge(view, &at.step, claim, &failure, &none, given)?;
     Ok(Some(ended)) // the task's state decides whether the step runs again
 }
 
@@ -312,7 +319,7 @@ fn changed(
     sha256: String,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
-    let hold = changed_hold(view, &at.step, (&intent.name, effect), sha256, given.now);
+    let hold = changed_hold(view, &at.step, &intent.name, effect, sha256, given.now);
     let held = Change::StepHeld { step: at.step.clone(), hold };
     end_uncharged(view, at, "its effect already happened with a different request", vec![held])
 }
@@ -320,7 +327,8 @@ fn changed(
 fn changed_hold(
     view: &View,
     step: &StepId,
-    (name, effect): (&str, &Effect),
+    name: &str,
+    effect: &Effect,
     sha256: String,
     now: Time,
 ) -> Hold {
@@ -349,7 +357,7 @@ pub(super) fn changed_at_release(
     }
     let effects = view.effects(step)?;
     let sha256 = digest(sent);
-    let repeat = superseded::hold_repeat(view, (definition, state), (MAIN_EFFECT, &sha256), now)?;
+    let repeat = superseded::hold_repeat(view, definition, state, MAIN_EFFECT, &sha256, now)?;
     if repeat.is_some() {
         return Ok(repeat);
     }
@@ -358,7 +366,7 @@ pub(super) fn changed_at_release(
     };
     Ok(match &effect.status {
         EffectStatus::Confirmed { .. } => {
-            Some(changed_hold(view, step, (MAIN_EFFECT, effect), sha256, now))
+            Some(changed_hold(view, step, MAIN_EFFECT, effect, sha256, now))
         }
         EffectStatus::InFlight | EffectStatus::Uncertain { .. } => {
             Some(uncertain(view, step, MAIN_EFFECT, effect, now))
@@ -529,7 +537,7 @@ fn release_after_confirmation(
     if let Some(effect) = effects.get(name).filter(|_| name == MAIN_EFFECT) {
         let sends = input_digest(view, definition, state)?;
         if sends != effect.request_sha256 {
-            let hold = changed_hold(view, step, (name, effect), sends, given.now);
+            let hold = changed_hold(view, step, name, effect, sends, given.now);
             return Ok(Change::StepHeld { step: step.clone(), hold });
         }
     }

@@ -40,7 +40,8 @@ pub(crate) fn list<'s>(
 /// Returns true if a step's own effect is listed as superseded.
 pub(crate) fn is_listed(
     view: &View,
-    (step, name): (&StepId, &str),
+    step: &StepId,
+    name: &str,
     generation: u32,
 ) -> Result<bool, DecideError> {
     let list = view.superseded_shard(shard_of(step))?;
@@ -50,8 +51,10 @@ pub(crate) fn is_listed(
 /// Returns a hold if a new effect may repeat a superseded one of the same handler.
 pub(crate) fn hold_repeat(
     view: &View,
-    (definition, state): (&Definition, &StepState),
-    (name, request_sha256): (&str, &str),
+    definition: &Definition,
+    state: &StepState,
+    name: &str,
+    request_sha256: &str,
     now: Time,
 ) -> Result<Option<Hold>, DecideError> {
     let step = &definition.plan.id;
@@ -122,7 +125,8 @@ fn will_reuse(view: &View, earlier: &SupersededEffect) -> bool {
 pub(crate) fn decide(
     view: &View,
     step: &StepId,
-    (held, earlier): (&HeldEffect, &SupersededEffect),
+    held: &HeldEffect,
+    earlier: &SupersededEffect,
     answer: Answer,
 ) -> Result<Decision, DecideError> {
     let own = view.effects(step)?.remove(&held.name);

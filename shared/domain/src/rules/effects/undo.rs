@@ -53,7 +53,7 @@ pub(crate) fn next_undo(
     let of = view.definition_at(&confirmation.step, confirmation.revised)?;
     let Some(undo) = &of.plan.undo else { return Ok(None) }; // every confirmation has an undo
     let step = confirmation.step.undo_run(number);
-    let run = undo_step(of, undo, confirmation, (number, false));
+    let run = undo_step(of, undo, confirmation, number, false);
     let mut payloads = vec![
         (Key::Definition(step.clone()), Record::Definition(Box::new(run))),
         (Key::Needs(step.clone(), 0), Record::Names(vec![confirmation.step.clone()])),
@@ -172,7 +172,7 @@ pub(crate) fn before_rewind(
         };
         let dependents =
             waiting.into_iter().map(|step| Dependent { step, needs: 1, tolerant: true });
-        let run = undo_step(of, undo, confirmation, (*number, true));
+        let run = undo_step(of, undo, confirmation, *number, true);
         let run = Definition { needs_count: 1 + u32::from(place > 0), ..run };
         let records = definition_records(run, &needs, dependents.collect());
         let definitions_sha256 = RecordsDigest::of(&records);
@@ -308,7 +308,8 @@ fn undo_step(
     of: &Definition,
     undo: &UndoPlan,
     confirmation: &Confirmation,
-    (number, by_rewind): (u32, bool),
+    number: u32,
+    by_rewind: bool,
 ) -> Definition {
     let step: StepId = confirmation.step.undo_run(number);
     let plan = StepPlan {

@@ -39,7 +39,8 @@ pub struct EarlierChildren {
 /// belong to this step's current round. A step that retention has removed has no matches.
 pub fn earlier_children(
     view: &View,
-    (step, is_own): (&StepId, bool),
+    step: &StepId,
+    is_own: bool,
     items: Option<&[Value]>,
 ) -> Result<EarlierChildren, DecideError> {
     let keys = [Key::Definition, Key::Step, Key::Inherited];

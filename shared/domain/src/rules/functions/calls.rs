@@ -39,7 +39,8 @@ pub struct NewCall {
 
 pub(super) fn add(
     view: &View,
-    (function, claim): (&Definition, &Claim),
+    function: &Definition,
+    claim: &Claim,
     calls: &[NewCall],
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
@@ -56,7 +57,7 @@ pub(super) fn add(
         } else if view.definition(id)?.called_by() != Some(&function.plan.id) {
             return Err(invalid(format!("the plan already has a step `{id}`; rename one of them")));
         } else if view.expected_fingerprint(id)?.is_some_and(|it| it != call.call.fingerprint) {
-            return mismatch::changed(view, (function, claim), call, given);
+            return mismatch::changed(view, function, claim, call, given);
         }
     }
     check_limits(view, function, &new)?;

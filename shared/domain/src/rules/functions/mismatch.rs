@@ -22,7 +22,8 @@ const CONTEXT_BYTES: usize = 40;
 /// Holds a function that repeated a call with other arguments.
 pub(super) fn changed(
     view: &View,
-    function: (&Definition, &Claim),
+    function: &Definition,
+    claim: &Claim,
     new: &NewCall,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
@@ -30,26 +31,35 @@ pub(super) fn changed(
     let input = new.delta.clone().map_or(Ok(new.plan.with.clone()), |delta| view.expand(delta))?;
     let found = difference("args", Some(&*view.defined_input(recorded)?), Some(&input));
     let found = found.unwrap_or_else(|| "its target or prompt differs".to_owned());
-    Ok(hold(view, function, id, &format!("changed on replay: {found}"), given))
+    Ok(hold(view, function, claim, id, &format!("changed on replay: {found}"), given))
 }
 
 /// Holds a function that did not repeat a call.
 pub(super) fn missing(
     view: &View,
-    function: (&Definition, &Claim),
+    function: &Definition,
+    claim: &Claim,
     call: &StepId,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
     view.require_steps([call])?;
-    if !view.definition(call).is_ok_and(|it| it.called_by() == Some(&function.0.plan.id)) {
+    if !view.definition(call).is_ok_and(|it| it.called_by() == Some(&function.plan.id)) {
         return Err(invalid(format!("`{call}` is not a call of this function")));
     }
-    Ok(hold(view, function, call, "is recorded, but the code did not make it on replay", given))
+    Ok(hold(
+        view,
+        function,
+        claim,
+        call,
+        "is recorded, but the code did not make it on replay",
+        given,
+    ))
 }
 
 fn hold(
     view: &View,
-    (function, claim): (&Definition, &Claim),
+    function: &Definition,
+    claim: &Claim,
     call: &StepId,
     problem: &str,
     given: &DecisionContext,

@@ -123,18 +123,19 @@ pub(super) fn decide(
         return end_attempt::hand_back(view, at, "the store has lost some of its calls", given);
     }
     match &request.action {
-        FunctionAction::Call(new) => calls::add(view, (function, claim), new, given),
+        FunctionAction::Call(new) => calls::add(view, function, claim, new, given),
         FunctionAction::Cancel(calls) => cancel::named(view, &at.step, calls).map(Decision::from),
         FunctionAction::Close => cancel::waits(view, &at.step).map(Decision::from),
-        FunctionAction::Suspend(received) => suspend(view, (at, claim), *received, given),
-        FunctionAction::Missing(call) => mismatch::missing(view, (function, claim), call, given),
+        FunctionAction::Suspend(received) => suspend(view, at, claim, *received, given),
+        FunctionAction::Missing(call) => mismatch::missing(view, function, claim, call, given),
     }
 }
 
 /// Suspends a function, unless it has something to do that it does not know about yet.
 fn suspend(
     view: &View,
-    (at, claim): (&Attempt, &Claim),
+    at: &Attempt,
+    claim: &Claim,
     received: u32,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {

@@ -231,7 +231,7 @@ pub(super) fn reserve(
         let (budget, task, step) = (budget.clone(), view.task().clone(), at.step.clone());
         return exhausted(view, &Shortfall { budget, task, step, excess, is_running: true }, given);
     }
-    claim::renew(view, at, (None, true, Some(cost.clone())), given)
+    claim::renew(view, at, None, true, Some(cost.clone()), given)
 }
 
 /// Releases the budget hold that a step caused, once the step has succeeded without that budget.

@@ -29,8 +29,10 @@ pub(crate) struct JournalCuts {
 
 /// Computes the cuts. `restarts` returns true for a function that runs from its beginning.
 pub(super) fn cut(
-    (view, tree): (&View, &StepTree<'_>),
-    (affected, corrected): (&BTreeSet<StepId>, Option<&StepId>),
+    view: &View,
+    tree: &StepTree<'_>,
+    affected: &BTreeSet<StepId>,
+    corrected: Option<&StepId>,
     restarts: impl Fn(&StepId) -> Result<bool, DecideError>,
 ) -> Result<JournalCuts, DecideError> {
     let mut functions: BTreeMap<&StepId, Vec<(&StepId, u32)>> = BTreeMap::new();

@@ -46,7 +46,8 @@ impl Reached {
     /// Follows all edges from some affected steps and a waiter.
     fn extend(
         &mut self,
-        (view, tree): (&View, &StepTree<'_>),
+        view: &View,
+        tree: &StepTree<'_>,
         first: &BTreeSet<StepId>,
         waiter: Option<&StepId>,
     ) -> Result<(), DecideError> {
@@ -109,13 +110,13 @@ pub(crate) fn compute(
     let waiter = corrected.filter(|step| view.step(step).is_ok_and(|state| state.added_open > 0));
     let mut reached = Reached::default();
     loop {
-        reached.extend((view, tree), &first, waiter)?;
+        reached.extend(view, tree, &first, waiter)?;
         if let Some(undo) = reached.waiters.iter().find(|step| step.undo_target().is_some()) {
             let why = format!("the steps that the undo `{undo}` added cannot run again");
             return Err(CommandRejection::RewindRefused(why).into());
         }
         let restarts = |function: &StepId| reached.restarts(view, function, target);
-        let journals = journals::cut((view, tree), (&reached.affected, corrected), restarts)?;
+        let journals = journals::cut(view, tree, &reached.affected, corrected, restarts)?;
         if !journals.affected.is_subset(&reached.affected) {
             first = journals.affected;
             continue;
@@ -203,7 +204,7 @@ fn await_needs(
     for (step, need) in open {
         // After a `redo`, a step can need one that comes after it. Waiting would deadlock.
         let mut downstream = Reached::default();
-        downstream.extend((view, tree), &BTreeSet::from([step.clone()]), None)?;
+        downstream.extend(view, tree, &BTreeSet::from([step.clone()]), None)?;
         if !downstream.affected.contains(&need) {
             steps.entry(step.clone()).or_default().waits += 1;
             awaits.push((step, need));

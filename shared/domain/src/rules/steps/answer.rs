@@ -58,15 +58,16 @@ pub(crate) fn decide(
     }
     let answered = Change::HoldAnswered { step: step.cloned(), reason: hold.reason, answer, note };
     if hold.reason == HoldReason::StaleData && answer != Answer::Stop {
-        return sources::answer(view, (&hold, answer), answered, given);
+        return sources::answer(view, &hold, answer, answered, given);
     }
-    apply(view, (step, hold), said, answered, given)
+    apply(view, step, hold, said, answered, given)
 }
 
 /// Carries out a valid answer to a hold.
 fn apply(
     view: &View,
-    (step, hold): (Option<&StepId>, Hold),
+    step: Option<&StepId>,
+    hold: Hold,
     said: &HoldAnswer<'_>,
     answered: Change,
     given: &DecisionContext,
@@ -91,7 +92,7 @@ fn apply(
             changes.extend(unpause(view, step)?);
         }
         (Some(step), Answer::Keep | Answer::SendAlso) => {
-            return resolve_changed_request(view, step, (&hold, answer), changes, given);
+            return resolve_changed_request(view, step, &hold, answer, changes, given);
         }
         (step, Answer::Grant) => {
             changes.push(leases::grant(view, step, &hold, given)?);
@@ -214,7 +215,8 @@ fn effect_finding(
 fn resolve_changed_request(
     view: &View,
     step: &StepId,
-    (hold, answer): (&Hold, Answer),
+    hold: &Hold,
+    answer: Answer,
     mut changes: Vec<Change>,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
@@ -241,16 +243,16 @@ fn resolve_changed_request(
     }
     let request_sha256 = held.request_sha256.clone().unwrap_or_default();
     let mut decision = match &hold.repeats {
-        Some(earlier) => superseded::decide(view, &step, (held, earlier), answer)?,
+        Some(earlier) => superseded::decide(view, &step, held, earlier, answer)?,
         None if keeps_own => Change::ReceiptReused { step, name, request_sha256 }.into(),
         None => Decision::unchanged(),
     };
     changes.append(&mut decision.changes);
     let sent_at = hold.repeats.as_ref().map(|it| it.at).or(own.map(|it| it.intended_at));
     if let (Answer::SendAlso, Some(sent_at)) = (answer, sent_at)
-        && let Some(renewal) = approvals::renewal_to_resend(view, (definition, &state), sent_at)?
+        && let Some(renewal) = approvals::renewal_to_resend(view, definition, &state, sent_at)?
     {
-        changes.extend(ask::renew(view, (definition, &state), renewal, given)?);
+        changes.extend(ask::renew(view, definition, &state, renewal, given)?);
     } else {
         changes.push(release::ready(view, definition, &state, given.now, ReadyReason::Restarted)?);
     }

@@ -30,7 +30,8 @@ pub enum Forecast {
 
 /// Predicts the outcome of an answer, or returns `None` for one that stops the task.
 pub fn forecast(
-    (definition, state): (&Definition, &StepState),
+    definition: &Definition,
+    state: &StepState,
     header: &Header,
     answer: Answer,
 ) -> Option<Forecast> {

@@ -98,7 +98,8 @@ pub fn to_resolve<'v>(
 pub(crate) fn release(
     view: &View,
     step: &StepId,
-    (resolution, reads): (&Resolution, &StepReads),
+    resolution: &Resolution,
+    reads: &StepReads,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
     view.require([Key::Header, Key::Gate, Key::Definition(step.clone()), Key::Step(step.clone())])?;
@@ -118,7 +119,7 @@ pub(crate) fn release(
     {
         return Ok(instead);
     }
-    if let Some(request) = ask_first(view, (definition, &state), (resolution, reads), given)? {
+    if let Some(request) = ask_first(view, definition, &state, resolution, reads, given)? {
         return Ok(request);
     }
     match resolution {
@@ -168,11 +169,12 @@ pub(crate) fn release(
 /// Returns the request for approval, input or a signal that a step must wait for, if any.
 fn ask_first(
     view: &View,
-    step: (&Definition, &StepState),
-    (resolution, reads): (&Resolution, &StepReads),
+    definition: &Definition,
+    state: &StepState,
+    resolution: &Resolution,
+    reads: &StepReads,
     given: &DecisionContext,
 ) -> Result<Option<Decision>, DecideError> {
-    let (definition, state) = step;
     let resolved = match resolution {
         Resolution::Run { with, check, card } => {
             ask::ResolvedAsk { with: with.as_ref(), check: check.as_ref(), card: card.as_ref() }
@@ -199,18 +201,18 @@ fn ask_first(
     };
     if let Uses::Signal(plan) = &definition.plan.uses {
         let with = resolved.with.unwrap_or(&definition.plan.with);
-        if let Some(taken) = signal::take_kept(view, step, plan, with)? {
+        if let Some(taken) = signal::take_kept(view, definition, state, plan, with)? {
             return Ok(Some(taken));
         }
     }
-    let mut renewal = approvals::renewal(view, step, reads)?;
+    let mut renewal = approvals::renewal(view, definition, state, reads)?;
     if renewal.is_none() && definition.plan.ask().is_none() {
         // A rejected renewal stays necessary for the rest of its round.
         let rejected = state.ask.as_ref().and_then(|ask| ask.renewal.clone());
         let Some(rejected) = rejected else { return Ok(None) };
         renewal = Some(rejected);
     }
-    ask::request(view, step, renewal, &resolved, given).map(Some)
+    ask::request(view, definition, state, renewal, &resolved, given).map(Some)
 }
 
 /// Returns the decision that replaces a step's release if the step would exceed its lease.

@@ -46,7 +46,8 @@ pub fn awaited(with: &Value) -> SignalName {
 /// Delivers a matching buffered signal to a step, if there is one.
 pub(crate) fn take_kept(
     view: &View,
-    (definition, state): (&Definition, &StepState),
+    definition: &Definition,
+    state: &StepState,
     plan: &AskPlan,
     with: &Value,
 ) -> Result<Option<Decision>, DecideError> {

@@ -78,7 +78,8 @@ impl TimerKind {
 pub(crate) fn fire(
     view: &View,
     step: Option<&StepId>,
-    (kind, why): (TimerKind, Option<&str>),
+    kind: TimerKind,
+    why: Option<&str>,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
     // The cascade of an ancestor's pause may not have arrived yet. The timer stays due.
@@ -121,7 +122,7 @@ fn fire_step(
             match (postponed(step, due, &gate, given.now), hold.reason) {
                 (Some(later), _) => Ok(later.into()),
                 (None, HoldReason::Timer) => Ok(Change::TimerFired { step: step.clone() }.into()),
-                (None, _) => ask::expired(view, (definition, &state), hold, given),
+                (None, _) => ask::expired(view, definition, &state, hold, given),
             }
         }
         (TimerKind::Remind, StepStatus::Held { hold })

@@ -57,7 +57,7 @@ pub(super) fn suspended(view: &mut View, at: Time, event: &Suspension) -> Result
     let Suspension { step, attempt, worker, started_at } = event.clone();
     let (taken_from, result) = (None, AttemptResult::Suspended);
     let ran = FinishedAttempt { worker, started_at, attempt, taken_from, result };
-    attempt_ended(view, &step, (ran, at), &Amounts::default())?;
+    attempt_ended(view, &step, ran, at, &Amounts::default())?;
     functions::suspend(view, &step, at)
 }
 
@@ -106,7 +106,7 @@ pub(super) fn step_succeeded(view: &mut View, event: &Event) -> Result<(), Decid
     let (worker, started_at, attempt) = (worker.clone(), *started_at, *attempt);
     let (taken_from, result) = (None, AttemptResult::Succeeded);
     let ran = FinishedAttempt { worker, started_at, attempt, taken_from, result };
-    attempt_ended(view, step, (ran, at), &meters.with_usd(*cost_usd_micros))?;
+    attempt_ended(view, step, ran, at, &meters.with_usd(*cost_usd_micros))?;
     lease::count_idle(view, checkpoint.is_some())?;
     effects::mark_uncertain(view, step, attempt, at)?;
     if view.definition(step)?.plan.effect_class() != EffectClass::None {
@@ -161,7 +161,7 @@ pub(super) fn attempt_failed(view: &mut View, event: &Event) -> Result<(), Decid
     let (worker, started_at) = (worker.clone(), *started_at);
     let result = if *charged { AttemptResult::Failed } else { AttemptResult::Uncharged };
     let ran = FinishedAttempt { worker, started_at, attempt: *attempt, taken_from, result };
-    attempt_ended(view, step, (ran, event.at), &meters.with_usd(*cost_usd_micros))?;
+    attempt_ended(view, step, ran, event.at, &meters.with_usd(*cost_usd_micros))?;
     effects::mark_uncertain(view, step, *attempt, event.at)?;
     let failure = LastFailure {
         class: *class,
@@ -213,7 +213,8 @@ struct FinishedAttempt {
 fn attempt_ended(
     view: &mut View,
     step: &StepId,
-    (ran, ended_at): (FinishedAttempt, Time),
+    ran: FinishedAttempt,
+    ended_at: Time,
     cost: &Amounts,
 ) -> Result<(), DecideError> {
     let FinishedAttempt { worker, started_at, attempt, taken_from, result } = ran;

@@ -72,7 +72,7 @@ pub(super) fn effect_confirmed(view: &mut View, event: &Event) -> Result<(), Dec
         revised: view.definition(step)?.revised,
     };
     let confirmation = confirmed(view, new)?;
-    edit(view, (step, name), |effect| {
+    edit(view, step, name, |effect| {
         let receipt_sha256 = receipt_sha256.clone();
         effect.status = EffectStatus::Confirmed { at, receipt_sha256, output_round, confirmation };
         if effect.origin.is_some() {
@@ -85,24 +85,24 @@ pub(super) fn effect_not_applied(view: &mut View, event: &Event) -> Result<(), D
     let Change::EffectNotApplied { step, name, how, generation } = &event.change else {
         return Ok(());
     };
-    superseded::remove(view, (step, name), *generation)?;
+    superseded::remove(view, step, name, *generation)?;
     let (at, how) = (event.at, *how);
-    edit(view, (step, name), |effect| effect.status = EffectStatus::NotApplied { at, how })
+    edit(view, step, name, |effect| effect.status = EffectStatus::NotApplied { at, how })
 }
 
 /// Reuses an effect's receipt for a different request.
 pub(super) fn receipt_reused(view: &mut View, event: &Event) -> Result<(), DecideError> {
     let Change::ReceiptReused { step, name, request_sha256 } = &event.change else { return Ok(()) };
     superseded::reused(view, step, name)?;
-    edit(view, (step, name), |effect| effect.request_sha256.clone_from(request_sha256))
+    edit(view, step, name, |effect| effect.request_sha256.clone_from(request_sha256))
 }
 
 /// Starts a new generation of a confirmed effect, so that it can be sent again under a new key.
 pub(super) fn effect_reopened(view: &mut View, event: &Event) -> Result<(), DecideError> {
     let Change::EffectReopened { step, name, generation } = &event.change else { return Ok(()) };
     let (at, generation) = (event.at, *generation);
-    superseded::sent_also(view, (step, name), (step, name, generation - 1))?;
-    edit(view, (step, name), |effect| {
+    superseded::sent_also(view, step, name, step, name, generation - 1)?;
+    edit(view, step, name, |effect| {
         effect.generation = generation;
         effect.origin = None;
         effect.status = EffectStatus::NotApplied { at, how: NotAppliedReason::NotSent };
@@ -111,8 +111,8 @@ pub(super) fn effect_reopened(view: &mut View, event: &Event) -> Result<(), Deci
 
 /// Marks a confirmed effect as undone, so that its step sends it again under a new key.
 pub(super) fn effect_undone(view: &mut View, of: &UndoOf, at: Time) -> Result<(), DecideError> {
-    superseded::remove(view, (&of.step, &of.name), of.generation)?;
-    edit(view, (&of.step, &of.name), |effect| {
+    superseded::remove(view, &of.step, &of.name, of.generation)?;
+    edit(view, &of.step, &of.name, |effect| {
         if effect.is_confirmed() && effect.generation == of.generation {
             effect.generation += 1;
             effect.origin = None;
@@ -235,7 +235,8 @@ pub(super) fn inherit(
 /// Updates an effect, if it exists.
 fn edit(
     view: &mut View,
-    (step, name): (&StepId, &str),
+    step: &StepId,
+    name: &str,
     edit: impl FnOnce(&mut Effect),
 ) -> Result<(), DecideError> {
     update(view, step, |effects| {

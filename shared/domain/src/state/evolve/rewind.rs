@@ -14,7 +14,7 @@ pub(super) fn rewound(view: &mut View, at: Time, rewinding: &Rewinding) -> Resul
         reopen_task(view)?;
     }
     run_steps_again(view, *round, steps, adopted)?;
-    reset_added_steps(view, (at, *round), added, adopted)?;
+    reset_added_steps(view, at, *round, added, adopted)?;
     match corrected {
         Some(CorrectedValue::Output { step, .. }) => {
             view.edit_step(step, |state| state.round = *round)?;
@@ -37,13 +37,14 @@ pub(super) fn steps_rewound(
 ) -> Result<(), DecideError> {
     let StepsRewound { round, steps, adopted, added, left } = rewound;
     run_steps_again(view, *round, steps, adopted)?;
-    reset_added_steps(view, (at, *round), added, adopted)?;
+    reset_added_steps(view, at, *round, added, adopted)?;
     view.edit_header(|header| header.rewinding = *left)
 }
 
 fn reset_added_steps(
     view: &mut View,
-    (at, round): (Time, u32),
+    at: Time,
+    round: u32,
     reset: &AddedStepsReset,
     adopted: &[StepId],
 ) -> Result<(), DecideError> {

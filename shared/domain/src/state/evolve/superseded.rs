@@ -53,7 +53,8 @@ fn edit(
 /// Removes an effect that was undone, did not happen, or whose receipt was reused.
 pub(super) fn remove(
     view: &mut View,
-    (step, name): (&StepId, &str),
+    step: &StepId,
+    name: &str,
     generation: u32,
 ) -> Result<(), DecideError> {
     edit(view, shard_of(step), |list| list.effects.retain(|it| !it.is(step, name, generation)))
@@ -65,7 +66,7 @@ pub(super) fn reused(view: &mut View, step: &StepId, name: &str) -> Result<(), D
         return Ok(());
     }
     match view.effects(step)?.get(name) {
-        Some(effect) => remove(view, (step, name), effect.generation),
+        Some(effect) => remove(view, step, name, effect.generation),
         None => Ok(()),
     }
 }
@@ -73,8 +74,11 @@ pub(super) fn reused(view: &mut View, step: &StepId, name: &str) -> Result<(), D
 /// Records that a step may send an effect in addition to an earlier one with another request.
 pub(super) fn sent_also(
     view: &mut View,
-    (step, name): (&StepId, &str),
-    (earlier_step, earlier_name, generation): (&StepId, &str, u32),
+    step: &StepId,
+    name: &str,
+    earlier_step: &StepId,
+    earlier_name: &str,
+    generation: u32,
 ) -> Result<(), DecideError> {
     if !view.header()?.has_superseded {
         return Ok(());
@@ -95,7 +99,7 @@ pub(super) fn decided(view: &mut View, at: Time, event: &RepeatDecided) -> Resul
             view.edit_step(step, |state| state.allowed_repeats.push(name.clone()))?;
         }
         (None, _) => {
-            sent_also(view, (step, name), (&earlier.step, &earlier.name, earlier.generation))?;
+            sent_also(view, step, name, &earlier.step, &earlier.name, earlier.generation)?;
         }
     }
     let is_replaced =

@@ -68,14 +68,16 @@ pub fn undo(plan: StepPlan) -> StepPlan {
 
 /// A step that starts `count` child tasks.
 pub fn tasks(name: &str, count: usize, join: Join, policy: OnChildFailure) -> StepPlan {
-    tasks_with(name, count, (join, policy, OnStop::Stop))
+    tasks_with(name, count, join, policy, OnStop::Stop)
 }
 
 /// Like `tasks`, with an `on_stop` policy.
 pub fn tasks_with(
     name: &str,
     count: usize,
-    (join, policy, on_stop): (Join, OnChildFailure, OnStop),
+    join: Join,
+    policy: OnChildFailure,
+    on_stop: OnStop,
 ) -> StepPlan {
     let children = ChildrenPlan {
         plan: plan(vec![step("work", &[])], Vec::new()),

@@ -38,16 +38,18 @@ impl Automation<'_> {
     /// Validates a schedule and, unless `is_preview`, creates or replaces it.
     pub async fn apply_schedule(
         &self,
-        (caller, creator): (&Identity, &Creator),
-        (name, definition): (&str, &Value),
+        caller: &Identity,
+        creator: &Creator,
+        name: &str,
+        definition: &Value,
         is_preview: bool,
     ) -> Result<Schedule, RequestError> {
         require_name(name)?;
         let now = self.engine.now().await?;
         let (spec, calendar) = read_schedule(definition, now).map_err(RequestError::Invalid)?;
         let mut errors = Vec::new();
-        let readable = ("schedule", "`schedule.time` and `schedule.name`");
-        check_template(&json!(spec.target.input), "/input", readable, &mut errors);
+        let readable = "`schedule.time` and `schedule.name`";
+        check_template(&json!(spec.target.input), "/input", "schedule", readable, &mut errors);
         require_valid(errors)?;
         retry_on_conflict(|| async {
             let stored = self.read_schedule(name).await?;
@@ -59,8 +61,14 @@ impl Automation<'_> {
                 Some(_) => {}
                 None => self.require_capacity().await?,
             }
-            let new = (name.to_owned(), spec.clone(), creator.clone());
-            let schedule = Schedule::apply(stored.0.clone(), new, &calendar, now);
+            let schedule = Schedule::apply(
+                stored.0.clone(),
+                name.to_owned(),
+                spec.clone(),
+                creator.clone(),
+                &calendar,
+                now,
+            );
             self.prepare_run(caller, &schedule, now, None).await?;
             let is_done = is_preview || self.write_schedule(name, &stored, Some(&schedule)).await?;
             Ok(is_done.then_some(schedule))
@@ -147,7 +155,8 @@ impl Automation<'_> {
         &self,
         caller: &Identity,
         name: &str,
-        (from, to): (Time, Option<Time>),
+        from: Time,
+        to: Option<Time>,
     ) -> Result<(Schedule, Vec<(Time, RunOutcome)>), RequestError> {
         let (schedule, now) = (self.schedule(caller, name).await?, self.engine.now().await?);
         self.prepare_run(caller, &schedule, now, None).await?;
@@ -260,7 +269,7 @@ impl Automation<'_> {
         let context = EvaluationContext { local: Some(("schedule", values)), ..Default::default() };
         let target = &schedule.spec.target;
         let body = target.submission(evaluate_input(target, &context)?.unwrap_or_default());
-        self.prepare(caller, body, ("schedule", &schedule.name), key).await
+        self.prepare(caller, body, "schedule", &schedule.name, key).await
     }
 
     async fn read_schedule(&self, name: &str) -> Result<Stored, EngineError> {

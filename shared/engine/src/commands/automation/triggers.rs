@@ -71,14 +71,16 @@ impl Automation<'_> {
     /// Creates or replaces a trigger. Messages are collected from the moment it returns.
     pub async fn apply_trigger(
         &self,
-        (caller, creator): (&Identity, &Creator),
-        (name, definition): (&str, &Value),
+        caller: &Identity,
+        creator: &Creator,
+        name: &str,
+        definition: &Value,
     ) -> Result<Trigger, RequestError> {
         require_name(name)?;
         let spec = read_trigger(definition).map_err(RequestError::Invalid)?;
         check_expressions(&spec)?;
         let sample = spec.target.submission(Map::new());
-        match self.prepare(caller, sample, ("trigger", name), None).await {
+        match self.prepare(caller, sample, "trigger", name, None).await {
             Err(RequestError::Plan(rejection))
                 if rejection
                     .faults
@@ -131,7 +133,8 @@ impl Automation<'_> {
     /// ignores the message.
     pub async fn fire_trigger(
         &self,
-        (name, trigger): (&str, &Trigger),
+        name: &str,
+        trigger: &Trigger,
         message: TriggerMessage,
     ) -> Result<Option<(TaskId, bool)>, RequestError> {
         let spec = &trigger.spec;
@@ -154,7 +157,7 @@ impl Automation<'_> {
         };
         let (creator, body) =
             (self.identity(&trigger.creator).await?, spec.target.submission(input));
-        let mut submission = self.prepare(&creator, body, ("trigger", name), Some(key)).await?;
+        let mut submission = self.prepare(&creator, body, "trigger", name, Some(key)).await?;
         submission.traceparent =
             message.headers.get("traceparent").and_then(|it| trace_context::read(it));
         match self.engine.submit(submission).await {
@@ -186,15 +189,18 @@ fn deduplication_key(
 }
 
 fn check_expressions(spec: &TriggerSpec) -> Result<(), RequestError> {
-    let (readable, mut errors) = (("event", "`event`"), Vec::new());
+    let mut errors = Vec::new();
     check_template(
         &json!({ "key": spec.key, "input": spec.target.input }),
         "",
-        readable,
+        "event",
+        "`event`",
         &mut errors,
     );
     match spec.filter.as_deref().map(Expression::parse) {
-        Some(Ok(filter)) => check_references(filter.references(), "/if", readable, &mut errors),
+        Some(Ok(filter)) => {
+            check_references(filter.references(), "/if", "event", "`event`", &mut errors)
+        }
         Some(Err(error)) => errors.push(fault_at("/if", error.message)),
         None => {}
     }

@@ -33,8 +33,9 @@ pub(super) async fn earlier_tasks(
     let (mut seen, mut found) = (BTreeSet::new(), Vec::new());
     while let Some(parent) = open.pop() {
         if seen.insert(parent.clone()) {
-            let step = (&parent.step, parent == this);
-            let earlier = engine.query(&parent.task, |view| earlier_children(view, step, items));
+            let earlier = engine.query(&parent.task, |view| {
+                earlier_children(view, &parent.step, parent == this, items)
+            });
             let earlier = earlier.await?;
             open.extend(earlier.inherited.into_iter().chain(earlier.replaced));
             found.push((parent, earlier.matches));

@@ -14,7 +14,7 @@ pub(super) fn check_limits(step: &StepPlan, base: &str, errors: &mut Vec<Fault>)
     for limit in &step.limits {
         let at = format!("{base}/{}", limit.terms.kind().as_str());
         let readable = "`args` (the step's input), `input` and `each`";
-        check_template(&limit.templates(), &at, ("args", readable), errors);
+        check_template(&limit.templates(), &at, "args", readable, errors);
     }
 }
 
@@ -22,18 +22,20 @@ pub(super) fn check_limits(step: &StepPlan, base: &str, errors: &mut Vec<Fault>)
 pub(crate) fn check_template(
     template: &Value,
     at: &str,
-    (local, readable): (&str, &str),
+    local: &str,
+    readable: &str,
     errors: &mut Vec<Fault>,
 ) {
     let (references, found) = find_faults_and_references(template, at);
     errors.extend(found.into_iter().map(|(pointer, error)| fault_at(pointer, error.message)));
-    check_references(&references, at, (local, readable), errors);
+    check_references(&references, at, local, readable, errors);
 }
 
 pub(crate) fn check_references(
     references: &References,
     at: &str,
-    (local, readable): (&str, &str),
+    local: &str,
+    readable: &str,
     errors: &mut Vec<Fault>,
 ) {
     let References { steps, artifacts, secrets, locals, .. } = references;
@@ -52,7 +54,7 @@ pub(crate) fn check_references(
 pub(super) fn evaluate_keys(plan: &mut Plan, errors: &mut Vec<Fault>) {
     for (at, key) in plan.flow.keys_mut() {
         let (template, before) = (Value::from(key.as_str()), errors.len());
-        check_template(&template, at, ("args", "`input`"), errors);
+        check_template(&template, at, "args", "`input`", errors);
         if errors.len() > before || !has_templates(&template) {
             continue;
         }

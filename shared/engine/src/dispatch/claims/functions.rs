@@ -106,8 +106,9 @@ impl ClaimService {
             synced.claims.extend(self.claimed_call(view, step.clone(), &id, sent).await?);
         }
         if from < function.length && synced.status == AttemptStatus::Running {
-            let (store, range) = ((&self.engine, &self.blobs), (from, function.length));
-            synced.entries = Box::pin(journal::entries(store, task, &at.step, range)).await?;
+            let entries =
+                journal::entries(&self.engine, &self.blobs, task, &at.step, from, function.length);
+            synced.entries = Box::pin(entries).await?;
         }
         Ok(synced)
     }

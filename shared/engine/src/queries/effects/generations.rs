@@ -21,7 +21,8 @@ impl Generations {
         &mut self,
         engine: &Engine,
         base: &TaskRecords,
-        (step, name): (&StepId, &str),
+        step: &StepId,
+        name: &str,
         latest: &Effect,
     ) -> Result<Vec<Effect>, RequestError> {
         if latest.generation == 1 {

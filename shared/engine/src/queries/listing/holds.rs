@@ -41,24 +41,26 @@ struct HoldMatcher<'a> {
 pub(crate) async fn held_page(
     engine: &Engine,
     caller: &Identity,
-    (filter, holds): (&TaskFilter, &HoldFilter),
+    filter: &TaskFilter,
+    holds: &HoldFilter,
     position: String,
     limit: usize,
 ) -> Result<(Vec<TaskSummary>, Option<String>), RequestError> {
     let wanted = hold_matcher(engine, holds, None).await?;
-    matching_page(engine, caller, (filter, &wanted), position, limit).await
+    matching_page(engine, caller, filter, &wanted, position, limit).await
 }
 
 /// Like [`held_page`], for the holds that the caller can answer.
 pub(crate) async fn inbox_page(
     engine: &Engine,
     caller: &Identity,
-    (filter, holds): (&TaskFilter, &HoldFilter),
+    filter: &TaskFilter,
+    holds: &HoldFilter,
     position: String,
     limit: usize,
 ) -> Result<(Vec<TaskSummary>, Option<String>), RequestError> {
     let wanted = hold_matcher(engine, holds, Some(caller)).await?;
-    matching_page(engine, caller, (filter, &wanted), position, limit).await
+    matching_page(engine, caller, filter, &wanted, position, limit).await
 }
 
 /// Returns whether a hold needs an answer that the caller can provide.
@@ -78,7 +80,8 @@ pub(crate) fn is_for(caller: &Identity, base: &TaskRecords, hold: &Hold) -> bool
 async fn matching_page(
     engine: &Engine,
     caller: &Identity,
-    (filter, wanted): (&TaskFilter, &HoldMatcher<'_>),
+    filter: &TaskFilter,
+    wanted: &HoldMatcher<'_>,
     position: String,
     limit: usize,
 ) -> Result<(Vec<TaskSummary>, Option<String>), RequestError> {

@@ -148,7 +148,8 @@ impl Actor {
                     weight <= BATCH_MAX
                 });
                 let count = fit.count().max(1);
-                self.commit(core, rounds.drain(..count).unzip(), pending).await?;
+                let (fitting, commits) = rounds.drain(..count).unzip();
+                self.commit(core, fitting, commits, pending).await?;
             }
             if pending.is_empty() {
                 return Ok(());
@@ -189,7 +190,8 @@ impl Actor {
     async fn commit(
         &mut self,
         core: &Arc<EngineCore>,
-        (rounds, commits): (Vec<Round>, Vec<Commit>),
+        rounds: Vec<Round>,
+        commits: Vec<Commit>,
         pending: &mut BTreeMap<LimitId, Vec<LimitMessage>>,
     ) -> Result<(), StoreError> {
         let (now, results) = core.commit(&commits, READ_RETRY_TIMEOUT).await?;

@@ -51,7 +51,7 @@ pub(crate) async fn count(
     let request: CountRewindsRequest = extract::json(&headers, body, REQUEST_BYTES_MAX).await?;
     let (step, class) = (request.step.as_deref(), request.class.as_deref());
     let RewindFilter { filter, scope, failures } =
-        RewindFilter::new(&request.filter, (step, class), &json!("count"))?;
+        RewindFilter::new(&request.filter, step, class, &json!("count"))?;
     let from = request.cursor.map(|cursor| scope.position(&cursor)).transpose()?;
     // Read before the scan, so that callers can use it to exclude later changes.
     let now = api.engine().now().await?.rfc3339();
@@ -94,7 +94,7 @@ pub(crate) async fn execute(
     let (step, class) = (request.step.as_deref(), request.class.as_deref());
     let what = json!(["rewind", request.expected]);
     let RewindFilter { filter, scope, failures } =
-        RewindFilter::new(&request.filter, (step, class), &what)?;
+        RewindFilter::new(&request.filter, step, class, &what)?;
     let (from, quota) = parse_cursor(&scope, request.cursor.as_deref(), request.expected)?;
     let page =
         BulkPage { engine: api.engine(), caller: &caller.identity, filter: &filter, from, limit };
@@ -109,7 +109,8 @@ pub(crate) async fn execute(
 impl RewindFilter {
     fn new(
         filter: &BulkFilter,
-        (step, class): (Option<&str>, Option<&str>),
+        step: Option<&str>,
+        class: Option<&str>,
         what: &Value,
     ) -> Result<Self, ApiError> {
         if step.is_none() && class.is_none() {

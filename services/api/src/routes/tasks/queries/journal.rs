@@ -35,7 +35,7 @@ pub(crate) async fn page(
     uri: Uri,
 ) -> Result<Json<JournalPage>, ApiError> {
     let (step, JournalQuery { from }) = (path.step()?, extract::query(&uri)?);
-    let found = recording((api.engine(), api.blobs()), &records.task, &step, from).await?;
+    let found = recording(api.engine(), api.blobs(), &records.task, &step, from).await?;
     let found = found.ok_or_else(|| ApiError::invalid(format!("`{step}` is not a function")))?;
     let mut page = JournalPage::default();
     (page.function, page.input, page.length) = (found.function, found.input, found.length);

@@ -36,7 +36,7 @@ pub(crate) async fn question_of_step(
     let now = api.engine().now().await?;
     let pending = step_question(api.engine(), &caller.identity, &records, &step).await?;
     let EvidenceDiffs { diffs, has_earlier_changes } =
-        evidence_diffs((api.engine(), api.blobs()), &pending).await?;
+        evidence_diffs(api.engine(), api.blobs(), &pending).await?;
     let diffs = Vec::from_iter(diffs.into_iter().map(|(step, diff)| {
         let mut view = WorkspaceDiff::default();
         (view.step, view.diff) = (step.to_string(), diff);
@@ -68,7 +68,7 @@ pub(crate) async fn inbox(
     let filter = TaskFilter { text, ..TaskFilter::default() };
     let from = query.cursor.map(|cursor| scope.position(&cursor)).transpose()?;
     let (tasks, next) =
-        read_inbox(api.engine(), &caller.identity, (&filter, &reasons), from, limit).await?;
+        read_inbox(api.engine(), &caller.identity, &filter, &reasons, from, limit).await?;
     let (now, mut items) = (api.engine().now().await?, Vec::new());
     for (base, entries) in tasks {
         for entry in entries {

@@ -17,6 +17,7 @@ use super::session::Session;
 use crate::middleware::auth::Caller;
 use crate::middleware::extract::{PathParams, read_request};
 use crate::middleware::problems::ApiError;
+use crate::routes::workers::fence::ClaimHolder;
 use crate::routes::workers::{claims, fence, functions};
 
 /// Requests of one connection that run concurrently. Beyond that, the connection is not read.
@@ -103,32 +104,35 @@ impl Request {
 
     async fn heartbeat(&self, body: Value) -> Result<Value, ApiError> {
         let beat: HeartbeatBody = read_request(body)?;
-        let held = self.fence((&beat.worker, beat.attempt, beat.epoch)).await?;
-        Ok(json!(claims::renew(&self.session.api, &self.caller, &self.path, held, beat).await?))
+        let holder = ClaimHolder::new(&beat.worker, beat.attempt, beat.epoch);
+        let (task, at) = self.fence(holder).await?;
+        Ok(json!(claims::renew(&self.session.api, &self.caller, &self.path, task, at, beat).await?))
     }
 
     async fn complete(&self, body: Value) -> Result<(Value, Option<ClaimedAttempt>), ApiError> {
         let completion: Completion = read_request(body)?;
-        let held = self.fence((&completion.worker, completion.attempt, completion.epoch)).await?;
+        let holder = ClaimHolder::new(&completion.worker, completion.attempt, completion.epoch);
+        let (task, at) = self.fence(holder).await?;
         let pushed = self.session.take_pushed(&self.attempt, self.release);
         let (api, caller, path) = (&self.session.api, &self.caller, &self.path);
         Ok(match pushed {
             Some(call) if call.is_call => {
-                (claims::store_call(api, caller, path, held, completion, call).await?, None)
+                (claims::store_call(api, caller, path, task, at, completion, call).await?, None)
             }
             _ => (
                 json!({}),
-                claims::store_outcome(api, caller, path, held, completion, pushed).await?,
+                claims::store_outcome(api, caller, path, task, at, completion, pushed).await?,
             ),
         })
     }
 
     async fn sync(&self, body: Value) -> Result<Value, ApiError> {
         let request: SyncRequest = read_request(body)?;
-        let held = self.fence((&request.worker, request.attempt, request.epoch)).await?;
+        let holder = ClaimHolder::new(&request.worker, request.attempt, request.epoch);
+        let (task, at) = self.fence(holder).await?;
         let (api, context) = (&self.session.api, self.session.function_context(&self.attempt));
         let synced =
-            functions::execute(api, &self.caller, &self.path, held, request, &context).await?;
+            functions::execute(api, &self.caller, &self.path, task, at, request, &context).await?;
         for claim in &synced.claims {
             let expects_artifact = claim.artifact.is_some();
             let pushed = claims::PushedClaim { chain: None, expects_artifact, is_call: true };
@@ -140,14 +144,16 @@ impl Request {
 
     async fn hand_back(&self, body: Value) -> Result<Value, ApiError> {
         let request: HandBackRequest = read_request(body)?;
-        let held = self.fence((&request.worker, request.attempt, request.epoch)).await?;
-        claims::release(&self.session.api, &self.caller, &self.path, held, request.reason).await?;
+        let holder = ClaimHolder::new(&request.worker, request.attempt, request.epoch);
+        let (task, at) = self.fence(holder).await?;
+        claims::release(&self.session.api, &self.caller, &self.path, task, at, request.reason)
+            .await?;
         Ok(json!({}))
     }
 
     /// Checks that the caller holds the attempt. For this session's own claims that needs no read.
-    async fn fence(&self, holder: (&str, u32, u32)) -> Result<(TaskId, Attempt), ApiError> {
-        let (worker, attempt, _) = holder;
+    async fn fence(&self, holder: ClaimHolder<'_>) -> Result<(TaskId, Attempt), ApiError> {
+        let ClaimHolder { worker, attempt, .. } = holder;
         if self.session.touch(&self.attempt) && worker == self.session.registration.worker.as_str()
         {
             return fence::named_attempt(&self.path, holder);

@@ -28,7 +28,8 @@ pub(crate) struct ResolvedAsk<'a> {
 /// Builds the JSON that an approval request's digest covers. Clients can recompute the digest as
 /// the SHA-256 of its canonical form (RFC 8785).
 pub fn question(
-    (definition, ask): (&Definition, &AskState),
+    definition: &Definition,
+    ask: &AskState,
     input: &Value,
     card: &Value,
     modified_by: Option<&Principal>,
@@ -66,7 +67,8 @@ pub fn question(
 /// Holds a step that is about to run until it is approved, or its output is supplied.
 pub(crate) fn request(
     view: &View,
-    (definition, state): (&Definition, &StepState),
+    definition: &Definition,
+    state: &StepState,
     mut renewal: Option<Renewal>,
     resolved: &ResolvedAsk<'_>,
     given: &DecisionContext,
@@ -108,8 +110,8 @@ pub(crate) fn request(
     let input = with.as_ref().unwrap_or(&definition.plan.with);
     let given_by = state.amended.as_ref().map(|given| &given.by);
     ask.digest =
-        approval_digest(&question((definition, &ask), input, &card.unwrap_or_default(), given_by));
-    if let Some(approved) = standing::approve(view, (definition, state), &ask)? {
+        approval_digest(&question(definition, &ask, input, &card.unwrap_or_default(), given_by));
+    if let Some(approved) = standing::approve(view, definition, state, &ask)? {
         let used = StandingChange::Used { step: step.clone(), ask: Box::new(approved) };
         let reason = ReadyReason::Resolved(with.as_ref().map(digest));
         let ready = release::ready(view, definition, state, given.now, reason)?;
@@ -126,14 +128,15 @@ pub(crate) fn request(
         hold.message = format!("waits for the signal `{}`{about}", awaited.name);
         hold.signal = Some(awaited);
     }
-    let changes = asked((definition, state), (ask, hold), with.as_ref().map(digest));
+    let changes = asked(definition, state, ask, hold, with.as_ref().map(digest));
     Ok(Decision { changes, payloads })
 }
 
 /// Requests approval for a step that was already released.
 pub(crate) fn renew(
     view: &View,
-    (definition, state): (&Definition, &StepState),
+    definition: &Definition,
+    state: &StepState,
     renewal: Renewal,
     given: &DecisionContext,
 ) -> Result<Vec<Change>, DecideError> {
@@ -141,14 +144,16 @@ pub(crate) fn renew(
     let card = card(view, definition, state)?;
     let stored =
         ResolvedAsk { with: state.resolved.then_some(&input), check: None, card: Some(&card) };
-    Ok(request(view, (definition, state), Some(renewal), &stored, given)?.changes)
+    Ok(request(view, definition, state, Some(renewal), &stored, given)?.changes)
 }
 
 /// Extends a request to all guards of a step whose input an approver has modified.
 pub(super) fn with_all_guards(
     view: &View,
-    (definition, state): (&Definition, &StepState),
-    (ask, input): (&AskState, &Value),
+    definition: &Definition,
+    state: &StepState,
+    ask: &AskState,
+    input: &Value,
 ) -> Result<AskState, DecideError> {
     let mut ask = ask.clone();
     if ask.modified_by.is_none() || !matches!(definition.plan.uses, Uses::Handler(_)) {
@@ -171,7 +176,7 @@ pub(super) fn with_all_guards(
         ask.renewal = Some(renewal);
         let card = card(view, definition, state)?;
         ask.digest =
-            approval_digest(&question((definition, &ask), input, &card, ask.modified_by.as_ref()));
+            approval_digest(&question(definition, &ask, input, &card, ask.modified_by.as_ref()));
     }
     Ok(ask)
 }
@@ -208,8 +213,10 @@ pub(super) fn address(
 }
 
 pub(super) fn asked(
-    (definition, state): (&Definition, &StepState),
-    (ask, hold): (AskState, Hold),
+    definition: &Definition,
+    state: &StepState,
+    ask: AskState,
+    hold: Hold,
     with_sha256: Option<String>,
 ) -> Vec<Change> {
     let (step, round, ask) = (definition.plan.id.clone(), state.round, Box::new(ask));
@@ -221,17 +228,17 @@ pub(super) fn asked(
 /// its standing approval was revoked.
 pub(crate) fn check_at_claim(
     view: &View,
-    step: (&Definition, &StepState),
+    definition: &Definition,
+    state: &StepState,
     given: &DecisionContext,
 ) -> Result<Option<Decision>, DecideError> {
-    let (definition, state) = step;
     if is_unapproved(definition, state) {
         let step = definition.plan.id.clone();
         return Err(CommandRejection::NotClaimable { step, why: "is not approved" }.into());
     }
     let Some(ask) = state.ask.as_deref() else { return Ok(None) };
     let is_valid = match ask.is_standing {
-        true => standing::approve(view, step, ask)?.is_some(),
+        true => standing::approve(view, definition, state, ask)?.is_some(),
         false if view.header()?.round == 1 && !workspace::is_evidence(definition) => true,
         false => approvals::artifacts(view, definition)? == ask.artifacts,
     };
@@ -241,6 +248,7 @@ pub(crate) fn check_at_claim(
     let mut ask = AskState { artifacts: approvals::artifacts(view, definition)?, ..ask.clone() };
     let (input, card) = (current_input(view, definition, state)?, card(view, definition, state)?);
     ask.digest =
-        approval_digest(&question((definition, &ask), &input, &card, state.input_modified_by()));
-    Ok(Some(asked(step, address(view, definition, ask, 0, given)?, None).into()))
+        approval_digest(&question(definition, &ask, &input, &card, state.input_modified_by()));
+    let (ask, hold) = address(view, definition, ask, 0, given)?;
+    Ok(Some(asked(definition, state, ask, hold, None).into()))
 }

@@ -35,7 +35,7 @@ impl Round {
             let mut start = None;
             match operation {
                 LimitOperation::Acquire(ticket, rank, is_resumed, request) => {
-                    match limit.acquire((ticket, rank, *is_resumed), request, now) {
+                    match limit.acquire(ticket, rank, *is_resumed, request, now) {
                         Acquisition::Granted(at) => start = Some(at),
                         Acquisition::Queued(waiter) => queued.push(waiter),
                         Acquisition::AlreadyQueued => {}
