@@ -8,7 +8,7 @@ use serde_json::json;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::{Principal, StepId, TaskId};
 use standfast_domain::rules::permissions::Groups;
-use standfast_domain::rules::{AskAnswer, Command, Submission, Verdict};
+use standfast_domain::rules::{ApprovalDecision, Command, Submission, Verdict};
 use standfast_domain::state::hold::{Answer, HeldEffect, Hold, HoldReason};
 use standfast_domain::state::record::{Key, Payload, Record, StepStatus, effect_key};
 use standfast_domain::time::Time;
@@ -155,7 +155,7 @@ async fn answer_one(world: &Simulation, key: Option<&str>, task: &TaskId, ending
         false => *world.random.lock().unwrap().pick(&wanted),
     };
     let command = match (&step, answer) {
-        (Some(step), Answer::Respond) => Command::AnswerAsk(Box::new(done_by_hand(step))),
+        (Some(step), Answer::Respond) => Command::DecideApproval(Box::new(done_by_hand(step))),
         _ => {
             let (note, effect, receipt) = (None, None, None);
             Command::Answer { step: step.clone(), answer, note, effect, receipt }
@@ -173,8 +173,8 @@ async fn answer_one(world: &Simulation, key: Option<&str>, task: &TaskId, ending
 }
 
 /// Says what a person has done instead of a worker.
-fn done_by_hand(step: &StepId) -> AskAnswer {
-    AskAnswer {
+fn done_by_hand(step: &StepId) -> ApprovalDecision {
+    ApprovalDecision {
         step: step.clone(),
         verdict: Verdict::Respond(json!({ "by": "hand" })),
         digest: None,
@@ -198,7 +198,7 @@ async fn answer_question(world: &Simulation, task: &TaskId, step: &StepId) {
         0 => Verdict::Reject,
         _ => Verdict::Approve,
     };
-    let said = AskAnswer {
+    let said = ApprovalDecision {
         step: step.clone(),
         verdict,
         digest: Some(if stale { "0".repeat(64) } else { ask.digest }),
@@ -207,7 +207,7 @@ async fn answer_question(world: &Simulation, task: &TaskId, step: &StepId) {
         may_answer: true,
     };
     let what = said.verdict.answer();
-    let command = Command::AnswerAsk(Box::new(said));
+    let command = Command::DecideApproval(Box::new(said));
     let told = call_until_answered(world, |api| execute(api, task.clone(), command.clone())).await;
     if stale && what == Answer::Approve && told.is_ok() {
         world.stops.lock().unwrap().faults.push(format!("{task}/{step}: a stale approval counts"));

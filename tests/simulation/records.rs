@@ -23,7 +23,7 @@ pub fn key_of(field: &str) -> Option<Key> {
         "meta" => Key::Meta,
         "owner" => Key::Owner,
         "listing" => Key::Listing,
-        "card" => Key::Card(step()?, number(third)?),
+        "card" => Key::Description(step()?, number(third)?),
         "modified" => Key::ModifiedInput(step()?, number(third)?),
         "signals" => Key::Signals,
         "signal" => Key::Signal(number(second)?),

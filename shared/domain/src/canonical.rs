@@ -36,8 +36,8 @@ pub fn canonical(value: &Value) -> Vec<u8> {
 }
 
 /// Returns the SHA-256 of [`canonical`] in hex, which clients can recompute.
-pub fn approval_digest(question: &Value) -> String {
-    hex::encode(Sha256::digest(canonical(question)))
+pub fn approval_digest(content: &Value) -> String {
+    hex::encode(Sha256::digest(canonical(content)))
 }
 
 fn write(value: &Value, ties: Ties) -> Vec<u8> {

@@ -116,7 +116,7 @@ pub enum CommandRejection {
     BeyondCeiling(String),
     /// The actor is not an approver of the step, or not an allowed sender of the signal.
     #[error("accept the answer: {0}")]
-    NotAsked(String),
+    NotApprover(String),
     /// The actor can view the task, but lacks the required permission.
     #[error("authorize the request: the caller must be {0}")]
     Forbidden(&'static str),

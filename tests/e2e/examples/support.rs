@@ -6,7 +6,7 @@ use std::process::{Command as Process, Output};
 use serde_json::Value;
 use standfast_domain::ids::{StepId, TaskId};
 use standfast_domain::rules::permissions::Groups;
-use standfast_domain::rules::{AskAnswer, Command, Verdict};
+use standfast_domain::rules::{ApprovalDecision, Command, Verdict};
 use standfast_domain::state::record::{Header, Key, Record, TaskState};
 use standfast_tests::embedded::TestInstallation;
 use standfast_tests::wait;
@@ -27,7 +27,7 @@ pub async fn submit(world: &TestInstallation, folder: &Path, plan: Value) -> Tas
 /// Approves what a step asks, as somebody who may.
 pub async fn approve(world: &TestInstallation, task: &TaskId, step: &str) {
     let asked = wait::until("a question", async || world.step(task, step).await?.ask).await;
-    let said = AskAnswer {
+    let said = ApprovalDecision {
         step: StepId::new(step).unwrap(),
         verdict: Verdict::Approve,
         digest: Some(asked.digest),
@@ -35,7 +35,7 @@ pub async fn approve(world: &TestInstallation, task: &TaskId, step: &str) {
         groups: Groups::All,
         may_answer: true,
     };
-    assert!(world.execute(task, Command::AnswerAsk(Box::new(said))).await.unwrap());
+    assert!(world.execute(task, Command::DecideApproval(Box::new(said))).await.unwrap());
 }
 
 /// Waits for the end and the clearing of entries behind it, then checks that the log gives the

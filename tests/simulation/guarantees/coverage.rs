@@ -56,7 +56,7 @@ table! {
     ExpireClaim: [] "failure lost",
     FireTimer: [] "event timer_fired",
     Answer: [Answer] "answer retry",
-    AnswerAsk: [Answer] "answer approve",
+    DecideApproval: [Answer] "answer approve",
     Signal: [Signal, Signal] "event signal_received",
     Stop: [Stop] "action Stop",
     StopAsPlanned: [StopAsPreviewed] "action StopAsPreviewed",

@@ -242,7 +242,7 @@ impl From<CommandRejection> for ApiError {
             }
             CommandRejection::BudgetExhausted(_) => ProblemKind::LimitReached,
             CommandRejection::BeyondCeiling(_)
-            | CommandRejection::NotAsked(_)
+            | CommandRejection::NotApprover(_)
             | CommandRejection::Forbidden(_) => ProblemKind::Forbidden,
         };
         Self::new(kind, detail)

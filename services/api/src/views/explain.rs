@@ -86,7 +86,7 @@ pub(crate) fn view(
         all.into_iter().map(|effect| EffectDetails::new(base, now, effect)).collect()
     };
     let mut questions = Vec::new();
-    for (step, pending) in facts.questions {
+    for (step, pending) in facts.approval_requests {
         questions.push(Question { step: step.to_string(), ..super::question::view(now, pending)? });
     }
     let mut explanation = explain(&ExplainContext {

@@ -120,9 +120,10 @@ pub(crate) fn child_question(
     now: Time,
     found: &BlockedChildren,
 ) -> Option<HoldView> {
-    let first = found.questions.first()?;
+    let first = found.approval_requests.first()?;
     let mut view = view(&first.records, now, Some(&first.step), &first.hold);
-    let more = if found.questions.len() > 1 { " (`standfast inbox` lists more)" } else { "" };
+    let more =
+        if found.approval_requests.len() > 1 { " (`standfast inbox` lists more)" } else { "" };
     view.message =
         format!("in child task {}/{}{more}: {}", first.records.task, first.step, view.message);
     view.step = Some(step.to_string());
@@ -238,7 +239,7 @@ mod tests {
         let found = BlockedChildren {
             tasks: vec![base.task.clone()],
             is_stuck: true,
-            questions: Vec::new(),
+            approval_requests: Vec::new(),
         };
         add_blocked_children(&mut view, &found);
         assert!(

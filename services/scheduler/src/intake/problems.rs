@@ -37,7 +37,7 @@ pub(super) fn refusal_problem(refusal: &CommandRejection) -> IntakeError {
         | CommandRejection::ForkRefused(_)
         | CommandRejection::InvalidCall(_)
         | CommandRejection::NothingFailed => ProblemKind::NotApplicable,
-        CommandRejection::NotAsked(_) | CommandRejection::Forbidden(_) => ProblemKind::Forbidden,
+        CommandRejection::NotApprover(_) | CommandRejection::Forbidden(_) => ProblemKind::Forbidden,
         CommandRejection::BudgetExhausted(_) => ProblemKind::LimitReached,
         CommandRejection::BeyondCeiling(_) => ProblemKind::Forbidden,
         CommandRejection::Fenced { .. } => ProblemKind::Fenced,

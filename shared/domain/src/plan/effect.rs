@@ -1,14 +1,14 @@
 //! Templates in the `says` and `target` of a declared side effect.
 //!
-//! They are evaluated once, when the step is released, and stored in the step's `card` record.
+//! They are evaluated once, when the step is released, and stored in the step's description record.
 
 use serde_json::Value;
 
 use super::values::WORDS_BYTES_MAX;
 use super::{EffectClass, EffectPlan, StepPlan};
 
-/// The field of the `card` record that holds the evaluated `says` and `target`.
-pub const CARD_EFFECT: &str = "effect";
+/// The field of the description record that holds the evaluated `says` and `target`.
+pub const EFFECT_LABELS_FIELD: &str = "effect";
 
 /// Describes a side effect to approvers and operators.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -45,9 +45,11 @@ impl EffectPlan {
         self.templated.then(|| fields.collect())
     }
 
-    /// Returns the evaluated labels from the step's `card` record, or else those in the plan.
-    pub fn labels(&self, card: &Value) -> EffectLabels {
-        let label = |name: &str, planned: &Option<String>| match card[CARD_EFFECT].get(name) {
+    /// Returns the evaluated labels from the step's description record, or else those in the plan.
+    pub fn labels(&self, description: &Value) -> EffectLabels {
+        let label = |name: &str, planned: &Option<String>| match description[EFFECT_LABELS_FIELD]
+            .get(name)
+        {
             Some(Value::String(text)) => Some(text.clone()),
             Some(other) => Some(other.to_string()),
             None => planned.clone(),
@@ -79,8 +81,8 @@ mod tests {
 
     #[test]
     fn evaluated_labels_become_strings_that_fit_an_intent() {
-        let card = json!({ "effect": { "target": 7, "says": "é".repeat(200) } });
-        let labels = EffectPlan::new(EffectClass::Irreversible).labels(&card).shortened();
+        let description = json!({ "effect": { "target": 7, "says": "é".repeat(200) } });
+        let labels = EffectPlan::new(EffectClass::Irreversible).labels(&description).shortened();
         assert_eq!(labels.target.as_deref(), Some("7"));
         assert_eq!(labels.says, Some("é".repeat(126) + "…"));
     }

@@ -2,8 +2,8 @@
 //!
 //! [`crate::plan::read`] parses it. The engine validates and evaluates its expressions.
 
+mod approval_request;
 mod args;
-mod ask;
 pub mod automation;
 mod children;
 mod effect;
@@ -34,10 +34,10 @@ use crate::state::lease::{Lease, Need};
 use crate::time::{Span, Time};
 
 pub use crate::effect_class::EffectClass;
+pub use approval_request::ApprovalRequestPlan;
+pub use approval_request::DESCRIPTION_FIELDS;
+pub use approval_request::OnExpiry;
 pub use args::LiteralInput;
-pub use ask::AskPlan;
-pub use ask::CARD_FIELDS;
-pub use ask::OnExpiry;
 pub use children::CHILDREN_MAX;
 pub use children::ChildrenInput;
 pub use children::ChildrenPlan;
@@ -47,7 +47,7 @@ pub use children::OnStop;
 pub use children::TREE_DEPTH_MAX;
 pub use children::nested_plans;
 pub use children::nested_steps;
-pub use effect::{CARD_EFFECT, EffectLabels};
+pub use effect::{EFFECT_LABELS_FIELD, EffectLabels};
 
 /// Handlers that are assumed to cost nothing. Only a step can know the cost of the program or
 /// request that they run.
@@ -214,7 +214,7 @@ pub struct StepPlan {
     pub undo: Option<UndoPlan>,
     /// The approval request that must be approved before the step runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub approval: Option<Box<AskPlan>>,
+    pub approval: Option<Box<ApprovalRequestPlan>>,
     /// The maximum cost of one attempt, in millionths of each meter's unit. A missing meter is
     /// unknown, not zero.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -240,9 +240,9 @@ impl StepPlan {
     }
 
     /// Returns the settings of the step's approval request, input request or signal wait, if any.
-    pub fn ask(&self) -> Option<&AskPlan> {
+    pub fn approval_request(&self) -> Option<&ApprovalRequestPlan> {
         match &self.uses {
-            Uses::Approval(ask) | Uses::Input(ask) | Uses::Signal(ask) => Some(ask),
+            Uses::Approval(request) | Uses::Input(request) | Uses::Signal(request) => Some(request),
             Uses::Handler(_) | Uses::Timer | Uses::Task(_) => self.approval.as_deref(),
         }
     }
@@ -324,11 +324,11 @@ pub enum Uses {
     /// Starts child tasks and waits for them. `with` has `input` and `each`.
     Task(Box<ChildrenPlan>),
     /// An approval request. `with` has the `input` to approve, which becomes the step's output.
-    Approval(Box<AskPlan>),
+    Approval(Box<ApprovalRequestPlan>),
     /// An input request, whose response is the step's output. `with` has `schema` and `suggested`.
-    Input(Box<AskPlan>),
+    Input(Box<ApprovalRequestPlan>),
     /// Waits for a signal from another program. `with` has `name` and `key`.
-    Signal(Box<AskPlan>),
+    Signal(Box<ApprovalRequestPlan>),
 }
 
 impl Uses {

@@ -30,7 +30,7 @@ pub const STEPS_MAX: usize = 10_000;
 pub const FINALLY_MAX: usize = 100;
 /// The maximum number of principals in one list. Each is an index entry, so larger sets should use
 /// a group.
-pub const PEOPLE_MAX: usize = 32;
+pub const PRINCIPAL_LIST_MAX: usize = 32;
 /// The maximum number of labels of a task. Each is an index entry.
 pub const LABELS_MAX: usize = 32;
 
@@ -195,8 +195,9 @@ fn principals(
     faults: &mut FaultCollector,
 ) -> Vec<Principal> {
     let list = fields.list(name, "principals", faults, values::principal);
-    if list.len() > PEOPLE_MAX {
-        let message = format!("expected at most {PEOPLE_MAX} principals, found {}", list.len());
+    if list.len() > PRINCIPAL_LIST_MAX {
+        let message =
+            format!("expected at most {PRINCIPAL_LIST_MAX} principals, found {}", list.len());
         faults.push(fields.field_pointer(name), message);
     }
     list.into_iter().map(|(_, principal)| principal).collect()

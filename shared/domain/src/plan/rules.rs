@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::faults::{FaultCollector, join, quoted};
 use super::fields::ObjectFields;
 use super::graph::StepGraph;
-use super::read::PEOPLE_MAX;
+use super::read::PRINCIPAL_LIST_MAX;
 use super::steps::ParsedStep;
 use super::{OnFailure, Plan, TREE_DEPTH_MAX, Uses};
 use crate::ids::Principal;
@@ -47,15 +47,19 @@ pub(super) fn check(steps: &[ParsedStep], finally: &[ParsedStep], faults: &mut F
     for read in finally.iter().filter(|read| read.step.function) {
         faults.push(join(&read.pointer, "uses"), "a `finally` step cannot be a function");
     }
-    let asked: BTreeSet<&Principal> =
-        steps.iter().filter_map(|read| read.step.ask()).flat_map(|ask| ask.people()).collect();
-    if asked.len() > PEOPLE_MAX {
-        let found = asked.len();
-        let message =
-            format!("expected at most {PEOPLE_MAX} approvers across all steps, found {found}");
+    let approvers: BTreeSet<&Principal> = steps
+        .iter()
+        .filter_map(|read| read.step.approval_request())
+        .flat_map(|request| request.approvers())
+        .collect();
+    if approvers.len() > PRINCIPAL_LIST_MAX {
+        let found = approvers.len();
+        let message = format!(
+            "expected at most {PRINCIPAL_LIST_MAX} approvers across all steps, found {found}"
+        );
         faults.push("/steps", format!("{message}; use a group"));
     }
-    for read in finally.iter().filter(|read| read.step.ask().is_some()) {
+    for read in finally.iter().filter(|read| read.step.approval_request().is_some()) {
         let message = "a `finally` step cannot wait for approval, input or a signal";
         let place = if read.step.approval.is_some() { "approval" } else { "uses" };
         faults.push(join(&read.pointer, place), message);

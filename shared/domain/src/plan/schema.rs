@@ -12,7 +12,7 @@ pub(super) use self::flow::{
     concurrency, concurrency_max, debounce, key, period, priority, rate, rate_limit, singleton,
     singleton_mode, start, weight,
 };
-use super::ask::{EVIDENCE_MAX, QUORUM_MAX};
+use super::approval_request::{EVIDENCE_MAX, QUORUM_MAX};
 use super::grammar::{
     APPROVAL, APPROVAL_STEP, CHECK, CONSEQUENCES, COST, DEADLINE, EFFECT, ESCALATION,
     EXTENSION_PREFIX, INPUT_STEP, LEASE, LIMIT, NOT_OF_WAITS, OF_TASKS, ObjectSpec, PLAN, QUORUM,
@@ -20,7 +20,7 @@ use super::grammar::{
 };
 use super::read::{
     ARTIFACT_BYTES_MAX, ATTEMPTS_MAX, EXPRESSION_BYTES_MAX, GOAL_BYTES_MAX,
-    IDEMPOTENCY_KEY_BYTES_MAX, LABEL_BYTES_MAX, LABELS_MAX, METERS_MAX, PEOPLE_MAX,
+    IDEMPOTENCY_KEY_BYTES_MAX, LABEL_BYTES_MAX, LABELS_MAX, METERS_MAX, PRINCIPAL_LIST_MAX,
     SOURCE_BYTES_MAX, STEPS_MAX, TOOLS_MAX, WORDS_BYTES_MAX,
 };
 use super::{CHILDREN_MAX, EffectClass};
@@ -159,7 +159,7 @@ pub(super) fn principal() -> Value {
 }
 
 pub(super) fn principals() -> Value {
-    one_or_many(json!({ "type": "array", "items": principal(), "maxItems": PEOPLE_MAX }))
+    one_or_many(json!({ "type": "array", "items": principal(), "maxItems": PRINCIPAL_LIST_MAX }))
 }
 
 pub(super) fn text() -> Value {
@@ -388,19 +388,19 @@ pub(super) fn on_expiry() -> Value {
     json!({ "oneOf": [{ "enum": ["fail", "skip"] }, object(&ESCALATION)] })
 }
 
-pub(super) fn card_text() -> Value {
+pub(super) fn description_text() -> Value {
     json!({ "type": "string", "maxLength": EXPRESSION_BYTES_MAX })
 }
 
-pub(super) fn card_texts() -> Value {
-    one_or_many(json!({ "type": "array", "maxItems": EVIDENCE_MAX, "items": card_text() }))
+pub(super) fn description_texts() -> Value {
+    one_or_many(json!({ "type": "array", "maxItems": EVIDENCE_MAX, "items": description_text() }))
 }
 
 pub(super) fn consequences() -> Value {
     object(&CONSEQUENCES)
 }
 
-pub(super) fn quorum_of_people() -> Value {
+pub(super) fn approver_quorum() -> Value {
     json!({ "type": "integer", "minimum": 1, "maximum": QUORUM_MAX })
 }
 

@@ -12,8 +12,8 @@ use super::grammar::{
 };
 use super::values;
 use super::{
-    AskPlan, CheckPlan, EffectClass, EffectPlan, OnFailure, Retry, StepPlan, Timeouts,
-    UNDO_ATTEMPTS_MAX, UndoPlan, Uses, args, ask, children, lease, timer,
+    ApprovalRequestPlan, CheckPlan, EffectClass, EffectPlan, OnFailure, Retry, StepPlan, Timeouts,
+    UNDO_ATTEMPTS_MAX, UndoPlan, Uses, approval_request, args, children, lease, timer,
 };
 use crate::ids::{HandlerName, Queue, StepId, check_name};
 
@@ -98,10 +98,12 @@ fn read(value: &Value, at: String, number: usize, faults: &mut FaultCollector) -
     }
 }
 
-fn approval(step: &ObjectFields<'_>, faults: &mut FaultCollector) -> Option<AskPlan> {
+fn approval(step: &ObjectFields<'_>, faults: &mut FaultCollector) -> Option<ApprovalRequestPlan> {
     match step.value("approval")? {
-        Value::Bool(required) => required.then(AskPlan::default),
-        value => Some(ask::read(value, step.field_pointer("approval"), &APPROVAL, faults)),
+        Value::Bool(required) => required.then(ApprovalRequestPlan::default),
+        value => {
+            Some(approval_request::read(value, step.field_pointer("approval"), &APPROVAL, faults))
+        }
     }
 }
 
@@ -185,9 +187,11 @@ fn uses_and_with(
             timer::check(with, fields.field_pointer("with"), faults);
             Uses::Timer
         }
-        Some(UsesWord::Approval) => return asking(fields, &APPROVAL_STEP, Uses::Approval, faults),
-        Some(UsesWord::Input) => return asking(fields, &INPUT_STEP, Uses::Input, faults),
-        Some(UsesWord::Signal) => return asking(fields, &SIGNAL_STEP, signal, faults),
+        Some(UsesWord::Approval) => {
+            return request_step(fields, &APPROVAL_STEP, Uses::Approval, faults);
+        }
+        Some(UsesWord::Input) => return request_step(fields, &INPUT_STEP, Uses::Input, faults),
+        Some(UsesWord::Signal) => return request_step(fields, &SIGNAL_STEP, signal, faults),
         Some(UsesWord::Handler(handler)) => {
             check_object(fields, faults);
             Uses::Handler(handler)
@@ -200,17 +204,17 @@ fn uses_and_with(
     (uses, fields.value("with").filter(|value| value.is_object()).cloned().unwrap_or(empty))
 }
 
-fn signal(mut ask: Box<AskPlan>) -> Uses {
-    ask.is_signal = true;
-    Uses::Signal(ask)
+fn signal(mut request: Box<ApprovalRequestPlan>) -> Uses {
+    request.is_signal = true;
+    Uses::Signal(request)
 }
 
 /// Parses an `approval`, `input` or `signal` step. Also returns the rest of its `with`: the input
 /// to approve, the response's schema and suggestion, or the signal's name and key.
-fn asking(
+fn request_step(
     step: &ObjectFields<'_>,
     shape: &ObjectSpec,
-    uses: fn(Box<AskPlan>) -> Uses,
+    uses: fn(Box<ApprovalRequestPlan>) -> Uses,
     faults: &mut FaultCollector,
 ) -> (Uses, Value) {
     let message = |name: &str| {
@@ -222,7 +226,7 @@ fn asking(
     refuse(step, NOT_OF_WAITS, message, faults);
     let none = Value::Object(Map::new());
     let with = step.value("with").unwrap_or(&none);
-    let ask = ask::read(with, step.field_pointer("with"), shape, faults);
+    let request = approval_request::read(with, step.field_pointer("with"), shape, faults);
     if let Some(name) = with.get("name") {
         let read = values::name(name, |text| check_name(&text).map(|()| text));
         let at = join(&step.field_pointer("with"), "name");
@@ -236,7 +240,7 @@ fn asking(
             faults.push(at, format!("expected an object, found {}", found(value)));
         }
     }
-    (uses(Box::new(ask)), Value::Object(rest.collect()))
+    (uses(Box::new(request)), Value::Object(rest.collect()))
 }
 
 /// Reports fields that this type of step cannot have.

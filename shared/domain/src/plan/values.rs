@@ -38,7 +38,7 @@ pub(super) fn short_text(value: &Value) -> Result<String, String> {
 }
 
 /// Reads a descriptive field of a request: a sentence or two, which may contain templates.
-pub(super) fn card_text(value: &Value) -> Result<String, String> {
+pub(super) fn description_text(value: &Value) -> Result<String, String> {
     text(value, "a description", EXPRESSION_BYTES_MAX)
 }
 

@@ -31,9 +31,9 @@ impl Plan {
 fn check_step(step: &StepPlan, at: &str, found: &mut FaultCollector) {
     check_input(step.uses.as_str(), &step.templates(), at, found);
     check_effect(step.effect.as_ref(), at, found);
-    if let Some(ask) = step.ask() {
+    if let Some(request) = step.approval_request() {
         let field = if step.approval.is_some() { "approval" } else { "with" };
-        check_value(&ask.card, &join(at, field), found);
+        check_value(&request.card, &join(at, field), found);
     }
     if let Some(undo) = &step.undo {
         let at = join(at, "undo");

@@ -230,7 +230,7 @@ fn step_error(
             hold.reason.as_str()
         }
         (_, Some(attempt)) => attempt.class.as_str(),
-        _ if state.ask.as_ref().is_some_and(|ask| !ask.is_approved()) => {
+        _ if state.ask.as_ref().is_some_and(|request| !request.is_approved()) => {
             FailureClass::Rejected.as_str()
         }
         _ => HoldReason::Failures.as_str(),

@@ -39,10 +39,10 @@ use crate::state::record::{
 use crate::state::view::{Attempt, View};
 use crate::time::{Span, Time};
 
-pub use approvals::ask::AskAnswer;
+pub use approvals::ask::ApprovalDecision;
 pub use approvals::ask::DIGEST_CHARS_MIN;
 pub use approvals::ask::Verdict;
-pub use approvals::ask::question;
+pub use approvals::ask::approval_request_content;
 pub use approvals::escalate::Escalation;
 pub use approvals::forecast::steps_to_approve;
 pub use approvals::{StepReads, child_guards, has_replaced_approved_output, is_guard};
@@ -186,7 +186,7 @@ pub enum Command {
         receipt: Option<Payload>,
     },
     /// Apply an approver's decision, or the response to an input request.
-    AnswerAsk(Box<AskAnswer>),
+    DecideApproval(Box<ApprovalDecision>),
     /// Deliver a signal.
     Signal(Box<Signal>),
     /// Cancel the task.
@@ -380,7 +380,7 @@ pub fn prefetch_keys(command: &Command) -> Vec<Key> {
         Command::Function(it) => keys.extend(step_keys(&it.at.step).into_iter().chain([Key::Meta])),
         Command::DeclareSource(it) => keys.extend(step_keys(&it.at.step)),
         Command::Signal(_) => keys.extend([Key::Signals, Key::Meta]),
-        Command::AnswerAsk(said) => {
+        Command::DecideApproval(said) => {
             keys.extend([Key::Definition(said.step.clone()), Key::Step(said.step.clone())]);
         }
         Command::Escalate(wanted) => {
@@ -459,7 +459,7 @@ fn decide_command(
             let said = steps::answer::HoldAnswer { answer: *answer, note, effect, receipt };
             steps::answer::decide(view, step.as_ref(), &said, given)
         }
-        Command::AnswerAsk(said) => approvals::ask::answer(view, said, given),
+        Command::DecideApproval(decision) => approvals::ask::decide(view, decision, given),
         Command::Signal(sent) => steps::signal::receive(view, sent, given),
         Command::Stop { reason, mode } => stop::decide(view, reason.clone(), *mode),
         Command::StopAsPlanned { reason, mode, basis } => {

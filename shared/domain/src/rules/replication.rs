@@ -18,7 +18,7 @@ impl Command {
                 | Self::StopAsPlanned { .. }
                 | Self::Pause { .. }
                 | Self::Answer { .. }
-                | Self::AnswerAsk(_)
+                | Self::DecideApproval(_)
                 | Self::RevokeStanding { .. }
                 | Self::TakeStep { .. }
                 | Self::ChangeLease(_)

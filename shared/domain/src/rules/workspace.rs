@@ -90,7 +90,8 @@ pub(super) fn later_users(
 
 /// Returns true if a step's approval applies to the content of the workspace.
 pub(super) fn is_evidence(definition: &Definition) -> bool {
-    let evidence = definition.plan.ask().and_then(|ask| ask.card["evidence"].as_array());
+    let evidence =
+        definition.plan.approval_request().and_then(|request| request.card["evidence"].as_array());
     evidence.is_some_and(|all| all.iter().any(|it| it == EVIDENCE))
 }
 

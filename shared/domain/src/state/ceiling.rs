@@ -348,11 +348,11 @@ impl Ceiling {
         &self,
         steps: &[StepPlan],
         base: &str,
-        people: &BTreeSet<Principal>,
+        principals: &BTreeSet<Principal>,
     ) -> Vec<Fault> {
         let Some(allowed) = &self.owners else { return Vec::new() };
         let check = |(at, plan): (String, &Plan)| {
-            let owner = plan.owner.as_ref().filter(|owner| !people.contains(owner))?;
+            let owner = plan.owner.as_ref().filter(|owner| !principals.contains(owner))?;
             let message = format!("you cannot set `{owner}` as owner; {}", list(allowed));
             (!allowed.iter().any(|it| it.matches(owner))).then(|| fault(at + "/owner", message))
         };
@@ -368,7 +368,7 @@ impl Ceiling {
     }
 
     fn of_step(&self, step: &StepPlan, place: &str) -> Vec<Fault> {
-        let mut faults = self.of_ask(step, place);
+        let mut faults = self.of_approval_request(step, place);
         let Uses::Handler(handler) = &step.uses else { return faults };
         let check = step.effect.as_ref().and_then(|effect| effect.check.as_ref());
         faults.extend(disallowed("handler", handler, &self.handlers, &format!("{place}/uses")));
@@ -397,10 +397,13 @@ impl Ceiling {
     }
 
     /// Checks the principals in a step's approval or input request against the allowed approvers.
-    fn of_ask(&self, step: &StepPlan, at: &str) -> Vec<Fault> {
-        let (Some(ask), Some(allowed)) = (step.ask(), &self.approvers) else { return Vec::new() };
+    fn of_approval_request(&self, step: &StepPlan, at: &str) -> Vec<Fault> {
+        let (Some(request), Some(allowed)) = (step.approval_request(), &self.approvers) else {
+            return Vec::new();
+        };
         let place = if step.approval.is_some() { "approval" } else { "with" };
-        let beyond = ask.people().filter(|one| !allowed.iter().any(|naming| naming.matches(one)));
+        let beyond =
+            request.approvers().filter(|one| !allowed.iter().any(|naming| naming.matches(one)));
         let message = |one| format!("you cannot set `{one}` as approver; {}", list(allowed));
         beyond.map(|one| fault(format!("{at}/{place}"), message(one))).collect()
     }

@@ -5,7 +5,7 @@
 
 mod added;
 mod amend;
-mod ask;
+mod approval_request;
 mod attempts;
 mod children;
 mod effects;
@@ -110,13 +110,13 @@ fn apply_change(view: &mut View, event: &Event, at: Time) -> Result<(), DecideEr
         effect_outcome!() => effects::outcome(view, event),
         Change::EffectIntended { .. } => effects::effect_intended(view, event),
         Change::Detached { .. } => lifecycle::detached(view),
-        Change::PeopleAsked { .. } => ask::people_asked(view, event),
-        Change::InputModified(_) => ask::input_modified(view, event),
-        Change::StandingApproval(change) => ask::standing(view, event, change),
+        Change::PeopleAsked { .. } => approval_request::requested(view, event),
+        Change::InputModified(_) => approval_request::input_modified(view, event),
+        Change::StandingApproval(change) => approval_request::standing(view, event, change),
         Change::SourcesChanged(change) => sources::changed(view, change),
         Change::WorkspaceSaved(saved) => workspace::saved(view, saved),
-        Change::Escalated { .. } => ask::escalated(view, event),
-        Change::StepAnswered { .. } => ask::step_answered(view, event),
+        Change::Escalated { .. } => approval_request::escalated(view, event),
+        Change::StepAnswered { .. } => approval_request::step_answered(view, event),
         Change::SignalReceived(_) | Change::SignalTaken { .. } => signal::changed(view, event),
         Change::RetryScheduled { step, due } => retry_scheduled(view, at, step, *due),
         Change::StepFailed { .. } => attempts::step_failed(view, event),
@@ -126,7 +126,7 @@ fn apply_change(view: &mut View, event: &Event, at: Time) -> Result<(), DecideEr
         Change::DependentsNotified { step, chunk } => dependents_notified(view, step, *chunk),
         Change::TaskHeld { hold } => lifecycle::task_held(view, at, hold),
         Change::TaskReleased { reason, by } => lifecycle::task_released(view, at, *reason, by),
-        Change::HoldAnswered { .. } => ask::hold_answered(view, event),
+        Change::HoldAnswered { .. } => approval_request::hold_answered(view, event),
         Change::HandedOver(change) => owner::handed_over(view, change),
         Change::TreeChanged(change) => tree::changed(view, event, change),
         Change::FunctionSuspended(suspension) => attempts::suspended(view, at, suspension),
@@ -287,11 +287,11 @@ fn step_reopened(view: &mut View, at: Time, step: &StepId) -> Result<(), DecideE
 fn step_held(view: &mut View, at: Time, step: &StepId, hold: &Hold) -> Result<(), DecideError> {
     leave_status(view, step, at)?;
     enter_status(view, step, StepStatus::Held { hold: Box::new(hold.clone()) })?;
-    if view.step(step)?.ask.as_ref().is_some_and(|ask| ask.renewal.is_some())
+    if view.step(step)?.ask.as_ref().is_some_and(|request| request.renewal.is_some())
         || (!hold.asked.is_empty() && view.definition(step)?.call.is_some())
     {
         // The approvers may be named only in code, or in the plan of a parent or child task.
-        hold.asked.iter().try_for_each(|approver| owner::asked(view, approver))?;
+        hold.asked.iter().try_for_each(|approver| owner::add_approver(view, approver))?;
     }
     view.edit_step(step, timers::reset)
 }
@@ -485,14 +485,14 @@ fn reopen(view: &mut View, step: &StepId, round: u32, remaining: u32) -> Result<
         if let Some(function) = &mut state.function {
             function.is_suspended = false;
         }
-        if state.ask.as_ref().is_some_and(|ask| ask.renewal.is_some()) {
+        if state.ask.as_ref().is_some_and(|request| request.renewal.is_some()) {
             state.inputs_given = state.last_modified_input();
             state.renewed_in =
-                state.ask.take().and_then(|ask| ask.asked_at).map_or(0, |at| at.round);
+                state.ask.take().and_then(|request| request.asked_at).map_or(0, |at| at.round);
         }
-        if let Some(ask) = &mut state.ask {
-            ask.votes.clear(); // the new round needs its own approval
-            (ask.modified_by, ask.is_standing) = (None, false);
+        if let Some(request) = &mut state.ask {
+            request.votes.clear(); // the new round needs its own approval
+            (request.modified_by, request.is_standing) = (None, false);
         }
     })?;
     if settled {

@@ -36,11 +36,11 @@ pub const OUTBOX: &str = "outbox";
 pub const DELIVERIES: &str = "deliveries";
 /// The index of all holds that need an answer. Holds from before format 8 are missing from it, and
 /// from the indexes by addressee.
-pub const ASKED: &str = "asked";
+pub const ANSWERABLE_HOLDS: &str = "asked";
 /// The index of holds without an addressee, which a task's owner and operators answer.
-pub const ASKED_OPERATORS: &str = "asked-operators";
+pub const OPERATOR_HOLDS: &str = "asked-operators";
 /// The index of the holds that name any group.
-pub const ASKED_GROUPS: &str = "asked-groups";
+pub const GROUP_HOLDS: &str = "asked-groups";
 /// The index of all tasks by age.
 pub const TASKS: &str = "tasks";
 /// How long prewritten records are kept if their submission never creates the task.
@@ -270,7 +270,7 @@ pub fn parse_held_member(member: &str) -> Option<(Time, TaskId, Option<StepId>)>
 }
 
 /// Returns the index of the holds that name a principal.
-pub fn asked_index(principal: &Principal) -> String {
+pub fn approver_index(principal: &Principal) -> String {
     format!("asked:{principal}")
 }
 
@@ -278,10 +278,10 @@ fn held_entries(task: &TaskId, step: Option<&StepId>, hold: &Hold, entries: &mut
     let member = held_member(hold.since, task, step);
     let mut indexes = vec![held_index(hold.reason)];
     if hold.reason.facts().ended_by.is_none() {
-        indexes.push(ASKED.to_owned());
-        indexes.extend(hold.asked.iter().map(asked_index));
-        indexes.extend(hold.asked.is_empty().then(|| ASKED_OPERATORS.to_owned()));
-        indexes.extend(hold.asked.iter().any(Principal::is_group).then(|| ASKED_GROUPS.to_owned()));
+        indexes.push(ANSWERABLE_HOLDS.to_owned());
+        indexes.extend(hold.asked.iter().map(approver_index));
+        indexes.extend(hold.asked.is_empty().then(|| OPERATOR_HOLDS.to_owned()));
+        indexes.extend(hold.asked.iter().any(Principal::is_group).then(|| GROUP_HOLDS.to_owned()));
     }
     for entry in indexes.into_iter().map(|index| (index, member.clone())) {
         if !entries.contains(&entry) {

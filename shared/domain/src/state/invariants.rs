@@ -98,9 +98,9 @@ impl<'r> InvariantCheck<'r> {
         faults: &mut Vec<String>,
     ) {
         let runs = matches!(state.status, StepStatus::Ready { .. } | StepStatus::Retrying { .. });
-        let is_approved = state.ask.as_ref().is_some_and(|ask| ask.is_approved());
-        let asks = definition.plan.ask().is_some() || state.ask.is_some();
-        if asks && !is_approved && (runs || self.claim(step).is_some()) {
+        let is_approved = state.ask.as_ref().is_some_and(|request| request.is_approved());
+        let needs_approval = definition.plan.approval_request().is_some() || state.ask.is_some();
+        if needs_approval && !is_approved && (runs || self.claim(step).is_some()) {
             faults.push(format!("`{step}` can run without approval"));
         }
     }

@@ -147,7 +147,7 @@ fn needs_person(hold: &Hold) -> bool {
 }
 
 fn notified(view: &View, step: Option<&StepId>, hold: &Hold) -> Result<NotifiedHold, DecideError> {
-    let asked = match hold.asked.is_empty() {
+    let approvers = match hold.asked.is_empty() {
         true => {
             view.require([Key::Owner])?;
             let operators = view.meta()?.operators.iter().cloned();
@@ -159,7 +159,7 @@ fn notified(view: &View, step: Option<&StepId>, hold: &Hold) -> Result<NotifiedH
         step: step.cloned(),
         reason: hold.reason,
         message: hold.message.clone(),
-        asked,
+        asked: approvers,
         expires_at: hold.due,
     })
 }

@@ -4,7 +4,7 @@
 //! once. The header, the gate and the step states change; a claim changes without the header.
 
 mod agent_format;
-mod ask;
+mod approval_request;
 mod attempt;
 mod children;
 mod codec;
@@ -24,8 +24,8 @@ mod step;
 mod tree;
 mod workspace;
 
-pub use ask::AskState;
-pub use ask::{ApprovalGuard, AskedAt, Renewal, StandingApproval, Vote};
+pub use approval_request::ApprovalRequestState;
+pub use approval_request::{ApprovalGuard, ApprovalRequestedAt, Renewal, StandingApproval, Vote};
 pub use attempt::AttemptLog;
 pub use attempt::Claim;
 pub use attempt::ClaimRequestId;
@@ -110,7 +110,7 @@ pub const SUSPENDED_TIMERS_FORMAT: u32 = 2;
 pub const CHILDREN_FORMAT: u32 = 3;
 /// The format of detached tasks and of approval and input requests. An older program would stop a
 /// detached task with its parent, and run steps without approval.
-pub const PEOPLE_FORMAT: u32 = 4;
+pub const APPROVALS_FORMAT: u32 = 4;
 /// The format of leases and rewinds. An older program would exceed the lease, and resend effects
 /// that were undone.
 pub const LEASE_FORMAT: u32 = 5;

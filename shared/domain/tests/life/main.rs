@@ -1,7 +1,7 @@
 //! Task lifecycle tests on an in-memory store: scenarios for one rule each, and property tests over
 //! random plans and command orders.
 
-mod asks;
+mod approval_requests;
 mod attempts;
 mod children;
 mod effects;

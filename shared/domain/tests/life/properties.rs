@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::model::asks::{answer_to, escalation};
+use crate::model::approval_requests::{answer_to, escalation};
 use crate::model::children::ended;
 use crate::model::drive::{claim_command, failure, intent, speaker, success};
 use crate::model::harness::DomainHarness;
@@ -192,7 +192,7 @@ fn command(
             let step = pick(&world.steps_with_children(), deed.which)?;
             children_command(world, step, deed)
         }
-        55..=58 => ask_command(world, deed)?,
+        55..=58 => approval_command(world, deed)?,
         59..=61 => signal(deed),
         38 if deed.how % 4 < 3 => control_command(deed),
         38 => Command::HandBack { at: pick(&past.attempts, deed.which)?, why: String::new() },
@@ -243,9 +243,9 @@ fn signal(deed: &RandomAction) -> Command {
 }
 
 /// A decision on an approval request, sometimes without its digest.
-fn ask_command(world: &mut DomainHarness, deed: &RandomAction) -> Option<Command> {
+fn approval_command(world: &mut DomainHarness, deed: &RandomAction) -> Option<Command> {
     let (step, _) = pick(&world.held(), deed.which)?;
-    let digest = world.asked_digest(&step).filter(|_| !deed.how.is_multiple_of(7));
+    let digest = world.request_digest(&step).filter(|_| !deed.how.is_multiple_of(7));
     let who = ["user:ana", "user:ben"][usize::from(deed.which % 2)];
     world.person = Principal::new(who).expect("a principal");
     let verdict = match deed.how % 8 {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::json;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::Principal;
-use standfast_domain::plan::{AskPlan, OnExpiry, StepPlan, Uses};
+use standfast_domain::plan::{ApprovalRequestPlan, OnExpiry, StepPlan, Uses};
 use standfast_domain::rules::permissions::Groups;
 use standfast_domain::rules::{Command, Signal, TimerKind};
 use standfast_domain::state::hold::SignalName;
@@ -16,8 +16,8 @@ use crate::model::harness::{CommandResult, DomainHarness};
 use crate::model::plans::step;
 use crate::scenarios::{done, start_task};
 
-fn awaiting(name: &str, needs: &[&str], plan: AskPlan) -> StepPlan {
-    let plan = Box::new(AskPlan { is_signal: true, ..plan });
+fn awaiting(name: &str, needs: &[&str], plan: ApprovalRequestPlan) -> StepPlan {
+    let plan = Box::new(ApprovalRequestPlan { is_signal: true, ..plan });
     let with = json!({ "name": "paid", "key": "order-1" });
     StepPlan { uses: Uses::Signal(plan), with, ..step(name, needs) }
 }
@@ -47,7 +47,8 @@ fn signals(world: &mut DomainHarness) -> Signals {
 #[test]
 fn a_signal_reaches_its_step_before_or_during_the_wait() {
     for early in [true, false] {
-        let mut world = start_task(vec![step("a", &[]), awaiting("b", &["a"], AskPlan::default())]);
+        let mut world =
+            start_task(vec![step("a", &[]), awaiting("b", &["a"], ApprovalRequestPlan::default())]);
         if early {
             assert_eq!(send(&mut world, paid(Some("1"))), Ok(true));
             assert_eq!(signals(&mut world).kept.len(), 1);
@@ -70,8 +71,8 @@ fn a_signal_reaches_its_step_before_or_during_the_wait() {
 fn a_duplicate_signal_is_ignored_and_others_stay_in_order() {
     let mut world = start_task(vec![
         step("a", &[]),
-        awaiting("b", &["a"], AskPlan::default()),
-        awaiting("c", &["b"], AskPlan::default()),
+        awaiting("b", &["a"], ApprovalRequestPlan::default()),
+        awaiting("c", &["b"], ApprovalRequestPlan::default()),
     ]);
     for (id, changes) in [("1", true), ("1", false), ("2", true), ("1", false)] {
         assert_eq!(send(&mut world, paid(Some(id))), Ok(changes), "{id}");
@@ -84,7 +85,7 @@ fn a_duplicate_signal_is_ignored_and_others_stay_in_order() {
 
 #[test]
 fn only_the_signal_that_is_waited_for_ends_the_wait() {
-    let mut world = start_task(vec![awaiting("a", &[], AskPlan::default())]);
+    let mut world = start_task(vec![awaiting("a", &[], ApprovalRequestPlan::default())]);
     for key in [None, Some("order-2")] {
         let signal = SignalName { name: "paid".to_owned(), key: key.map(str::to_owned) };
         assert_eq!(send(&mut world, Signal { signal: signal.clone(), ..paid(None) }), Ok(true));
@@ -99,7 +100,7 @@ fn only_the_signal_that_is_waited_for_ends_the_wait() {
 #[test]
 fn a_signal_is_accepted_only_from_allowed_senders() {
     let bank = Principal::new("service:bank").unwrap();
-    let plan = AskPlan { by: vec![bank.clone()], ..AskPlan::default() };
+    let plan = ApprovalRequestPlan { by: vec![bank.clone()], ..ApprovalRequestPlan::default() };
     for waits in [true, false] {
         let steps = match waits {
             true => vec![awaiting("b", &[], plan.clone())],
@@ -108,7 +109,7 @@ fn a_signal_is_accepted_only_from_allowed_senders() {
         let mut world = start_task(steps);
         world.person = Principal::new("service:shop").unwrap();
         let refused = send(&mut world, Signal { may_answer: false, ..paid(Some("1")) });
-        assert!(matches!(refused, Err(CommandRejection::NotAsked(_))), "{refused:?}");
+        assert!(matches!(refused, Err(CommandRejection::NotApprover(_))), "{refused:?}");
         world.person = bank.clone();
         let said = send(&mut world, Signal { may_answer: false, ..paid(Some("1")) });
         assert_eq!(said, Ok(true), "a rejection does not consume the ID");
@@ -122,10 +123,10 @@ fn a_signal_is_accepted_only_from_allowed_senders() {
 
 #[test]
 fn a_signal_and_its_expiry_race_with_one_winner() {
-    let plan = AskPlan {
+    let plan = ApprovalRequestPlan {
         expires: Some(Span::from_secs(60)),
         on_expiry: OnExpiry::Skip,
-        ..AskPlan::default()
+        ..ApprovalRequestPlan::default()
     };
     for signal_first in [true, false] {
         let mut world = start_task(vec![awaiting("a", &[], plan.clone()), step("b", &[])]);
@@ -145,7 +146,8 @@ fn a_signal_and_its_expiry_race_with_one_winner() {
 
 #[test]
 fn an_ending_task_rejects_signals() {
-    let mut world = start_task(vec![step("a", &[]), awaiting("b", &[], AskPlan::default())]);
+    let mut world =
+        start_task(vec![step("a", &[]), awaiting("b", &[], ApprovalRequestPlan::default())]);
     assert_eq!(world.claim(0, "a", "w1"), Ok(true));
     assert_eq!(world.stop(), Ok(true));
     let refused = send(&mut world, paid(None));

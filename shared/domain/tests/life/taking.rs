@@ -9,7 +9,7 @@ use standfast_domain::state::record::{EffectClass, Key, Record, TaskState};
 use standfast_domain::time::Span;
 
 use crate::effects::{MAIN, start_task as start_paying};
-use crate::model::asks::say;
+use crate::model::approval_requests::say;
 use crate::model::drive::failure;
 use crate::model::harness::{CommandResult, DomainHarness};
 use crate::model::plans::{id, step};

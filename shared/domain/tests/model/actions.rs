@@ -8,7 +8,7 @@ use standfast_domain::ids::{StepId, WorkerId};
 use standfast_domain::plan::Uses;
 use standfast_domain::rules::permissions::Groups;
 use standfast_domain::rules::{
-    AskAnswer, Command, RewindRequest, RewindTarget, Signal, TimerKind, Verdict,
+    ApprovalDecision, Command, RewindRequest, RewindTarget, Signal, TimerKind, Verdict,
 };
 use standfast_domain::state::hold::{Answer, SignalName};
 use standfast_domain::state::index::{TIMERS, TimerEntry, WORK, parse_ready_member};
@@ -283,7 +283,7 @@ impl ModelScenario {
                     next.now = next.now.max(effects::settled_by(next, step)); // rejected earlier
                 }
                 match (step, verdict(answer)) {
-                    (Some(step), Some(verdict)) => answer_ask(next, step, verdict),
+                    (Some(step), Some(verdict)) => decide_approval(next, step, verdict),
                     (step, _) => {
                         let (note, effect, receipt) = (None, None, None);
                         Command::Answer { step, answer, note, effect, receipt }
@@ -500,14 +500,21 @@ fn verdict(answer: Answer) -> Option<Verdict> {
 }
 
 /// Builds a response to a step's current request.
-fn answer_ask(state: &ModelState, step: StepId, verdict: Verdict) -> Command {
+fn decide_approval(state: &ModelState, step: StepId, verdict: Verdict) -> Command {
     let digest = match state.get(&Key::Step(step.clone())) {
-        Some(Record::Step(own)) => own.ask.as_ref().map(|ask| ask.digest.clone()),
+        Some(Record::Step(own)) => own.ask.as_ref().map(|request| request.digest.clone()),
         _ => None,
     };
     let groups = Groups::Named(BTreeSet::new());
     let (note, may_answer) = (None, true);
-    Command::AnswerAsk(Box::new(AskAnswer { step, verdict, digest, note, groups, may_answer }))
+    Command::DecideApproval(Box::new(ApprovalDecision {
+        step,
+        verdict,
+        digest,
+        note,
+        groups,
+        may_answer,
+    }))
 }
 
 fn signal() -> Command {

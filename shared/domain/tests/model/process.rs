@@ -85,7 +85,7 @@ impl ModelScenario {
         command: &Command,
     ) -> Result<Box<DecidedBatch>, String> {
         let actor = match command {
-            Command::AnswerAsk(_) => Principal::new("user:ana").expect("a principal"),
+            Command::DecideApproval(_) => Principal::new("user:ana").expect("a principal"),
             _ => Principal::local(),
         };
         let batch =
@@ -210,7 +210,7 @@ impl Evaluator for ModelScenario {
         now: Time,
     ) -> Result<Resolution, DecideError> {
         let Some(definition) = to_resolve(view, step)? else {
-            return Ok(Resolution::Run { with: None, check: None, card: None });
+            return Ok(Resolution::Run { with: None, check: None, description: None });
         };
         let round = view.step(step)?.round;
         let with = definition.templated.then(|| serde_json::json!({ "round": round }));
@@ -220,7 +220,7 @@ impl Evaluator for ModelScenario {
                 let input = ChildrenInput::read(&definition.plan.with).expect("a valid `with`");
                 Resolution::Children { with, count: input.count() }
             }
-            _ => Resolution::Run { with, check: None, card: None },
+            _ => Resolution::Run { with, check: None, description: None },
         })
     }
 

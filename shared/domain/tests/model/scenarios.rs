@@ -4,8 +4,8 @@ use serde_json::json;
 use standfast_domain::amounts::USD;
 use standfast_domain::ids::Meter;
 use standfast_domain::plan::{
-    AskPlan, Deadline, DeadlineAction, Join, OnChildFailure, OnExpiry, OnFailure, Plan, StepPlan,
-    TimeSpec, Uses,
+    ApprovalRequestPlan, Deadline, DeadlineAction, Join, OnChildFailure, OnExpiry, OnFailure, Plan,
+    StepPlan, TimeSpec, Uses,
 };
 use standfast_domain::rules::Submission;
 use standfast_domain::state::lease::{Lease, Limit};
@@ -513,8 +513,12 @@ pub fn family_stopped() -> ModelScenario {
 /// An approval request that is decided, modified or left to expire, amid crashes and a stop.
 pub fn approval() -> ModelScenario {
     let expires = Some(Span::from_secs(60));
-    let ask = AskPlan { expires, on_expiry: OnExpiry::Skip, ..AskPlan::default() };
-    let asking = StepPlan { approval: Some(Box::new(ask)), ..step("a", &[]) };
+    let request = ApprovalRequestPlan {
+        expires,
+        on_expiry: OnExpiry::Skip,
+        ..ApprovalRequestPlan::default()
+    };
+    let asking = StepPlan { approval: Some(Box::new(request)), ..step("a", &[]) };
     ModelScenario {
         bounds: bounds(1, 0, 2, 1),
         expected_events: &["held: approval", "completed", "cancelled", "a skipped step"],
@@ -526,8 +530,12 @@ pub fn approval() -> ModelScenario {
 /// stop.
 pub fn signal() -> ModelScenario {
     let expires = Some(Span::from_secs(60));
-    let plan =
-        AskPlan { expires, on_expiry: OnExpiry::Skip, is_signal: true, ..AskPlan::default() };
+    let plan = ApprovalRequestPlan {
+        expires,
+        on_expiry: OnExpiry::Skip,
+        is_signal: true,
+        ..ApprovalRequestPlan::default()
+    };
     let waiting = StepPlan {
         uses: Uses::Signal(Box::new(plan)),
         with: json!({ "name": "go" }),

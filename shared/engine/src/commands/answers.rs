@@ -5,7 +5,7 @@ use standfast_domain::ids::{HandlerName, StepId, TaskId};
 use standfast_domain::json::{DEPTH_MAX, check_value};
 use standfast_domain::plan::Uses;
 use standfast_domain::rules::permissions::{Identity, Permission, TaskPrincipals};
-use standfast_domain::rules::{AskAnswer, Command, Verdict};
+use standfast_domain::rules::{ApprovalDecision, Command, Verdict};
 use standfast_domain::state::hold::{Answer, Hold};
 use standfast_domain::state::record::{
     Definition, Key, Payload, Record, StandingApproval, StepStatus, TaskState,
@@ -21,7 +21,7 @@ use crate::queries::access::may_see;
 use crate::queries::children::find_blocked_children;
 use crate::queries::records::{TaskRecords, read_definition, read_task_records};
 use crate::queries::step_status::{StepSnapshot, open_hold};
-use crate::queries::summary::{ChildQuestion, summarize_task};
+use crate::queries::summary::{ChildApprovalRequest, summarize_task};
 use crate::{Engine, RequestError};
 
 /// The maximum number of candidates listed in the error for an ambiguous answer.
@@ -64,13 +64,14 @@ pub async fn answer_hold(
     request: HoldAnswer,
 ) -> Result<AnsweredHold, RequestError> {
     check_fields(&request)?;
-    let (step, base) = match question_below(engine, caller, &base, step.as_ref(), &request).await? {
-        Some(child) => (Some(child.step), child.records),
-        None if step.is_none() && base.gate.holds.is_empty() => {
-            (find_only_hold(engine, &base).await?, base)
-        }
-        None => (step, base),
-    };
+    let (step, base) =
+        match find_descendant_request(engine, caller, &base, step.as_ref(), &request).await? {
+            Some(child) => (Some(child.step), child.records),
+            None if step.is_none() && base.gate.holds.is_empty() => {
+                (find_only_hold(engine, &base).await?, base)
+            }
+            None => (step, base),
+        };
     if let (Some(receipt), Some(step)) = (&request.receipt, &step)
         && let Uses::Handler(handler) = read_definition(engine, &base.task, step).await?.plan.uses
     {
@@ -79,8 +80,8 @@ pub async fn answer_hold(
     }
     let command = match &step {
         Some(step) if is_approver_answer(request.answer) => {
-            let answer = answer_to_question(engine, handlers, caller, &base, step, request).await?;
-            Command::AnswerAsk(Box::new(answer))
+            let answer = approval_decision(engine, handlers, caller, &base, step, request).await?;
+            Command::DecideApproval(Box::new(answer))
         }
         _ => Command::Answer {
             step: step.clone(),
@@ -111,8 +112,8 @@ pub async fn revoke_standing(
 ) -> Result<Vec<StandingApproval>, RequestError> {
     let tool =
         HandlerName::new(tool).map_err(|it| RequestError::invalid("tool", it.to_string()))?;
-    let people = TaskPrincipals::of(&base.meta.owner, &base.meta);
-    let may_revoke_all = caller.has_task_permission(Permission::Answer, &people);
+    let principals = TaskPrincipals::of(&base.meta.owner, &base.meta);
+    let may_revoke_all = caller.has_task_permission(Permission::Answer, &principals);
     let (command, by) =
         (Command::RevokeStanding { tool, may_revoke_all }, caller.principal.clone());
     let done = engine.execute(&base.task, command, by, vec![Key::Gate]).await?;
@@ -149,13 +150,13 @@ pub fn is_approver_answer(answer: Answer) -> bool {
 /// Finds the descendant's approval or input request that an answer refers to, if the answer is sent
 /// to a task or to a step with child tasks. An ambiguous answer is rejected, so that repeating it
 /// cannot approve a second task.
-async fn question_below(
+async fn find_descendant_request(
     engine: &Engine,
     caller: &Identity,
     base: &TaskRecords,
     step: Option<&StepId>,
     request: &HoldAnswer,
-) -> Result<Option<ChildQuestion>, RequestError> {
+) -> Result<Option<ChildApprovalRequest>, RequestError> {
     let answer = request.answer;
     if !is_approver_answer(answer) || base.header.children_open == 0 {
         return Ok(None);
@@ -168,12 +169,15 @@ async fn question_below(
         return Ok(None);
     }
     find_blocked_children(engine, &mut summary).await?;
-    let below = summary.blocked_children.into_values().flat_map(|found| found.questions);
+    let below = summary.blocked_children.into_values().flat_map(|found| found.approval_requests);
     let mut found: Vec<_> =
         below.filter(|it| takes(&it.hold) && may_see(caller, &it.records.meta)).collect();
     let digest = request.digest.as_deref().unwrap_or_default();
-    let matches = |it: &ChildQuestion| {
-        it.state.ask.as_ref().is_some_and(|ask| ask.digest.starts_with(digest))
+    let matches = |it: &ChildApprovalRequest| {
+        it.state
+            .ask
+            .as_ref()
+            .is_some_and(|approval_request| approval_request.digest.starts_with(digest))
     };
     if found.iter().any(matches) {
         found.retain(matches);
@@ -216,14 +220,14 @@ async fn find_only_hold(
 }
 
 /// Validates the answer to an approval or input request.
-async fn answer_to_question(
+async fn approval_decision(
     engine: &Engine,
     handlers: &dyn HandlerCatalog,
     caller: &Identity,
     base: &TaskRecords,
     step: &StepId,
     request: HoldAnswer,
-) -> Result<AskAnswer, RequestError> {
+) -> Result<ApprovalDecision, RequestError> {
     let answer = request.answer;
     let needs_input = matches!(answer, Answer::Modify | Answer::Respond);
     if request.input.is_some() != needs_input {
@@ -250,8 +254,8 @@ async fn answer_to_question(
         _ => Vec::new(),
     };
     reject_faults("/input", faults)?;
-    let people = TaskPrincipals::of(&base.meta.owner, &base.meta);
-    Ok(AskAnswer {
+    let principals = TaskPrincipals::of(&base.meta.owner, &base.meta);
+    Ok(ApprovalDecision {
         step: step.clone(),
         verdict: match answer {
             Answer::Modify => Verdict::Modify(input),
@@ -263,7 +267,7 @@ async fn answer_to_question(
         digest: request.digest,
         note: request.note,
         groups: caller.groups.clone(),
-        may_answer: caller.has_task_permission(Permission::Answer, &people),
+        may_answer: caller.has_task_permission(Permission::Answer, &principals),
     })
 }
 

@@ -79,8 +79,8 @@ impl Engine {
             Some(Record::Owner(now)) => now.owner,
             _ => meta.owner.clone(),
         };
-        let people = TaskPrincipals::of(&owner, &meta);
-        if !by.has_task_permission(Permission::View, &people) {
+        let principals = TaskPrincipals::of(&owner, &meta);
+        if !by.has_task_permission(Permission::View, &principals) {
             return Err(absent());
         }
         let sent = Signal {
@@ -88,7 +88,7 @@ impl Engine {
             id: new.id.clone(),
             payload: new.payload.clone(),
             groups: by.groups.clone(),
-            may_answer: by.has_task_permission(Permission::Answer, &people),
+            may_answer: by.has_task_permission(Permission::Answer, &principals),
             keep,
         };
         let command = Command::Signal(Box::new(sent));

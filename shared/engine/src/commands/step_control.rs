@@ -58,13 +58,13 @@ pub async fn add_approver(
             format!("your token does not allow `{to}` as approver"),
         ));
     }
-    let people = TaskPrincipals::of(&base.meta.owner, &base.meta);
+    let principals = TaskPrincipals::of(&base.meta.owner, &base.meta);
     let wanted = Escalation {
         step: step.clone(),
         to,
         reason,
         groups: caller.groups.clone(),
-        may_answer: caller.has_task_permission(Permission::Answer, &people),
+        may_answer: caller.has_task_permission(Permission::Answer, &principals),
         is_admin: caller.is_admin(),
     };
     change_step(engine, caller, base, step, Command::Escalate(Box::new(wanted))).await

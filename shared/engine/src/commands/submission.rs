@@ -364,11 +364,13 @@ impl PlanChecker<'_> {
                 faults.push(fault_at(&place, "`effect` is only available in an `undo`"));
             }
         }
-        if let Some(ask) = step.ask().filter(|_| addition.templated || !self.is_call) {
+        if let Some(request) =
+            step.approval_request().filter(|_| addition.templated || !self.is_call)
+        {
             let place =
                 format!("{base}/{}", if step.approval.is_some() { "approval" } else { "with" });
-            addition.templated |= standfast_expressions::has_templates(&ask.card);
-            self.input(&ask.card, &place, reachable, faults);
+            addition.templated |= standfast_expressions::has_templates(&request.card);
+            self.input(&request.card, &place, reachable, faults);
         }
         if let (Uses::Input(_), Some(schema)) = (&step.uses, step.with.get("schema"))
             && !templates.get("schema").is_some_and(standfast_expressions::has_templates)

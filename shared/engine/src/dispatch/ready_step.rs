@@ -89,7 +89,7 @@ impl ReadyStep {
             return None;
         }
         let (task, step) = (task.clone(), step.clone());
-        let votes = state.ask.iter().flat_map(|ask| &ask.votes);
+        let votes = state.ask.iter().flat_map(|request| &request.votes);
         Some(Self {
             since: *since,
             message: StepMessage { task, step, epoch: gate.epoch, attempt: state.attempt },

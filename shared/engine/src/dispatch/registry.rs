@@ -280,7 +280,7 @@ impl WorkerInfo {
     /// Returns whether the worker's principal approved a step, and therefore cannot claim it.
     pub fn has_approved(&self, step: &StepState) -> bool {
         let votes = step.ask.as_ref().zip(self.principal.as_ref());
-        votes.is_some_and(|(ask, principal)| ask.has_vote_of(principal))
+        votes.is_some_and(|(request, principal)| request.has_vote_of(principal))
     }
 
     /// Returns whether the worker takes steps of a handler from a queue.

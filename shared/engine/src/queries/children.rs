@@ -14,7 +14,7 @@ use crate::queries::records::{
 };
 use crate::queries::step_status::open_hold;
 use crate::queries::summary::{
-    ActiveStep, BlockedChildren, ChildQuestion, TaskSummary, summarize_tasks,
+    ActiveStep, BlockedChildren, ChildApprovalRequest, TaskSummary, summarize_tasks,
 };
 use crate::{Engine, EngineError, RequestError};
 
@@ -114,10 +114,10 @@ pub(crate) async fn blocked_descendants(
                     _ => progresses = true,
                 }
                 if matches!(hold.reason, HoldReason::Approval | HoldReason::Input)
-                    && found.questions.len() < SEARCH_PAGE
+                    && found.approval_requests.len() < SEARCH_PAGE
                 {
                     let (step, state, hold) = (live.step.clone(), live.state.clone(), hold.clone());
-                    found.questions.push(ChildQuestion {
+                    found.approval_requests.push(ChildApprovalRequest {
                         records: records.clone(),
                         step,
                         state,

@@ -17,11 +17,13 @@ use crate::commands::children::TasksBelow;
 use crate::commands::stopping::StopPlanSnapshot;
 use crate::dispatch::registry::{WorkerInfo, WorkerRegistry};
 use crate::ports::StoreError;
+use crate::queries::approval_requests::{
+    PendingApprovalRequest, descendant_approval_request, own_approval_request,
+};
 use crate::queries::approvals::{Reapprovals, reapprovals};
 use crate::queries::artifacts::list_artifacts;
 use crate::queries::children::{descendant_totals, find_blocked_children};
 use crate::queries::effects::{RecordedEffect, pending_and_confirmed};
-use crate::queries::questions::{PendingQuestion, descendant_question, own_question};
 use crate::queries::records::{TaskRecords, read_record, read_task_records};
 use crate::queries::step_status::online_workers;
 use crate::queries::summary::{TaskSummary, summarize_task};
@@ -34,7 +36,7 @@ const DEFINITIONS_MAX: usize = 200;
 const STAGED_AMONG_MAX: usize = 200;
 
 /// The maximum number of pending approval or input requests that are read in full.
-const QUESTIONS_MAX: usize = 8;
+const APPROVAL_REQUESTS_MAX: usize = 8;
 
 /// Levels of dependents that are read beyond the active steps.
 const LOOKAHEAD_MAX: usize = 8;
@@ -58,7 +60,7 @@ pub struct Explanation {
     /// Confirmed side effects, oldest first.
     pub confirmed_effects: Vec<RecordedEffect>,
     /// Pending approval and input requests, each with the step of this task that waits for it.
-    pub questions: Vec<(StepId, PendingQuestion)>,
+    pub approval_requests: Vec<(StepId, PendingApprovalRequest)>,
     /// Unfinished steps that declare a side effect.
     pub staged: Vec<StepId>,
     /// How many unfinished steps were checked for `staged`.
@@ -114,10 +116,10 @@ pub async fn explain_task(
     let mut pending = first_pending(engine, &summary).await?;
     pending.truncate(STAGED_AMONG_MAX);
     let (pending_effects, confirmed_effects) = pending_and_confirmed(engine, base).await?;
-    let mut questions = open_questions(engine, &summary, &definitions).await?;
-    for (step, blocked) in summary.blocked_children.iter().take(QUESTIONS_MAX) {
-        let found = descendant_question(engine, caller, blocked).await?;
-        questions.extend(found.map(|found| (step.clone(), found)));
+    let mut approval_requests = open_approval_requests(engine, &summary, &definitions).await?;
+    for (step, blocked) in summary.blocked_children.iter().take(APPROVAL_REQUESTS_MAX) {
+        let found = descendant_approval_request(engine, caller, blocked).await?;
+        approval_requests.extend(found.map(|found| (step.clone(), found)));
     }
     let limits = summary.active_steps.iter().filter_map(|live| live.state.throttled_by());
     let limits = Vec::from_iter(BTreeSet::from_iter(limits.cloned()));
@@ -143,7 +145,7 @@ pub async fn explain_task(
         definitions,
         pending_effects,
         confirmed_effects,
-        questions,
+        approval_requests,
         summary,
     })
 }
@@ -169,18 +171,19 @@ async fn final_result(
     }
 }
 
-async fn open_questions(
+async fn open_approval_requests(
     engine: &Engine,
     summary: &TaskSummary,
     definitions: &BTreeMap<StepId, Definition>,
-) -> Result<Vec<(StepId, PendingQuestion)>, RequestError> {
+) -> Result<Vec<(StepId, PendingApprovalRequest)>, RequestError> {
     let mut found = Vec::new();
     for live in summary.active_steps.iter().filter(|live| live.state.ask.is_some()) {
-        if found.len() == QUESTIONS_MAX {
+        if found.len() == APPROVAL_REQUESTS_MAX {
             break;
         }
         let Some(definition) = definitions.get(&live.step) else { continue };
-        let pending = own_question(engine, &summary.records, definition, &live.state).await?;
+        let pending =
+            own_approval_request(engine, &summary.records, definition, &live.state).await?;
         found.extend(pending.map(|pending| (live.step.clone(), pending)));
     }
     Ok(found)

@@ -1,6 +1,7 @@
 //! Use cases that read tasks.
 
 pub mod access;
+pub mod approval_requests;
 pub mod approvals;
 pub mod artifacts;
 pub mod attempts;
@@ -12,7 +13,6 @@ pub mod explanation;
 pub mod journal;
 pub mod listing;
 pub mod logs;
-pub mod questions;
 pub mod queues;
 pub mod records;
 pub mod reports;

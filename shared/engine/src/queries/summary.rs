@@ -61,12 +61,12 @@ pub struct BlockedChildren {
     /// Whether no other descendant is making progress.
     pub is_stuck: bool,
     /// Their first pending approval or input requests.
-    pub questions: Vec<ChildQuestion>,
+    pub approval_requests: Vec<ChildApprovalRequest>,
 }
 
 /// A step of a descendant that waits for approval or input.
 #[derive(Clone, Debug)]
-pub struct ChildQuestion {
+pub struct ChildApprovalRequest {
     /// The descendant task.
     pub records: TaskRecords,
     pub step: StepId,

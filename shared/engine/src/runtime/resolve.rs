@@ -9,7 +9,7 @@ use standfast_domain::flow::LimitRequest;
 use standfast_domain::ids::StepId;
 use standfast_domain::plan::function::TASK_INPUT;
 use standfast_domain::plan::read::timer_due;
-use standfast_domain::plan::{CARD_EFFECT, ChildrenInput, StepPlan, Uses};
+use standfast_domain::plan::{ChildrenInput, EFFECT_LABELS_FIELD, StepPlan, Uses};
 use standfast_domain::rules::{Resolution, StepReads, to_resolve};
 use standfast_domain::state::record::{
     Definition, Key, Payload, Record, StepStatus, UndoOf, effect_key,
@@ -35,10 +35,10 @@ mod reads;
 /// The path of an effect check's input within its step.
 const CHECK_WITH: &str = "effect/check/with";
 /// The path of the approval request within its step.
-const CARD: &str = "approval";
+const APPROVAL_PATH: &str = "approval";
 /// Maximum bytes of an approval request after templates are resolved. Approvers will not read more
 /// than a few pages.
-const CARD_BYTES_MAX: usize = 32 * 1024;
+const DESCRIPTION_BYTES_MAX: usize = 32 * 1024;
 
 /// The handlers that substitute secrets. All others receive their input as it was evaluated.
 pub(crate) const SECRET_HANDLERS: [&str; 2] = ["exec", "http"];
@@ -90,12 +90,12 @@ impl Evaluator for ExpressionEvaluator {
 /// Evaluates a step that is about to be released. Other steps are not evaluated.
 fn resolve_step(view: &View, step: &StepId, now: Time) -> Result<Resolution, DecideError> {
     let Some(definition) = to_resolve(view, step)? else {
-        return Ok(Resolution::Run { with: None, check: None, card: None });
+        return Ok(Resolution::Run { with: None, check: None, description: None });
     };
     if !definition.templated && view.step(step)?.amended.is_none() {
         return Ok(match definition.plan.uses {
             Uses::Handler(_) | Uses::Approval(_) | Uses::Input(_) | Uses::Signal(_) => {
-                Resolution::Run { with: None, check: None, card: None }
+                Resolution::Run { with: None, check: None, description: None }
             }
             Uses::Timer => timer(&definition.plan.with, now),
             Uses::Task(_) => children(&definition.plan.with, None),
@@ -108,7 +108,11 @@ fn resolve_step(view: &View, step: &StepId, now: Time) -> Result<Resolution, Dec
         && plan.approval.is_none()
         && view.step(step)?.amended.is_none()
     {
-        return Ok(Resolution::Run { with: Some(view.input()?.clone()), check: None, card: None });
+        return Ok(Resolution::Run {
+            with: Some(view.input()?.clone()),
+            check: None,
+            description: None,
+        });
     }
     evaluate(view, definition, now)
 }
@@ -144,14 +148,14 @@ fn evaluate(view: &View, definition: &Definition, now: Time) -> Result<Resolutio
     };
     let check = plan.effect.as_ref().and_then(|effect| effect.check.as_ref());
     let mut references = References::default();
-    let card = plan.ask().map(|ask| &ask.card);
+    let description = plan.approval_request().map(|request| &request.card);
     let given = given_input(view, &plan.id)?;
     let (templates, labels) = (plan.templates(), plan.effect_templates());
     let inputs = [
         given.is_none().then_some((&*templates, "with")),
         check.map(|check| (&check.with, CHECK_WITH)),
-        card.map(|card| (card, CARD)),
-        labels.as_ref().map(|labels| (labels, CARD_EFFECT)),
+        description.map(|description| (description, APPROVAL_PATH)),
+        labels.as_ref().map(|labels| (labels, EFFECT_LABELS_FIELD)),
     ];
     for (input, place) in inputs.iter().flatten() {
         let (found, faults) = find_faults_and_references(input, place);
@@ -179,8 +183,8 @@ fn evaluate(view: &View, definition: &Definition, now: Time) -> Result<Resolutio
         Ok(check) => check.flatten(),
         Err(message) => return Ok(Resolution::Fault { message }),
     };
-    let card = match resolve_card(plan, &context) {
-        Ok(card) => card,
+    let description = match resolve_description(plan, &context) {
+        Ok(description) => description,
         Err(message) => return Ok(Resolution::Fault { message }),
     };
     let with = match given {
@@ -190,11 +194,11 @@ fn evaluate(view: &View, definition: &Definition, now: Time) -> Result<Resolutio
     };
     Ok(match (with, &plan.uses) {
         (Ok(with), Uses::Handler(_) | Uses::Approval(_) | Uses::Signal(_)) => {
-            Resolution::Run { with, check, card }
+            Resolution::Run { with, check, description }
         }
         (Ok(with), Uses::Input(_)) => match input_fault(with.as_ref().unwrap_or(&plan.with)) {
             Some(message) => Resolution::Fault { message },
-            None => Resolution::Run { with, check, card },
+            None => Resolution::Run { with, check, description },
         },
         (Ok(with), Uses::Timer) => timer(with.as_ref().unwrap_or(&plan.with), now),
         (Ok(Some(with)), Uses::Task(_)) => children(&with.clone(), Some(with)),
@@ -253,17 +257,23 @@ fn undone_effect(view: &View, of: &UndoOf) -> Result<Result<Value, String>, Deci
 
 /// Resolves the approval request's content and the effect's labels. Returns `None` if they have no
 /// templates.
-fn resolve_card(plan: &StepPlan, context: &EvaluationContext) -> Result<Option<Value>, String> {
-    let own = plan.ask().map_or(&Value::Null, |ask| &ask.card);
-    let mut card = resolve_input("approval", own, CARD, context)?;
+fn resolve_description(
+    plan: &StepPlan,
+    context: &EvaluationContext,
+) -> Result<Option<Value>, String> {
+    let own = plan.approval_request().map_or(&Value::Null, |request| &request.card);
+    let mut description = resolve_input("approval", own, APPROVAL_PATH, context)?;
     if let Some(labels) = plan.effect_templates() {
-        let resolved = resolve_input("approval", &labels, CARD_EFFECT, context)?;
-        card.get_or_insert_with(|| own.clone())[CARD_EFFECT] = resolved.unwrap_or(labels);
+        let resolved = resolve_input("approval", &labels, EFFECT_LABELS_FIELD, context)?;
+        description.get_or_insert_with(|| own.clone())[EFFECT_LABELS_FIELD] =
+            resolved.unwrap_or(labels);
     }
-    let bytes = card.as_ref().map_or(0, |card| card.to_string().len());
-    match bytes > CARD_BYTES_MAX {
-        true => Err(format!("{CARD}: expected at most {CARD_BYTES_MAX} bytes, found {bytes}")),
-        false => Ok(card),
+    let bytes = description.as_ref().map_or(0, |description| description.to_string().len());
+    match bytes > DESCRIPTION_BYTES_MAX {
+        true => Err(format!(
+            "{APPROVAL_PATH}: expected at most {DESCRIPTION_BYTES_MAX} bytes, found {bytes}"
+        )),
+        false => Ok(description),
     }
 }
 

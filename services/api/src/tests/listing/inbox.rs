@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use standfast_domain::commit::{IndexChange, Scope};
 use standfast_domain::ids::TaskId;
-use standfast_domain::state::index::{ASKED, ASKED_OPERATORS};
+use standfast_domain::state::index::{ANSWERABLE_HOLDS, OPERATOR_HOLDS};
 use standfast_engine::installation::tokens::Role;
 use standfast_engine::ports::{IndexRange, Store};
 
@@ -57,9 +57,10 @@ async fn holds_for_other_owners_are_not_read() {
 async fn a_hold_from_before_the_addressee_indexes_is_found() {
     let world = TestApi::open().await;
     let task = TaskId::parse(&world.submit(&asking("user:ben", &[json!({})])).await).unwrap();
-    let range = IndexRange::first_page(task.partition(), ASKED);
+    let range = IndexRange::first_page(task.partition(), ANSWERABLE_HOLDS);
     let member = world.store.read_ranges(&[range]).await.unwrap().remove(0).remove(0);
-    let removed = [ASKED, ASKED_OPERATORS].map(|it| IndexChange::remove((it, member.as_str())));
+    let removed =
+        [ANSWERABLE_HOLDS, OPERATOR_HOLDS].map(|it| IndexChange::remove((it, member.as_str())));
     world.api.engine().change_indexes(Scope::Task(task), removed.into()).await.unwrap();
     assert_eq!(inbox(&world, Role::Publisher, "user:ben").await.0, 1);
 }

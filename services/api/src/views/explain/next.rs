@@ -81,7 +81,7 @@ fn after_answers(
         let next = match forecast(definition, &live.state, &facts.summary.records.header, *answer) {
             None => continue,
             Some(Forecast::Runs) => Ok(from(&live.step)),
-            Some(Forecast::AsksAgain) => Err("approval is requested again"),
+            Some(Forecast::RequestsApprovalAgain) => Err("approval is requested again"),
             Some(Forecast::Continues) => Ok(facts.following_steps(&live.step)),
             Some(Forecast::Redoes(step)) => Ok(from(&step)),
             Some(Forecast::Branches) => {

@@ -32,12 +32,12 @@ pub fn approvals_after_rewind(
 ) -> Result<Vec<StepId>, DecideError> {
     view.require([Key::Header])?;
     view.require_steps(rerun)?;
-    let mut may_ask = view.header()?.has_added_guards;
+    let mut may_need_approval = view.header()?.has_added_guards;
     for step in rerun {
         let definition = view.definition(step)?;
-        may_ask |= definition.plan.approval.is_some() || !definition.guards.is_empty();
+        may_need_approval |= definition.plan.approval.is_some() || !definition.guards.is_empty();
     }
-    if !may_ask {
+    if !may_need_approval {
         return Ok(Vec::new());
     }
     let mut request = RewindRequest { digest: None, ..request.clone() };

@@ -18,23 +18,24 @@ const SAYS: FieldSpec = field(
     "says",
     "The request to display. Defaults to the effect's `says`. This and the other descriptive \
      fields may contain `${{ }}` templates.",
-    form::card_text,
+    form::description_text,
 );
-const SCOPE: FieldSpec = field("scope", "The resources that are affected.", form::card_text);
+const SCOPE: FieldSpec = field("scope", "The resources that are affected.", form::description_text);
 const EVIDENCE: FieldSpec =
-    field("evidence", "Supporting artifacts, links or notes.", form::card_texts);
-const UNCERTAIN: FieldSpec = field("uncertain", "Open questions and risks.", form::card_text);
+    field("evidence", "Supporting artifacts, links or notes.", form::description_texts);
+const UNCERTAIN: FieldSpec =
+    field("uncertain", "Open questions and risks.", form::description_text);
 const CONSEQUENCE: FieldSpec =
     field("consequences", "The possible consequences of approving.", form::consequences);
-const QUORUM_OF_PEOPLE: FieldSpec =
-    field("quorum", "The number of approvals required. Defaults to 1.", form::quorum_of_people);
+const APPROVER_QUORUM: FieldSpec =
+    field("quorum", "The number of approvals required. Defaults to 1.", form::approver_quorum);
 
 /// A step's `approval`.
 pub(in crate::plan) const APPROVAL: ObjectSpec = ObjectSpec {
     what: "an approval",
     fields: &[
         BY,
-        QUORUM_OF_PEOPLE,
+        APPROVER_QUORUM,
         OWNER,
         UNATTENDED,
         REMIND,
@@ -54,7 +55,7 @@ pub(in crate::plan) const APPROVAL_STEP: ObjectSpec = ObjectSpec {
     what: "an approval",
     fields: &[
         BY,
-        QUORUM_OF_PEOPLE,
+        APPROVER_QUORUM,
         OWNER,
         UNATTENDED,
         REMIND,
@@ -126,9 +127,9 @@ pub(in crate::plan) const SIGNAL_STEP: ObjectSpec = ObjectSpec {
 pub(in crate::plan) const CONSEQUENCES: ObjectSpec = ObjectSpec {
     what: "consequences",
     fields: &[
-        field("money", "The financial impact.", form::card_text),
-        field("data", "The impact on data.", form::card_text),
-        field("reputation", "The impact on reputation.", form::card_text),
+        field("money", "The financial impact.", form::description_text),
+        field("data", "The impact on data.", form::description_text),
+        field("reputation", "The impact on reputation.", form::description_text),
     ],
     required: &[],
 };

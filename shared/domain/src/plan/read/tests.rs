@@ -1,6 +1,6 @@
 //! Tests of plan parsing and error paths.
 
-mod asks;
+mod approval_requests;
 mod leases;
 mod undo;
 
@@ -162,7 +162,7 @@ fn values_of_the_wrong_type_are_rejected() {
 
 #[test]
 fn principal_lists_are_parsed_and_limited() {
-    let many: Vec<String> = (0..=PEOPLE_MAX).map(|n| format!("user:u{n}")).collect();
+    let many: Vec<String> = (0..=PRINCIPAL_LIST_MAX).map(|n| format!("user:u{n}")).collect();
     for part in ["approvers", "operators", "viewers"] {
         let fault = format!("/{part}: expected at most 32 principals, found 33");
         refused(with_fields(json!({part: many})), &fault);

@@ -64,13 +64,13 @@ pub(super) fn load_affected_steps(view: &View) -> Result<AffectedSteps<'_>, Deci
     }
     view.require(touched.iter().flat_map(|(step, state)| keys_to_load(step, *state)))?;
     let round = |state: Option<&StepState>| state.map_or(1, |state| state.round);
-    let mut cards = Vec::new();
+    let mut descriptions = Vec::new();
     for (step, state) in &touched {
         if view.definition(step)?.plan.effect_templates().is_some() {
-            cards.push(Key::Card((*step).clone(), round(*state)));
+            descriptions.push(Key::Description((*step).clone(), round(*state)));
         }
     }
-    view.require(cards)?;
+    view.require(descriptions)?;
     let mut steps = Vec::with_capacity(touched.len());
     for (step, state) in touched {
         let definition = view.definition(step)?;

@@ -6,21 +6,21 @@
 //!               └─────(expiry)────▶ failed, skipped or escalated
 //! ```
 //!
-//! A vote applies to a digest of the handler, input, effect and `card`. Changing any of them
+//! A vote applies to a digest of the handler, input, effect and description. Changing any of them
 //! creates a new request that needs new votes.
 
 mod request;
 
 use serde_json::{Value, json};
 
-pub use self::request::question;
-pub(crate) use self::request::{ResolvedAsk, check_at_claim, renew, request};
-use self::request::{address, asked, with_all_guards};
+pub use self::request::approval_request_content;
+pub(crate) use self::request::{ResolvedApprovalRequest, check_at_claim, renew, request};
+use self::request::{address, request_changes, with_all_guards};
 use super::standing;
 use crate::canonical::approval_digest;
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::{Principal, StepId};
-use crate::plan::{AskPlan, OnExpiry, Uses};
+use crate::plan::{ApprovalRequestPlan, OnExpiry, Uses};
 use crate::rules::attempts::{end_attempt, take};
 use crate::rules::permissions::Groups;
 use crate::rules::steps::release;
@@ -30,7 +30,7 @@ use crate::state::event::{AddedApprover, Change, InputChange};
 use crate::state::hold::{Answer, Hold, HoldReason};
 use crate::state::outcome::{FailureClass, Payload, truncate};
 use crate::state::record::{
-    AskState, Definition, Key, Phase, Record, SkipReason, StepState, StepStatus,
+    ApprovalRequestState, Definition, Key, Phase, Record, SkipReason, StepState, StepStatus,
 };
 use crate::state::view::View;
 
@@ -39,7 +39,7 @@ pub const DIGEST_CHARS_MIN: usize = 8;
 
 /// An approver's decision, or the response to an input request.
 #[derive(Clone, Debug, PartialEq)]
-pub struct AskAnswer {
+pub struct ApprovalDecision {
     pub step: StepId,
     pub verdict: Verdict,
     /// A prefix of the digest of the request that the approver reviewed.
@@ -80,7 +80,10 @@ impl Verdict {
 
 /// Returns the step's approvers, which default to the task's. Signals have no such default, because
 /// they come from programs.
-pub(crate) fn people(view: &View, plan: &AskPlan) -> Result<Vec<Principal>, DecideError> {
+pub(crate) fn step_approvers(
+    view: &View,
+    plan: &ApprovalRequestPlan,
+) -> Result<Vec<Principal>, DecideError> {
     view.require([Key::Meta])?;
     Ok(match plan.by.is_empty() && !plan.is_signal {
         true => view.meta()?.approvers.clone(),
@@ -90,7 +93,7 @@ pub(crate) fn people(view: &View, plan: &AskPlan) -> Result<Vec<Principal>, Deci
 
 fn hold(
     view: &View,
-    plan: &AskPlan,
+    plan: &ApprovalRequestPlan,
     reason: HoldReason,
     by: Vec<Principal>,
     given: &DecisionContext,
@@ -121,12 +124,12 @@ pub(crate) fn waits_for(reason: HoldReason, by: &[Principal]) -> String {
 }
 
 /// Validates and applies an approver's decision.
-pub(crate) fn answer(
+pub(crate) fn decide(
     view: &View,
-    said: &AskAnswer,
+    decision: &ApprovalDecision,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
-    let (step, answer) = (&said.step, said.verdict.answer());
+    let (step, answer) = (&decision.step, decision.verdict.answer());
     view.require([Key::Header, Key::Gate, Key::Definition(step.clone()), Key::Step(step.clone())])?;
     let (definition, state) = (view.definition(step)?, view.step(step)?);
     let refuse = |why: String| Err(CommandRejection::AnswerNotApplicable { answer, why }.into());
@@ -138,23 +141,23 @@ pub(crate) fn answer(
         }
         _ => return refuse(format!("step `{step}` is not held")),
     };
-    if let (Verdict::Respond(output), true) = (&said.verdict, take::is_by_hand(hold.reason)) {
-        require_asked(hold, &said.groups, said.may_answer, given)?;
-        return take::settle(view, definition, &state, hold, output, &said.note);
+    if let (Verdict::Respond(output), true) = (&decision.verdict, take::is_by_hand(hold.reason)) {
+        require_approver(hold, &decision.groups, decision.may_answer, given)?;
+        return take::settle(view, definition, &state, hold, output, &decision.note);
     }
-    let Some(ask) = &state.ask else {
+    let Some(request) = &state.ask else {
         return Err(CommandRejection::answer_not_applicable(answer, hold.reason).into());
     };
-    require_asked(hold, &said.groups, said.may_answer, given)?;
-    require_other_than_owner(view, ask, &said.groups, given)?;
+    require_approver(hold, &decision.groups, decision.may_answer, given)?;
+    require_other_than_owner(view, request, &decision.groups, given)?;
     // The timer may not have fired yet, for example because no scheduler is running.
     if let Some(due) = view.gate()?.hold_ends_at(hold, given.now).filter(|due| *due <= given.now) {
         return refuse(format!("the request expired at {}", due.rfc3339()));
     }
     if matches!(answer, Answer::Approve | Answer::Modify) {
-        require_digest(ask, said, answer)?;
+        require_digest(request, decision, answer)?;
     }
-    vote(view, definition, &state, ask, hold.reason, said, given)
+    vote(view, definition, &state, request, hold.reason, decision, given)
 }
 
 /// Applies a validated decision to a request.
@@ -162,48 +165,48 @@ fn vote(
     view: &View,
     definition: &Definition,
     state: &StepState,
-    ask: &AskState,
+    request: &ApprovalRequestState,
     reason: HoldReason,
-    said: &AskAnswer,
+    decision: &ApprovalDecision,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
-    let (mut decision, answer) = (Decision::default(), said.verdict.answer());
-    if said.verdict == Verdict::ApproveAlways {
-        decision.changes.extend(standing::grant(
+    let (mut result, answer) = (Decision::default(), decision.verdict.answer());
+    if decision.verdict == Verdict::ApproveAlways {
+        result.changes.extend(standing::grant(
             view,
             definition,
             state,
-            ask,
-            &said.groups,
+            request,
+            &decision.groups,
             given,
         )?);
     }
-    if answer == Answer::Approve && ask.has_vote_of(&given.actor) {
-        return Ok(decision);
+    if answer == Answer::Approve && request.has_vote_of(&given.actor) {
+        return Ok(result);
     }
-    let note = said.note.as_deref().map(|note| truncate(note, stop::NOTE_BYTES_MAX));
-    let step = Some(said.step.clone());
-    decision.changes.insert(0, Change::HoldAnswered { step, reason, answer, note });
-    let then = match &said.verdict {
+    let note = decision.note.as_deref().map(|note| truncate(note, stop::NOTE_BYTES_MAX));
+    let step = Some(decision.step.clone());
+    result.changes.insert(0, Change::HoldAnswered { step, reason, answer, note });
+    let then = match &decision.verdict {
         Verdict::Approve | Verdict::ApproveAlways => {
-            if ask.votes.len() + 1 < ask.quorum as usize {
-                return Ok(decision);
+            if request.votes.len() + 1 < request.quorum as usize {
+                return Ok(result);
             }
             let input = current_input(view, definition, state)?;
-            approved(view, definition, state, ask, &input, given)?
+            approved(view, definition, state, request, &input, given)?
         }
-        Verdict::Modify(input) => modify(view, definition, state, ask, input, given)?,
+        Verdict::Modify(input) => modify(view, definition, state, request, input, given)?,
         Verdict::Reject => {
-            let why = said.note.as_ref().map_or_else(String::new, |note| format!(": {note}"));
+            let why = decision.note.as_ref().map_or_else(String::new, |note| format!(": {note}"));
             let message = format!("rejected by {}{why}", given.actor);
             let class = FailureClass::Rejected;
             end_attempt::fail_for_good(view, definition, state, class, &message, given)?
         }
         Verdict::Respond(output) => succeeded(definition, state, Payload::Inline(output.clone())),
     };
-    decision.changes.extend(then.changes);
-    decision.payloads.extend(then.payloads);
-    Ok(decision)
+    result.changes.extend(then.changes);
+    result.payloads.extend(then.payloads);
+    Ok(result)
 }
 
 /// Replaces the input. This counts as the approver's vote, and discards earlier votes.
@@ -211,7 +214,7 @@ fn modify(
     view: &View,
     definition: &Definition,
     state: &StepState,
-    ask: &AskState,
+    request: &ApprovalRequestState,
     input: &Value,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
@@ -219,7 +222,7 @@ fn modify(
         let (answer, why) = (Answer::Modify, format!("{why}; approve or reject it"));
         Err(CommandRejection::AnswerNotApplicable { answer, why }.into())
     };
-    if ask.renewal.as_ref().is_some_and(|renewal| renewal.current > 0) {
+    if request.renewal.as_ref().is_some_and(|renewal| renewal.current > 0) {
         return refuse("other approvers have already approved this input");
     }
     let input = match definition.plan.uses {
@@ -227,22 +230,28 @@ fn modify(
         Uses::Approval(_) => &json!({ "input": input }),
         _ => input,
     };
-    let card = card(view, definition, state)?;
-    let (step, number) = (definition.plan.id.clone(), ask.modified_inputs + 1);
-    let ask = AskState {
-        digest: approval_digest(&question(definition, ask, input, &card, Some(&given.actor))),
+    let described = description(view, definition, state)?;
+    let (step, number) = (definition.plan.id.clone(), request.modified_inputs + 1);
+    let request = ApprovalRequestState {
+        digest: approval_digest(&approval_request_content(
+            definition,
+            request,
+            input,
+            &described,
+            Some(&given.actor),
+        )),
         modified_inputs: number,
         modified_by: Some(given.actor.clone()),
-        ..ask.clone()
+        ..request.clone()
     };
-    let mut decision = match ask.quorum {
-        1 => approved(view, definition, state, &ask, input, given)?,
+    let mut decision = match request.quorum {
+        1 => approved(view, definition, state, &request, input, given)?,
         _ => Decision::default(),
     };
     decision
         .payloads
         .push((Key::ModifiedInput(step.clone(), number), Record::Value(input.clone())));
-    let (input_sha256, digest) = (digest(input), ask.digest);
+    let (input_sha256, digest) = (digest(input), request.digest);
     decision
         .changes
         .insert(0, Change::InputModified(InputChange { step, number, input_sha256, digest }));
@@ -263,13 +272,13 @@ pub(crate) fn require_open(view: &View, definition: &Definition) -> Result<(), D
 }
 
 /// Rejects an actor who is not an approver.
-fn require_asked(
+fn require_approver(
     hold: &Hold,
     groups: &Groups,
     may_answer: bool,
     given: &DecisionContext,
 ) -> Result<(), DecideError> {
-    if is_asked(hold, groups, may_answer, given) {
+    if is_approver(hold, groups, may_answer, given) {
         return Ok(());
     }
     let names: Vec<String> = hold.asked.iter().map(ToString::to_string).collect();
@@ -277,31 +286,31 @@ fn require_asked(
         true => "only the task's owner and operators can answer".to_owned(),
         false => format!("only {} can answer", names.join(" or ")),
     };
-    Err(CommandRejection::NotAsked(why).into())
+    Err(CommandRejection::NotApprover(why).into())
 }
 
 /// Rejects the task's current and former owners if the request excludes them.
 fn require_other_than_owner(
     view: &View,
-    ask: &AskState,
+    request: &ApprovalRequestState,
     groups: &Groups,
     given: &DecisionContext,
 ) -> Result<(), DecideError> {
-    if !ask.without_owner {
+    if !request.without_owner {
         return Ok(());
     }
     view.require([Key::Owner, Key::Meta])?;
     match view.owner()?.all_owners(view.meta()?).any(|owner| stands_for(owner, groups, given)) {
         true => {
             let why = "current and former owners of the task cannot answer".to_owned();
-            Err(CommandRejection::NotAsked(why).into())
+            Err(CommandRejection::NotApprover(why).into())
         }
         false => Ok(()),
     }
 }
 
 /// Returns true if the actor may resolve the hold.
-pub(crate) fn is_asked(
+pub(crate) fn is_approver(
     hold: &Hold,
     groups: &Groups,
     may_answer: bool,
@@ -323,16 +332,22 @@ pub(crate) fn stands_for(named: &Principal, groups: &Groups, given: &DecisionCon
 }
 
 /// Rejects an approval whose digest is missing or does not match the current request.
-fn require_digest(ask: &AskState, said: &AskAnswer, answer: Answer) -> Result<(), DecideError> {
-    let why = match &said.digest {
-        Some(seen) if seen.len() >= DIGEST_CHARS_MIN && ask.digest.starts_with(seen.as_str()) => {
+fn require_digest(
+    request: &ApprovalRequestState,
+    decision: &ApprovalDecision,
+    answer: Answer,
+) -> Result<(), DecideError> {
+    let why = match &decision.digest {
+        Some(seen)
+            if seen.len() >= DIGEST_CHARS_MIN && request.digest.starts_with(seen.as_str()) =>
+        {
             return Ok(());
         }
         Some(seen) => format!(
             "the request differs from the one you reviewed: its digest is {}, not {seen}",
-            ask.digest
+            request.digest
         ),
-        None => format!("review the request and pass its digest, {}", ask.digest),
+        None => format!("review the request and pass its digest, {}", request.digest),
     };
     Err(CommandRejection::AnswerNotApplicable { answer, why }.into())
 }
@@ -352,10 +367,15 @@ pub(crate) fn current_input(
     })
 }
 
-fn card(view: &View, definition: &Definition, state: &StepState) -> Result<Value, DecideError> {
-    let own = definition.plan.ask().map(|ask| ask.card.clone()).unwrap_or_default();
-    Ok(match view.get(&Key::Card(definition.plan.id.clone(), state.round))? {
-        Some(Record::Value(card)) => card.clone(),
+fn description(
+    view: &View,
+    definition: &Definition,
+    state: &StepState,
+) -> Result<Value, DecideError> {
+    let own =
+        definition.plan.approval_request().map(|request| request.card.clone()).unwrap_or_default();
+    Ok(match view.get(&Key::Description(definition.plan.id.clone(), state.round))? {
+        Some(Record::Value(description)) => description.clone(),
         _ => own,
     })
 }
@@ -366,16 +386,16 @@ fn approved(
     view: &View,
     definition: &Definition,
     state: &StepState,
-    ask: &AskState,
+    request: &ApprovalRequestState,
     input: &Value,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
-    let ask = with_all_guards(view, definition, state, ask, input)?;
-    if let Some(renewal) = &ask.renewal
+    let request = with_all_guards(view, definition, state, request, input)?;
+    if let Some(renewal) = &request.renewal
         && renewal.current as usize + 1 < renewal.guards.len()
     {
-        let (next, hold) = address(view, definition, ask.clone(), renewal.current + 1, given)?;
-        return Ok(asked(definition, state, next, hold, None).into());
+        let (next, hold) = address(view, definition, request.clone(), renewal.current + 1, given)?;
+        return Ok(request_changes(definition, state, next, hold, None).into());
     }
     if let Uses::Task(_) = definition.plan.uses {
         return Ok(Change::StepReopened { step: definition.plan.id.clone() }.into());
@@ -414,13 +434,13 @@ pub(crate) fn expired(
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
     let step = definition.plan.id.clone();
-    let plan = definition.plan.ask().cloned().unwrap_or_default();
+    let plan = definition.plan.approval_request().cloned().unwrap_or_default();
     match &hold.then {
         Some(OnExpiry::Skip) => {
             Ok(Change::StepSkipped { step, reason: SkipReason::Expired }.into())
         }
         Some(OnExpiry::Escalate(to)) => {
-            let next = AskPlan { on_expiry: OnExpiry::Fail, ..plan };
+            let next = ApprovalRequestPlan { on_expiry: OnExpiry::Fail, ..plan };
             let by = vec![to.clone()];
             let hold = self::hold(view, &next, hold.reason, by, given)?;
             view.require([Key::Owner, Key::Meta])?;
@@ -440,7 +460,7 @@ pub(crate) fn expired(
 /// Reminds the approvers by recording the hold again. Reminders continue while the task is paused,
 /// because approvers can still decide then.
 pub(crate) fn reminded(definition: &Definition, hold: &Hold, given: &DecisionContext) -> Change {
-    let every = definition.plan.ask().and_then(|ask| ask.remind);
+    let every = definition.plan.approval_request().and_then(|request| request.remind);
     let remind_at = every.map(|span| given.now.after(span));
     let hold = Hold { remind_at, reminders: hold.reminders + 1, ..hold.clone() };
     Change::StepHeld { step: definition.plan.id.clone(), hold }
@@ -448,5 +468,8 @@ pub(crate) fn reminded(definition: &Definition, hold: &Hold, given: &DecisionCon
 
 /// Returns true if a step needs approval before it can run again.
 pub(crate) fn is_unapproved(definition: &Definition, state: &StepState) -> bool {
-    state.ask.as_ref().map_or(definition.plan.ask().is_some(), |ask| !ask.is_approved())
+    state
+        .ask
+        .as_ref()
+        .map_or(definition.plan.approval_request().is_some(), |request| !request.is_approved())
 }

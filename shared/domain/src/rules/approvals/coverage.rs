@@ -10,8 +10,8 @@ use crate::plan::{EffectClass, Uses};
 use crate::queries::rewind_plan::TasksChoice;
 use crate::rules::effects::undo;
 use crate::state::record::{
-    ApprovalGuard, AskedAt, CallKind, Definition, Key, Record, Renewal, RoundFailure, SkipReason,
-    StepGroup, StepState, StepStatus,
+    ApprovalGuard, ApprovalRequestedAt, CallKind, Definition, Key, Record, Renewal, RoundFailure,
+    SkipReason, StepGroup, StepState, StepStatus,
 };
 use crate::state::view::View;
 use crate::time::Time;
@@ -61,7 +61,8 @@ pub(crate) fn renewal_to_resend(
 ) -> Result<Option<Renewal>, DecideError> {
     let mut guards = Vec::new();
     for guard in all_guards(view, definition, state)?.iter().filter(|_| state.ask.is_none()) {
-        if decision(view, guard)?.is_some_and(|(asked, granted)| !granted || asked.time <= sent_at)
+        if decision(view, guard)?
+            .is_some_and(|(requested, granted)| !granted || requested.time <= sent_at)
         {
             guards.push(guard.clone());
         }
@@ -95,7 +96,11 @@ pub(crate) fn renewal_at_intent(
 }
 
 /// Returns true if a function was rewound since an approval, or has received a manual output.
-fn is_steered(view: &View, function: &StepId, since: AskedAt) -> Result<bool, DecideError> {
+fn is_steered(
+    view: &View,
+    function: &StepId,
+    since: ApprovalRequestedAt,
+) -> Result<bool, DecideError> {
     Ok(view.step(function)?.round > since.round || view.function(function)?.has_manual_output)
 }
 
@@ -161,8 +166,11 @@ fn does_work(definition: &Definition) -> bool {
 
 /// Returns what a guard's approvers have seen, and whether they granted the approval in this task.
 /// Returns `None` if it was denied: only an explicit branch gets past such a guard.
-fn decision(view: &View, guard: &ApprovalGuard) -> Result<Option<(AskedAt, bool)>, DecideError> {
-    let start = AskedAt { time: view.header()?.created_at, round: 1, input_round: 0 };
+fn decision(
+    view: &View,
+    guard: &ApprovalGuard,
+) -> Result<Option<(ApprovalRequestedAt, bool)>, DecideError> {
+    let start = ApprovalRequestedAt { time: view.header()?.created_at, round: 1, input_round: 0 };
     let Some(step) = &guard.step else { return Ok(Some((start, true))) };
     let (Ok(definition), Ok(state)) = (view.definition(step), view.step(step)) else {
         return Ok(Some((start, false))); // the plan of a fork has dropped it
@@ -170,13 +178,15 @@ fn decision(view: &View, guard: &ApprovalGuard) -> Result<Option<(AskedAt, bool)
     let Some(time) = state.status.settled_at().filter(|_| !state.is_withdrawn()) else {
         return Ok(Some((start, false)));
     };
-    let settled = AskedAt { time, round: state.round, ..start };
+    let settled = ApprovalRequestedAt { time, round: state.round, ..start };
     Ok(match (&state.status, definition.plan.uses.children()) {
         (StepStatus::Skipped { reason: SkipReason::Condition | SkipReason::Need, .. }, _) => {
             Some((settled, true))
         }
         (StepStatus::Succeeded { .. }, None) => match &state.ask {
-            Some(ask) if ask.is_approved() => Some((ask.asked_at.unwrap_or(settled), true)),
+            Some(request) if request.is_approved() => {
+                Some((request.asked_at.unwrap_or(settled), true))
+            }
             _ => Some((start, false)),
         },
         (StepStatus::Succeeded { .. }, Some(plan)) => {
@@ -199,7 +209,7 @@ struct GuardedStep<'a> {
     reads: &'a StepReads,
     needs: &'a BTreeSet<&'a StepId>,
     guard: &'a ApprovalGuard,
-    since: AskedAt,
+    since: ApprovalRequestedAt,
 }
 
 impl GuardedStep<'_> {

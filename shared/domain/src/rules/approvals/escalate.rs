@@ -42,36 +42,36 @@ pub(crate) fn decide(
         Err(CommandRejection::StepNotSteerable { step, why }.into())
     };
     ask::require_open(view, definition)?;
-    let (StepStatus::Held { hold }, Some(question)) = (&state.status, &state.ask) else {
+    let (StepStatus::Held { hold }, Some(pending)) = (&state.status, &state.ask) else {
         return refuse("it has no pending request");
     };
     if !matches!(hold.reason, HoldReason::Approval | HoldReason::Input) {
         return refuse("it has no pending request; use `hand-over` to change the task's owner");
     }
-    let people = asked(view, hold)?;
-    if people.contains(&wanted.to) {
+    let current = current_approvers(view, hold)?;
+    if current.contains(&wanted.to) {
         return Ok(Decision::unchanged());
     }
-    if !wanted.is_admin && !ask::is_asked(hold, &wanted.groups, wanted.may_answer, given) {
+    if !wanted.is_admin && !ask::is_approver(hold, &wanted.groups, wanted.may_answer, given) {
         let why = "only an approver of this step can add another".to_owned();
-        return Err(CommandRejection::NotAsked(why).into());
+        return Err(CommandRejection::NotApprover(why).into());
     }
-    let asked: Vec<Principal> = people.into_iter().chain([wanted.to.clone()]).collect();
-    let message = ask::waits_for(hold.reason, &asked);
+    let approvers: Vec<Principal> = current.into_iter().chain([wanted.to.clone()]).collect();
+    let message = ask::waits_for(hold.reason, &approvers);
     let escalated = Change::Escalated(AddedApprover {
         step: step.clone(),
         to: wanted.to.clone(),
-        quorum: question.quorum,
+        quorum: pending.quorum,
         reason: wanted.reason.as_deref().map(|why| truncate(why, stop::NOTE_BYTES_MAX)),
     });
-    let every = definition.plan.ask().and_then(|ask| ask.remind);
+    let every = definition.plan.approval_request().and_then(|request| request.remind);
     let remind_at = every.map(|span| given.now.after(span));
-    let hold = Hold { asked, message, remind_at, reminders: 0, ..(**hold).clone() };
+    let hold = Hold { asked: approvers, message, remind_at, reminders: 0, ..(**hold).clone() };
     Ok(vec![escalated, Change::StepHeld { step: step.clone(), hold }].into())
 }
 
 /// Returns the current approvers. If the plan names none, they are the task's owner and operators.
-fn asked(view: &View, hold: &Hold) -> Result<Vec<Principal>, DecideError> {
+fn current_approvers(view: &View, hold: &Hold) -> Result<Vec<Principal>, DecideError> {
     if !hold.asked.is_empty() {
         return Ok(hold.asked.clone());
     }

@@ -12,7 +12,8 @@ use crate::ids::{Principal, StepId, WorkerId};
 use crate::plan::{StepPlan, Uses};
 use crate::state::hold::Answer;
 use crate::state::record::{
-    AskState, AskedAt, ChildrenState, Definition, Key, LastAttempt, StepStatus,
+    ApprovalRequestState, ApprovalRequestedAt, ChildrenState, Definition, Key, LastAttempt,
+    StepStatus,
 };
 use crate::state::view::View;
 use crate::time::Span;
@@ -97,7 +98,8 @@ fn assume_success(
     view.edit_header(|header| header.changed_at = header.changed_at.after(Span::from_millis(1)))?;
     let header = view.header()?;
     let at = header.changed_at;
-    let now = AskedAt { time: at, round: header.round, input_round: header.input_round };
+    let now =
+        ApprovalRequestedAt { time: at, round: header.round, input_round: header.input_round };
     let uses = &view.definition(step)?.plan.uses;
     let (is_approval, has_children) =
         (matches!(uses, Uses::Approval(_)), uses.children().is_some());
@@ -107,10 +109,10 @@ fn assume_success(
             let is_open = matches!(state.status, StepStatus::Held { .. });
             let open = state.ask.take().filter(|_| is_open).unwrap_or_default();
             let modified_by = (answer == Some(Answer::Modify)).then(Principal::system);
-            state.ask = Some(Box::new(AskState {
+            state.ask = Some(Box::new(ApprovalRequestState {
                 asked_at: open.asked_at.or(Some(now)),
                 modified_by: modified_by.or(open.modified_by),
-                ..AskState::default()
+                ..ApprovalRequestState::default()
             }));
         }
         if has_children {

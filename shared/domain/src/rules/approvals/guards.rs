@@ -3,20 +3,20 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::ids::{Principal, StepId};
-use crate::plan::{AskPlan, StepPlan, Uses, graph};
+use crate::plan::{ApprovalRequestPlan, StepPlan, Uses, graph};
 use crate::state::record::{ApprovalGuard, Definition, GUARDS_MAX};
 
 /// Returns a guard with the approvers of a request. `default` applies if it names none.
-pub(crate) fn approvers(ask: &AskPlan, default: &[Principal]) -> ApprovalGuard {
-    let by = if ask.by.is_empty() { default } else { &ask.by }.to_vec();
-    ApprovalGuard { step: None, by, quorum: ask.quorum, without_owner: ask.without_owner }
+pub(crate) fn approvers(request: &ApprovalRequestPlan, default: &[Principal]) -> ApprovalGuard {
+    let by = if request.by.is_empty() { default } else { &request.by }.to_vec();
+    ApprovalGuard { step: None, by, quorum: request.quorum, without_owner: request.without_owner }
 }
 
 /// Returns the guards that a step imposes: it is an approval, or its child tasks contain some.
 pub(super) fn imposed_by(step: &StepPlan) -> Vec<ApprovalGuard> {
     fn collect(step: &StepPlan, default: &[Principal]) -> Vec<ApprovalGuard> {
         match &step.uses {
-            Uses::Approval(ask) => vec![approvers(ask, default)],
+            Uses::Approval(request) => vec![approvers(request, default)],
             Uses::Task(children) => {
                 let plan = &children.plan;
                 let default = if plan.approvers.is_empty() { default } else { &plan.approvers };

@@ -11,7 +11,7 @@ use crate::rules::{Decision, DecisionContext};
 use crate::state::event::{Change, StandingChange};
 use crate::state::hold::Answer;
 use crate::state::record::{
-    ApprovalGuard, AskState, Definition, Key, StandingApproval, StepState, Vote,
+    ApprovalGuard, ApprovalRequestState, Definition, Key, StandingApproval, StepState, Vote,
 };
 use crate::state::view::View;
 
@@ -23,7 +23,7 @@ fn subject(
     view: &View,
     definition: &Definition,
     state: &StepState,
-    request: &AskState,
+    request: &ApprovalRequestState,
 ) -> Result<Result<(HandlerName, ApprovalGuard), String>, DecideError> {
     let (Uses::Handler(tool), Some(plan), None, None) =
         (&definition.plan.uses, &definition.plan.approval, &request.renewal, &state.amended)
@@ -37,7 +37,7 @@ fn subject(
             "the task does not permit a standing approval for `{tool}`; add it to `lease.standing`"
         )));
     }
-    Ok(Ok((tool.clone(), approvers(plan, &ask::people(view, plan)?))))
+    Ok(Ok((tool.clone(), approvers(plan, &ask::step_approvers(view, plan)?))))
 }
 
 /// Extends the actor's vote for a step to all later calls of its tool.
@@ -45,7 +45,7 @@ pub(super) fn grant(
     view: &View,
     definition: &Definition,
     state: &StepState,
-    request: &AskState,
+    request: &ApprovalRequestState,
     groups: &Groups,
     given: &DecisionContext,
 ) -> Result<Option<Change>, DecideError> {
@@ -79,8 +79,8 @@ pub(super) fn approve(
     view: &View,
     definition: &Definition,
     state: &StepState,
-    request: &AskState,
-) -> Result<Option<AskState>, DecideError> {
+    request: &ApprovalRequestState,
+) -> Result<Option<ApprovalRequestState>, DecideError> {
     let standing = view.gate()?.standing;
     if standing.is_empty() {
         return Ok(None);
@@ -92,7 +92,8 @@ pub(super) fn approve(
         let (ownership, meta) = (view.owner()?, view.meta()?);
         votes.retain(|vote| ownership.all_owners(meta).all(|owner| *owner != vote.by));
     }
-    let approved = AskState { votes, quorum, without_owner, is_standing: true, ..request.clone() };
+    let approved =
+        ApprovalRequestState { votes, quorum, without_owner, is_standing: true, ..request.clone() };
     Ok(approved.is_approved().then_some(approved))
 }
 

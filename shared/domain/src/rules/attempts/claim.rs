@@ -76,7 +76,7 @@ pub(crate) fn claim(
     if flow::is_expired(view, given)? {
         return refuse("belongs to a task that has expired");
     }
-    if let Some(instead) = ask_first(view, definition, &state, given)? {
+    if let Some(instead) = hold_instead_of_start(view, definition, &state, given)? {
         return Ok(instead);
     }
     let permit = match leases::permit_start(view, definition, &state, given)? {
@@ -116,7 +116,7 @@ pub(crate) fn claim(
 }
 
 /// Returns the hold that replaces a start whose approval or data is no longer valid.
-fn ask_first(
+fn hold_instead_of_start(
     view: &View,
     definition: &Definition,
     state: &StepState,
@@ -166,7 +166,7 @@ fn unsuited(
     if ask.attempt.is_some_and(|attempt| attempt != state.attempt) {
         return Some("has changed since the message was sent");
     }
-    let is_own = state.ask.as_ref().is_some_and(|ask| ask.has_vote_of(&given.actor));
+    let is_own = state.ask.as_ref().is_some_and(|approval| approval.has_vote_of(&given.actor));
     is_own.then_some("was approved by this worker's own principal")
 }
 

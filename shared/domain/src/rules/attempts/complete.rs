@@ -184,7 +184,7 @@ fn succeed(
         meters,
         checkpoint: success.checkpoint.clone().or_else(|| definition.plan.checkpoint.clone()),
     });
-    decision.changes.extend(leases::withdraw_question(view, &at.step)?);
+    decision.changes.extend(leases::withdraw_budget_hold(view, &at.step)?);
     decision.changes.extend(sources::refusal(view, &at.step)?);
     let output = Record::Payload(success.output.clone());
     decision.payloads.push((Key::Output(at.step.clone(), round), output));

@@ -58,7 +58,7 @@ pub(crate) fn decide(
             return leases::exhausted(view, shortfall, given);
         }
         TreeCommand::WithdrawShortfall(task, step) => {
-            leases::withdraw_question_of(view, Some(task), step)?
+            leases::withdraw_budget_hold_of(view, Some(task), step)?
         }
     };
     Ok(Vec::from_iter(change).into())

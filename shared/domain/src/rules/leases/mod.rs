@@ -235,12 +235,15 @@ pub(super) fn reserve(
 }
 
 /// Releases the budget hold that a step caused, once the step has succeeded without that budget.
-pub(super) fn withdraw_question(view: &View, step: &StepId) -> Result<Option<Change>, DecideError> {
-    withdraw_question_of(view, None, step)
+pub(super) fn withdraw_budget_hold(
+    view: &View,
+    step: &StepId,
+) -> Result<Option<Change>, DecideError> {
+    withdraw_budget_hold_of(view, None, step)
 }
 
-/// Like [`withdraw_question`], for a step that may belong to a descendant.
-pub(super) fn withdraw_question_of(
+/// Like [`withdraw_budget_hold`], for a step that may belong to a descendant.
+pub(super) fn withdraw_budget_hold_of(
     view: &View,
     task: Option<&TaskId>,
     step: &StepId,

@@ -58,7 +58,9 @@ fn affected_steps(view: &View, change: &Change) -> Result<Vec<StepId>, DecideErr
         } => vec![step.clone()],
         // A receipt, or a value given in place of a handler's, becomes the step's output.
         Change::HoldAnswered { answer: Answer::Happened, .. } => unsettled_steps(view)?,
-        Change::StepAnswered { step, .. } if !only_asks(view, step)? => unsettled_steps(view)?,
+        Change::StepAnswered { step, .. } if !is_request_step(view, step)? => {
+            unsettled_steps(view)?
+        }
         Change::TaskRewound(rewinding) if rewinding.left > 0 => {
             view.step_ids()?.into_iter().cloned().collect()
         }
@@ -76,9 +78,9 @@ fn affected_steps(view: &View, change: &Change) -> Result<Vec<StepId>, DecideErr
 }
 
 /// Returns true for an approval, input or signal step.
-fn only_asks(view: &View, step: &StepId) -> Result<bool, DecideError> {
+fn is_request_step(view: &View, step: &StepId) -> Result<bool, DecideError> {
     let plan = &view.definition(step)?.plan;
-    Ok(plan.ask().is_some() && plan.approval.is_none())
+    Ok(plan.approval_request().is_some() && plan.approval.is_none())
 }
 
 fn unsettled_steps(view: &View) -> Result<Vec<StepId>, DecideError> {

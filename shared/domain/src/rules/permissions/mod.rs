@@ -236,10 +236,10 @@ impl Identity {
     }
 
     /// Returns true if the caller has a permission on the task with these principals.
-    pub fn has_task_permission(&self, right: Permission, people: &TaskPrincipals<'_>) -> bool {
+    pub fn has_task_permission(&self, right: Permission, principals: &TaskPrincipals<'_>) -> bool {
         self.has_permission(right)
             && (self.is_admin()
-                || right.task_roles().iter().any(|part| people.has_role(*part, self)))
+                || right.task_roles().iter().any(|part| principals.has_role(*part, self)))
     }
 
     /// Returns true if the caller may submit a task with this owner.

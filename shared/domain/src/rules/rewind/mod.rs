@@ -417,7 +417,7 @@ fn corrected_records(
         RewindTarget::Output(step, output) => (step, output),
     };
     let before = view.step(step)?.round;
-    let of_round: [fn(StepId, u32) -> Key; 3] = [Key::Resolution, Key::Card, Key::Check];
+    let of_round: [fn(StepId, u32) -> Key; 3] = [Key::Resolution, Key::Description, Key::Check];
     view.require(of_round.map(|key| key(step.clone(), before)))?;
     let mut records = vec![(Key::Output(step.clone(), round), Record::Payload(output.clone()))];
     for key in of_round {

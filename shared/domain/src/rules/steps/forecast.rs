@@ -15,7 +15,7 @@ pub enum Forecast {
     /// The step runs again. Its dependents follow.
     Runs,
     /// The step requests approval again, and nothing runs until it is granted.
-    AsksAgain,
+    RequestsApprovalAgain,
     /// The step settles and its dependents follow.
     Continues,
     /// Only dependents whose `if` names the step can run. The others are skipped.
@@ -49,7 +49,9 @@ pub fn forecast(
             }
             Some(OnFailure::Redo { .. } | OnFailure::Pause) | None => Forecast::Blocks,
         },
-        Answer::Retry if !is_wait && is_unapproved(definition, state) => Forecast::AsksAgain,
+        Answer::Retry if !is_wait && is_unapproved(definition, state) => {
+            Forecast::RequestsApprovalAgain
+        }
         Answer::Keep if definition.plan.function => Forecast::Runs,
         Answer::Skip => without_step,
         Answer::Approve | Answer::Modify if is_approval => Forecast::Continues,

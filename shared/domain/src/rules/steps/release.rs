@@ -28,8 +28,8 @@ pub enum Resolution {
         with: Option<Value>,
         /// The resolved input of the effect's check.
         check: Option<Value>,
-        /// The approval request's `card` and the effect's labels, if they contain templates.
-        card: Option<Value>,
+        /// The approval request's description and the effect's labels, if they contain templates.
+        description: Option<Value>,
     },
     /// The step is a timer.
     Timer { due: Time },
@@ -119,7 +119,7 @@ pub(crate) fn release(
     {
         return Ok(instead);
     }
-    if let Some(request) = ask_first(view, definition, &state, resolution, reads, given)? {
+    if let Some(request) = required_request(view, definition, &state, resolution, reads, given)? {
         return Ok(request);
     }
     match resolution {
@@ -145,7 +145,7 @@ pub(crate) fn release(
                 view, definition, &state, class, message, given,
             )
         }
-        Resolution::Run { with, check, card } => {
+        Resolution::Run { with, check, description } => {
             let sha256 = with.as_ref().map(digest);
             let sent = with.as_ref().unwrap_or(&definition.plan.with);
             let mut changes =
@@ -158,8 +158,10 @@ pub(crate) fn release(
             let round = state.round;
             let with = with.iter().map(|with| (Key::Resolution(step.clone(), round), with));
             let check = check.iter().map(|check| (Key::Check(step.clone(), round), check));
-            let card = card.iter().map(|card| (Key::Card(step.clone(), round), card));
-            let records = with.chain(check).chain(card);
+            let description = description
+                .iter()
+                .map(|description| (Key::Description(step.clone(), round), description));
+            let records = with.chain(check).chain(description);
             let payloads = records.map(|(key, value)| (key, Record::Value(value.clone())));
             Ok(Decision { changes, payloads: payloads.collect() })
         }
@@ -167,7 +169,7 @@ pub(crate) fn release(
 }
 
 /// Returns the request for approval, input or a signal that a step must wait for, if any.
-fn ask_first(
+fn required_request(
     view: &View,
     definition: &Definition,
     state: &StepState,
@@ -176,9 +178,11 @@ fn ask_first(
     given: &DecisionContext,
 ) -> Result<Option<Decision>, DecideError> {
     let resolved = match resolution {
-        Resolution::Run { with, check, card } => {
-            ask::ResolvedAsk { with: with.as_ref(), check: check.as_ref(), card: card.as_ref() }
-        }
+        Resolution::Run { with, check, description } => ask::ResolvedApprovalRequest {
+            with: with.as_ref(),
+            check: check.as_ref(),
+            description: description.as_ref(),
+        },
         // A step that starts child tasks is released again once it is approved.
         Resolution::Children { with, .. }
             if state.ask.as_ref().is_some_and(|it| it.is_approved()) =>
@@ -195,7 +199,7 @@ fn ask_first(
             .map(Some);
         }
         Resolution::Children { with, .. } => {
-            ask::ResolvedAsk { with: with.as_ref(), check: None, card: None }
+            ask::ResolvedApprovalRequest { with: with.as_ref(), check: None, description: None }
         }
         Resolution::Timer { .. } | Resolution::Skip | Resolution::Fault { .. } => return Ok(None),
     };
@@ -206,7 +210,7 @@ fn ask_first(
         }
     }
     let mut renewal = approvals::renewal(view, definition, state, reads)?;
-    if renewal.is_none() && definition.plan.ask().is_none() {
+    if renewal.is_none() && definition.plan.approval_request().is_none() {
         // A rejected renewal stays necessary for the rest of its round.
         let rejected = state.ask.as_ref().and_then(|ask| ask.renewal.clone());
         let Some(rejected) = rejected else { return Ok(None) };

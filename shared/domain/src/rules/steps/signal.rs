@@ -4,8 +4,8 @@ use serde_json::Value;
 
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::Principal;
-use crate::plan::AskPlan;
-use crate::rules::approvals::ask::{self, is_asked, stands_for};
+use crate::plan::ApprovalRequestPlan;
+use crate::rules::approvals::ask::{self, is_approver, stands_for};
 use crate::rules::permissions::Groups;
 use crate::rules::{Decision, DecisionContext, digest};
 use crate::state::event::{Change, ReceivedSignal, TakenSignal};
@@ -48,13 +48,13 @@ pub(crate) fn take_kept(
     view: &View,
     definition: &Definition,
     state: &StepState,
-    plan: &AskPlan,
+    plan: &ApprovalRequestPlan,
     with: &Value,
 ) -> Result<Option<Decision>, DecideError> {
     view.require([Key::Signals, Key::Meta])?;
     let (wanted, signals) = (awaited(with), view.signals()?);
-    let asked = ask::people(view, plan)?;
-    let fits = |kept: &&KeptSignal| kept.signal == wanted && kept.is_from(&asked);
+    let senders = ask::step_approvers(view, plan)?;
+    let fits = |kept: &&KeptSignal| kept.signal == wanted && kept.is_from(&senders);
     let Some(kept) = signals.kept.iter().find(fits) else { return Ok(None) };
     let output = match view.get(&Key::Signal(kept.number))? {
         Some(Record::Payload(payload)) => payload.clone(),
@@ -103,7 +103,7 @@ pub(crate) fn receive(
         view.require([Key::Definition(step.clone()), Key::Step(step.clone())])?;
         let (definition, state) = (view.definition(step)?, view.step(step)?);
         let StepStatus::Held { hold } = &state.status else { continue };
-        if !is_asked(hold, &sent.groups, sent.may_answer, given) {
+        if !is_approver(hold, &sent.groups, sent.may_answer, given) {
             refused = Some(hold.clone());
             continue;
         }
@@ -113,7 +113,7 @@ pub(crate) fn receive(
         return Ok(decision);
     }
     if let Some(hold) = refused {
-        return Err(CommandRejection::NotAsked(only_from(&hold)).into());
+        return Err(CommandRejection::NotApprover(only_from(&hold)).into());
     }
     if !sent.keep {
         return refuse("no step is waiting for it".to_owned());
@@ -125,7 +125,7 @@ pub(crate) fn receive(
     if !sent.may_answer && from.is_empty() {
         let who = "signals are only buffered from the task's owner, operators and senders listed \
                    in `by`";
-        return Err(CommandRejection::NotAsked(who.to_owned()).into());
+        return Err(CommandRejection::NotApprover(who.to_owned()).into());
     }
     let number = signals.last_number + 1;
     let payload = Record::Payload(Payload::Inline(sent.payload.clone()));

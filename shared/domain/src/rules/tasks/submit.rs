@@ -195,18 +195,28 @@ fn meta(submission: &Submission, given: &DecisionContext) -> Meta {
 /// approve.
 fn viewers(plan: &Plan) -> Vec<Principal> {
     let mut viewers = plan.viewers.clone();
-    for asked in plan.steps.iter().filter_map(StepPlan::ask).flat_map(|ask| ask.people()) {
+    for approver in plan
+        .steps
+        .iter()
+        .filter_map(StepPlan::approval_request)
+        .flat_map(|request| request.approvers())
+    {
         let named = [&viewers, &plan.operators, &plan.approvers];
-        if !named.into_iter().any(|named| named.contains(asked)) {
-            viewers.push(asked.clone());
+        if !named.into_iter().any(|named| named.contains(approver)) {
+            viewers.push(approver.clone());
         }
     }
     viewers
 }
 
 fn senders(plan: &Plan) -> Vec<Principal> {
-    let asks = plan.steps.iter().filter_map(StepPlan::ask).filter(|ask| ask.is_signal);
-    let senders: BTreeSet<&Principal> = asks.flat_map(|ask| ask.people()).collect();
+    let signal_waits = plan
+        .steps
+        .iter()
+        .filter_map(StepPlan::approval_request)
+        .filter(|request| request.is_signal);
+    let senders: BTreeSet<&Principal> =
+        signal_waits.flat_map(|request| request.approvers()).collect();
     senders.into_iter().cloned().collect()
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{HandlerName, Principal, StepId};
-use crate::state::record::{ApprovalGuard, AskState};
+use crate::state::record::{ApprovalGuard, ApprovalRequestState};
 use crate::time::Time;
 
 /// The workspace after a step's success.
@@ -52,7 +52,7 @@ pub enum StandingChange {
     Used {
         step: StepId,
         /// The digest of what runs, and the votes.
-        ask: Box<AskState>,
+        ask: Box<ApprovalRequestState>,
     },
     /// A tool needs approval again.
     Revoked {

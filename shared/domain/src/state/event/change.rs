@@ -16,8 +16,8 @@ use crate::state::lease::DeferredStart;
 use crate::state::outcome::{ErrorDetails, FailureClass};
 use crate::state::record::is_zero_u64 as is_zero;
 use crate::state::record::{
-    AskState, ChildPosition, Claim, NotAppliedReason, ResultQueue, SkipReason, StopMode,
-    TaskOutcome,
+    ApprovalRequestState, ChildPosition, Claim, NotAppliedReason, ResultQueue, SkipReason,
+    StopMode, TaskOutcome,
 };
 use crate::time::{Span, Time};
 
@@ -321,7 +321,7 @@ pub enum Change {
         /// Digest of its resolved input, if templates were resolved.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         with_sha256: Option<String>,
-        ask: Box<AskState>,
+        ask: Box<ApprovalRequestState>,
     },
     /// An approver replaced the step's input.
     InputModified(InputChange),

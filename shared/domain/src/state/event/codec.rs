@@ -11,8 +11,8 @@ use crate::plan::OnStop;
 use crate::state::hold::{Answer, Hold, HoldReason};
 use crate::state::outcome::FailureClass;
 use crate::state::record::{
-    AGENTS_FORMAT, CHILDREN_FORMAT, DecodeError, FIRST_FORMAT, FIRST_HASH, FLOW_FORMAT,
-    FORK_FORMAT, FORMAT, FUNCTIONS_FORMAT, GUARDS_FORMAT, LEASE_FORMAT, PEOPLE_FORMAT,
+    AGENTS_FORMAT, APPROVALS_FORMAT, CHILDREN_FORMAT, DecodeError, FIRST_FORMAT, FIRST_HASH,
+    FLOW_FORMAT, FORK_FORMAT, FORMAT, FUNCTIONS_FORMAT, GUARDS_FORMAT, LEASE_FORMAT,
     RESULTS_FORMAT, SUSPENDED_TIMERS_FORMAT, SkipReason,
 };
 
@@ -41,7 +41,9 @@ impl Change {
             Self::TaskRewound(part) if !part.added.is_empty() => GUARDS_FORMAT,
             Self::StepsRewound(part) if !part.added.is_empty() => GUARDS_FORMAT,
             Self::HandedOver(hand_over) if hand_over.remembers_owner => GUARDS_FORMAT,
-            Self::PeopleAsked { ask, .. } if ask.needs_guards_format() => GUARDS_FORMAT,
+            Self::PeopleAsked { ask: request, .. } if request.needs_guards_format() => {
+                GUARDS_FORMAT
+            }
             Self::StepHeld { hold, .. } if hold.unapproved || hold.repeats.is_some() => {
                 GUARDS_FORMAT
             }
@@ -72,7 +74,7 @@ impl Change {
             | Self::ChildrenDetached { .. }
             | Self::Detached { .. }
             | Self::ChildrenStarted { detached: true, .. }
-            | Self::ChildrenLeft { on_stop: OnStop::Wait | OnStop::Detach, .. } => PEOPLE_FORMAT,
+            | Self::ChildrenLeft { on_stop: OnStop::Wait | OnStop::Detach, .. } => APPROVALS_FORMAT,
             Self::ChildrenPlanned { .. }
             | Self::ChildrenRestarted { .. }
             | Self::ChildrenStarted { .. }
@@ -80,7 +82,7 @@ impl Change {
             | Self::ChildrenEnded { .. }
             | Self::ChildrenLeft { .. }
             | Self::ChildrenJoined { .. } => CHILDREN_FORMAT,
-            Self::HoldAnswered { answer: Answer::Respond, .. } => PEOPLE_FORMAT,
+            Self::HoldAnswered { answer: Answer::Respond, .. } => APPROVALS_FORMAT,
             Self::StepHeld { hold: Hold { reason, .. }, .. }
             | Self::TaskHeld { hold: Hold { reason, .. } }
             | Self::HoldAnswered { reason, .. } => match reason {
@@ -88,7 +90,7 @@ impl Change {
                 HoldReason::Approval
                 | HoldReason::Input
                 | HoldReason::Signal
-                | HoldReason::Taken => PEOPLE_FORMAT,
+                | HoldReason::Taken => APPROVALS_FORMAT,
                 HoldReason::ReplayMismatch => FUNCTIONS_FORMAT,
                 HoldReason::LeaseData | HoldReason::StaleData => AGENTS_FORMAT,
                 HoldReason::Task => CHILDREN_FORMAT,

@@ -28,7 +28,7 @@ pub(super) fn handed_over(view: &mut View, change: &HandOver) -> Result<(), Deci
 }
 
 /// Lets an added approver see the task, unless the plan already names them.
-pub(super) fn asked(view: &mut View, who: &Principal) -> Result<(), DecideError> {
+pub(super) fn add_approver(view: &mut View, who: &Principal) -> Result<(), DecideError> {
     let (mut owner, meta) = (view.owner()?, view.meta()?);
     let named = [&meta.operators, &meta.approvers, &meta.viewers, &owner.asked];
     if *who == owner.submitted_by || named.into_iter().any(|named| named.contains(who)) {

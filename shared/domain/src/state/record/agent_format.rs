@@ -21,7 +21,7 @@ impl Record {
             Self::Step(state) => {
                 state.workspace.is_some()
                     || !state.sources.is_empty()
-                    || state.ask.as_ref().is_some_and(|ask| ask.is_standing)
+                    || state.ask.as_ref().is_some_and(|request| request.is_standing)
                     || state.children.as_ref().is_some_and(|children| children.is_steered)
             }
             Self::Inherited(step) => step.result.as_ref().is_some_and(|result| {

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use super::{
-    Announcement, AttemptLog, CHILDREN_FORMAT, ChildNotice, ChildOutcomes, ChildrenState, Claim,
-    Confirmation, Definition, Dependent, Effect, Effects, FIRST_FORMAT, FORK_FORMAT, FORMAT, Fork,
-    GUARDS_FORMAT, Gate, Header, InheritedStep, Key, LEASE_FORMAT, Meta, Outgoing, Ownership,
-    PEOPLE_FORMAT, Payload, Phase, RESULTS_FORMAT, ResultQueue, Revision, RoundFailure,
+    APPROVALS_FORMAT, Announcement, AttemptLog, CHILDREN_FORMAT, ChildNotice, ChildOutcomes,
+    ChildrenState, Claim, Confirmation, Definition, Dependent, Effect, Effects, FIRST_FORMAT,
+    FORK_FORMAT, FORMAT, Fork, GUARDS_FORMAT, Gate, Header, InheritedStep, Key, LEASE_FORMAT, Meta,
+    Outgoing, Ownership, Payload, Phase, RESULTS_FORMAT, ResultQueue, Revision, RoundFailure,
     SUSPENDED_TIMERS_FORMAT, Signals, Sources, StepState, StepStatus, UploadTotals,
     WorkspaceUpload,
 };
@@ -111,8 +111,8 @@ impl Record {
         if self.is_leased() || self.is_rewound() {
             return LEASE_FORMAT;
         }
-        if self.may_outlive_parent() || self.asks_people() {
-            return PEOPLE_FORMAT;
+        if self.may_outlive_parent() || self.needs_approvals_format() {
+            return APPROVALS_FORMAT;
         }
         let (is_of_family, has_suspended_timers) = match self {
             Self::Header(header) => {
@@ -160,7 +160,7 @@ impl Record {
                     || state.awaits.len() + state.awaited_by.len() + state.allowed_repeats.len() > 0
                     || state.added_guards.len() + state.upstream_guards.len() > 0
                     || state.renewed_in + state.inputs_given > 0
-                    || state.ask.as_ref().is_some_and(|ask| ask.needs_guards_format())
+                    || state.ask.as_ref().is_some_and(|request| request.needs_guards_format())
             }
             _ => false,
         }
@@ -235,7 +235,7 @@ impl Record {
     }
 
     /// True if it involves approval or input requests, signals, amendments or a manual takeover.
-    fn asks_people(&self) -> bool {
+    fn needs_approvals_format(&self) -> bool {
         match self {
             Self::Step(state) => {
                 let taken = |hold: &Hold| hold.reason == HoldReason::Taken;
@@ -244,7 +244,7 @@ impl Record {
             }
             Self::Owner(owner) => !owner.asked.is_empty() || owner.goal.is_some(),
             Self::Definition(definition) => {
-                definition.plan.ask().is_some() || !definition.approve.is_empty()
+                definition.plan.approval_request().is_some() || !definition.approve.is_empty()
             }
             Self::Meta(meta) => !meta.approve.is_empty(),
             Self::Header(header) => header.has_new_goal,
@@ -351,7 +351,7 @@ impl Record {
             | Key::Check(..)
             | Key::ModifiedInput(..)
             | Key::Input(_)
-            | Key::Card(..) => serde_json::from_slice(json).map(Self::Value),
+            | Key::Description(..) => serde_json::from_slice(json).map(Self::Value),
             Key::Output(..)
             | Key::Result(_)
             | Key::Request(..)

@@ -39,7 +39,7 @@ pub enum Key {
     ModifiedInput(StepId, u32),
     /// The text of a step's approval or input request and its effect labels, with templates
     /// resolved, by round.
-    Card(StepId, u32),
+    Description(StepId, u32),
     /// The task's buffered signals, and the steps waiting for signals.
     Signals,
     /// The payload of a buffered signal, by its number.
@@ -135,7 +135,7 @@ impl Key {
             | Self::Dependents(..)
             | Self::Resolution(..)
             | Self::ModifiedInput(..)
-            | Self::Card(..)
+            | Self::Description(..)
             | Self::Output(..)
             | Self::Blob(..)
             | Self::Result(_)
@@ -238,7 +238,7 @@ impl Key {
             Self::Claim(step) => ["claim/", step.as_str()].concat(),
             Self::Resolution(step, round) => numbered("with/", step, *round),
             Self::ModifiedInput(step, number) => numbered("modified/", step, *number),
-            Self::Card(step, round) => numbered("card/", step, *round),
+            Self::Description(step, round) => numbered("card/", step, *round),
             Self::Output(step, round) => numbered("out/", step, *round),
             Self::Blob(task, sha256) => format!("{}{task}/{sha256}", Self::BLOB_PREFIX),
             Self::Artifacts(step) => ["files/", step.as_str()].concat(),

@@ -48,10 +48,10 @@ pub struct KeptSignal {
 
 impl KeptSignal {
     /// True if a step that accepts signals from `asked` may consume it.
-    pub fn is_from(&self, asked: &[Principal]) -> bool {
-        match asked.is_empty() {
+    pub fn is_from(&self, senders: &[Principal]) -> bool {
+        match senders.is_empty() {
             true => self.may_answer,
-            false => self.from.iter().any(|one| asked.contains(one)),
+            false => self.from.iter().any(|one| senders.contains(one)),
         }
     }
 }

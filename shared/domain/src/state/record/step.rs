@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AskState, ChildrenState, FunctionState, Gate, Key, Rejection, is_one, is_zero, is_zero_u64, one,
+    ApprovalRequestState, ChildrenState, FunctionState, Gate, Key, Rejection, is_one, is_zero,
+    is_zero_u64, one,
 };
 use crate::amounts::Amounts;
 use crate::ids::{Principal, Queue, StepId, WorkerId};
@@ -249,7 +250,7 @@ pub struct StepState {
     pub children: Option<Box<ChildrenState>>,
     /// Its approval or input request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ask: Option<Box<AskState>>,
+    pub ask: Option<Box<ApprovalRequestState>>,
     /// The input that an operator supplied before it started, in place of the plan's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub amended: Option<Box<GivenInput>>,
@@ -368,8 +369,8 @@ impl StepState {
     /// Returns the key of its input record, or `None` if the input is in its definition.
     pub fn input_key(&self, step: &StepId) -> Option<Key> {
         match &self.ask {
-            Some(ask) if ask.modified_by.is_some() => {
-                Some(Key::ModifiedInput(step.clone(), ask.modified_inputs))
+            Some(request) if request.modified_by.is_some() => {
+                Some(Key::ModifiedInput(step.clone(), request.modified_inputs))
             }
             Some(_) | None => self.resolved.then(|| Key::Resolution(step.clone(), self.round)),
         }
@@ -377,14 +378,14 @@ impl StepState {
 
     /// Returns the number of the latest replacement input, or 0.
     pub fn last_modified_input(&self) -> u32 {
-        let asked = self.ask.as_ref().map_or(0, |ask| ask.modified_inputs);
-        self.amended.as_ref().map_or(0, |given| given.number).max(asked).max(self.inputs_given)
+        let modified = self.ask.as_ref().map_or(0, |request| request.modified_inputs);
+        self.amended.as_ref().map_or(0, |given| given.number).max(modified).max(self.inputs_given)
     }
 
     /// Returns who supplied the input that would run, unless it comes from the plan.
     pub fn input_modified_by(&self) -> Option<&Principal> {
-        let asked = self.ask.as_ref().and_then(|ask| ask.modified_by.as_ref());
-        asked.or_else(|| self.amended.as_ref().map(|given| &given.by))
+        let modified = self.ask.as_ref().and_then(|request| request.modified_by.as_ref());
+        modified.or_else(|| self.amended.as_ref().map(|given| &given.by))
     }
 
     /// Returns the status and round that expressions read: those in which it last settled, or the

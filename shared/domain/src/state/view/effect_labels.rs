@@ -16,9 +16,10 @@ impl View {
     ) -> Result<EffectLabels, DecideError> {
         let Some(effect) = &step.effect else { return Ok(EffectLabels::default()) };
         if effect.templated
-            && let Some(Record::Value(card)) = self.get(&Key::Card(step.id.clone(), round))?
+            && let Some(Record::Value(description)) =
+                self.get(&Key::Description(step.id.clone(), round))?
         {
-            return Ok(effect.labels(card).shortened());
+            return Ok(effect.labels(description).shortened());
         }
         Ok(effect.labels(&Value::Null))
     }

@@ -45,7 +45,7 @@ impl View {
             return Ok(None);
         };
         let is_pure = definition.plan.effect_class() == EffectClass::None
-            && definition.plan.ask().is_none()
+            && definition.plan.approval_request().is_none()
             && definition.plan.uses.children().is_none()
             && state.effects == 0;
         let kept_until = self.function(function)?.kept_until;

@@ -84,7 +84,7 @@ fn slot_position(key: &Key) -> SlotPosition<'_> {
         | Key::Dependents(..)
         | Key::Resolution(..)
         | Key::ModifiedInput(..)
-        | Key::Card(..)
+        | Key::Description(..)
         | Key::Output(..)
         | Key::Blob(..)
         | Key::Result(_)

@@ -16,7 +16,7 @@ use standfast_domain::state::record::{
 use standfast_domain::state::view::Attempt;
 use standfast_domain::time::Span;
 
-use super::asks::{answer_to, escalation};
+use super::approval_requests::{answer_to, escalation};
 use super::harness::{CommandResult, DomainHarness};
 use super::plans::id;
 
@@ -300,7 +300,7 @@ impl DomainHarness {
             let waits = matches!(reason, HoldReason::Timer | HoldReason::Task);
             if !waits && self.status_name(step.as_str()) == "held" {
                 if reason == HoldReason::Approval {
-                    let digest = self.asked_digest(&step);
+                    let digest = self.request_digest(&step);
                     for who in ["user:ana", "user:ben"] {
                         self.person = Principal::new(who).expect("a principal");
                         // The request may have been escalated to other approvers.

@@ -176,7 +176,9 @@ impl DomainHarness {
             .map(|command| BatchCommand {
                 command,
                 actor: match command {
-                    Command::AnswerAsk(_) | Command::Escalate(_) | Command::Signal(_) => &person,
+                    Command::DecideApproval(_) | Command::Escalate(_) | Command::Signal(_) => {
+                        &person
+                    }
                     _ => &local,
                 },
                 wanted_keys: &[],
@@ -293,7 +295,7 @@ impl Evaluator for SeededEvaluator {
         now: Time,
     ) -> Result<Resolution, DecideError> {
         let Some(definition) = to_resolve(view, step)? else {
-            return Ok(Resolution::Run { with: None, check: None, card: None });
+            return Ok(Resolution::Run { with: None, check: None, description: None });
         };
         let round = view.step(step)?.round;
         let drawn = seeded_number(self.seed, &[step.as_str(), &round.to_string()]);
@@ -317,9 +319,9 @@ impl Evaluator for SeededEvaluator {
             Uses::Handler(_) if definition.templated => {
                 // Some rounds repeat an earlier request, and others change it.
                 let with = Some(json!({ "round": drawn % 2 }));
-                Resolution::Run { with, check: None, card: None }
+                Resolution::Run { with, check: None, description: None }
             }
-            _ => Resolution::Run { with: None, check: None, card: None },
+            _ => Resolution::Run { with: None, check: None, description: None },
         })
     }
 

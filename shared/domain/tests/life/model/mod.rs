@@ -1,7 +1,7 @@
 //! An in-memory test harness: a store that follows the contract of `Commit`, and two simulated
 //! processes that decide, commit, run follow-up work and check invariants.
 
-pub mod asks;
+pub mod approval_requests;
 pub mod children;
 pub mod drive;
 pub mod forks;

@@ -7,7 +7,7 @@ use serde_json::json;
 use standfast_domain::amounts::{ATTEMPTS, FAILURES, IDLE_STEPS, ONE, REPEATS, USD};
 use standfast_domain::ids::{HandlerName, Meter, Principal, Queue, StepId, TaskKind};
 use standfast_domain::plan::{
-    AskPlan, ChildrenPlan, Deadline, DeadlineAction, EffectPlan, Join, LiteralInput,
+    ApprovalRequestPlan, ChildrenPlan, Deadline, DeadlineAction, EffectPlan, Join, LiteralInput,
     OnChildFailure, OnExpiry, OnFailure, OnStop, Plan, Retry, StepPlan, TimeSpec, Timeouts,
     UndoPlan, Uses, graph,
 };
@@ -211,14 +211,22 @@ pub fn steps(draws: &[StepSeed], prefix: &str) -> (Vec<StepPlan>, Vec<AddedStepI
             let expires = (draw.named % 2 == 0).then(|| Span::from_secs(30));
             let on_expiry = if draw.named % 4 == 0 { OnExpiry::Skip } else { OnExpiry::Fail };
             let quorum = 1 + u32::from(draw.named % 3 == 0);
-            let ask = Box::new(AskPlan { quorum, expires, on_expiry, ..AskPlan::default() });
+            let request = Box::new(ApprovalRequestPlan {
+                quorum,
+                expires,
+                on_expiry,
+                ..ApprovalRequestPlan::default()
+            });
             match &new.uses {
-                Uses::Handler(_) => new.approval = Some(ask),
-                _ => new.uses = Uses::Approval(ask),
+                Uses::Handler(_) => new.approval = Some(request),
+                _ => new.uses = Uses::Approval(request),
             }
         }
         if new.uses == Uses::Timer && draw.from > 100 {
-            new.uses = Uses::Signal(Box::new(AskPlan { is_signal: true, ..AskPlan::default() }));
+            new.uses = Uses::Signal(Box::new(ApprovalRequestPlan {
+                is_signal: true,
+                ..ApprovalRequestPlan::default()
+            }));
         }
         if draw.kind % 5 == 2 && matches!(new.uses, Uses::Handler(_)) {
             (new.with, new.literal) = (json!(null), LiteralInput::All);

@@ -30,7 +30,7 @@ pub struct AddedStepsContext {
     /// The side effect classes that require approval.
     pub approve: BTreeSet<EffectClass>,
     /// The principals that can see the task. Only they can be approvers.
-    pub people: BTreeSet<Principal>,
+    pub principals: BTreeSet<Principal>,
 }
 
 impl AddedStepsContext {
@@ -45,7 +45,7 @@ impl AddedStepsContext {
             wait_for_handlers: meta.wait_for_handlers,
             ceiling: meta.ceiling.clone(),
             approve: meta.approve.clone(),
-            people: named.chain([&meta.owner, &meta.submitted_by]).cloned().collect(),
+            principals: named.chain([&meta.owner, &meta.submitted_by]).cloned().collect(),
         }
     }
 }
@@ -76,15 +76,15 @@ pub fn prepare_added_steps(
     check.effects(&mut steps, "/then", &mut faults);
     add_approvals(&mut steps, &of.approve);
     for (n, step) in steps.iter().enumerate().filter(|_| !of.is_call) {
-        let unseeing = step.ask().into_iter().flat_map(|ask| ask.people());
-        faults.extend(unseeing.filter(|one| !of.people.contains(one)).map(|one| {
+        let unseeing = step.approval_request().into_iter().flat_map(|request| request.approvers());
+        faults.extend(unseeing.filter(|one| !of.principals.contains(one)).map(|one| {
             let message = format!("`{one}` cannot see the task; add it to the plan's `viewers`");
             fault_at(format!("/then/{n}"), message)
         }));
     }
     check.children(&mut steps, "/then", &mut faults);
     faults.extend(of.ceiling.step_violations(&steps, "/then"));
-    faults.extend(of.ceiling.owner_violations(&steps, "/then", &of.people));
+    faults.extend(of.ceiling.owner_violations(&steps, "/then", &of.principals));
     if faults.is_empty() {
         return Ok((steps, additions));
     }

@@ -260,7 +260,7 @@ impl ClaimService {
         let keys = [
             Key::Effects(step.clone()),
             Key::Check(step.clone(), round),
-            Key::Card(step.clone(), round),
+            Key::Description(step.clone(), round),
         ];
         let mut records = self.engine().read(task, &keys).await?;
         let mut effects = match records.remove(&keys[0]).flatten() {
@@ -289,7 +289,7 @@ impl ClaimService {
             ClaimedEffectCheck { uses: check.uses.clone(), with, defined_with }
         });
         let labels = match records.remove(&keys[2]).flatten() {
-            Some(Record::Value(card)) => plan.labels(&card).shortened(),
+            Some(Record::Value(description)) => plan.labels(&description).shortened(),
             _ => plan.labels(&Value::Null),
         };
         Ok(Some(ClaimedEffect {

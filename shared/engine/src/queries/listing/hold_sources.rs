@@ -7,8 +7,8 @@ use standfast_domain::ids::{Partition, TaskId};
 use standfast_domain::rules::permissions::Identity;
 use standfast_domain::state::hold::HoldReason;
 use standfast_domain::state::index::{
-    ASKED, ASKED_GROUPS, ASKED_OPERATORS, CHILDREN, asked_index, held_index, owner_index,
-    parse_held_member, parse_task_member, viewer_index,
+    ANSWERABLE_HOLDS, CHILDREN, GROUP_HOLDS, OPERATOR_HOLDS, approver_index, held_index,
+    owner_index, parse_held_member, parse_task_member, viewer_index,
 };
 
 use crate::ports::{BATCH_MAX, IndexRange, Store, StoreError};
@@ -45,13 +45,14 @@ pub(crate) async fn by_addressee(
     reasons: &[HoldReason],
 ) -> Result<Vec<HoldSource>, StoreError> {
     let own: Vec<String> = match caller.names() {
-        Some(names) => names.into_iter().map(asked_index).collect(),
-        None => vec![asked_index(&caller.principal), ASKED_GROUPS.to_owned()],
+        Some(names) => names.into_iter().map(approver_index).collect(),
+        None => vec![approver_index(&caller.principal), GROUP_HOLDS.to_owned()],
     };
     let answerable = HoldReason::ALL.iter().filter(|reason| reason.facts().ended_by.is_none());
     let held: Vec<String> = answerable.copied().map(held_index).collect();
     let wanted: Vec<String> = reasons.iter().copied().map(held_index).collect();
-    let counted = [&[ASKED, ASKED_OPERATORS, CHILDREN].map(str::to_owned)[..], &held].concat();
+    let counted =
+        [&[ANSWERABLE_HOLDS, OPERATOR_HOLDS, CHILDREN].map(str::to_owned)[..], &held].concat();
     let counts = count(store, &counted).await?;
     let (mut sources, mut without_children) = (Vec::new(), Vec::new());
     for (partition, counts) in Partition::all().zip(counts.chunks(counted.len())) {
@@ -72,9 +73,9 @@ pub(crate) async fn by_addressee(
         }
         match (for_operators, parents) {
             (0, _) => {}
-            (_, 0) => without_children.push(HoldSource::new(partition, ASKED_OPERATORS)),
+            (_, 0) => without_children.push(HoldSource::new(partition, OPERATOR_HOLDS)),
             // Child tasks are not indexed by who can see them.
-            _ => sources.push(HoldSource::new(partition, ASKED_OPERATORS)),
+            _ => sources.push(HoldSource::new(partition, OPERATOR_HOLDS)),
         }
     }
     restrict_to_visible(store, caller, &mut without_children).await?;

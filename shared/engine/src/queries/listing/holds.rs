@@ -70,8 +70,8 @@ pub(crate) fn is_for(caller: &Identity, base: &TaskRecords, hold: &Hold) -> bool
     }
     match hold.asked.is_empty() {
         true => {
-            let people = TaskPrincipals::of(&base.meta.owner, &base.meta);
-            caller.has_task_permission(Permission::Answer, &people)
+            let principals = TaskPrincipals::of(&base.meta.owner, &base.meta);
+            caller.has_task_permission(Permission::Answer, &principals)
         }
         false => hold.asked.iter().any(|one| caller.matches(one)),
     }

@@ -13,7 +13,8 @@ pub(super) fn of(step: &StepPlan) -> StepReads {
     let in_condition = step_ids(std::mem::take(&mut references.steps).iter());
     let check = step.effect.as_ref().and_then(|effect| effect.check.as_ref());
     let templates = step.templates();
-    let values = [Some(&*templates), check.map(|it| &it.with), step.ask().map(|it| &it.card)];
+    let values =
+        [Some(&*templates), check.map(|it| &it.with), step.approval_request().map(|it| &it.card)];
     for value in values.into_iter().flatten().chain(&step.effect_templates()) {
         references.merge(&find_faults_and_references(value, "").0);
     }

@@ -129,7 +129,7 @@ fn a_release_reevaluates_its_step_and_ignores_a_stale_resolution() {
     view.load(state, Some(Record::Step(again)), Some(CommitId(1)));
     view.load(Key::Gate, None, None);
     view.load(resolution.clone(), None, None);
-    let stale = Resolution::Run { with: Some(json!({"n": 1})), check: None, card: None };
+    let stale = Resolution::Run { with: Some(json!({"n": 1})), check: None, description: None };
     decided(&mut view, &Command::ReleaseStep { step, resolution: stale, reads: Box::default() }, 2);
     let found = view.get(&resolution).expect("the record is loaded");
     assert_eq!(found, Some(&Record::Value(json!({"n": 7}))));
@@ -146,7 +146,11 @@ fn effect_labels_are_evaluated_at_release_and_covered_by_the_approval() {
         let view = submitted_view(json!({"kind": "test", "input": {"n": 7}, "steps": [step]}));
         let item = stop_plan::plan(&view, StopMode::Halt).unwrap().items.remove(0);
         assert_eq!((item.says.as_deref(), item.target.as_deref()), (Some("Pay 7"), Some("7")));
-        view.step(&StepId::new("a").unwrap()).unwrap().ask.as_ref().map(|ask| ask.digest.clone())
+        view.step(&StepId::new("a").unwrap())
+            .unwrap()
+            .ask
+            .as_ref()
+            .map(|request| request.digest.clone())
     };
     for approval in [false, true] {
         let templated = digest(approval, "Pay ${{ input.n }}", "${{ input.n }}");

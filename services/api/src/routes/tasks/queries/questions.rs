@@ -4,10 +4,10 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::Uri;
 use serde_json::json;
-use standfast_engine::queries::listing::filter::TaskFilter;
-use standfast_engine::queries::questions::{
-    EvidenceDiffs, evidence_diffs, read_inbox, step_question,
+use standfast_engine::queries::approval_requests::{
+    EvidenceDiffs, evidence_diffs, read_inbox, step_approval_request,
 };
+use standfast_engine::queries::listing::filter::TaskFilter;
 use standfast_protocol::paths;
 use standfast_protocol::questions::{InboxItem, InboxPage, InboxSearch, Question};
 use standfast_protocol::workspaces::WorkspaceDiff;
@@ -34,7 +34,7 @@ pub(crate) async fn question_of_step(
 ) -> Result<Json<Question>, ApiError> {
     let step = path.step()?;
     let now = api.engine().now().await?;
-    let pending = step_question(api.engine(), &caller.identity, &records, &step).await?;
+    let pending = step_approval_request(api.engine(), &caller.identity, &records, &step).await?;
     let EvidenceDiffs { diffs, has_earlier_changes } =
         evidence_diffs(api.engine(), api.blobs(), &pending).await?;
     let diffs = Vec::from_iter(diffs.into_iter().map(|(step, diff)| {
@@ -72,7 +72,7 @@ pub(crate) async fn inbox(
     let (now, mut items) = (api.engine().now().await?, Vec::new());
     for (base, entries) in tasks {
         for entry in entries {
-            let asked = entry.question.map(|it| views::question::view(now, it)).transpose();
+            let asked = entry.approval_request.map(|it| views::question::view(now, it)).transpose();
             items.push(InboxItem {
                 task: base.task.to_string(),
                 kind: base.meta.kind.to_string(),

@@ -2,11 +2,11 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{card, current_input, hold, is_unapproved, people};
+use super::{current_input, description, hold, is_unapproved, step_approvers};
 use crate::canonical::approval_digest;
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::Principal;
-use crate::plan::{AskPlan, CARD_EFFECT, EffectClass, Uses};
+use crate::plan::{ApprovalRequestPlan, EFFECT_LABELS_FIELD, EffectClass, Uses};
 use crate::rules::approvals::standing;
 use crate::rules::steps::release::{self, ReadyReason};
 use crate::rules::steps::signal;
@@ -14,39 +14,40 @@ use crate::rules::{Decision, DecisionContext, approvals, digest, effects, worksp
 use crate::state::event::{Change, StandingChange};
 use crate::state::hold::{Hold, HoldReason};
 use crate::state::record::{
-    ApprovalGuard, AskState, AskedAt, Definition, Key, Record, Renewal, StepState,
+    ApprovalGuard, ApprovalRequestState, ApprovalRequestedAt, Definition, Key, Record, Renewal,
+    StepState,
 };
 use crate::state::view::View;
 
 /// The evaluated templates of an approval request.
-pub(crate) struct ResolvedAsk<'a> {
+pub(crate) struct ResolvedApprovalRequest<'a> {
     pub with: Option<&'a Value>,
     pub check: Option<&'a Value>,
-    pub card: Option<&'a Value>,
+    pub description: Option<&'a Value>,
 }
 
 /// Builds the JSON that an approval request's digest covers. Clients can recompute the digest as
 /// the SHA-256 of its canonical form (RFC 8785).
-pub fn question(
+pub fn approval_request_content(
     definition: &Definition,
-    ask: &AskState,
+    request: &ApprovalRequestState,
     input: &Value,
-    card: &Value,
+    description: &Value,
     modified_by: Option<&Principal>,
 ) -> Value {
     let plan = &definition.plan;
-    let mut shown = card.as_object().cloned().unwrap_or_default();
-    shown.remove(CARD_EFFECT);
+    let mut shown = description.as_object().cloned().unwrap_or_default();
+    shown.remove(EFFECT_LABELS_FIELD);
     let input = match plan.uses {
         Uses::Approval(_) => input.get("input").cloned().unwrap_or_else(|| json!({})),
         _ => input.clone(),
     };
-    let mut asked = json!({ "handler": plan.uses.as_str(), "input": input });
+    let mut content = json!({ "handler": plan.uses.as_str(), "input": input });
     if let Some(effect) = plan.effect.as_ref().filter(|it| it.class != EffectClass::None) {
-        let labels = effect.labels(card);
+        let labels = effect.labels(description);
         let mut outside = Map::from_iter([("class".to_owned(), json!(effect.class))]);
         outside.extend(labels.target.iter().map(|target| ("target".to_owned(), json!(target))));
-        asked["effect"] = Value::Object(outside);
+        content["effect"] = Value::Object(outside);
         if let Some(says) = labels.says.as_ref().filter(|_| !shown.contains_key("says")) {
             shown.insert("says".to_owned(), json!(says));
         }
@@ -54,14 +55,14 @@ pub fn question(
     if let Some(who) = modified_by {
         shown.insert("modified_by".to_owned(), json!(who));
     }
-    if !ask.artifacts.is_empty() {
-        shown.insert("artifacts".to_owned(), json!(ask.artifacts));
+    if !request.artifacts.is_empty() {
+        shown.insert("artifacts".to_owned(), json!(request.artifacts));
     }
-    if let Some(renewal) = &ask.renewal {
+    if let Some(renewal) = &request.renewal {
         shown.insert("reason".to_owned(), json!(renewal.reason));
     }
-    asked["card"] = Value::Object(shown);
-    asked
+    content["card"] = Value::Object(shown);
+    content
 }
 
 /// Holds a step that is about to run until it is approved, or its output is supplied.
@@ -70,11 +71,11 @@ pub(crate) fn request(
     definition: &Definition,
     state: &StepState,
     mut renewal: Option<Renewal>,
-    resolved: &ResolvedAsk<'_>,
+    resolved: &ResolvedApprovalRequest<'_>,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
     let (step, round, header) = (&definition.plan.id, state.round, view.header()?);
-    if let (Some(renewal), Some(own)) = (&mut renewal, definition.plan.ask()) {
+    if let (Some(renewal), Some(own)) = (&mut renewal, definition.plan.approval_request()) {
         let own = approvals::approvers(own, &[]);
         renewal.guards.retain(|guard| !guard.has_same_approvers(&own));
         renewal.guards.insert(0, own);
@@ -93,25 +94,34 @@ pub(crate) fn request(
     };
     let with = store(Key::Resolution(step.clone(), round), resolved.with)?;
     store(Key::Check(step.clone(), round), resolved.check)?;
-    let card = store(Key::Card(step.clone(), round), resolved.card)?;
-    let card = card.or_else(|| definition.plan.ask().map(|ask| ask.card.clone()));
+    let description = store(Key::Description(step.clone(), round), resolved.description)?;
+    let description = description
+        .or_else(|| definition.plan.approval_request().map(|request| request.card.clone()));
     let is_guard = renewal.is_some() || matches!(definition.plan.uses, Uses::Approval(_));
-    let asked_at =
-        AskedAt { time: given.now, round: header.round, input_round: header.input_round };
-    let mut ask = AskState {
+    let asked_at = ApprovalRequestedAt {
+        time: given.now,
+        round: header.round,
+        input_round: header.input_round,
+    };
+    let mut request = ApprovalRequestState {
         modified_inputs: state.last_modified_input(),
         asked_at: is_guard.then_some(asked_at),
         renewal,
-        ..AskState::default()
+        ..ApprovalRequestState::default()
     };
     if hold_reason(definition) == HoldReason::Approval {
-        ask.artifacts = approvals::artifacts(view, definition)?;
+        request.artifacts = approvals::artifacts(view, definition)?;
     }
     let input = with.as_ref().unwrap_or(&definition.plan.with);
     let given_by = state.amended.as_ref().map(|given| &given.by);
-    ask.digest =
-        approval_digest(&question(definition, &ask, input, &card.unwrap_or_default(), given_by));
-    if let Some(approved) = standing::approve(view, definition, state, &ask)? {
+    request.digest = approval_digest(&approval_request_content(
+        definition,
+        &request,
+        input,
+        &description.unwrap_or_default(),
+        given_by,
+    ));
+    if let Some(approved) = standing::approve(view, definition, state, &request)? {
         let used = StandingChange::Used { step: step.clone(), ask: Box::new(approved) };
         let reason = ReadyReason::Resolved(with.as_ref().map(digest));
         let ready = release::ready(view, definition, state, given.now, reason)?;
@@ -120,7 +130,7 @@ pub(crate) fn request(
         changes.extend(hold.map(|hold| Change::StepHeld { step: step.clone(), hold }));
         return Ok(Decision { changes, payloads });
     }
-    let (ask, mut hold) = address(view, definition, ask, 0, given)?;
+    let (request, mut hold) = address(view, definition, request, 0, given)?;
     if hold.reason == HoldReason::Signal {
         let awaited = signal::awaited(input);
         let about =
@@ -128,7 +138,7 @@ pub(crate) fn request(
         hold.message = format!("waits for the signal `{}`{about}", awaited.name);
         hold.signal = Some(awaited);
     }
-    let changes = asked(definition, state, ask, hold, with.as_ref().map(digest));
+    let changes = request_changes(definition, state, request, hold, with.as_ref().map(digest));
     Ok(Decision { changes, payloads })
 }
 
@@ -141,9 +151,12 @@ pub(crate) fn renew(
     given: &DecisionContext,
 ) -> Result<Vec<Change>, DecideError> {
     let input = current_input(view, definition, state)?;
-    let card = card(view, definition, state)?;
-    let stored =
-        ResolvedAsk { with: state.resolved.then_some(&input), check: None, card: Some(&card) };
+    let described = description(view, definition, state)?;
+    let stored = ResolvedApprovalRequest {
+        with: state.resolved.then_some(&input),
+        check: None,
+        description: Some(&described),
+    };
     Ok(request(view, definition, state, Some(renewal), &stored, given)?.changes)
 }
 
@@ -152,18 +165,18 @@ pub(super) fn with_all_guards(
     view: &View,
     definition: &Definition,
     state: &StepState,
-    ask: &AskState,
+    request: &ApprovalRequestState,
     input: &Value,
-) -> Result<AskState, DecideError> {
-    let mut ask = ask.clone();
-    if ask.modified_by.is_none() || !matches!(definition.plan.uses, Uses::Handler(_)) {
-        return Ok(ask);
+) -> Result<ApprovalRequestState, DecideError> {
+    let mut request = request.clone();
+    if request.modified_by.is_none() || !matches!(definition.plan.uses, Uses::Handler(_)) {
+        return Ok(request);
     }
-    let mut renewal = ask.renewal.clone().unwrap_or_else(|| Renewal {
+    let mut renewal = request.renewal.clone().unwrap_or_else(|| Renewal {
         reason: "another approver modified the input".to_owned(),
         guards: definition
             .plan
-            .ask()
+            .approval_request()
             .map(|own| approvals::approvers(own, &[]))
             .into_iter()
             .collect(),
@@ -173,12 +186,17 @@ pub(super) fn with_all_guards(
     missing.retain(|guard| !renewal.guards.iter().any(|it| it.has_same_approvers(guard)));
     if !missing.is_empty() {
         renewal.guards.extend(missing);
-        ask.renewal = Some(renewal);
-        let card = card(view, definition, state)?;
-        ask.digest =
-            approval_digest(&question(definition, &ask, input, &card, ask.modified_by.as_ref()));
+        request.renewal = Some(renewal);
+        let described = description(view, definition, state)?;
+        request.digest = approval_digest(&approval_request_content(
+            definition,
+            &request,
+            input,
+            &described,
+            request.modified_by.as_ref(),
+        ));
     }
-    Ok(ask)
+    Ok(request)
 }
 
 fn hold_reason(definition: &Definition) -> HoldReason {
@@ -193,35 +211,45 @@ fn hold_reason(definition: &Definition) -> HoldReason {
 pub(super) fn address(
     view: &View,
     definition: &Definition,
-    mut ask: AskState,
+    mut request: ApprovalRequestState,
     guard: u32,
     given: &DecisionContext,
-) -> Result<(AskState, Hold), DecideError> {
-    let mut plan = definition.plan.ask().filter(|_| guard == 0).cloned().unwrap_or_default();
-    if let Some(renewal) = &mut ask.renewal {
+) -> Result<(ApprovalRequestState, Hold), DecideError> {
+    let mut plan =
+        definition.plan.approval_request().filter(|_| guard == 0).cloned().unwrap_or_default();
+    if let Some(renewal) = &mut request.renewal {
         renewal.current = guard;
         let ApprovalGuard { by, quorum, without_owner, .. } =
             renewal.guards[guard as usize].clone();
-        plan = AskPlan { by, quorum, without_owner, ..plan };
+        plan = ApprovalRequestPlan { by, quorum, without_owner, ..plan };
     }
-    let mut hold = hold(view, &plan, hold_reason(definition), people(view, &plan)?, given)?;
-    if let Some(renewal) = &ask.renewal {
+    let mut hold = hold(view, &plan, hold_reason(definition), step_approvers(view, &plan)?, given)?;
+    if let Some(renewal) = &request.renewal {
         hold.message = format!("{}: {}", hold.message, renewal.reason);
     }
-    let AskPlan { quorum, without_owner, .. } = plan;
-    Ok((AskState { quorum, without_owner, votes: Vec::new(), is_standing: false, ..ask }, hold))
+    let ApprovalRequestPlan { quorum, without_owner, .. } = plan;
+    Ok((
+        ApprovalRequestState {
+            quorum,
+            without_owner,
+            votes: Vec::new(),
+            is_standing: false,
+            ..request
+        },
+        hold,
+    ))
 }
 
-pub(super) fn asked(
+pub(super) fn request_changes(
     definition: &Definition,
     state: &StepState,
-    ask: AskState,
+    request: ApprovalRequestState,
     hold: Hold,
     with_sha256: Option<String>,
 ) -> Vec<Change> {
-    let (step, round, ask) = (definition.plan.id.clone(), state.round, Box::new(ask));
-    let asked = Change::PeopleAsked { step: step.clone(), round, with_sha256, ask };
-    vec![asked, Change::StepHeld { step, hold }]
+    let (step, round, request) = (definition.plan.id.clone(), state.round, Box::new(request));
+    let requested = Change::PeopleAsked { step: step.clone(), round, with_sha256, ask: request };
+    vec![requested, Change::StepHeld { step, hold }]
 }
 
 /// Requests approval again instead of starting an attempt, if the step's artifacts were replaced or
@@ -236,19 +264,28 @@ pub(crate) fn check_at_claim(
         let step = definition.plan.id.clone();
         return Err(CommandRejection::NotClaimable { step, why: "is not approved" }.into());
     }
-    let Some(ask) = state.ask.as_deref() else { return Ok(None) };
-    let is_valid = match ask.is_standing {
-        true => standing::approve(view, definition, state, ask)?.is_some(),
+    let Some(request) = state.ask.as_deref() else { return Ok(None) };
+    let is_valid = match request.is_standing {
+        true => standing::approve(view, definition, state, request)?.is_some(),
         false if view.header()?.round == 1 && !workspace::is_evidence(definition) => true,
-        false => approvals::artifacts(view, definition)? == ask.artifacts,
+        false => approvals::artifacts(view, definition)? == request.artifacts,
     };
     if is_valid {
         return Ok(None);
     }
-    let mut ask = AskState { artifacts: approvals::artifacts(view, definition)?, ..ask.clone() };
-    let (input, card) = (current_input(view, definition, state)?, card(view, definition, state)?);
-    ask.digest =
-        approval_digest(&question(definition, &ask, &input, &card, state.input_modified_by()));
-    let (ask, hold) = address(view, definition, ask, 0, given)?;
-    Ok(Some(asked(definition, state, ask, hold, None).into()))
+    let mut request = ApprovalRequestState {
+        artifacts: approvals::artifacts(view, definition)?,
+        ..request.clone()
+    };
+    let (input, described) =
+        (current_input(view, definition, state)?, description(view, definition, state)?);
+    request.digest = approval_digest(&approval_request_content(
+        definition,
+        &request,
+        &input,
+        &described,
+        state.input_modified_by(),
+    ));
+    let (request, hold) = address(view, definition, request, 0, given)?;
+    Ok(Some(request_changes(definition, state, request, hold, None).into()))
 }

@@ -20,7 +20,7 @@ pub const EVIDENCE_MAX: usize = 20;
 /// The settings of an approval request, input request or signal wait.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct AskPlan {
+pub struct ApprovalRequestPlan {
     /// Who may respond. If empty: the task's approvers, or else its owner and operators. Signal
     /// waits never default to the approvers.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -44,14 +44,15 @@ pub struct AskPlan {
     pub expires: Option<Span>,
     #[serde(skip_serializing_if = "OnExpiry::is_usual")]
     pub on_expiry: OnExpiry,
-    /// The request's description: an object with the [`CARD_FIELDS`] that the plan sets. May
+    /// The request's description: an object with the [`DESCRIPTION_FIELDS`] that the plan sets. May
     /// contain templates.
     #[serde(skip_serializing_if = "is_empty")]
     pub card: Value,
 }
 
 /// The plan fields that describe a request to its approvers.
-pub const CARD_FIELDS: [&str; 5] = ["says", "scope", "evidence", "uncertain", "consequences"];
+pub const DESCRIPTION_FIELDS: [&str; 5] =
+    ["says", "scope", "evidence", "uncertain", "consequences"];
 
 /// The action when a request expires.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,11 +84,11 @@ impl OnExpiry {
     }
 }
 
-fn is_empty(card: &Value) -> bool {
-    card.as_object().is_some_and(Map::is_empty)
+fn is_empty(description: &Value) -> bool {
+    description.as_object().is_some_and(Map::is_empty)
 }
 
-impl Default for AskPlan {
+impl Default for ApprovalRequestPlan {
     fn default() -> Self {
         Self {
             by: Vec::new(),
@@ -103,9 +104,9 @@ impl Default for AskPlan {
     }
 }
 
-impl AskPlan {
+impl ApprovalRequestPlan {
     /// Returns the principals in `by` and the escalation target.
-    pub fn people(&self) -> impl Iterator<Item = &Principal> {
+    pub fn approvers(&self) -> impl Iterator<Item = &Principal> {
         let escalated = match &self.on_expiry {
             OnExpiry::Escalate(to) => Some(to),
             OnExpiry::Fail | OnExpiry::Skip => None,
@@ -120,7 +121,7 @@ pub(super) fn read(
     at: String,
     shape: &ObjectSpec,
     faults: &mut FaultCollector,
-) -> AskPlan {
+) -> ApprovalRequestPlan {
     let fields = ObjectFields::open(value, at, shape, faults);
     let by = fields.list("by", "principals", faults, values::principal);
     let quorum = fields.read("quorum", faults, |value| values::integer(value, 1..=QUORUM_MAX));
@@ -137,7 +138,7 @@ pub(super) fn read(
     if fields.has("on_expiry") && !fields.has("expires") {
         faults.push(fields.field_pointer("on_expiry"), "`on_expiry` requires `expires`".to_owned());
     }
-    AskPlan {
+    ApprovalRequestPlan {
         by: by.into_iter().map(|(_, principal)| principal).collect(),
         quorum: quorum.unwrap_or(1),
         without_owner: owner == Some(false),
@@ -146,7 +147,7 @@ pub(super) fn read(
         remind,
         expires,
         on_expiry: on_expiry.unwrap_or_default(),
-        card: card(&fields, faults),
+        card: description(&fields, faults),
     }
 }
 
@@ -167,30 +168,30 @@ fn on_expiry(fields: &ObjectFields<'_>, faults: &mut FaultCollector) -> Option<O
 }
 
 /// Collects the descriptive fields verbatim. Their templates are evaluated when the request opens.
-fn card(fields: &ObjectFields<'_>, faults: &mut FaultCollector) -> Value {
-    let mut card = Map::new();
+fn description(fields: &ObjectFields<'_>, faults: &mut FaultCollector) -> Value {
+    let mut description = Map::new();
     for name in ["says", "scope", "uncertain"] {
-        let text = fields.read(name, faults, values::card_text);
-        card.extend(text.map(|text| (name.to_owned(), Value::String(text))));
+        let text = fields.read(name, faults, values::description_text);
+        description.extend(text.map(|text| (name.to_owned(), Value::String(text))));
     }
-    let evidence = fields.list("evidence", "strings", faults, values::card_text);
+    let evidence = fields.list("evidence", "strings", faults, values::description_text);
     if evidence.len() > EVIDENCE_MAX {
         let message = format!("expected at most {EVIDENCE_MAX} strings, found {}", evidence.len());
         faults.push(fields.field_pointer("evidence"), message);
     }
     if !evidence.is_empty() {
         let evidence = evidence.into_iter().map(|(_, text)| Value::String(text)).collect();
-        card.insert("evidence".to_owned(), Value::Array(evidence));
+        description.insert("evidence".to_owned(), Value::Array(evidence));
     }
     if let Some(value) = fields.value("consequences") {
         let at = fields.field_pointer("consequences");
         let parts = ObjectFields::open(value, at, &CONSEQUENCES, faults);
         let each = CONSEQUENCES.fields.iter().filter_map(|part| {
-            let text = parts.read(part.name, faults, values::card_text)?;
+            let text = parts.read(part.name, faults, values::description_text)?;
             Some((part.name.to_owned(), Value::String(text)))
         });
         let each: Map<String, Value> = each.collect();
-        card.insert("consequences".to_owned(), Value::Object(each));
+        description.insert("consequences".to_owned(), Value::Object(each));
     }
-    Value::Object(card)
+    Value::Object(description)
 }

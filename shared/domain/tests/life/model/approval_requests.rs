@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use standfast_domain::ids::{Principal, StepId};
 use standfast_domain::rules::permissions::Groups;
-use standfast_domain::rules::{AskAnswer, Command, Escalation, Verdict};
+use standfast_domain::rules::{ApprovalDecision, Command, Escalation, Verdict};
 use standfast_domain::state::record::{Key, Record};
 
 use super::harness::{CommandResult, DomainHarness};
@@ -12,9 +12,9 @@ use super::plans::id;
 
 impl DomainHarness {
     /// Returns the digest of a step's current or most recent request.
-    pub fn asked_digest(&mut self, step: &StepId) -> Option<String> {
+    pub fn request_digest(&mut self, step: &StepId) -> Option<String> {
         match self.store.load(&Key::Step(step.clone())).0 {
-            Some(Record::Step(state)) => state.ask.map(|ask| ask.digest),
+            Some(Record::Step(state)) => state.ask.map(|request| request.digest),
             _ => None,
         }
     }
@@ -24,7 +24,7 @@ impl DomainHarness {
 pub fn answer_to(step: StepId, verdict: Verdict, digest: Option<String>) -> Command {
     let groups = Groups::Named(BTreeSet::new());
     let note = None;
-    Command::AnswerAsk(Box::new(AskAnswer {
+    Command::DecideApproval(Box::new(ApprovalDecision {
         step,
         verdict,
         digest,
@@ -43,7 +43,7 @@ pub fn escalation(step: StepId, to: Principal, is_admin: bool) -> Command {
 
 /// Responds to a step's current request as `who`.
 pub fn say(world: &mut DomainHarness, step: &str, who: &str, verdict: Verdict) -> CommandResult {
-    let digest = world.asked_digest(&id(step));
+    let digest = world.request_digest(&id(step));
     world.person = Principal::new(who).expect("a principal");
     world.run(0, answer_to(id(step), verdict, digest))
 }

@@ -11,7 +11,7 @@ use crate::time::Time;
 /// The state of an approval or input request. Its addressees are stored in the hold. It stays on
 /// the step after it is resolved.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AskState {
+pub struct ApprovalRequestState {
     /// Digest of exactly what would run and how it was described. Each vote is for this digest.
     pub digest: String,
     /// How many must approve.
@@ -30,7 +30,7 @@ pub struct AskState {
     pub modified_by: Option<Principal>,
     /// When an approval step or a renewal was requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub asked_at: Option<AskedAt>,
+    pub asked_at: Option<ApprovalRequestedAt>,
     /// The digests of the artifacts that the step receives, by `STEP/NAME`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub artifacts: BTreeMap<String, String>,
@@ -44,7 +44,7 @@ pub struct AskState {
 
 /// The point in a task's history at which approval was requested. Later changes are not approved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AskedAt {
+pub struct ApprovalRequestedAt {
     /// The time of the request.
     pub time: Time,
     /// The task's latest round.
@@ -108,7 +108,7 @@ pub struct StandingApproval {
     pub approvers: ApprovalGuard,
 }
 
-impl AskState {
+impl ApprovalRequestState {
     /// Returns true if it has a field that [`GUARDS_FORMAT`](super::GUARDS_FORMAT) introduced.
     pub(crate) fn needs_guards_format(&self) -> bool {
         self.asked_at.is_some() || self.renewal.is_some() || !self.artifacts.is_empty()

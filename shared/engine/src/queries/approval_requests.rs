@@ -2,11 +2,11 @@
 
 use serde_json::Value;
 use standfast_domain::ids::StepId;
+use standfast_domain::rules::approval_request_content;
 use standfast_domain::rules::permissions::Identity;
-use standfast_domain::rules::question;
 use standfast_domain::state::hold::{Hold, HoldReason};
 use standfast_domain::state::record::{
-    AskState, Definition, Key, Record, StepState, StepStatus, WORKSPACE_DIFF,
+    ApprovalRequestState, Definition, Key, Record, StepState, StepStatus, WORKSPACE_DIFF,
 };
 
 use crate::blobs::BlobStore;
@@ -20,15 +20,15 @@ use crate::queries::summary::{BlockedChildren, TaskSummary};
 use crate::{Engine, RequestError};
 
 /// A step's pending approval or input request.
-pub struct PendingQuestion {
+pub struct PendingApprovalRequest {
     /// The task with the request, which may be a descendant of the one that was queried.
     pub records: TaskRecords,
     pub definition: Definition,
     pub hold: Hold,
     /// The digest, quorum and votes.
-    pub ask: AskState,
+    pub state: ApprovalRequestState,
     /// The content that the digest covers.
-    pub asked: Value,
+    pub content: Value,
     /// The keys of the step's side effects that an earlier run has confirmed.
     pub confirmed_effects: Vec<String>,
 }
@@ -39,25 +39,25 @@ pub struct InboxEntry {
     pub step: Option<StepId>,
     pub hold: Hold,
     /// The approval or input request, if the hold has one.
-    pub question: Option<PendingQuestion>,
+    pub approval_request: Option<PendingApprovalRequest>,
 }
 
 /// Reads the pending request of a step, or else the first one among its descendants.
-pub async fn step_question(
+pub async fn step_approval_request(
     engine: &Engine,
     caller: &Identity,
     base: &TaskRecords,
     step: &StepId,
-) -> Result<PendingQuestion, RequestError> {
+) -> Result<PendingApprovalRequest, RequestError> {
     let definition = read_definition(engine, &base.task, step).await?;
     let state = match read_record(engine, &base.task, Key::Step(step.clone())).await? {
         Some(Record::Step(state)) => state,
         _ => StepState::pending(0),
     };
-    let found = match own_question(engine, base, &definition, &state).await? {
+    let found = match own_approval_request(engine, base, &definition, &state).await? {
         None if state.children.is_some() => {
             let blocked = blocked_descendants(engine, &base.task, step).await?;
-            descendant_question(engine, caller, &blocked).await?
+            descendant_approval_request(engine, caller, &blocked).await?
         }
         own => own,
     };
@@ -79,10 +79,10 @@ pub struct EvidenceDiffs {
 pub async fn evidence_diffs(
     engine: &Engine,
     blobs: &BlobStore,
-    question: &PendingQuestion,
+    approval_request: &PendingApprovalRequest,
 ) -> Result<EvidenceDiffs, RequestError> {
-    let (task, mut evidence) = (&question.records.task, EvidenceDiffs::default());
-    if question.ask.artifacts.is_empty() {
+    let (task, mut evidence) = (&approval_request.records.task, EvidenceDiffs::default());
+    if approval_request.state.artifacts.is_empty() {
         return Ok(evidence);
     }
     // The request's task header was read before its step, and may lack the last change.
@@ -91,7 +91,9 @@ pub async fn evidence_diffs(
     };
     let head = header.workspace.unwrap_or_default();
     for step in head.changed_by {
-        if let Some(sha256) = question.ask.artifacts.get(&format!("{step}/{WORKSPACE_DIFF}")) {
+        if let Some(sha256) =
+            approval_request.state.artifacts.get(&format!("{step}/{WORKSPACE_DIFF}"))
+        {
             let diff = blobs.get(&format!("{task}/{sha256}")).await?;
             evidence.diffs.push((step, String::from_utf8_lossy(&diff).into_owned()));
             evidence.has_earlier_changes = head.has_earlier_changes;
@@ -136,60 +138,62 @@ async fn inbox_entries(
 ) -> Result<Vec<InboxEntry>, RequestError> {
     let base = &summary.records;
     let mut items = Vec::new();
-    let item = |step: Option<&StepId>, hold: &Hold, question| InboxEntry {
+    let item = |step: Option<&StepId>, hold: &Hold, approval_request| InboxEntry {
         step: step.cloned(),
         hold: hold.clone(),
-        question,
+        approval_request,
     };
     let own = base.gate.holds.iter().filter(|hold| is_for(caller, base, hold));
     items.extend(own.map(|hold| item(None, hold, None)));
     for live in &summary.active_steps {
         let open = open_hold(&base.header.phase, live.step_group, &live.state);
         let Some(hold) = open.filter(|hold| is_for(caller, base, hold)) else { continue };
-        let question = match live.state.ask {
+        let approval_request = match live.state.ask {
             Some(_) => {
                 let definition = read_definition(engine, &base.task, &live.step).await?;
-                own_question(engine, base, &definition, &live.state).await?
+                own_approval_request(engine, base, &definition, &live.state).await?
             }
             None => None,
         };
-        items.push(item(Some(&live.step), hold, question));
+        items.push(item(Some(&live.step), hold, approval_request));
     }
     Ok(items)
 }
 
 /// Reads the first request among a step's descendants that the caller may see.
-pub(crate) async fn descendant_question(
+pub(crate) async fn descendant_approval_request(
     engine: &Engine,
     caller: &Identity,
 
     below: &BlockedChildren,
-) -> Result<Option<PendingQuestion>, RequestError> {
-    let Some(first) = below.questions.iter().find(|it| may_see(caller, &it.records.meta)) else {
+) -> Result<Option<PendingApprovalRequest>, RequestError> {
+    let Some(first) = below.approval_requests.iter().find(|it| may_see(caller, &it.records.meta))
+    else {
         return Ok(None);
     };
     let definition = read_definition(engine, &first.records.task, &first.step).await?;
-    own_question(engine, &first.records, &definition, &first.state).await
+    own_approval_request(engine, &first.records, &definition, &first.state).await
 }
 
 /// Reads a step's own pending request, if any.
-pub(crate) async fn own_question(
+pub(crate) async fn own_approval_request(
     engine: &Engine,
     base: &TaskRecords,
 
     definition: &Definition,
     state: &StepState,
-) -> Result<Option<PendingQuestion>, RequestError> {
-    let (StepStatus::Held { hold }, Some(ask)) = (&state.status, &state.ask) else {
+) -> Result<Option<PendingApprovalRequest>, RequestError> {
+    let (StepStatus::Held { hold }, Some(request)) = (&state.status, &state.ask) else {
         return Ok(None);
     };
     if !matches!(hold.reason, HoldReason::Approval | HoldReason::Input) {
         return Ok(None);
     }
     let step = &definition.plan.id;
-    let (card, input) = (Key::Card(step.clone(), state.round), state.input_key(step));
+    let (description, input) = (Key::Description(step.clone(), state.round), state.input_key(step));
     let effects = (state.effects > 0).then(|| Key::Effects(step.clone()));
-    let keys = [card.clone()].into_iter().chain(input.clone()).chain(effects.clone()).collect();
+    let keys =
+        [description.clone()].into_iter().chain(input.clone()).chain(effects.clone()).collect();
     let mut found = read_task_records(engine, &base.task, keys).await?;
     let confirmed_effects = match effects.and_then(|key| found.remove(&key)) {
         Some(Record::Effects(effects)) => {
@@ -204,15 +208,22 @@ pub(crate) async fn own_question(
     };
     let input = input.and_then(|key| value(&key));
     let input = input.as_ref().unwrap_or(&definition.plan.with);
-    let own = definition.plan.ask().map(|ask| ask.card.clone()).unwrap_or_default();
-    let card = value(&card).unwrap_or(own);
-    let asked = question(definition, ask, input, &card, state.input_modified_by());
-    Ok(Some(PendingQuestion {
+    let own =
+        definition.plan.approval_request().map(|request| request.card.clone()).unwrap_or_default();
+    let description = value(&description).unwrap_or(own);
+    let content = approval_request_content(
+        definition,
+        request,
+        input,
+        &description,
+        state.input_modified_by(),
+    );
+    Ok(Some(PendingApprovalRequest {
         records: base.clone(),
         definition: definition.clone(),
         hold: Hold::clone(hold),
-        ask: AskState::clone(ask),
-        asked,
+        state: ApprovalRequestState::clone(request),
+        content,
         confirmed_effects,
     }))
 }

@@ -8,11 +8,13 @@ use crate::state::outcome::FailureClass;
 use crate::state::record::{CallKind, LastFailure, Rejection, StandingApproval, StepStatus, Vote};
 use crate::state::view::View;
 
-pub(super) fn people_asked(view: &mut View, event: &Event) -> Result<(), DecideError> {
-    let Change::PeopleAsked { step, with_sha256, ask, .. } = &event.change else { return Ok(()) };
+pub(super) fn requested(view: &mut View, event: &Event) -> Result<(), DecideError> {
+    let Change::PeopleAsked { step, with_sha256, ask: request, .. } = &event.change else {
+        return Ok(());
+    };
     view.edit_step(step, |state| {
         state.resolved |= with_sha256.is_some();
-        state.ask = Some(ask.clone());
+        state.ask = Some(request.clone());
     })
 }
 
@@ -44,8 +46,8 @@ pub(super) fn hold_answered(view: &mut View, event: &Event) -> Result<(), Decide
     };
     let vote = Vote { by: event.actor.clone(), at: event.at };
     view.edit_step(step, |state| {
-        if let Some(ask) = &mut state.ask {
-            ask.votes.push(vote);
+        if let Some(request) = &mut state.ask {
+            request.votes.push(vote);
         }
     })
 }
@@ -57,11 +59,11 @@ pub(super) fn input_modified(view: &mut View, event: &Event) -> Result<(), Decid
     };
     let vote = Vote { by: event.actor.clone(), at: event.at };
     view.edit_step(step, |state| {
-        if let Some(ask) = &mut state.ask {
-            ask.digest.clone_from(digest);
-            ask.modified_inputs = *number;
-            ask.modified_by = Some(vote.by.clone());
-            ask.votes = vec![vote];
+        if let Some(request) = &mut state.ask {
+            request.digest.clone_from(digest);
+            request.modified_inputs = *number;
+            request.modified_by = Some(vote.by.clone());
+            request.votes = vec![vote];
         }
     })
 }
@@ -71,11 +73,11 @@ pub(super) fn input_modified(view: &mut View, event: &Event) -> Result<(), Decid
 pub(super) fn escalated(view: &mut View, event: &Event) -> Result<(), DecideError> {
     let Change::Escalated(added) = &event.change else { return Ok(()) };
     let (step, to, quorum) = (&added.step, &added.to, &added.quorum);
-    owner::asked(view, to)?;
+    owner::add_approver(view, to)?;
     view.edit_step(step, |state| {
-        if let Some(ask) = state.ask.as_mut().filter(|ask| ask.quorum != *quorum) {
-            ask.quorum = *quorum;
-            ask.votes.clear();
+        if let Some(request) = state.ask.as_mut().filter(|request| request.quorum != *quorum) {
+            request.quorum = *quorum;
+            request.votes.clear();
         }
     })
 }
@@ -102,7 +104,9 @@ pub(super) fn standing(
             let vote = Vote { by: event.actor.clone(), at: event.at };
             view.edit_gate(|gate| gate.standing.push(StandingApproval { tool, vote, approvers }))
         }
-        StandingChange::Used { step, ask } => view.edit_step(&step, |state| state.ask = Some(ask)),
+        StandingChange::Used { step, ask: request } => {
+            view.edit_step(&step, |state| state.ask = Some(request))
+        }
         StandingChange::Revoked { tool, of } => view.edit_gate(|gate| {
             let is_of = |vote: &Vote| of.as_ref().is_none_or(|of| *of == vote.by);
             gate.standing.retain(|it| it.tool != tool || !is_of(&it.vote));

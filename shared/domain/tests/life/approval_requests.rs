@@ -1,7 +1,7 @@
 //! Approval requests: no step runs before it is approved, and a decision applies only to what the
 //! approver saw.
 
-use crate::model::asks::{approve, escalation, say};
+use crate::model::approval_requests::{approve, escalation, say};
 use crate::model::drive::failure;
 use crate::model::harness::{CommandResult, DomainHarness};
 use crate::model::plans::{id, step};
@@ -9,19 +9,23 @@ use crate::scenarios::{done, start_task, with};
 use serde_json::json;
 use standfast_domain::error::CommandRejection;
 use standfast_domain::ids::Principal;
-use standfast_domain::plan::{AskPlan, OnExpiry, OnFailure, StepPlan, Uses};
+use standfast_domain::plan::{ApprovalRequestPlan, OnExpiry, OnFailure, StepPlan, Uses};
 use standfast_domain::rules::{TimerKind, Verdict};
 use standfast_domain::state::hold::{Answer, HoldReason};
 use standfast_domain::state::outcome::FailureClass;
 use standfast_domain::state::record::TaskState;
 use standfast_domain::time::Span;
 
-fn asking(plan: AskPlan) -> StepPlan {
+fn asking(plan: ApprovalRequestPlan) -> StepPlan {
     StepPlan { approval: Some(Box::new(plan)), ..step("a", &[]) }
 }
 
-fn expiring(on_expiry: OnExpiry) -> AskPlan {
-    AskPlan { expires: Some(Span::from_secs(60)), on_expiry, ..AskPlan::default() }
+fn expiring(on_expiry: OnExpiry) -> ApprovalRequestPlan {
+    ApprovalRequestPlan {
+        expires: Some(Span::from_secs(60)),
+        on_expiry,
+        ..ApprovalRequestPlan::default()
+    }
 }
 
 fn held_for(world: &DomainHarness) -> Vec<HoldReason> {
@@ -30,7 +34,10 @@ fn held_for(world: &DomainHarness) -> Vec<HoldReason> {
 
 #[test]
 fn a_step_runs_after_its_quorum_and_retries_need_no_new_approval() {
-    let mut world = start_task(vec![asking(AskPlan { quorum: 2, ..AskPlan::default() })]);
+    let mut world = start_task(vec![asking(ApprovalRequestPlan {
+        quorum: 2,
+        ..ApprovalRequestPlan::default()
+    })]);
     assert_eq!(world.header().state, TaskState::Waiting);
     assert_eq!(approve(&mut world, "a", "user:ana"), Ok(true));
     assert_eq!(approve(&mut world, "a", "user:ana"), Ok(false), "each approver counts once");
@@ -45,7 +52,7 @@ fn a_step_runs_after_its_quorum_and_retries_need_no_new_approval() {
 
 #[test]
 fn an_approver_cannot_claim_the_approved_step() {
-    let mut world = start_task(vec![asking(AskPlan::default())]);
+    let mut world = start_task(vec![asking(ApprovalRequestPlan::default())]);
     assert_eq!(approve(&mut world, "a", Principal::local().as_str()), Ok(true));
     let said = world.claim(0, "a", "w1");
     assert!(matches!(said, Err(CommandRejection::NotClaimable { .. })), "{said:?}");
@@ -55,7 +62,7 @@ fn an_approver_cannot_claim_the_approved_step() {
 fn a_new_round_opens_a_new_approval_request() {
     let redo = OnFailure::Redo { step: id("a"), max: 1 };
     let last = with(redo, step("b", &["a"]));
-    let mut world = start_task(vec![asking(AskPlan::default()), last]);
+    let mut world = start_task(vec![asking(ApprovalRequestPlan::default()), last]);
     assert_eq!(approve(&mut world, "a", "user:ana"), Ok(true));
     world.work("a", done());
     world.work("b", failure(FailureClass::Permanent));
@@ -83,7 +90,7 @@ fn an_expired_request_is_never_approved() {
         assert_eq!((world.status_name("a"), held_for(&world)), (status, asked));
         if escalates {
             let refused = approve(&mut world, "a", "user:ana");
-            assert!(matches!(refused, Err(CommandRejection::NotAsked(_))), "{refused:?}");
+            assert!(matches!(refused, Err(CommandRejection::NotApprover(_))), "{refused:?}");
             assert_eq!(approve(&mut world, "a", "user:boss"), Ok(true));
             world.work("a", done());
         }
@@ -93,7 +100,7 @@ fn an_expired_request_is_never_approved() {
 
 #[test]
 fn a_decision_after_a_stop_is_rejected() {
-    let mut world = start_task(vec![asking(AskPlan::default())]);
+    let mut world = start_task(vec![asking(ApprovalRequestPlan::default())]);
     assert_eq!(world.stop(), Ok(true));
     let said = approve(&mut world, "a", "user:ana");
     assert!(said.is_err(), "{said:?}");
@@ -103,9 +110,9 @@ fn a_decision_after_a_stop_is_rejected() {
 
 #[test]
 fn approval_and_input_steps_succeed_without_a_worker() {
-    let ask = || Box::new(AskPlan::default());
-    let gate = StepPlan { uses: Uses::Approval(ask()), ..step("a", &[]) };
-    let input = StepPlan { uses: Uses::Input(ask()), ..step("b", &["a"]) };
+    let request = || Box::new(ApprovalRequestPlan::default());
+    let gate = StepPlan { uses: Uses::Approval(request()), ..step("a", &[]) };
+    let input = StepPlan { uses: Uses::Input(request()), ..step("b", &["a"]) };
     let mut world = start_task(vec![gate, input]);
     assert_eq!(approve(&mut world, "a", "user:ana"), Ok(true));
     let refused = approve(&mut world, "b", "user:ana");
@@ -118,7 +125,7 @@ fn approval_and_input_steps_succeed_without_a_worker() {
 
 #[test]
 fn a_plain_hold_answer_cannot_approve_a_request() {
-    let mut world = start_task(vec![asking(AskPlan::default())]);
+    let mut world = start_task(vec![asking(ApprovalRequestPlan::default())]);
     let said = world.answer(Some("a"), Answer::Approve);
     assert!(matches!(said, Err(CommandRejection::AnswerNotApplicable { .. })), "{said:?}");
     assert_eq!(held_for(&world), [HoldReason::Approval]);
@@ -132,11 +139,12 @@ fn escalate(world: &mut DomainHarness, to: &str) -> CommandResult {
 #[test]
 fn an_approver_can_escalate_without_changing_the_quorum() {
     let ana = Principal::new("user:ana").unwrap();
-    let plan = AskPlan { by: vec![ana.clone()], quorum: 2, ..AskPlan::default() };
+    let plan =
+        ApprovalRequestPlan { by: vec![ana.clone()], quorum: 2, ..ApprovalRequestPlan::default() };
     let mut world = start_task(vec![asking(plan)]);
     world.person = Principal::new("user:eve").unwrap();
     let refused = escalate(&mut world, "user:eve");
-    assert!(matches!(refused, Err(CommandRejection::NotAsked(_))), "{refused:?}");
+    assert!(matches!(refused, Err(CommandRejection::NotApprover(_))), "{refused:?}");
     assert_eq!(approve(&mut world, "a", "user:ana"), Ok(true));
     world.person = ana.clone();
     assert_eq!(escalate(&mut world, "user:boss"), Ok(true));
