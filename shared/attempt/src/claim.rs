@@ -64,7 +64,7 @@ impl HeldClaim {
     }
 
     /// Returns true if no other worker can hold the attempt yet.
-    pub(crate) fn surely_holds(&self, now: Duration) -> bool {
+    pub(crate) fn is_certainly_held(&self, now: Duration) -> bool {
         !self.is_lost && now < self.expires_at
     }
 
@@ -73,7 +73,7 @@ impl HeldClaim {
     /// deadline may cap a renewal.
     pub(crate) fn holds_for_effect(&self, now: Duration, since: Duration) -> bool {
         let is_renewed = self.renewed_at.is_some_and(|renewed| renewed >= since);
-        self.surely_holds(now) && (is_renewed || now + self.interval < self.expires_at)
+        self.is_certainly_held(now) && (is_renewed || now + self.interval < self.expires_at)
     }
 
     pub(crate) fn notice(&mut self) {
@@ -121,7 +121,7 @@ impl HeldClaim {
         self.renewed_at = Some(sent_at);
         self.progress_sent = ProgressNews::None;
         self.notice_sent = false;
-        if self.surely_holds(now) {
+        if self.is_certainly_held(now) {
             self.retry = RetryPause::default();
             self.retry_at = Duration::ZERO;
         } else {
@@ -131,7 +131,7 @@ impl HeldClaim {
     }
 
     /// Records a failed heartbeat. Its progress and cancel notice carry over to the next one.
-    pub(crate) fn not_answered(&mut self, now: Duration, settings: &AttemptSettings) {
+    pub(crate) fn heartbeat_failed(&mut self, now: Duration, settings: &AttemptSettings) {
         if self.sent_at.take().is_none() {
             return;
         }

@@ -68,7 +68,7 @@ enum EffectState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum NextStep {
     End(EffectEnd),
-    AskAgain,
+    RestartRequest,
 }
 
 #[derive(Clone, Debug)]
@@ -78,7 +78,7 @@ struct Effect {
     requested_at: Duration,
     /// When the intent was first requested. The send window starts then, because an intent whose
     /// response was lost may be that old.
-    asked_at: Option<Duration>,
+    intent_sent_at: Option<Duration>,
     /// True if the intent may have been recorded, so the API must be notified if nothing is sent.
     may_be_recorded: bool,
     intents: u8,
@@ -95,7 +95,7 @@ impl Effects {
             terms,
             state: EffectState::Requested { not_before: now },
             requested_at: now,
-            asked_at: None,
+            intent_sent_at: None,
             may_be_recorded: false,
             intents: 0,
             retry: RetryPause::default(),
@@ -208,7 +208,9 @@ impl Effects {
             CheckResult::Happened => {
                 reporting(EffectFact::Confirmed, NextStep::End(EffectEnd::Reported))
             }
-            CheckResult::NotHappened => reporting(EffectFact::NotHappened, NextStep::AskAgain),
+            CheckResult::NotHappened => {
+                reporting(EffectFact::NotHappened, NextStep::RestartRequest)
+            }
             CheckResult::Unknown => EffectState::Ended(EffectEnd::Unknown),
         };
     }
@@ -223,7 +225,7 @@ impl Effects {
             SendResult::Confirmed => reporting(EffectFact::Confirmed, end),
             SendResult::Refused => reporting(EffectFact::Refused, end),
             SendResult::NotSent => reporting(EffectFact::NotSent, end),
-            SendResult::TooLate => effect.ask_again(),
+            SendResult::TooLate => effect.restart_request(),
             SendResult::Unknown => EffectState::Ended(EffectEnd::Unknown),
         };
     }
@@ -243,8 +245,8 @@ impl Effects {
                 EffectState::Reporting { fact, send_at, then }
             }
             (ReportAnswer::Accepted, NextStep::End(end)) => EffectState::Ended(end),
-            (ReportAnswer::Accepted, NextStep::AskAgain) => {
-                effect.asked_at = None;
+            (ReportAnswer::Accepted, NextStep::RestartRequest) => {
+                effect.intent_sent_at = None;
                 effect.may_be_recorded = false;
                 effect.retry = RetryPause::default();
                 EffectState::Requested { not_before: now }
@@ -277,25 +279,25 @@ impl Effect {
                 if !self.terms.intent {
                     return Some(self.send(effect, now, claim.expires_at()));
                 }
-                if self.asked_at.is_none() {
+                if self.intent_sent_at.is_none() {
                     if self.intents == INTENTS_MAX {
                         self.state = EffectState::Ended(EffectEnd::TooLate);
                         return self.next_action(name, context);
                     }
                     self.intents += 1;
-                    self.asked_at = Some(now);
+                    self.intent_sent_at = Some(now);
                 }
                 self.state = EffectState::Intending;
                 Some(Action::RecordIntent { effect })
             }
             EffectState::Intended => {
-                let window = self.asked_at.unwrap_or(now) + self.terms.window;
+                let window = self.intent_sent_at.unwrap_or(now) + self.terms.window;
                 let before = window.min(claim.expires_at());
-                if may_send && claim.surely_holds(now) && now < before {
+                if may_send && claim.is_certainly_held(now) && now < before {
                     return Some(self.send(effect, now, before));
                 }
                 self.state = match may_send {
-                    true => self.ask_again(),
+                    true => self.restart_request(),
                     false => self.not_sent(EffectEnd::Cancelled),
                 };
                 self.next_action(name, context)
@@ -330,9 +332,9 @@ impl Effect {
     }
 
     /// Restarts an effect that missed its send window.
-    fn ask_again(&self) -> EffectState {
+    fn restart_request(&self) -> EffectState {
         match self.terms.intent {
-            true => reporting(EffectFact::NotSent, NextStep::AskAgain),
+            true => reporting(EffectFact::NotSent, NextStep::RestartRequest),
             false => EffectState::Requested { not_before: Duration::ZERO },
         }
     }

@@ -46,7 +46,7 @@ impl HandlerWatch {
     }
 
     /// Returns true while the handler may start side effects.
-    pub(crate) fn may_go_on(&self) -> bool {
+    pub(crate) fn may_start_effects(&self) -> bool {
         self.state == HandlerState::Running
     }
 
@@ -69,7 +69,7 @@ impl HandlerWatch {
 
     /// Returns the next timeout and its reason: the attempt's deadline or, while the handler runs,
     /// the heartbeat timeout.
-    pub(crate) fn time_over(&self) -> Option<(Duration, CancelReason)> {
+    pub(crate) fn next_timeout(&self) -> Option<(Duration, CancelReason)> {
         let deadline = self.deadline_at.map(|at| (at, CancelReason::Deadline));
         let silence = self.silence_max.map(|most| self.last_signal_at + most);
         let silence = silence.map(|at| (at, CancelReason::Silence));

@@ -79,7 +79,7 @@ impl AttemptMachine {
         let report = self.report.as_ref();
         let times = [
             self.claim.next_heartbeat(self.wants_heartbeat()),
-            self.handler.time_over().map(|(at, _)| at),
+            self.handler.next_timeout().map(|(at, _)| at),
             self.abandon_at(),
             self.effects.next_retry(self.now),
             report.filter(|_| !self.is_report_held()).and_then(ReportState::send_at),
@@ -92,7 +92,7 @@ impl AttemptMachine {
     /// Returns true if the claim is certainly still valid, so that no other worker can run the
     /// step.
     pub fn holds_claim(&self, now: Duration) -> bool {
-        !self.is_over && self.claim.surely_holds(now)
+        !self.is_over && self.claim.is_certainly_held(now)
     }
 
     /// Returns true if the attempt has ended. All further inputs are ignored.
@@ -172,7 +172,7 @@ impl AttemptMachine {
             }
             HeartbeatAnswer::Refused => self.lose_claim(actions),
             HeartbeatAnswer::Unreachable => {
-                self.claim.not_answered(self.now, &self.settings);
+                self.claim.heartbeat_failed(self.now, &self.settings);
                 self.awaits_details = false; // undeliverable details must not block the result
             }
         }
@@ -235,7 +235,7 @@ impl AttemptMachine {
 
     /// Cancels the handler if its deadline or heartbeat timeout has expired.
     fn end_in_time(&mut self, actions: &mut Vec<Action>) {
-        if let Some((at, reason)) = self.handler.time_over()
+        if let Some((at, reason)) = self.handler.next_timeout()
             && at <= self.now
         {
             self.end_unstarted(reason);
@@ -245,14 +245,17 @@ impl AttemptMachine {
 
     /// Starts a ready handler, but only while the claim is certainly valid.
     fn start(&mut self, actions: &mut Vec<Action>) {
-        if self.handler.state == HandlerState::Ready && self.claim.surely_holds(self.now) {
+        if self.handler.state == HandlerState::Ready && self.claim.is_certainly_held(self.now) {
             actions.push(self.handler.start(self.now));
         }
     }
 
     fn advance_effects(&mut self, actions: &mut Vec<Action>) {
-        let context =
-            EffectContext { now: self.now, claim: &self.claim, may_send: self.handler.may_go_on() };
+        let context = EffectContext {
+            now: self.now,
+            claim: &self.claim,
+            may_send: self.handler.may_start_effects(),
+        };
         self.effects.advance(context, actions);
     }
 

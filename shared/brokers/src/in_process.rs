@@ -126,8 +126,8 @@ impl InProcessState {
         {
             return Err(BrokerError::Refused(format!("reply queue `{name}` does not exist")));
         }
-        let shelf = self.queue(&place);
-        if matches!(place, InProcessQueueKey::Steps(_)) && shelf.ready.len() >= STEP_MESSAGES_MAX {
+        let queue = self.queue(&place);
+        if matches!(place, InProcessQueueKey::Steps(_)) && queue.ready.len() >= STEP_MESSAGES_MAX {
             return Err(BrokerError::Refused(format!(
                 "queue `{}` is full with {STEP_MESSAGES_MAX} messages",
                 place.routing_key()
@@ -139,30 +139,30 @@ impl InProcessState {
 
     /// Appends a message. A full queue drops its oldest message, unless it is a step queue.
     fn enqueue(&mut self, place: &InProcessQueueKey, message: BrokerMessage) {
-        let shelf = self.queue(place);
+        let queue = self.queue(place);
         if !matches!(place, InProcessQueueKey::Steps(_))
-            && shelf.ready.len() >= RETAINED_MESSAGES_MAX
+            && queue.ready.len() >= RETAINED_MESSAGES_MAX
         {
-            shelf.ready.pop_front();
+            queue.ready.pop_front();
         }
-        shelf.ready.push_back(message);
-        shelf.message_arrived.notify_one();
+        queue.ready.push_back(message);
+        queue.message_arrived.notify_one();
     }
 
     /// Appends a broadcast to the queue of each listener. A full backlog is replaced by an empty
     /// message, which makes the listener recheck everything and so has the same effect.
     fn notify_listeners(&mut self, topic: Topic, body: &Bytes) {
-        for (place, shelf) in &mut self.queues {
+        for (place, queue) in &mut self.queues {
             if !matches!(place, InProcessQueueKey::Control(of, _) if *of == topic) {
                 continue;
             }
             let mut body = body.clone();
-            if shelf.ready.len() >= CONTROL_MESSAGES_MAX {
-                shelf.ready.clear();
+            if queue.ready.len() >= CONTROL_MESSAGES_MAX {
+                queue.ready.clear();
                 body = Bytes::new();
             }
-            shelf.ready.push_back(control_message(body));
-            shelf.message_arrived.notify_one();
+            queue.ready.push_back(control_message(body));
+            queue.message_arrived.notify_one();
         }
     }
 
@@ -179,14 +179,14 @@ impl InProcessState {
             self.queues.remove(&place);
             return;
         }
-        let shelf = self.queue(&place);
-        shelf.consumers = shelf.consumers.saturating_sub(u64::from(!ceased));
+        let queue = self.queue(&place);
+        queue.consumers = queue.consumers.saturating_sub(u64::from(!ceased));
         for (_, message) in held.into_iter().rev() {
-            shelf.ready.push_front(message);
+            queue.ready.push_front(message);
         }
         // Notify at most once per consumer, since there may be far more messages.
-        for _ in 0..(shelf.consumers).min(shelf.ready.len() as u64) {
-            shelf.message_arrived.notify_one();
+        for _ in 0..(queue.consumers).min(queue.ready.len() as u64) {
+            queue.message_arrived.notify_one();
         }
     }
 
@@ -246,8 +246,8 @@ impl InProcessBroker {
 
     fn take(&self, place: &InProcessQueueKey) -> Vec<BrokerMessage> {
         let mut state = self.lock();
-        let shelf = state.queues.get_mut(place);
-        shelf.map(|shelf| shelf.ready.drain(..).collect()).unwrap_or_default()
+        let queue = state.queues.get_mut(place);
+        queue.map(|queue| queue.ready.drain(..).collect()).unwrap_or_default()
     }
 
     /// Ignores poisoning: updates are short and do not panic halfway, so the state stays
@@ -285,9 +285,9 @@ impl Broker for InProcessBroker {
         let mut state = self.lock();
         let number = state.next_number();
         let place = InProcessQueueKey::of_source(&source, number);
-        let shelf = state.queue(&place);
-        shelf.consumers += 1;
-        let arrived = shelf.message_arrived.clone();
+        let queue = state.queue(&place);
+        queue.consumers += 1;
+        let arrived = queue.message_arrived.clone();
         state
             .subscriptions
             .insert(number, UnackedDeliveries { queue: place.clone(), messages: BTreeMap::new() });
@@ -306,10 +306,10 @@ impl Broker for InProcessBroker {
 
     async fn depth(&self, queue: &Queue) -> Result<QueueDepth, BrokerError> {
         let state = self.lock();
-        let shelf = state.queues.get(&InProcessQueueKey::Steps(queue.clone()));
-        Ok(shelf.map_or(QueueDepth::default(), |shelf| QueueDepth {
-            ready: shelf.ready.len() as u64,
-            consumers: shelf.consumers,
+        let queue_state = state.queues.get(&InProcessQueueKey::Steps(queue.clone()));
+        Ok(queue_state.map_or(QueueDepth::default(), |queue_state| QueueDepth {
+            ready: queue_state.ready.len() as u64,
+            consumers: queue_state.consumers,
         }))
     }
 
@@ -413,8 +413,8 @@ impl Subscription for InProcessSubscription {
     async fn cancel(&mut self) -> usize {
         if !self.is_cancelled.swap(true, Ordering::AcqRel) {
             let mut state = self.broker.lock();
-            let shelf = state.queue(&self.queue);
-            shelf.consumers = shelf.consumers.saturating_sub(1);
+            let queue = state.queue(&self.queue);
+            queue.consumers = queue.consumers.saturating_sub(1);
         }
         0
     }

@@ -37,9 +37,11 @@ pub fn is_counted(meter: &str) -> bool {
 /// Returns an error message if a name differs from a standard meter only in case or separator. It
 /// would be taken for a custom meter that nothing reports, and so limit nothing.
 pub fn misspelled_meter(name: &str) -> Option<String> {
-    let meant = name.to_ascii_lowercase().replace('-', "_");
-    let is_standard = is_counted(&meant) || [USD, "tokens", "calls"].contains(&meant.as_str());
-    (is_standard && meant != name).then(|| format!("unknown meter `{name}`; write `{meant}`"))
+    let suggestion = name.to_ascii_lowercase().replace('-', "_");
+    let is_standard =
+        is_counted(&suggestion) || [USD, "tokens", "calls"].contains(&suggestion.as_str());
+    (is_standard && suggestion != name)
+        .then(|| format!("unknown meter `{name}`; write `{suggestion}`"))
 }
 
 /// Amounts by meter, in millionths. A missing meter is zero.

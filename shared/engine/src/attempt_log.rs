@@ -52,8 +52,8 @@ pub(crate) fn append(mut log: AttemptLog, offset: u64, text: &str) -> Result<Att
     let known = usize::try_from(known).unwrap_or(usize::MAX).min(text.len());
     let mut rest = &text[text.ceil_char_boundary(known)..];
     if log.tail.is_empty() && log.omitted == 0 {
-        let room = HEAD_BYTES_MAX.saturating_sub(log.head.len());
-        let (head, tail) = rest.split_at(rest.floor_char_boundary(room.min(rest.len())));
+        let remaining = HEAD_BYTES_MAX.saturating_sub(log.head.len());
+        let (head, tail) = rest.split_at(rest.floor_char_boundary(remaining.min(rest.len())));
         log.head.push_str(head);
         rest = tail;
     }

@@ -129,7 +129,7 @@ pub struct BlobStore {
     url: Arc<str>,
     monitor: Arc<OutageMonitor>,
     /// If set, operations wait for the end of an outage until this is cancelled.
-    patience: Option<CancellationToken>,
+    retry_until: Option<CancellationToken>,
 }
 
 impl BlobStore {
@@ -188,7 +188,7 @@ impl BlobStore {
 
     fn new(store: Arc<dyn ObjectStore>, url: &str) -> Self {
         let monitor = Arc::new(OutageMonitor::new(store.clone()));
-        Self { store, root: None, is_remote: false, url: url.into(), monitor, patience: None }
+        Self { store, root: None, is_remote: false, url: url.into(), monitor, retry_until: None }
     }
 
     /// Stores bytes for a task. They are durable when this returns.

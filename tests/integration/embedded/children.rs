@@ -212,7 +212,7 @@ async fn a_task_that_a_person_stops_counts_as_stopped_and_a_pause_holds_all() {
     })
     .await;
     let header = world.header(&task).await.unwrap();
-    let found = world.engine.sum_up_below(&task, &header).await.unwrap();
+    let found = world.engine.summarize_descendants(&task, &header).await.unwrap();
     assert_eq!((found.tasks, found.open, found.attempts), (2, 2, 2));
     let stop = Command::Stop { reason: Some("not this".to_owned()), mode: StopMode::Halt };
     assert!(world.execute(&below[0], stop).await.unwrap());

@@ -46,7 +46,7 @@ table! {
         Rewind, Rewind, Rewind, Rewind, RewindToCheckpoint, RewindFailed,
         CorrectInput, CorrectInput, CorrectOutput, CorrectOutput, CorrectOutput
     ] "event task_rewound",
-    GoOnRewinding: [] "event steps_rewound",
+    ContinueRewind: [] "event steps_rewound",
     ReserveCost: [] "cost reserved",
     CompleteAttempt: [] "event steps_added",
     RecordIntent: [] "event effect_intended",

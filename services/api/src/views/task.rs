@@ -101,7 +101,7 @@ pub(crate) fn pause(summary: &TaskSummary) -> Option<PauseView> {
     let paused = summary.records.gate.holds.iter().filter(|hold| hold.reason == HoldReason::Paused);
     let since = paused.map(|hold| hold.since).min()?;
     let runs = |live: &ActiveStep| live.claim.is_some();
-    let drained = summary.attempts_below == 0 && !summary.active_steps.iter().any(runs);
+    let drained = summary.descendant_attempts == 0 && !summary.active_steps.iter().any(runs);
     Some(PauseView { since: since.rfc3339(), drained })
 }
 

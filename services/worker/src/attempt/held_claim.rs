@@ -55,7 +55,7 @@ impl HeldClaim {
     }
 
     /// Returns a blob store that waits for the end of an outage while the attempt may continue.
-    pub(crate) fn patient_blobs(&self) -> BlobStore {
+    pub(crate) fn retrying_blobs(&self) -> BlobStore {
         self.claims.blobs().retrying_until(self.interrupted.clone())
     }
 

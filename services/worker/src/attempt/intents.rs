@@ -79,8 +79,8 @@ impl IntentRecorder for ClaimIntentRecorder {
             return SendPermission::Before(before);
         }
         // Spawned, so that dropping the handler does not lose a pending report.
-        let asking = tokio::spawn(self.clone().ask(request_timeout));
-        asking.await.unwrap_or_else(|_| {
+        let request = tokio::spawn(self.clone().run_actions(request_timeout));
+        request.await.unwrap_or_else(|_| {
             let why = "its effect could not be recorded";
             SendPermission::Ended(unsent(HandlerFailureClass::Retryable, why))
         })
@@ -93,7 +93,7 @@ impl IntentRecorder for ClaimIntentRecorder {
 
 impl ClaimIntentRecorder {
     /// Performs the state machine's actions until the effect may be sent or has ended.
-    async fn ask(self, request_timeout: Duration) -> SendPermission {
+    async fn run_actions(self, request_timeout: Duration) -> SendPermission {
         let mut learned = Learned::default();
         let effect = MAIN_EFFECT.to_owned();
         while let Some(step) = self.claim.driver.next(effect_step).await {

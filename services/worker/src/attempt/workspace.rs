@@ -41,7 +41,7 @@ async fn open(
     head: &WorkspaceHead,
 ) -> Result<(Workspace, Option<Digest>), RequestError> {
     let base = head.snapshot.as_ref().map(|id| parse_snapshot("snapshot", id)).transpose()?;
-    let (task, objects) = (claim.task.to_string(), claim.patient_blobs().workspace(&claim.task));
+    let (task, objects) = (claim.task.to_string(), claim.retrying_blobs().workspace(&claim.task));
     let open =
         move || cache.open(&task, base, |from, to, out| write_changes(&objects, from, to, out));
     Ok((blocking(open).await?, base))
@@ -53,7 +53,7 @@ async fn save(
     mut workspace: Workspace,
     base: Option<Digest>,
 ) -> Result<(), RequestError> {
-    let (HeldClaim { claims, task, at, .. }, blobs) = (claim, claim.patient_blobs());
+    let (HeldClaim { claims, task, at, .. }, blobs) = (claim, claim.retrying_blobs());
     let (changes, workspace) = blocking(move || Ok((workspace.changes()?, workspace))).await?;
     let snapshot = match changes {
         Some(changes) => {

@@ -278,8 +278,8 @@ impl LogState {
         }
         let mut rest = text;
         if head_only {
-            let room = self.limits.head_bytes_max.saturating_sub(self.head.len());
-            let (now, later) = text.split_at(text.floor_char_boundary(room));
+            let remaining = self.limits.head_bytes_max.saturating_sub(self.head.len());
+            let (now, later) = text.split_at(text.floor_char_boundary(remaining));
             self.head.push_str(now);
             rest = later;
         }

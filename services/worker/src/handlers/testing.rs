@@ -82,9 +82,9 @@ pub(crate) fn effect(
     class: EffectClass,
     answer: impl Fn() -> SendPermission + Send + Sync + 'static,
 ) -> (Arc<HandlerEffect>, Arc<FakeIntentRecorder>) {
-    let told =
+    let recorder =
         Arc::new(FakeIntentRecorder { answer: Box::new(answer), requests: AtomicU32::new(0) });
-    (Arc::new(HandlerEffect::new(class, "t1/pay/main/1".to_owned(), told.clone())), told)
+    (Arc::new(HandlerEffect::new(class, "t1/pay/main/1".to_owned(), recorder.clone())), recorder)
 }
 
 /// Returns a permission to send the effect.

@@ -226,7 +226,7 @@ impl ConsumerTask {
         self.record_loss("the broker cancelled it: an ack took too long, or the queue was deleted");
         // RabbitMQ may resume the consumer after a late ack, and its deliveries would go unread.
         cancel(channel, consumer).await;
-        give_back(untaken).await;
+        requeue(untaken).await;
     }
 
     /// Records a failed attempt. Only the first of consecutive failures is logged.
@@ -390,7 +390,7 @@ impl ConsumerTask {
                 left.push(delivery.acker);
             }
             self.inbox.requeued.store(left.len(), Ordering::Release);
-            give_back(left).await;
+            requeue(left).await;
             self.inbox.end();
             let _ = self.mode.wait_for(|wish| *wish == ConsumerMode::Close).await;
         }
@@ -464,7 +464,7 @@ async fn cancel(channel: &Channel, consumer: &Consumer) {
 
 /// Requeues deliveries. It uses a nack because, from RabbitMQ 4.3 on, a reject counts towards the
 /// delivery limit.
-async fn give_back(left: Vec<lapin::Acker>) {
+async fn requeue(left: Vec<lapin::Acker>) {
     for acker in left {
         let back = acker.nack(BasicNackOptions { multiple: false, requeue: true });
         let _ = timeout(CALL_TIMEOUT, back).await;

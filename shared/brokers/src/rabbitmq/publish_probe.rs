@@ -51,8 +51,8 @@ impl Drop for PublishProbe {
 
 impl PublishProbe {
     pub(crate) fn start(settings: Arc<RabbitSettings>, link: ConnectionHandle) -> Self {
-        let (told, fault) = watch::channel(None);
-        let task = tokio::spawn(run_probe(settings, link, told)).abort_handle();
+        let (sender, fault) = watch::channel(None);
+        let task = tokio::spawn(run_probe(settings, link, sender)).abort_handle();
         Self { fault, task }
     }
 
@@ -67,7 +67,7 @@ impl PublishProbe {
 async fn run_probe(
     settings: Arc<RabbitSettings>,
     link: ConnectionHandle,
-    told: watch::Sender<Option<PublishFault>>,
+    sender: watch::Sender<Option<PublishFault>>,
 ) {
     loop {
         let Some(live) = link.wait_unblocked().await else { return };
@@ -80,14 +80,14 @@ async fn run_probe(
         if ended || (failed.is_some() && link.state().blocked.is_some()) {
             continue; // the connection state already reports the problem
         }
-        let before = told.borrow().is_some();
+        let before = sender.borrow().is_some();
         match &failed {
             Some(text) if !before => warn!(reason = %text, "cannot publish"),
             None if before => info!("publishing has recovered"),
             Some(_) | None => {}
         }
         let pause = if failed.is_some() { RETRY_INTERVAL } else { PROBE_INTERVAL };
-        told.send_replace(failed.map(|text| PublishFault { generation, text }));
+        sender.send_replace(failed.map(|text| PublishFault { generation, text }));
         tokio::select! {
             () = sleep(pause) => {}
             () = link.wait_for_loss(generation) => {}

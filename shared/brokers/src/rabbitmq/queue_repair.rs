@@ -102,10 +102,10 @@ pub(crate) fn is_dispensable(source: &MessageSource) -> bool {
 }
 
 /// Describes what happens to a broken queue, and what an operator can do.
-pub(crate) fn advice(source: &MessageSource, queue: &str, suspicion: &QueueFailures) -> String {
+pub(crate) fn advice(source: &MessageSource, queue: &str, failures: &QueueFailures) -> String {
     match source {
         MessageSource::Steps(_) | MessageSource::DeadSteps
-            if suspicion.persists_after_recreation() =>
+            if failures.persists_after_recreation() =>
         {
             format!(
                 "recreating it did not help: restart the broker, then run `rabbitmqctl \
@@ -184,12 +184,9 @@ mod tests {
 
     /// Records refusals at these seconds, and returns the first at which the queue is considered
     /// broken.
-    fn given_up_at(suspicion: &mut QueueFailures, seconds: &[u64]) -> Option<u64> {
+    fn given_up_at(failures: &mut QueueFailures, seconds: &[u64]) -> Option<u64> {
         let start = Instant::now();
-        seconds
-            .iter()
-            .copied()
-            .find(|at| suspicion.record_refusal(start + Duration::from_secs(*at)))
+        seconds.iter().copied().find(|at| failures.record_refusal(start + Duration::from_secs(*at)))
     }
 
     #[test]
@@ -200,24 +197,24 @@ mod tests {
 
     #[test]
     fn a_reset_restarts_the_refusal_count() {
-        let mut suspicion = QueueFailures::default();
-        assert_eq!(given_up_at(&mut suspicion, &[0, 60]), None);
-        suspicion.reset_refusals();
-        assert_eq!(given_up_at(&mut suspicion, &[120, 121, 122]), None);
+        let mut failures = QueueFailures::default();
+        assert_eq!(given_up_at(&mut failures, &[0, 60]), None);
+        failures.reset_refusals();
+        assert_eq!(given_up_at(&mut failures, &[120, 121, 122]), None);
     }
 
     #[test]
     fn unsuccessful_recreations_back_off_exponentially() {
-        let mut suspicion = QueueFailures::default();
+        let mut failures = QueueFailures::default();
         for least in [10, 20, 40, 80, 160, 320, 600, 600] {
             let seconds: Vec<u64> = (0..=700).collect();
-            assert_eq!(given_up_at(&mut suspicion, &seconds), Some(least));
-            suspicion.record_recreation();
+            assert_eq!(given_up_at(&mut failures, &seconds), Some(least));
+            failures.record_recreation();
         }
-        suspicion.record_success(); // a short-lived consumer does not reset the backoff
-        assert_eq!(given_up_at(&mut suspicion, &[0, 1, 599]), None);
-        suspicion.reset();
-        assert_eq!(given_up_at(&mut suspicion, &[0, 1, 10]), Some(10));
+        failures.record_success(); // a short-lived consumer does not reset the backoff
+        assert_eq!(given_up_at(&mut failures, &[0, 1, 599]), None);
+        failures.reset();
+        assert_eq!(given_up_at(&mut failures, &[0, 1, 10]), Some(10));
     }
 
     #[test]

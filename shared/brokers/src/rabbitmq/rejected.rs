@@ -167,7 +167,7 @@ impl RabbitBroker {
                 passed_over.push(message);
                 continue;
             }
-            if again && let Err(fault) = self.send_again(&message).await {
+            if again && let Err(fault) = self.republish(&message).await {
                 passed_over.push(message);
                 match fault {
                     BrokerError::Refused(reason) => pass.skipped_reasons.push(reason),
@@ -207,7 +207,7 @@ impl RabbitBroker {
         }
     }
 
-    async fn send_again(&self, message: &BasicGetMessage) -> Result<(), BrokerError> {
+    async fn republish(&self, message: &BasicGetMessage) -> Result<(), BrokerError> {
         let shown = describe(message);
         let name = shown.name();
         let Some(key) = shown.routing_key else {
@@ -224,7 +224,7 @@ impl RabbitBroker {
         let outgoing = AmqpMessage {
             exchange: short_string(self.settings.names.exchange())?,
             routing_key: short_string(key)?,
-            properties: self.properties_again(&message.properties)?,
+            properties: self.republish_properties(&message.properties)?,
             body: shown.body,
             mandatory: true,
         };
@@ -255,7 +255,7 @@ impl RabbitBroker {
 
     /// Returns the sender's properties without the headers that the rejection added. The broker
     /// requires the user ID to match the connection's, so the original one is replaced.
-    fn properties_again(&self, old: &BasicProperties) -> Result<BasicProperties, BrokerError> {
+    fn republish_properties(&self, old: &BasicProperties) -> Result<BasicProperties, BrokerError> {
         let mut headers = FieldTable::default();
         for (name, value) in old.headers().iter().flatten() {
             let name = name.as_str();

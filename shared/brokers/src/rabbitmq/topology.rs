@@ -165,7 +165,7 @@ pub(crate) async fn remove(
     names: &BrokerNames,
     queues: &[Queue],
 ) -> Result<(), BrokerError> {
-    let away = |error: lapin::Error| BrokerError::Unavailable(error.to_string());
+    let unavailable = |error: lapin::Error| BrokerError::Unavailable(error.to_string());
     let steps = queues.iter().map(|queue| names.steps(queue));
     for queue in steps.chain([
         names.intake(),
@@ -174,13 +174,13 @@ pub(crate) async fn remove(
         names.source(&MessageSource::Deferred),
     ]) {
         let delete = channel.queue_delete(short_string(queue)?, QueueDeleteOptions::default());
-        delete.await.map_err(away)?;
+        delete.await.map_err(unavailable)?;
     }
     let exchanges = [names.exchange(), names.dead_exchange(), names.events_exchange()];
     for exchange in exchanges.into_iter().chain(Topic::ALL.map(|it| names.broadcast_exchange(it))) {
         let delete =
             channel.exchange_delete(short_string(exchange)?, ExchangeDeleteOptions::default());
-        delete.await.map_err(away)?;
+        delete.await.map_err(unavailable)?;
     }
     Ok(())
 }
@@ -322,8 +322,8 @@ async fn call_with_timeout<T>(
 
 /// Classifies an error as a topology conflict, a broken queue or an unavailable broker.
 pub(crate) fn explain(what: &str, error: &lapin::Error) -> TopologyError {
-    let away = || TopologyError::Other(BrokerError::Unavailable(error.to_string()));
-    let ErrorKind::ProtocolError(fault) = error.kind() else { return away() };
+    let unavailable = || TopologyError::Other(BrokerError::Unavailable(error.to_string()));
+    let ErrorKind::ProtocolError(fault) = error.kind() else { return unavailable() };
     let said = fault.get_message().as_str();
     let topology = match fault.get_id() {
         541 => {
@@ -343,7 +343,7 @@ pub(crate) fn explain(what: &str, error: &lapin::Error) -> TopologyError {
             "no permission to declare the {what}; grant the user `configure`, `write` and `read` \
              on the prefix ({said})"
         ),
-        _ => return away(),
+        _ => return unavailable(),
     };
     TopologyError::Other(BrokerError::Topology(topology))
 }

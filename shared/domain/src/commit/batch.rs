@@ -88,7 +88,7 @@ pub struct BatchContext<'a> {
 }
 
 impl BatchContext<'_> {
-    fn has_room(&self, view: &View) -> bool {
+    fn has_capacity(&self, view: &View) -> bool {
         let changes = view.changes_len();
         changes < self.changes_max && (changes == 0 || !self.evaluator.is_full())
     }
@@ -234,10 +234,10 @@ pub fn decide_batch(
 
 fn missing_keys(view: &View, batch: &[BatchCommand<'_>]) -> Vec<Key> {
     let mut unknown = Vec::new();
-    for asked in batch {
-        unknown.extend(asked.wanted_keys.iter().filter(|key| !view.knows(key)).cloned());
-        let hinted = prefetch_keys(asked.command).into_iter();
-        let read_ahead = dependent_keys(view, asked.command).chain(input_keys(view, asked.command));
+    for entry in batch {
+        unknown.extend(entry.wanted_keys.iter().filter(|key| !view.knows(key)).cloned());
+        let hinted = prefetch_keys(entry.command).into_iter();
+        let read_ahead = dependent_keys(view, entry.command).chain(input_keys(view, entry.command));
         unknown.extend(hinted.chain(read_ahead).filter(|key| !view.knows(key)));
     }
     unknown.sort();
@@ -257,17 +257,17 @@ fn decide_commands(
     let mut ended = Vec::with_capacity(batch.len());
     let mut results = Vec::with_capacity(batch.len());
     let mut acted = Vec::with_capacity(batch.len());
-    for asked in batch {
-        if !context.has_room(view) || is_rewinding(view) {
+    for entry in batch {
+        if !context.has_capacity(view) || is_rewinding(view) {
             break; // the rest is decided after this commit
         }
         let savepoint = view.savepoint();
         let (before, todo) = (events.len(), view.follow_ups.clone());
-        let done = reevaluate(view, asked.command, context).and_then(|command| {
+        let done = reevaluate(view, entry.command, context).and_then(|command| {
             apply_command(
                 view,
-                command.as_ref().unwrap_or(asked.command),
-                asked.actor,
+                command.as_ref().unwrap_or(entry.command),
+                entry.actor,
                 context,
                 &mut events,
             )
@@ -293,20 +293,21 @@ fn decide_commands(
     let left = follow_up(view, context, &mut events).map_err(|halt| with_releases(view, halt))?;
     // A worker whose result came too late gets no chained claim.
     let ended = ended.iter().zip(batch).enumerate().filter(|(_, (ended, _))| **ended);
-    let stays = ended.filter_map(|(place, (_, asked))| Some((place, asked.chained_claim?)));
-    let stayed = claim_chained_steps(view, stays, context, &mut events)?;
-    for (asked, _) in batch.iter().zip(&results).filter(|(_, result)| result.is_ok()) {
-        claim_calls(view, asked, context, &mut events)?;
+    let chained_claims =
+        ended.filter_map(|(place, (_, entry))| Some((place, entry.chained_claim?)));
+    let chained = claim_chained_steps(view, chained_claims, context, &mut events)?;
+    for (entry, _) in batch.iter().zip(&results).filter(|(_, result)| result.is_ok()) {
+        claim_calls(view, entry, context, &mut events)?;
     }
     let returns = records_to_return(view, &events);
     let acting = acted.iter().zip(batch).filter(|(acted, _)| **acted);
-    let relied = acting.flat_map(|(_, asked)| guarded_keys(asked.command)).collect();
+    let relied = acting.flat_map(|(_, entry)| guarded_keys(entry.command)).collect();
     let released = |event: &Event| matches!(event.change, Change::TaskReleased { .. });
     let released = events.iter().any(released);
     Ok(Box::new(DecidedBatch {
         results,
         changed: acted,
-        chained_claims: stayed,
+        chained_claims: chained,
         staged: None,
         returned_keys: returns,
         relied_keys: relied,
@@ -387,7 +388,7 @@ fn apply_command(
 ) -> Result<(), DecideError> {
     let header = view.knows(&Key::Header).then(|| view.header().ok()).flatten();
     let now = event_time(header, context.now);
-    let given = DecisionContext { now, actor: actor.clone(), room: context.changes_max };
+    let given = DecisionContext { now, actor: actor.clone(), changes_max: context.changes_max };
     let Decision { changes, payloads } = decide(view, command, &given)?;
     let ahead = matches!(command, Command::Submit(submission) if submission.prewritten);
     for (key, record) in payloads {
@@ -422,7 +423,7 @@ fn follow_up(
         // A rewind in progress blocks all other follow-ups, and advances once per commit.
         let fits = match is_rewinding(view) {
             true => todo == FollowUp::Rewind && view.changes_len() == 0,
-            false => context.has_room(view),
+            false => context.has_capacity(view),
         };
         let command = match (&todo, fits) {
             (FollowUp::AdvanceEnding, _)
@@ -455,14 +456,14 @@ fn ends_attempt(event: &Event) -> bool {
 /// not claimed here gets a wake message as usual.
 fn claim_chained_steps<'s>(
     view: &mut View,
-    stays: impl Iterator<Item = (usize, &'s ChainedClaim)>,
+    chained_claims: impl Iterator<Item = (usize, &'s ChainedClaim)>,
     context: &BatchContext<'_>,
     events: &mut Vec<Event>,
 ) -> Result<BTreeMap<usize, Command>, DecideError> {
-    let mut stays = stays.peekable();
-    let mut stayed = BTreeMap::new();
-    if stays.peek().is_none() {
-        return Ok(stayed);
+    let mut chained_claims = chained_claims.peekable();
+    let mut chained = BTreeMap::new();
+    if chained_claims.peek().is_none() {
+        return Ok(chained);
     }
     let ready = |event: &Event| match &event.change {
         Change::StepReady { step, attempt, queue, .. } => {
@@ -471,15 +472,17 @@ fn claim_chained_steps<'s>(
         _ => None,
     };
     let mut free: Vec<(Queue, StepId, u32)> = events.iter().filter_map(ready).collect();
-    for (place, stay) in stays {
-        let Some(at) = free.iter().position(|(queue, ..)| *queue == stay.queue) else { continue };
+    for (place, chained_claim) in chained_claims {
+        let Some(at) = free.iter().position(|(queue, ..)| *queue == chained_claim.queue) else {
+            continue;
+        };
         let (_, step, attempt) = free.remove(at);
-        let command = stay.claim(step.clone(), attempt);
+        let command = chained_claim.claim(step.clone(), attempt);
         view.require(claim_keys(&step).into_iter().chain(input_keys(view, &command)))?;
         let (savepoint, before) = (view.savepoint(), events.len());
-        match apply_command(view, &command, &stay.principal, context, events) {
+        match apply_command(view, &command, &chained_claim.principal, context, events) {
             Ok(()) => {
-                stayed.insert(place, command);
+                chained.insert(place, command);
             }
             Err(DecideError::Rejected(_)) => {
                 view.rollback(savepoint);
@@ -488,24 +491,24 @@ fn claim_chained_steps<'s>(
             Err(need @ DecideError::MissingRecords(_)) => return Err(need),
         }
     }
-    Ok(stayed)
+    Ok(chained)
 }
 
 /// Claims the calls that a function wants to run in its own process. Any that cannot start are left
 /// to their queue.
 fn claim_calls(
     view: &mut View,
-    asked: &BatchCommand<'_>,
+    entry: &BatchCommand<'_>,
     context: &BatchContext<'_>,
     events: &mut Vec<Event>,
 ) -> Result<(), DecideError> {
-    let Command::Function(request) = asked.command else { return Ok(()) };
+    let Command::Function(request) = entry.command else { return Ok(()) };
     view.require_steps(&request.start)?;
     for step in &request.start {
         let (savepoint, before) = (view.savepoint(), events.len());
         let claimed = request.claim(view, step).and_then(|claim| match claim {
             Some(claim) if !is_rewinding(view) => {
-                apply_command(view, &claim, asked.actor, context, events)
+                apply_command(view, &claim, entry.actor, context, events)
             }
             _ => Ok(()),
         });
@@ -537,7 +540,7 @@ pub fn command_for(
             }),
         },
         FollowUp::NotifyDependents(step) => Command::NotifyDependents { step: step.clone() },
-        FollowUp::Rewind => Command::GoOnRewinding,
+        FollowUp::Rewind => Command::ContinueRewind,
         FollowUp::OpenRoots => Command::OpenRoots,
         FollowUp::ResumeTimers => Command::ResumeTimers,
         FollowUp::VerifyCompletion => {

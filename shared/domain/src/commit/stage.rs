@@ -86,7 +86,7 @@ pub fn stage(
     let guards = guards(view, events, relied, logged);
     let (first_event, encoded) = if logged { append(view, events, id)? } else { (0, Vec::new()) };
     if notifies {
-        promise_notifications(view, events)?;
+        add_notifications(view, events)?;
     }
     if logged {
         queue_deliveries(view, events)?;
@@ -104,9 +104,9 @@ pub fn stage(
         returns: returns.iter().map(Key::field).collect(),
         may_exceed_limit: view.header().is_ok_and(|header| header.phase != Phase::Main),
     };
-    let (wakes, recalls) = (wakes(view, &changes)?, cancel_notices(view, &changes, events)?);
+    let (wakes, notices) = (wakes(view, &changes)?, cancel_notices(view, &changes, events)?);
     let (outgoing, freed_slots) = (outgoing(&changes), freed_slots(view.task(), &changes));
-    Ok(Some(StagedCommit { commit, wakes, cancel_notices: recalls, outgoing, freed_slots }))
+    Ok(Some(StagedCommit { commit, wakes, cancel_notices: notices, outgoing, freed_slots }))
 }
 
 fn freed_slots(task: &TaskId, changes: &[RecordChange<'_>]) -> Vec<(LimitId, Ticket)> {
@@ -310,7 +310,7 @@ fn writes(changes: &[RecordChange<'_>]) -> Vec<(String, Option<Vec<u8>>)> {
 fn index_changes(view: &View, changes: &[RecordChange<'_>]) -> Vec<IndexChange> {
     let task = view.task();
     let (mut removed, mut added) = (Vec::new(), Vec::new());
-    let (is_reopened, goes_on) = (is_reopened(changes), goes_on_rewinding(changes));
+    let (is_reopened, is_rewinding) = (is_reopened(changes), continues_rewind(changes));
     for &(key, before, now) in changes {
         if has_same_entries(before, now) || key.other_task().is_some() {
             continue;
@@ -329,7 +329,7 @@ fn index_changes(view: &View, changes: &[RecordChange<'_>]) -> Vec<IndexChange> 
         let new = new.unwrap_or_default();
         let left = |entry: &&IndexEntry| !new.contains(*entry) && !gone.contains(*entry);
         removed.extend(old.iter().filter(left).cloned());
-        added.extend(new.into_iter().filter(|entry| goes_on || !old.contains(entry)));
+        added.extend(new.into_iter().filter(|entry| is_rewinding || !old.contains(entry)));
     }
     for &(key, before, now) in changes {
         let Key::Claim(step) = key else { continue };
@@ -372,7 +372,7 @@ fn is_reopened(changes: &[RecordChange<'_>]) -> bool {
 
 /// True if a rewind was in progress before the batch. The task may have ended before the rewind, so
 /// its step entries may be missing.
-fn goes_on_rewinding(changes: &[RecordChange<'_>]) -> bool {
+fn continues_rewind(changes: &[RecordChange<'_>]) -> bool {
     changes.iter().any(|(_, before, _)| match before {
         Some(Record::Header(before)) => before.rewinding > 0,
         _ => false,
@@ -406,7 +406,7 @@ fn may_start(view: &View, step: &StepId) -> bool {
 }
 
 /// Adds the notifications for the events to the outbox.
-fn promise_notifications(view: &mut View, events: &[Event]) -> Result<(), DecideError> {
+fn add_notifications(view: &mut View, events: &[Event]) -> Result<(), DecideError> {
     for notification in notifications(view, events)? {
         let message = json!({ "notification": notification });
         let outgoing = Outgoing { at: notification.at, message };

@@ -301,14 +301,14 @@ impl Limit {
 
     /// Returns how many waiters from the head of the index to pass to [`Limit::wake`].
     pub fn wakeable(&self) -> usize {
-        let room = match self.terms() {
+        let remaining = match self.terms() {
             Some(Terms::Max(max)) => {
                 let taken = self.holders.len() + self.woken.len();
                 (max as usize + self.surplus + 1).saturating_sub(taken).max(1)
             }
             Some(Terms::Rate(_)) | None => WOKEN_MAX,
         };
-        room.min(WOKEN_MAX).min(usize::try_from(self.waiting).unwrap_or(usize::MAX))
+        remaining.min(WOKEN_MAX).min(usize::try_from(self.waiting).unwrap_or(usize::MAX))
     }
 
     /// Wakes as many of the first waiters as can start, and returns that number. It also sets
@@ -319,8 +319,8 @@ impl Limit {
         if !first.is_empty() {
             let mut forecast = self.forecast(now);
             forecast.surplus = self.surplus;
-            let room = WOKEN_MAX.saturating_sub(self.woken.len());
-            count = first.iter().take(room).take_while(|waiter| forecast.fits(waiter)).count();
+            let remaining = WOKEN_MAX.saturating_sub(self.woken.len());
+            count = first.iter().take(remaining).take_while(|waiter| forecast.fits(waiter)).count();
             next = forecast.next;
         }
         for waiter in &first[..count] {

@@ -42,7 +42,7 @@ pub struct ApprovalRequestPlan {
     /// How long the request stays open. `None`: indefinitely.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires: Option<Span>,
-    #[serde(skip_serializing_if = "OnExpiry::is_usual")]
+    #[serde(skip_serializing_if = "OnExpiry::is_default")]
     pub on_expiry: OnExpiry,
     /// The request's description: an object with the [`DESCRIPTION_FIELDS`] that the plan sets. May
     /// contain templates.
@@ -70,7 +70,7 @@ pub enum OnExpiry {
 
 impl OnExpiry {
     /// Returns true for the default, `fail`.
-    pub fn is_usual(&self) -> bool {
+    pub fn is_default(&self) -> bool {
         *self == Self::Fail
     }
 

@@ -26,7 +26,7 @@ pub struct ChildrenPlan {
     #[serde(default)]
     pub join: Join,
     pub on_child_failure: OnChildFailure,
-    #[serde(default, skip_serializing_if = "OnStop::is_usual")]
+    #[serde(default, skip_serializing_if = "OnStop::is_default")]
     pub on_stop: OnStop,
     /// The child plan's steps that have an `if` or contain templates. The engine fills this in when
     /// it validates the plan.
@@ -81,7 +81,7 @@ pub enum OnStop {
 
 impl OnStop {
     /// Returns true for the default, `stop`.
-    pub fn is_usual(&self) -> bool {
+    pub fn is_default(&self) -> bool {
         *self == Self::Stop
     }
 }
@@ -109,10 +109,10 @@ impl Join {
 
 impl Plan {
     /// Returns the depth of the plan's descendants, excluding those started with `join: none`.
-    pub fn levels_below(&self) -> usize {
+    pub fn descendant_depth(&self) -> usize {
         let awaited = self.steps.iter().filter_map(|step| step.uses.children());
         let awaited = awaited.filter(|children| children.join != Join::None);
-        awaited.map(|children| 1 + children.plan.levels_below()).max().unwrap_or(0)
+        awaited.map(|children| 1 + children.plan.descendant_depth()).max().unwrap_or(0)
     }
 
     /// Returns this plan and all nested child plans, with their JSON Pointers.

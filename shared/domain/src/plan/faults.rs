@@ -133,7 +133,7 @@ impl FaultCollector {
                 best = Some((slips, candidate));
             }
         }
-        best.map_or_else(String::new, |(_, meant)| format!("; did you mean `{meant}`?"))
+        best.map_or_else(String::new, |(_, suggestion)| format!("; did you mean `{suggestion}`?"))
     }
 }
 

@@ -139,6 +139,6 @@ fn unknown_field(name: &str, shape: &ObjectSpec, faults: &mut FaultCollector) ->
     }
     let list: Vec<String> =
         known().filter(|field| *field != "$schema").map(|field| format!("`{field}`")).collect();
-    let meant = faults.suggest(name, known());
-    Some(format!("unknown field {}; expected one of {}{meant}", quoted(name), list.join(", ")))
+    let suggestion = faults.suggest(name, known());
+    Some(format!("unknown field {}; expected one of {}{suggestion}", quoted(name), list.join(", ")))
 }

@@ -83,7 +83,7 @@ pub(super) fn check(steps: &[ParsedStep], finally: &[ParsedStep], faults: &mut F
 
 /// Checks the nesting depth of child plans.
 pub(super) fn check_levels(plan: &Plan, faults: &mut FaultCollector) {
-    let found = plan.levels_below();
+    let found = plan.descendant_depth();
     if found > TREE_DEPTH_MAX {
         let message = format!("expected at most {TREE_DEPTH_MAX} levels of tasks, found {found}");
         faults.push("/steps", message);
@@ -257,8 +257,8 @@ pub(super) fn check_artifacts(
         let message = match by_id.get(id) {
             _ if !seen.insert(entry) => format!("duplicate artifact {}", quoted(entry)),
             None => {
-                let meant = faults.suggest(id, by_id.keys().copied());
-                format!("unknown step {} in `steps`{meant}", quoted(id))
+                let suggestion = faults.suggest(id, by_id.keys().copied());
+                format!("unknown step {} in `steps`{suggestion}", quoted(id))
             }
             Some(read) => match &read.step.artifact {
                 Some(declared) if declared == name => continue,

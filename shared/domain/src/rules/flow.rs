@@ -85,7 +85,7 @@ pub(super) fn decide(
         FlowCommand::FailLimits(ticket, message) if is_current(view, ticket)? => {
             let (definition, state) = (view.definition(&ticket.step)?, view.step(&ticket.step)?);
             let class = FailureClass::Permanent;
-            end_attempt::fail_for_good(view, definition, &state, class, message, given)
+            end_attempt::fail_permanently(view, definition, &state, class, message, given)
         }
         FlowCommand::Start if is_expired(view, given)? => expire(view, given),
         FlowCommand::Start if start_at.is_some_and(|at| at <= given.now) => {

@@ -125,7 +125,7 @@ pub enum Command {
     /// Rewind the task.
     Rewind(Box<RewindRequest>),
     /// Continue a rewind that is in progress.
-    GoOnRewinding,
+    ContinueRewind,
     /// Reserve an attempt's upcoming cost. If that exceeds its lease, the claim is unchanged and
     /// the task may be held.
     ReserveCost {
@@ -272,7 +272,7 @@ pub struct DecisionContext {
     pub now: Time,
     pub actor: Principal,
     /// The approximate number of records that fit in one commit.
-    pub room: usize,
+    pub changes_max: usize,
 }
 
 /// The result of deciding a command.
@@ -340,7 +340,7 @@ pub fn prefetch_keys(command: &Command) -> Vec<Key> {
         | Command::Flow(_)
         | Command::RevokeStanding { .. }
         | Command::IndexEntriesCleared
-        | Command::GoOnRewinding
+        | Command::ContinueRewind
         | Command::Rewind(_) => {}
         Command::StopAsPlanned { .. } => keys.extend(guarded_keys(command)),
         Command::VerifyCompletion { .. } | Command::AdvanceEnding { .. } => keys.push(Key::Meta),
@@ -439,7 +439,7 @@ fn decide_command(
             attempts::claim::renew(view, at, details.clone(), *alive, cost.clone(), given)
         }
         Command::Rewind(wanted) => rewind::decide(view, wanted, given),
-        Command::GoOnRewinding => rewind::rewind_parts::go_on(view, given),
+        Command::ContinueRewind => rewind::rewind_parts::continue_rewind(view, given),
         Command::ReserveCost { at, cost } => leases::reserve(view, at, cost, given),
         Command::CompleteAttempt { at, outcome, added, cost } => {
             attempts::complete::decide(view, at, outcome, added, cost, given)

@@ -343,7 +343,7 @@ impl Ceiling {
     }
 
     /// Finds child plans of added steps that name an owner who is neither allowed nor already one
-    /// of the task's `people`.
+    /// of the task's `principals`.
     pub fn owner_violations(
         &self,
         steps: &[StepPlan],

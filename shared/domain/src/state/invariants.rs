@@ -300,9 +300,10 @@ impl<'r> InvariantCheck<'r> {
                 faults.push(format!("confirmation {next} is out of order on the undo stack"));
                 break;
             }
-            let asked = self.gate().stop.is_some_and(|stop| stop.mode == StopMode::Undo);
+            let is_undo_requested =
+                self.gate().stop.is_some_and(|stop| stop.mode == StopMode::Undo);
             if let Phase::Ended { ending: TaskOutcome::Cancelled, at } = self.header.phase
-                && asked
+                && is_undo_requested
                 && !is_undone
                 && confirmation.at < at
             {

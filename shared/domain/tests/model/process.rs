@@ -151,7 +151,7 @@ impl ModelScenario {
             FollowUp::AdvanceEnding => Some(Command::AdvanceEnding { claimed: claimed.collect() }),
             FollowUp::OpenRoots => Some(Command::OpenRoots),
             FollowUp::ResumeTimers => Some(Command::ResumeTimers),
-            FollowUp::Rewind => Some(Command::GoOnRewinding),
+            FollowUp::Rewind => Some(Command::ContinueRewind),
             FollowUp::VerifyCompletion => Some(Command::VerifyCompletion {
                 fault: self.fault.map(str::to_owned),
                 output: None,

@@ -67,7 +67,7 @@ async fn probe_until_recovered(monitor: Weak<OutageMonitor>) {
 impl BlobStore {
     /// Returns a handle whose operations outlast an S3 outage, until `give_up` is cancelled.
     pub fn retrying_until(&self, give_up: CancellationToken) -> Self {
-        Self { patience: self.is_remote.then_some(give_up), ..self.clone() }
+        Self { retry_until: self.is_remote.then_some(give_up), ..self.clone() }
     }
 
     /// Returns whether the backend has failed and not yet recovered.
@@ -101,7 +101,9 @@ impl BlobStore {
                 Err(OperationError::Backend(error)) => s3::describe(&error),
             };
             self.monitor.report(&cause);
-            let Some(give_up) = &self.patience else { return Err(BlobError::Unavailable(cause)) };
+            let Some(give_up) = &self.retry_until else {
+                return Err(BlobError::Unavailable(cause));
+            };
             if give_up.run_until_cancelled(self.recovery()).await.is_none() {
                 return Err(BlobError::Unavailable(cause));
             }

@@ -58,17 +58,17 @@ struct Parts<'a> {
 
 impl Parts<'_> {
     async fn next(mut self) -> Result<Option<(PutPayload, Self)>, OperationError> {
-        let (mut chunks, mut room) = (Vec::new(), self.part_bytes);
-        while room > 0 {
+        let (mut chunks, mut remaining) = (Vec::new(), self.part_bytes);
+        while remaining > 0 {
             if self.rest.is_empty() {
                 let Some(chunk) = self.content.try_next().await? else { break };
                 self.rest = chunk;
             }
-            let chunk = self.rest.split_to(room.min(self.rest.len()));
-            room -= chunk.len();
+            let chunk = self.rest.split_to(remaining.min(self.rest.len()));
+            remaining -= chunk.len();
             chunks.push(chunk);
         }
-        Ok((room < self.part_bytes).then(|| (PutPayload::from_iter(chunks), self)))
+        Ok((remaining < self.part_bytes).then(|| (PutPayload::from_iter(chunks), self)))
     }
 }
 

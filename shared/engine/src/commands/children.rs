@@ -3,14 +3,14 @@
 //! Children are created in batches, and leave a notice in their parent's inbox when they finish.
 //! Every stage is idempotent and has an index entry, so it resumes after a crash.
 
-mod below;
 mod budget;
 mod cascade;
 mod creation;
+mod descendants;
+mod detach;
 mod drivers;
 mod leftovers;
 mod notices;
-mod parting;
 mod predecessors;
 mod results;
 mod undo;
@@ -23,12 +23,12 @@ use standfast_domain::state::record::{
     ChildrenState, Gate, Header, JoinStatus, Key, Phase, Record,
 };
 
-pub use self::below::TasksBelow;
+pub use self::descendants::DescendantSummary;
 pub(crate) use self::drivers::ActiveDrivers;
 pub use self::leftovers::is_displaced;
 pub use self::results::ChildResult;
 use crate::commands::children::creation::start_children;
-use crate::commands::children::parting::part_with_children;
+use crate::commands::children::detach::stop_or_detach_children;
 use crate::ports::{BATCH_MAX, IndexRange};
 use crate::{Engine, EngineError};
 
@@ -84,7 +84,7 @@ impl Engine {
                         || start_children(self, task, definition, &own, &mut family).await?
                 }
                 (_, JoinStatus::Stopping | JoinStatus::Finishing | JoinStatus::Detaching) => {
-                    part_with_children(self, task, step, &own).await?;
+                    stop_or_detach_children(self, task, step, &own).await?;
                     return Ok(true); // they end asynchronously; the sweep checks again
                 }
                 _ => self.command_children(task, step, ChildrenCommand::Leave).await?,

@@ -27,7 +27,7 @@ use crate::runtime::core::DeferredWork;
 use crate::{Engine, EngineError};
 
 /// Records per commit. Each step also has a claim and several index entries.
-const RECORDS_AT_A_TIME: usize = 50;
+const RECORDS_PER_COMMIT: usize = 50;
 /// The maximum number of tries for a commit that conflicts with changes to the task.
 const TRIES_MAX: u32 = 64;
 /// The placeholder worker ID in a claim that replaces a damaged one.
@@ -77,7 +77,7 @@ pub async fn repair(
     let mut repair = Repair { engine, blobs, request, now, check, restored, copies };
     if !repair.check.is_log_unusable() {
         repair.restore_all().await?;
-        repair.go_on().await?;
+        repair.resume_task().await?;
     }
     let Repair { restored, copies, .. } = repair;
     let verification = verify::verify(engine, task).await?;
@@ -111,7 +111,7 @@ impl Repair<'_> {
         loop {
             done.extend(keys);
             let open = self.check.folded_keys().into_iter().filter(|key| !done.contains(key));
-            keys = open.take(RECORDS_AT_A_TIME).collect();
+            keys = open.take(RECORDS_PER_COMMIT).collect();
             if keys.is_empty() {
                 return Ok(());
             }
@@ -241,7 +241,7 @@ impl Repair<'_> {
 
     /// Resumes work that the damage may have stalled: wakes workers, advances the task and its
     /// child tasks, and notifies its parent.
-    async fn go_on(&self) -> Result<(), EngineError> {
+    async fn resume_task(&self) -> Result<(), EngineError> {
         let (core, task) = (self.engine.core(), &self.request.task);
         self.engine.return_notices(task).await?;
         core.defer(DeferredWork::Continue(task.clone()));

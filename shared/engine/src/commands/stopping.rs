@@ -68,7 +68,7 @@ impl Engine {
             Ok((stop_plan::plans(view, modes)?, view.header()?.clone(), view.forks()?.to_vec()))
         };
         let ((own, header, forks), of_one_moment) = self.read_consistent(task, read).await?;
-        let (children, mut plans) = (self.effects_below(task, &header).await?, Vec::new());
+        let (children, mut plans) = (self.descendant_effects(task, &header).await?, Vec::new());
         for (mut plan, basis) in own {
             plan.add_children(task, &children);
             plan.add_forks(&forks);
@@ -83,7 +83,7 @@ impl Engine {
     pub async fn settlement(&self, task: &TaskId) -> Result<Settlement, EngineError> {
         let read = |view: &View| Ok((stop_plan::settlement(view)?, view.header()?.clone()));
         let ((mut settlement, header), _) = self.read_consistent(task, read).await?;
-        settlement.add_children(&self.effects_below(task, &header).await?);
+        settlement.add_children(&self.descendant_effects(task, &header).await?);
         Ok(settlement)
     }
 

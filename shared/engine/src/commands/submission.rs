@@ -181,11 +181,11 @@ pub(crate) fn fault_at(pointer: impl Into<String>, message: impl Into<String>) -
 /// Prepares an input for [`HandlerCatalog`], which skips strings that contain `${{`. Literal
 /// strings are final and must be checked, so that sequence is broken up in them.
 pub fn checkable_input<'a>(input: &'a Value, literal: &LiteralInput) -> Cow<'a, Value> {
-    fn break_up(value: &mut Value) {
+    fn split_template_markers(value: &mut Value) {
         match value {
             Value::String(text) => *text = text.replace("${{", "${ {"),
-            Value::Array(items) => items.iter_mut().for_each(break_up),
-            Value::Object(fields) => fields.values_mut().for_each(break_up),
+            Value::Array(items) => items.iter_mut().for_each(split_template_markers),
+            Value::Object(fields) => fields.values_mut().for_each(split_template_markers),
             Value::Null | Value::Bool(_) | Value::Number(_) => {}
         }
     }
@@ -193,7 +193,7 @@ pub fn checkable_input<'a>(input: &'a Value, literal: &LiteralInput) -> Cow<'a, 
         return Cow::Borrowed(input);
     }
     let mut plain = input.clone();
-    break_up(&mut plain);
+    split_template_markers(&mut plain);
     Cow::Owned(literal.merge(&plain, literal.templates(input).into_owned()))
 }
 

@@ -168,15 +168,15 @@ impl ClaimService {
 
     /// Claims an attempt. A second claim is rejected, even from the same worker, because it could
     /// start the step twice. Retries with the same request ID return the same claim.
-    pub async fn claim(&self, ask: &StepClaimRequest) -> Result<ClaimedAttempt, EngineError> {
-        self.assemble_attempt(ask, self.store_claim(ask).await?).await
+    pub async fn claim(&self, request: &StepClaimRequest) -> Result<ClaimedAttempt, EngineError> {
+        self.assemble_attempt(request, self.store_claim(request).await?).await
     }
 
     /// Stores a claim, and returns the step's records.
-    async fn store_claim(&self, ask: &StepClaimRequest) -> Result<View, EngineError> {
-        match self.claim_with(ask, None).await {
+    async fn store_claim(&self, claim_request: &StepClaimRequest) -> Result<View, EngineError> {
+        match self.claim_with(claim_request, None).await {
             Err(EngineError::Refused(CommandRejection::PermitRequired(request))) => {
-                Box::pin(self.claim_limited(ask, *request)).await
+                Box::pin(self.claim_limited(claim_request, *request)).await
             }
             result => result,
         }
@@ -186,13 +186,13 @@ impl ClaimService {
     /// concurrency slot is freed.
     async fn claim_limited(
         &self,
-        ask: &StepClaimRequest,
+        claim_request: &StepClaimRequest,
         request: PermitRequest,
     ) -> Result<View, EngineError> {
         let ticket = request.ticket.clone();
         let permit = self.engine.acquire_permit(request).await?;
         let slot = permit.limit(LimitKind::Concurrency).cloned();
-        let claimed = self.claim_with(ask, Some(Box::new(permit))).await;
+        let claimed = self.claim_with(claim_request, Some(Box::new(permit))).await;
         if let (Err(EngineError::Refused(_)), Some(limit)) = (&claimed, slot) {
             self.engine.revoke_permit(&limit, &ticket).await?;
         }
@@ -201,20 +201,21 @@ impl ClaimService {
 
     async fn claim_with(
         &self,
-        ask: &StepClaimRequest,
+        request: &StepClaimRequest,
         permit: Option<Box<Permit>>,
     ) -> Result<View, EngineError> {
         let command = Command::ClaimStep {
             permit,
-            step: ask.step.clone(),
-            attempt: ask.attempt,
-            worker: ask.worker.clone(),
-            length: ask.length,
-            handlers: ask.handlers.clone(),
-            request: ask.request.clone(),
+            step: request.step.clone(),
+            attempt: request.attempt,
+            worker: request.worker.clone(),
+            length: request.length,
+            handlers: request.handlers.clone(),
+            request: request.request.clone(),
         };
-        let wants = claim_keys(&ask.step);
-        let done = self.engine.execute(&ask.task, command, ask.principal.clone(), wants).await?;
+        let wants = claim_keys(&request.step);
+        let done =
+            self.engine.execute(&request.task, command, request.principal.clone(), wants).await?;
         Ok(done.records)
     }
 
@@ -289,8 +290,10 @@ impl ClaimService {
         };
         let view = done.records;
         let claim = view.claim(&step).map_err(view_error)?;
-        let told = claim.and_then(|claim| claim.cost.as_ref());
-        if told.is_some_and(|told| cost.iter().all(|(meter, amount)| told.get(meter) >= amount)) {
+        let reported = claim.and_then(|claim| claim.cost.as_ref());
+        if reported.is_some_and(|reported| {
+            cost.iter().all(|(meter, amount)| reported.get(meter) >= amount)
+        }) {
             let expires_at = claim.map_or(done.now, |claim| claim.expires_at);
             let should_stop = view.must_end(&step).map_err(view_error)?;
             return Ok(Ok(ClaimRenewal { expires_at, should_stop }));

@@ -125,7 +125,7 @@ impl ReserveCooldown {
         Self { delays, until: None, started_at: None }
     }
 
-    fn is_over(&self, now: Instant) -> bool {
+    fn has_elapsed(&self, now: Instant) -> bool {
         self.until.is_none_or(|until| until <= now)
     }
 
@@ -200,7 +200,7 @@ impl QueueConsumer {
         if !short {
             return self.end_reserve().await;
         }
-        if !doubled && self.subscribed() && self.cooldown.is_over(self.adjusted_at) {
+        if !doubled && self.subscribed() && self.cooldown.has_elapsed(self.adjusted_at) {
             self.cooldown.start(self.adjusted_at);
             let (engine, queue) = (self.engine.clone(), self.queue.clone());
             let prefetch = reserve_size(self.concurrency);
@@ -357,15 +357,15 @@ mod tests {
     #[test]
     fn the_cooldown_grows_after_each_requeued_reserve() {
         let (mut rest, mut now) = (ReserveCooldown::new(), Instant::now());
-        assert!(rest.is_over(now), "the first reserve has no cooldown");
+        assert!(rest.has_elapsed(now), "the first reserve has no cooldown");
         let began = now;
         for _ in 0..20 {
             rest.start(now);
             now += ADJUST_INTERVAL_MIN;
             rest.extend(now);
-            assert!(!rest.is_over(now));
+            assert!(!rest.has_elapsed(now));
             now = rest.until.expect("the cooldown has started");
-            assert!(rest.is_over(now));
+            assert!(rest.has_elapsed(now));
         }
         let twenty = now - began;
         assert!(
@@ -375,7 +375,7 @@ mod tests {
         rest.start(now);
         now += COOLDOWN_MAX;
         rest.extend(now);
-        assert!(rest.is_over(now + COOLDOWN_MIN), "a long-lived reserve resets the cooldown");
+        assert!(rest.has_elapsed(now + COOLDOWN_MIN), "a long-lived reserve resets the cooldown");
     }
 
     #[tokio::test]

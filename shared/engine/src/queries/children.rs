@@ -8,7 +8,7 @@ use standfast_domain::state::record::{
     Header, Key, Phase, Record, StepStatus, TaskOutcome, TaskState,
 };
 
-use crate::commands::children::{ChildResult, TasksBelow};
+use crate::commands::children::{ChildResult, DescendantSummary};
 use crate::queries::records::{
     TASK_RECORD_KEYS, TaskRecords, read_definition, read_record, read_records, take_task_records,
 };
@@ -149,9 +149,9 @@ async fn held_tasks(engine: &Engine, tasks: &[TaskId]) -> Result<Vec<TaskSummary
 pub async fn descendant_totals(
     engine: &Engine,
     base: &TaskRecords,
-) -> Result<Option<TasksBelow>, EngineError> {
+) -> Result<Option<DescendantSummary>, EngineError> {
     if base.header.children == 0 {
         return Ok(None);
     }
-    engine.sum_up_below(&base.task, &base.header).await.map(Some)
+    engine.summarize_descendants(&base.task, &base.header).await.map(Some)
 }

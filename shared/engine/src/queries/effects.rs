@@ -20,10 +20,10 @@ use crate::queries::records::{TaskRecords, read_task_records};
 use crate::{Engine, EngineError, RequestError};
 
 /// Chunks of step IDs read at a time. Dynamically added steps produce small chunks.
-const CHUNKS_AT_ONCE: u32 = 16;
+const CHUNKS_PER_READ: u32 = 16;
 
 /// Steps read at a time, with two records each.
-const STEPS_AT_ONCE: usize = BATCH_MAX / 2;
+const STEPS_PER_READ: usize = BATCH_MAX / 2;
 
 /// Steps scanned per page. The largest plan takes three pages.
 const NAMES_PER_PAGE_MAX: usize = 4_000;
@@ -32,7 +32,7 @@ const NAMES_PER_PAGE_MAX: usize = 4_000;
 const BYTES_PER_PAGE_MAX: usize = 4 * 1024 * 1024;
 
 /// Inputs read at a time in the search for a side effect's request, newest first.
-const INPUTS_AT_ONCE: usize = 8;
+const INPUTS_PER_READ: usize = 8;
 
 /// Rounds searched for the request of a side effect.
 const ROUNDS_SEARCHED_MAX: usize = 256;
@@ -195,7 +195,7 @@ async fn read_page(
     let mut chunk = from.chunk;
     while let Some(StepNames { mut names, next }) = read_names(engine, base, chunk).await? {
         names.retain(|(position, _)| *position >= (from.chunk, from.at));
-        for some in names.chunks(STEPS_AT_ONCE) {
+        for some in names.chunks(STEPS_PER_READ) {
             for (position, found) in read_steps(engine, base, some).await? {
                 for (name, latest) in &found.effects {
                     let all = generations.of(engine, base, &found.step, name, latest).await?;
@@ -247,7 +247,7 @@ async fn read_names(
     base: &TaskRecords,
     chunk: u32,
 ) -> Result<Option<StepNames>, RequestError> {
-    let next = base.header.order_chunks.min(chunk.saturating_add(CHUNKS_AT_ONCE));
+    let next = base.header.order_chunks.min(chunk.saturating_add(CHUNKS_PER_READ));
     let keys: Vec<Key> = (chunk..next).map(Key::Order).collect();
     if base.header.effects == 0 || keys.is_empty() {
         return Ok(None);
@@ -348,7 +348,7 @@ async fn input(
             .map(|round| Key::Resolution(step.clone(), round))
             .chain(given.map(|number| Key::ModifiedInput(step.clone(), number)))
             .collect();
-        for keys in keys.chunks(INPUTS_AT_ONCE) {
+        for keys in keys.chunks(INPUTS_PER_READ) {
             view.require(keys.iter().cloned())?;
             let mut inputs = keys.iter().filter_map(|key| match view.get(key) {
                 Ok(Some(Record::Value(input))) => Some(input),

@@ -13,7 +13,7 @@ use standfast_domain::state::record::{
     Definition, EffectClass, Fork, Key, LIST_CHUNK, Record, StopMode,
 };
 
-use crate::commands::children::TasksBelow;
+use crate::commands::children::DescendantSummary;
 use crate::commands::stopping::StopPlanSnapshot;
 use crate::dispatch::registry::{WorkerInfo, WorkerRegistry};
 use crate::ports::StoreError;
@@ -70,7 +70,7 @@ pub struct Explanation {
     /// The preview or outcome of a stop.
     pub stop: StopStatus,
     /// Totals of the descendants, if any.
-    pub descendants: Option<TasksBelow>,
+    pub descendants: Option<DescendantSummary>,
     pub flow: FlowStatus,
     /// The result or error of a finished task, unless its records are damaged.
     pub result: Option<ResultStatus>,

@@ -182,11 +182,11 @@ async fn fill(
     mut walk: IndexScan,
     page: &mut TaskPageBuilder,
 ) -> Result<Option<String>, RequestError> {
-    let (mut room, mut each) = (CANDIDATES_MAX, first_round_size(page.limit));
+    let (mut remaining, mut each) = (CANDIDATES_MAX, first_round_size(page.limit));
     loop {
         let (members, more) = read_next_members(engine, filter, &walk, each).await?;
         for members in members.chunks(CANDIDATES_PER_READ) {
-            let members = &members[..members.len().min(room)];
+            let members = &members[..members.len().min(remaining)];
             let bases = candidates(engine, members).await?;
             for (member, base) in members.iter().zip(bases) {
                 if page.tasks.len() == page.limit {
@@ -201,8 +201,8 @@ async fn fill(
                 }
                 walk.before = Some(member.clone());
             }
-            room -= members.len();
-            if room == 0 {
+            remaining -= members.len();
+            if remaining == 0 {
                 return Ok(walk.before);
             }
         }

@@ -46,18 +46,18 @@ async fn read_attempt_log(
     engine: &Engine,
     base: &TaskRecords,
     definition: &Definition,
-    asked: Option<u32>,
+    requested: Option<u32>,
 ) -> Result<AttemptLogState, RequestError> {
     let step = &definition.plan.id;
     let (state, claim, ended) = step_status(engine, base, definition).await?;
     let last = last_attempt(definition, &state, claim.is_some());
-    let attempt = asked.unwrap_or(last);
+    let attempt = requested.unwrap_or(last);
     // The claim is read before the log: if the attempt has ended, its log is complete.
     let log = read_expanded(engine, &base.task, step, attempt).await?;
     let running = claim.is_some_and(|claim| claim.attempt == attempt);
     let to_come = attempt > last || attempt == 0;
     let over = !running && (!to_come || state.is_settled() || ended);
-    if over && to_come && asked.is_some() {
+    if over && to_come && requested.is_some() {
         let detail = format!("step `{step}` has no attempt {attempt}; the latest is {last}");
         return Err(RequestError::not_found(detail));
     }

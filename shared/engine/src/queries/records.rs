@@ -62,14 +62,14 @@ pub(crate) async fn read_records(
 ) -> Result<Vec<RecordMap>, EngineError> {
     let mut found: Vec<RecordMap> = wants.iter().map(|_| RecordMap::new()).collect();
     let mut calls: Vec<Vec<(usize, &[Key])>> = vec![Vec::new()];
-    let mut room = BATCH_MAX;
+    let mut remaining = BATCH_MAX;
     for (at, (_, keys)) in wants.iter().enumerate() {
         for part in keys.chunks(BATCH_MAX) {
-            if part.len() > room {
+            if part.len() > remaining {
                 calls.push(Vec::new());
-                room = BATCH_MAX;
+                remaining = BATCH_MAX;
             }
-            room -= part.len();
+            remaining -= part.len();
             calls.last_mut().expect("never empty").push((at, part));
         }
     }

@@ -20,7 +20,7 @@ use crate::queries::step_status::{online_workers, step_wait_reason};
 use crate::{Engine, RequestError};
 
 /// Chunks of step IDs read at a time. Dynamically added steps produce small chunks.
-const CHUNKS_AT_ONCE: u32 = 16;
+const CHUNKS_PER_READ: u32 = 16;
 
 /// Where a page of steps starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,7 +119,7 @@ async fn names(
     let mut names = Vec::new();
     let mut from = from;
     while let StepPosition::Chunk(chunk, skip) = from {
-        let end = base.header.order_chunks.min(chunk.saturating_add(CHUNKS_AT_ONCE));
+        let end = base.header.order_chunks.min(chunk.saturating_add(CHUNKS_PER_READ));
         let keys: Vec<Key> = (chunk..end).map(Key::Order).collect();
         if keys.is_empty() {
             from = StepPosition::Finally(0);

@@ -30,7 +30,7 @@ pub struct TaskSummary {
     /// Descendants that need attention, by parent step. Read only for a single task.
     pub blocked_children: BTreeMap<StepId, BlockedChildren>,
     /// Attempts still running in the descendants of a paused task.
-    pub attempts_below: u64,
+    pub descendant_attempts: u64,
     /// Why the next ready step cannot start, if that was read.
     pub waiting_for: Option<WaitReason>,
     /// The number of step IDs scanned so far.
@@ -83,7 +83,7 @@ impl TaskSummary {
             active_steps,
             cause: None,
             blocked_children: BTreeMap::new(),
-            attempts_below: 0,
+            descendant_attempts: 0,
             waiting_for: None,
             names_read: 0,
             lease: None,
@@ -171,7 +171,7 @@ pub(crate) async fn summarize_tasks(
     for summary in &mut summaries {
         let header = &summary.records.header;
         if header.paused && header.children_open > 0 {
-            summary.attempts_below = engine.attempts_below(&summary.records.task).await?;
+            summary.descendant_attempts = engine.descendant_attempts(&summary.records.task).await?;
         }
     }
     Ok(summaries)

@@ -145,11 +145,11 @@ mod tests {
 
     #[test]
     fn a_notice_reaches_matching_listeners_and_is_kept_until_polled() {
-        let recalls = CancelNoticeDispatcher::default();
+        let notices = CancelNoticeDispatcher::default();
         let (a, b) = (StepId::new("a").unwrap(), StepId::new("b").unwrap());
-        let first = recalls.listen(&id(1), &a, 1);
-        let second = recalls.listen(&id(1), &b, 2);
-        let other = recalls.listen(&id(2), &a, 1);
+        let first = notices.listen(&id(1), &a, 1);
+        let second = notices.listen(&id(1), &b, 2);
+        let other = notices.listen(&id(2), &a, 1);
         let cases: [(String, [bool; 3]); 7] = [
             (format!(r#"{{"task": "{}"}}"#, id(1)), [true, true, false]),
             (format!(r#"{{"task": "{}", "step": "b"}}"#, id(1)), [false, true, false]),
@@ -160,18 +160,18 @@ mod tests {
             (String::new(), [true; 3]),
         ];
         for (body, expected) in cases {
-            recalls.dispatch(body.as_bytes());
+            notices.dispatch(body.as_bytes());
             assert_eq!([&first, &second, &other].map(is_notified), expected, "{body}");
         }
         drop((first, second));
-        assert_eq!(recalls.lock().len(), 1, "a task without listeners is removed");
+        assert_eq!(notices.lock().len(), 1, "a task without listeners is removed");
     }
 
     #[test]
     fn encoded_notices_round_trip() {
-        let recalls = CancelNoticeDispatcher::default();
+        let notices = CancelNoticeDispatcher::default();
         let step = StepId::new("a").unwrap();
-        let (first, second) = (recalls.listen(&id(1), &step, 1), recalls.listen(&id(1), &step, 2));
+        let (first, second) = (notices.listen(&id(1), &step, 1), notices.listen(&id(1), &step, 2));
         let (task, epoch) = (id(1), 7);
         for (attempt, text, expected) in [
             (None, r#"{"what":"task_ending","task":"TASK","epoch":7}"#, [true, true]),
@@ -183,23 +183,23 @@ mod tests {
         ] {
             let written = message(&CancelNotice { task: task.clone(), epoch, attempt });
             assert_eq!(written, text.replace("TASK", task.as_str()));
-            recalls.dispatch(&written);
+            notices.dispatch(&written);
             assert_eq!([&first, &second].map(is_notified), expected, "{text}");
         }
     }
 
     #[test]
     fn a_notice_before_the_attempt_is_known_is_kept() {
-        let recalls = CancelNoticeDispatcher::default();
+        let notices = CancelNoticeDispatcher::default();
         let step = StepId::new("b").unwrap();
-        let ahead = recalls.listen_for_next(&id(1));
+        let ahead = notices.listen_for_next(&id(1));
         let word = |step| format!(r#"{{"task": "{}", "step": "{step}", "attempt": 1}}"#, id(1));
-        recalls.dispatch(word("b").as_bytes());
+        notices.dispatch(word("b").as_bytes());
         ahead.set_attempt(&step, 1);
         assert!(is_notified(&ahead), "a notice can precede the claim's response");
-        recalls.dispatch(word("c").as_bytes());
+        notices.dispatch(word("c").as_bytes());
         assert!(!is_notified(&ahead), "notices for other steps are now ignored");
-        recalls.dispatch(word("b").as_bytes());
+        notices.dispatch(word("b").as_bytes());
         assert!(is_notified(&ahead));
     }
 }

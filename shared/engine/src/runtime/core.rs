@@ -63,7 +63,7 @@ pub(crate) enum DeferredWork {
     /// Wake steps that wait for a task's budget and did not fit into its waiting list.
     WakeOverflow(TaskId, Queue),
     /// Send a command to another task of the tree.
-    Tell(TaskId, TreeCommand),
+    SendTreeCommand(TaskId, TreeCommand),
     /// Return a step that a limit has woken to its queue.
     WakeWaiter(LimitId, Ticket),
     /// Compare a limit's holders and woken steps with their tasks.
@@ -160,7 +160,7 @@ impl EngineCore {
         let (later, later_receiver) = mpsc::unbounded_channel();
         let (changed, _) = broadcast::channel(CHANGED_BUFFER);
         let (time, counters) = (StoreClock::default(), EngineCounters::default());
-        let (durability, (outbox, promises)) = (DurabilityCache::default(), Outbox::new());
+        let (durability, (outbox, entries)) = (DurabilityCache::default(), Outbox::new());
         let (limiter, limit_operations) = Limiter::new();
         let standing = Arc::new(StoreMonitor::default());
         let noted = MonitoredStore { store, clock: clock.clone(), monitor: standing.clone() };
@@ -192,7 +192,7 @@ impl EngineCore {
             webhooks: Mutex::default(),
         };
         let core = Arc::new(core);
-        tokio::spawn(outbox_sender::run_outbox_sender(Arc::downgrade(&core), promises));
+        tokio::spawn(outbox_sender::run_outbox_sender(Arc::downgrade(&core), entries));
         tokio::spawn(limiter::run(Arc::downgrade(&core), limit_operations));
         (core, later_receiver)
     }
@@ -266,8 +266,8 @@ impl EngineCore {
     }
 
     /// Broadcasts cancel notices. A worker that misses one finds out with its next heartbeat.
-    pub fn send_cancel_notices(&self, recalls: &[CancelNotice]) {
-        recalls.iter().for_each(|notice| {
+    pub fn send_cancel_notices(&self, notices: &[CancelNotice]) {
+        notices.iter().for_each(|notice| {
             self.broker.notify_listeners(Topic::Cancellations, cancel_notices::message(notice))
         });
     }
@@ -281,11 +281,11 @@ impl EngineCore {
         }
     }
 
-    /// Loads records, retrying for up to `patience` while the store is unavailable.
+    /// Loads records, retrying for up to `retry_timeout` while the store is unavailable.
     pub async fn load(
         &self,
         loads: &[LoadRequest],
-        patience: Duration,
+        retry_timeout: Duration,
     ) -> Result<Vec<Vec<Option<StoredRecord>>>, StoreError> {
         let start = self.clock.monotonic();
         loop {
@@ -294,41 +294,41 @@ impl EngineCore {
                     self.observe_time(now);
                     return Ok(records);
                 }
-                Err(error) => self.retry_or_fail(error, start, patience).await?,
+                Err(error) => self.retry_or_fail(error, start, retry_timeout).await?,
             }
         }
     }
 
-    /// Commits, retrying with the same IDs for up to `patience` while the store is unavailable.
+    /// Commits, retrying with the same IDs for up to `retry_timeout` during a store outage.
     /// Pending outbox clears are piggybacked on the call. Records are returned only if the first
     /// try succeeds.
     pub async fn commit(
         &self,
         commits: &[Commit],
-        patience: Duration,
+        retry_timeout: Duration,
     ) -> Result<(Time, Vec<CommitResult>), StoreError> {
-        let riders = self.outbox.take_clears(commits);
-        match riders.is_empty() {
-            true => self.commit_alone(commits, patience).await,
-            false => self.commit_with_clears(commits, riders, patience).await,
+        let clears = self.outbox.take_clears(commits);
+        match clears.is_empty() {
+            true => self.commit_alone(commits, retry_timeout).await,
+            false => self.commit_with_clears(commits, clears, retry_timeout).await,
         }
     }
 
-    /// Commits together with outbox clears (`riders`), and returns only the results of `commits`.
+    /// Commits together with outbox `clears`, and returns only the results of `commits`.
     pub async fn commit_with_clears(
         &self,
         commits: &[Commit],
-        riders: Vec<Commit>,
-        patience: Duration,
+        clears: Vec<Commit>,
+        retry_timeout: Duration,
     ) -> Result<(Time, Vec<CommitResult>), StoreError> {
-        let all = [commits, &riders].concat();
-        match self.commit_alone(&all, patience).await {
+        let all = [commits, &clears].concat();
+        match self.commit_alone(&all, retry_timeout).await {
             Ok((now, mut answers)) => {
                 answers.truncate(commits.len());
                 Ok((now, answers))
             }
             Err(error) => {
-                self.outbox.restore_clears(riders);
+                self.outbox.restore_clears(clears);
                 Err(error)
             }
         }
@@ -337,7 +337,7 @@ impl EngineCore {
     async fn commit_alone(
         &self,
         commits: &[Commit],
-        patience: Duration,
+        retry_timeout: Duration,
     ) -> Result<(Time, Vec<CommitResult>), StoreError> {
         let tried = commits.len() as u64;
         self.counters.commits.fetch_add(tried, Ordering::Relaxed);
@@ -358,7 +358,7 @@ impl EngineCore {
                     }
                     return Ok((now, answers));
                 }
-                Err(error) => self.retry_or_fail(error, start, patience).await?,
+                Err(error) => self.retry_or_fail(error, start, retry_timeout).await?,
             }
             again = true;
         }
@@ -368,13 +368,13 @@ impl EngineCore {
         &self,
         error: StoreError,
         start: Duration,
-        patience: Duration,
+        retry_timeout: Duration,
     ) -> Result<(), StoreError> {
         let waited = self.clock.monotonic().saturating_sub(start);
         match error {
             // Waiting for the blob store would hold up the other tasks of a lane.
             StoreError::Unavailable(_)
-                if waited < patience && !self.large_records.is_unavailable() =>
+                if waited < retry_timeout && !self.large_records.is_unavailable() =>
             {
                 self.clock.sleep(STORE_RETRY_PAUSE).await;
                 Ok(())

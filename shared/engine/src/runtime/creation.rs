@@ -69,7 +69,7 @@ async fn plan_records(
     let given = DecisionContext {
         now: engine.now().await?,
         actor: submission.submitted_by.clone(),
-        room: BATCH_MAX,
+        changes_max: BATCH_MAX,
     };
     // Whether a child's ancestors are open is checked later, when it is created.
     let submission = Submission { parent: None, ..submission.clone() };

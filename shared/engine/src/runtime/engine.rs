@@ -116,14 +116,14 @@ impl Engine {
         }
     }
 
-    /// Executes a command. With `stay`, it also claims a step that the command releases.
+    /// Executes a command. With `chained_claim`, it also claims a step that the command releases.
     pub(crate) async fn execute_with_chained_claim(
         &self,
         task: &TaskId,
         command: Command,
         actor: Principal,
         wants: Vec<Key>,
-        stay: Option<ChainedClaim>,
+        chained_claim: Option<ChainedClaim>,
     ) -> Result<ExecutionResult, EngineError> {
         let (reply, answer) = oneshot::channel();
         let (task_id, reply) = (task.clone(), Some(reply));
@@ -132,7 +132,7 @@ impl Engine {
             command,
             actor,
             wanted_keys: wants,
-            chained_claim: stay,
+            chained_claim,
             reply,
         };
         let gone =
@@ -172,7 +172,7 @@ impl Engine {
         if submission.plan.flow.singleton.is_some() {
             return Box::pin(self.submit_singleton(&task, submission, wants)).await;
         }
-        self.require_room(&task, &submission).await?;
+        self.require_queue_capacity(&task, &submission).await?;
         self.create(&task, submission, by, wants).await
     }
 

@@ -222,25 +222,24 @@ impl Lane {
 
     fn batch(&mut self, task: TaskId) -> TaskBatch {
         let cached = self.views.take(&task);
-        let heat = cached.as_ref().map(|cached| cached.contention).unwrap_or_default();
-        let (fresh, bulk) =
+        let contention = cached.as_ref().map(|cached| cached.contention).unwrap_or_default();
+        let (fresh, large_bytes) =
             (cached.is_none(), cached.as_ref().map_or(0, |cached| cached.large_bytes));
         let generation = cached.as_ref().map_or(self.core.store.generation(), |it| it.generation);
         let view = cached.map_or_else(|| Box::new(View::new(task.clone())), |cached| cached.view);
         let (requests, left) = (Vec::new(), Vec::new());
-        let (refusals, loads, room) = (0, 0, BATCH_CHANGES_MAX);
         TaskBatch {
             task,
             view,
             generation,
-            large_bytes: bulk,
+            large_bytes,
             requests,
             remaining: left,
             is_fresh: fresh,
-            contention: heat,
-            conflicts: refusals,
-            loads,
-            changes_max: room,
+            contention,
+            conflicts: 0,
+            loads: 0,
+            changes_max: BATCH_CHANGES_MAX,
         }
     }
 
@@ -284,7 +283,7 @@ impl Lane {
                             pending.record(&batch.view, staged.commit.id);
                             ready.push((batch, decided));
                         }
-                        Ok(None) => self.answer(&mut batch, decided),
+                        Ok(None) => self.finish_batch(&mut batch, decided),
                         Err(error) => missing.extend(reload_batch(batch, error)),
                     }
                 }
@@ -298,7 +297,7 @@ impl Lane {
         let Some(now) = self.core.now() else {
             return Err(DecideError::MissingRecords(vec![Key::Header]));
         };
-        let asked: Vec<BatchCommand<'_>> = batch
+        let commands: Vec<BatchCommand<'_>> = batch
             .requests
             .iter()
             .map(|request| BatchCommand {
@@ -311,7 +310,7 @@ impl Lane {
         let evaluator = &BatchEvaluator::default();
         let notifies = self.core.notifies.load(Ordering::Relaxed);
         let context = BatchContext { now, changes_max: batch.changes_max, evaluator, notifies };
-        let decided = decide_batch(&mut batch.view, &asked, &batch.remaining, &context)?;
+        let decided = decide_batch(&mut batch.view, &commands, &batch.remaining, &context)?;
         let doubtful = decided.changed.iter().any(|acted| !acted);
         if doubtful && !batch.is_fresh {
             // A rejection or no-op is final only if it was decided on fresh records.
@@ -483,7 +482,7 @@ impl Lane {
             // The commit has just handled this follow-up.
             batch.remaining.retain(|todo| *todo != FollowUp::AdvanceEnding);
             if batch.remaining.is_empty() && batch.requests.len() == decided.results.len() {
-                self.answer(&mut batch, decided);
+                self.finish_batch(&mut batch, decided);
             } else {
                 reply(&mut batch, decided);
                 more.extend(self.yield_if_large(batch));
@@ -525,7 +524,7 @@ impl Lane {
     }
 
     /// Replies to all commands of a batch, and caches its view unless the task has ended.
-    fn answer(&mut self, batch: &mut TaskBatch, decided: Box<DecidedBatch>) {
+    fn finish_batch(&mut self, batch: &mut TaskBatch, decided: Box<DecidedBatch>) {
         reply(batch, decided);
         let ended = batch.view.header().is_ok_and(|header| header.state.is_final());
         if !ended {

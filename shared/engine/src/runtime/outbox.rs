@@ -46,7 +46,7 @@ pub struct OutgoingMessage {
 /// The content of an outbox entry.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(untagged)]
-pub(crate) enum StoredPromise {
+pub(crate) enum StoredOutgoing {
     /// A task event, for webhooks and event subscribers.
     Notification { notification: Box<Notification> },
     /// A message to one recipient.
@@ -55,7 +55,7 @@ pub(crate) enum StoredPromise {
     Result(ResultDelivery),
 }
 
-impl StoredPromise {
+impl StoredOutgoing {
     pub fn notification(&self) -> Option<&Notification> {
         match self {
             Self::Notification { notification } => Some(notification),
@@ -189,10 +189,10 @@ impl Outbox {
         if waiting.is_empty() {
             return Vec::new();
         }
-        let mut room = BATCH_MAX.saturating_sub(commits.iter().map(weight).sum());
-        let fits = |commit: &&Commit| match room.checked_sub(weight(commit)) {
+        let mut remaining = BATCH_MAX.saturating_sub(commits.iter().map(weight).sum());
+        let fits = |commit: &&Commit| match remaining.checked_sub(weight(commit)) {
             Some(left) => {
-                room = left;
+                remaining = left;
                 true
             }
             None => false,
@@ -202,8 +202,8 @@ impl Outbox {
     }
 
     /// Requeues clears after their store call has failed.
-    pub fn restore_clears(&self, riders: Vec<Commit>) {
-        self.pending_clears.lock().expect("no panic while held").extend(riders);
+    pub fn restore_clears(&self, clears: Vec<Commit>) {
+        self.pending_clears.lock().expect("no panic while held").extend(clears);
     }
 }
 

@@ -74,7 +74,7 @@ impl StoreMonitor {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn record_failure(&self, error: &StoreError, asked: Duration, now: Duration) {
+    fn record_failure(&self, error: &StoreError, started_at: Duration, now: Duration) {
         let trouble = match error {
             StoreError::Unavailable(_) => StoreOutage::Unavailable,
             StoreError::ReadOnly(_) => StoreOutage::ReadOnly,
@@ -86,7 +86,7 @@ impl StoreMonitor {
         self.failures.fetch_add(1, Ordering::Relaxed);
         let mut state = self.lock();
         let known = state.outage.map(|(known, _)| known);
-        if asked < state.healthy_since || known == Some(trouble) {
+        if started_at < state.healthy_since || known == Some(trouble) {
             return;
         }
         let since = state.outage.map_or(now, |(_, since)| since);
@@ -103,11 +103,11 @@ impl StoreMonitor {
         }
     }
 
-    fn record_success(&self, proof: StoreAccess, asked: Duration, now: Duration) {
+    fn record_success(&self, proof: StoreAccess, started_at: Duration, now: Duration) {
         let mut state = self.lock();
         let Some((trouble, since)) = state.outage else { return };
         // A call that started before the outage does not prove recovery.
-        if asked < since || (trouble == StoreOutage::ReadOnly && proof == StoreAccess::Read) {
+        if started_at < since || (trouble == StoreOutage::ReadOnly && proof == StoreAccess::Read) {
             return;
         }
         *state = MonitorState { outage: None, healthy_since: now };
@@ -138,12 +138,12 @@ impl MonitoredStore {
         call: impl Future<Output = Result<T, StoreError>> + Send,
         proof: impl FnOnce(&T) -> StoreAccess,
     ) -> Result<T, StoreError> {
-        let asked = self.clock.monotonic();
+        let started_at = self.clock.monotonic();
         let answer = call.await;
         let now = self.clock.monotonic();
         match &answer {
-            Ok(value) => self.monitor.record_success(proof(value), asked, now),
-            Err(error) => self.monitor.record_failure(error, asked, now),
+            Ok(value) => self.monitor.record_success(proof(value), started_at, now),
+            Err(error) => self.monitor.record_failure(error, started_at, now),
         }
         answer
     }
@@ -157,10 +157,10 @@ impl MonitoredStore {
         T: Send,
         F: Future<Output = Result<T, StoreError>> + Send,
     {
-        let asked = self.clock.monotonic();
+        let started_at = self.clock.monotonic();
         match self.observe(call(), proves_read).await {
             Err(StoreError::Unavailable(_))
-                if self.clock.monotonic().saturating_sub(asked) < FAST_FAILURE_MAX =>
+                if self.clock.monotonic().saturating_sub(started_at) < FAST_FAILURE_MAX =>
             {
                 self.clock.sleep(READ_RETRY_PAUSE).await;
                 self.observe(call(), proves_read).await
@@ -273,11 +273,11 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    fn away() -> StoreError {
+    fn unavailable() -> StoreError {
         StoreError::Unavailable("gone".into())
     }
 
-    fn refuses() -> StoreError {
+    fn read_only() -> StoreError {
         StoreError::ReadOnly("full".into())
     }
 
@@ -285,7 +285,7 @@ mod tests {
     fn many_failed_calls_count_as_one_outage() {
         let standing = StoreMonitor::default();
         for ms in 10..20 {
-            standing.record_failure(&away(), at(ms), at(ms + 5));
+            standing.record_failure(&unavailable(), at(ms), at(ms + 5));
         }
         assert_eq!(
             (standing.is_healthy(), standing.outages(), standing.failures()),
@@ -298,24 +298,24 @@ mod tests {
     #[test]
     fn calls_started_before_a_state_change_are_ignored() {
         let standing = StoreMonitor::default();
-        standing.record_failure(&away(), at(10), at(20));
+        standing.record_failure(&unavailable(), at(10), at(20));
         standing.record_success(StoreAccess::Write, at(15), at(21)); // predates the outage
         assert!(!standing.is_healthy());
         standing.record_success(StoreAccess::Write, at(25), at(26));
-        standing.record_failure(&away(), at(12), at(27)); // from the old connection
+        standing.record_failure(&unavailable(), at(12), at(27)); // from the old connection
         assert_eq!((standing.is_healthy(), standing.outages()), (true, 1));
-        standing.record_failure(&away(), at(28), at(29));
+        standing.record_failure(&unavailable(), at(28), at(29));
         assert_eq!((standing.is_healthy(), standing.outages()), (false, 2));
     }
 
     #[test]
     fn only_a_write_ends_a_read_only_outage() {
         let standing = StoreMonitor::default();
-        standing.record_failure(&refuses(), at(1), at(2));
+        standing.record_failure(&read_only(), at(1), at(2));
         standing.record_success(StoreAccess::Read, at(3), at(4));
         assert!(!standing.is_healthy());
-        standing.record_failure(&away(), at(5), at(6)); // it gets worse: still one outage
-        standing.record_failure(&refuses(), at(7), at(8));
+        standing.record_failure(&unavailable(), at(5), at(6)); // it gets worse: still one outage
+        standing.record_failure(&read_only(), at(7), at(8));
         assert_eq!(standing.outages(), 1);
         standing.record_success(StoreAccess::Write, at(9), at(10));
         assert!(standing.is_healthy());

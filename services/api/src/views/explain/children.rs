@@ -1,13 +1,14 @@
 //! Adds the totals of child tasks to an explanation.
 
-use standfast_engine::commands::children::TasksBelow;
+use standfast_engine::commands::children::DescendantSummary;
 use standfast_protocol::explain::{TaskExplanation, TasksBelow as TasksBelowView};
 
 use crate::views::text::count;
 
 /// Adds the totals of a task's descendants to each section.
-pub(crate) fn add_tasks_below(explanation: &mut TaskExplanation, below: TasksBelow) {
-    let TasksBelow { tasks, open, attempts, effects_confirmed: landed, effects_unresolved } = below;
+pub(crate) fn add_tasks_below(explanation: &mut TaskExplanation, below: DescendantSummary) {
+    let DescendantSummary { tasks, open, attempts, effects_confirmed: landed, effects_unresolved } =
+        below;
     if tasks == 0 {
         return; // all child tasks are detached
     }

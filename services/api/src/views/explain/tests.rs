@@ -237,7 +237,7 @@ fn the_tasks_below_are_summed_up() {
         (header.blocked, header.waiting) = (0, 1);
         header.state = header.shown();
     });
-    let below = standfast_engine::commands::children::TasksBelow {
+    let below = standfast_engine::commands::children::DescendantSummary {
         tasks: 4,
         open: 3,
         attempts: 3,

@@ -6,7 +6,7 @@ use standfast_domain::queries::stop_plan::{
 };
 use standfast_domain::state::record::StopMode;
 use standfast_domain::time::Time;
-use standfast_engine::commands::children::TasksBelow;
+use standfast_engine::commands::children::DescendantSummary;
 use standfast_engine::commands::stopping::StopPlanSnapshot;
 use standfast_engine::queries::records::TaskRecords;
 
@@ -134,8 +134,8 @@ pub(super) fn plan(base: &TaskRecords, now: Time, planned: &StopPlanSnapshot) ->
 }
 
 /// Sums up the tasks below the one that is stopped.
-pub(crate) fn below(below: TasksBelow) -> String {
-    let TasksBelow { tasks, open, attempts, effects_confirmed, effects_unresolved } = below;
+pub(crate) fn below(below: DescendantSummary) -> String {
+    let DescendantSummary { tasks, open, attempts, effects_confirmed, effects_unresolved } = below;
     let effects = text::count(effects_confirmed, "side effect");
     let mut summary = format!(
         "{}, {open} unfinished; running: {}; confirmed: {effects}",

@@ -162,11 +162,11 @@ fn the_method_determines_the_effect_class() {
 #[tokio::test]
 async fn a_write_records_one_intent_and_sends_its_key_and_body() {
     let server = HttpTestServer::fixed("201", "", br#""made""#).await;
-    let (effect, told) = effect(EffectClass::Irreversible, send_allowed);
+    let (effect, recorder) = effect(EffectClass::Irreversible, send_allowed);
     let input = json!({ "url": server.base_url, "method": "POST", "body": { "a": [1] } });
     let success = succeeded(send(input, effect.clone()).await);
     assert_eq!(success.output["status"], 201);
-    assert_eq!((told.requests.load(SeqCst), effect.may_have_been_sent()), (1, true));
+    assert_eq!((recorder.requests.load(SeqCst), effect.may_have_been_sent()), (1, true));
     let asked = &server.requests()[0];
     assert!(asked.starts_with("POST / "), "{asked}");
     for header in

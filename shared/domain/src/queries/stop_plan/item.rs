@@ -131,7 +131,7 @@ pub struct PlanItem {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub open_children: Option<u32>,
     /// What happens to those child tasks. Omitted if they are cancelled too.
-    #[serde(skip_serializing_if = "OnStop::is_usual")]
+    #[serde(skip_serializing_if = "OnStop::is_default")]
     pub on_stop: OnStop,
     /// The undo handler of an effect, or of the effect that a step declares.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -141,7 +141,9 @@ pub(crate) fn decide(
         }
         _ => return refuse(format!("step `{step}` is not held")),
     };
-    if let (Verdict::Respond(output), true) = (&decision.verdict, take::is_by_hand(hold.reason)) {
+    if let (Verdict::Respond(output), true) =
+        (&decision.verdict, take::accepts_manual_output(hold.reason))
+    {
         require_approver(hold, &decision.groups, decision.may_answer, given)?;
         return take::settle(view, definition, &state, hold, output, &decision.note);
     }
@@ -200,7 +202,7 @@ fn vote(
             let why = decision.note.as_ref().map_or_else(String::new, |note| format!(": {note}"));
             let message = format!("rejected by {}{why}", given.actor);
             let class = FailureClass::Rejected;
-            end_attempt::fail_for_good(view, definition, state, class, &message, given)?
+            end_attempt::fail_permanently(view, definition, state, class, &message, given)?
         }
         Verdict::Respond(output) => succeeded(definition, state, Payload::Inline(output.clone())),
     };
@@ -300,7 +302,7 @@ fn require_other_than_owner(
         return Ok(());
     }
     view.require([Key::Owner, Key::Meta])?;
-    match view.owner()?.all_owners(view.meta()?).any(|owner| stands_for(owner, groups, given)) {
+    match view.owner()?.all_owners(view.meta()?).any(|owner| matches_actor(owner, groups, given)) {
         true => {
             let why = "current and former owners of the task cannot answer".to_owned();
             Err(CommandRejection::NotApprover(why).into())
@@ -318,12 +320,12 @@ pub(crate) fn is_approver(
 ) -> bool {
     match hold.asked.is_empty() {
         true => may_answer,
-        false => hold.asked.iter().any(|named| stands_for(named, groups, given)),
+        false => hold.asked.iter().any(|named| matches_actor(named, groups, given)),
     }
 }
 
 /// Returns true if `named` is the actor or one of the actor's groups.
-pub(crate) fn stands_for(named: &Principal, groups: &Groups, given: &DecisionContext) -> bool {
+pub(crate) fn matches_actor(named: &Principal, groups: &Groups, given: &DecisionContext) -> bool {
     *named == given.actor
         || match groups {
             Groups::All => named.is_group(),
@@ -452,7 +454,7 @@ pub(crate) fn expired(
             let span = plan.expires.map_or_else(String::new, |span| format!(" within {span}"));
             let message = format!("no answer was received{span}");
             let class = FailureClass::Rejected;
-            end_attempt::fail_for_good(view, definition, state, class, &message, given)
+            end_attempt::fail_permanently(view, definition, state, class, &message, given)
         }
     }
 }

@@ -116,7 +116,7 @@ pub fn has_replaced_approved_output(view: &View) -> Result<bool, DecideError> {
             continue;
         }
         if cause(view, state.round)?.is_some_and(|it| it.corrects_output && it.step == *step)
-            || (was_settled_by_hand(definition, &state) && !definition.is_call(CallKind::Value))
+            || (was_settled_manually(definition, &state) && !definition.is_call(CallKind::Value))
             || state.children.as_ref().is_some_and(|children| children.is_steered)
         {
             return Ok(true);
@@ -291,10 +291,10 @@ impl GuardedStep<'_> {
         let is_later = *at > self.since.time;
         // A guarded step went through this check itself, unless an operator supplied its output.
         if self.guards(definition) && (is_later_round || *at >= self.since.time) {
-            return Ok(was_settled_by_hand(definition, &state));
+            return Ok(was_settled_manually(definition, &state));
         }
         let is_steered = state.amended.is_some()
-            || was_settled_by_hand(definition, &state)
+            || was_settled_manually(definition, &state)
             || (definition.templated && self.view.header()?.input_round > self.since.round);
         Ok(is_later_round || (is_later && is_steered))
     }
@@ -379,7 +379,7 @@ fn cause(view: &View, round: u32) -> Result<Option<&RoundFailure>, DecideError> 
 }
 
 /// Returns true if a handler step succeeded without a successful attempt.
-fn was_settled_by_hand(definition: &Definition, state: &StepState) -> bool {
+fn was_settled_manually(definition: &Definition, state: &StepState) -> bool {
     let has_no_attempt = match &state.last {
         Some(last) => last.attempt != state.attempt,
         None => !state.has_inherited || state.first_ready_at.is_some(),

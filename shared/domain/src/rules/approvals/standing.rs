@@ -53,7 +53,7 @@ pub(super) fn grant(
         |why| CommandRejection::AnswerNotApplicable { answer: Answer::Approve, why }.into();
     let (tool, approvers) = subject(view, definition, state, request)?.map_err(refuse)?;
     let (named, standing) = (&approvers.by, view.gate()?.standing);
-    if !named.is_empty() && !named.iter().any(|it| ask::stands_for(it, groups, given)) {
+    if !named.is_empty() && !named.iter().any(|it| ask::matches_actor(it, groups, given)) {
         return Err(refuse("an escalation covers only this request".to_owned()));
     }
     if votes_for(&standing, &tool, &approvers).any(|vote| vote.by == given.actor) {

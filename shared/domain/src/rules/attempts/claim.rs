@@ -40,14 +40,14 @@ impl ClaimParams<'_> {
 
 pub(crate) fn claim(
     view: &View,
-    ask: &ClaimParams<'_>,
+    request: &ClaimParams<'_>,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
-    let step = ask.step;
+    let step = request.step;
     view.require([Key::Header, Key::Gate])?;
     view.require(step_keys(step))?;
     let claimed = view.claim(step)?;
-    if claimed.is_some_and(|claim| ask.is_answered_by(claim, given)) {
+    if claimed.is_some_and(|claim| request.is_answered_by(claim, given)) {
         return Ok(Decision::unchanged());
     }
     let refuse = |why| Err(CommandRejection::NotClaimable { step: step.clone(), why }.into());
@@ -59,10 +59,10 @@ pub(crate) fn claim(
     let StepStatus::Ready { .. } = state.status else {
         return refuse("is not ready");
     };
-    if let Some(why) = unsuited(ask, definition, &state, given) {
+    if let Some(why) = ineligibility_reason(request, definition, &state, given) {
         return refuse(why);
     }
-    if is_reserved_for_function(view, ask, definition)? {
+    if is_reserved_for_function(view, request, definition)? {
         return refuse("is an inline call, which only its function can run");
     }
     if claimed.is_some() {
@@ -83,35 +83,35 @@ pub(crate) fn claim(
         Ok(permit) => permit,
         Err(instead) => return Ok(instead),
     };
-    flow::require_permit(view, definition, &state, ask.permit)?;
+    flow::require_permit(view, definition, &state, request.permit)?;
     let (longest, heartbeat) = time_limits(definition);
     let ends_at =
         permit.ends_at.into_iter().chain(give_up_at).fold(given.now.after(longest), Ord::min);
     let claim = Claim {
-        worker: ask.worker.clone(),
+        worker: request.worker.clone(),
         principal: given.actor.clone(),
         attempt: state.attempt,
         epoch: gate.epoch,
         started_at: given.now,
-        expires_at: given.now.after(ask.length),
+        expires_at: given.now.after(request.length),
         ends_at,
-        length: ask.length,
+        length: request.length,
         details: None,
         last_alive_at: None,
         heartbeat,
-        request: ask.request.cloned(),
+        request: request.request.cloned(),
         reserved: permit.reserved,
         cost: None,
         is_over_limit: false,
         reserved_above: permit.reserved_above,
-        permit: ask.permit.cloned().map(Box::new),
+        permit: request.permit.cloned().map(Box::new),
         limited: permit.limited,
     };
     let claimed = Change::StepClaimed { step: step.clone(), claim };
     if header.started {
         return Ok(claimed.into());
     }
-    let started = Change::TaskStarted { step: step.clone(), worker: ask.worker.clone() };
+    let started = Change::TaskStarted { step: step.clone(), worker: request.worker.clone() };
     Ok(vec![started, claimed].into())
 }
 
@@ -143,27 +143,27 @@ fn time_limits(definition: &Definition) -> (Span, Option<Span>) {
 /// Returns true for an inline call, unless the request comes from its function.
 fn is_reserved_for_function(
     view: &View,
-    ask: &ClaimParams<'_>,
+    request: &ClaimParams<'_>,
     definition: &Definition,
 ) -> Result<bool, DecideError> {
     let function = definition.called_by().filter(|_| definition.is_call(CallKind::Inline));
     let Some(function) = function else { return Ok(false) };
-    Ok(ask.request != Some(&functions::claim_request(function, view.step(function)?.attempt)))
+    Ok(request.request != Some(&functions::claim_request(function, view.step(function)?.attempt)))
 }
 
 /// Returns why this worker cannot claim this attempt, if it cannot.
-fn unsuited(
-    ask: &ClaimParams<'_>,
+fn ineligibility_reason(
+    request: &ClaimParams<'_>,
     definition: &Definition,
     state: &StepState,
     given: &DecisionContext,
 ) -> Option<&'static str> {
-    if let (Uses::Handler(handler), Some(known)) = (&definition.plan.uses, ask.handlers)
+    if let (Uses::Handler(handler), Some(known)) = (&definition.plan.uses, request.handlers)
         && !known.contains(handler)
     {
         return Some("uses a handler that this worker does not have");
     }
-    if ask.attempt.is_some_and(|attempt| attempt != state.attempt) {
+    if request.attempt.is_some_and(|attempt| attempt != state.attempt) {
         return Some("has changed since the message was sent");
     }
     let is_own = state.ask.as_ref().is_some_and(|approval| approval.has_vote_of(&given.actor));
@@ -228,15 +228,16 @@ pub(crate) fn renew(
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
     let claim = held_claim(view, at)?;
-    let heard_at = if alive { given.now } else { claim.last_alive_at() };
-    let most = Claim { last_alive_at: Some(heard_at), ..claim.clone() }.renewal_limit();
+    let alive_at = if alive { given.now } else { claim.last_alive_at() };
+    let most = Claim { last_alive_at: Some(alive_at), ..claim.clone() }.renewal_limit();
     // A worker that keeps running after the lease has expired is fenced within `OVERRUN`.
-    let most = view.gate()?.lease_over_since().map_or(most, |since| most.min(since.after(OVERRUN)));
+    let most =
+        view.gate()?.lease_expired_since().map_or(most, |since| most.min(since.after(OVERRUN)));
     // Schedulers detect a renewal by a changed expiry, so advance it even if the clock has not
     // moved or another process's clock is ahead.
     let later = claim.expires_at.after(Span(1));
     let expires_at = given.now.after(claim.length).max(later).min(most);
-    let (step, last_alive_at) = (at.step.clone(), heard_at);
+    let (step, last_alive_at) = (at.step.clone(), alive_at);
     let renewal = ClaimRenewal { step, expires_at, details, last_alive_at, cost };
     Ok(Change::ClaimRenewed(renewal).into())
 }

@@ -45,7 +45,7 @@ pub(crate) fn decide(
             return end_attempt::after_failure(view, &at.step, claim, failure, cost, given);
         }
     };
-    if leases::is_over(view, view.definition(&at.step)?, given.now)? {
+    if leases::has_expired(view, view.definition(&at.step)?, given.now)? {
         let effect = EffectResult::Confirmed(success.output.clone());
         let failure = Failure { effect, ..Failure::new(FailureClass::Cancelled, LATE_FOR_LEASE) };
         return end_attempt::after_failure(view, &at.step, claim, &failure, cost, given);
@@ -94,8 +94,8 @@ fn is_already_recorded(view: &View, at: &Attempt, outcome: &Outcome) -> Result<b
                     failure.class == FailureClass::Permanent || is_late
                 })
         }
-        Outcome::Failed(told) => {
-            let message = truncate(&told.message, MESSAGE_BYTES_MAX);
+        Outcome::Failed(reported) => {
+            let message = truncate(&reported.message, MESSAGE_BYTES_MAX);
             failed.is_some_and(|failure| failure.message == message)
         }
     })

@@ -52,8 +52,8 @@ pub(crate) fn end_without_charge(
     let state = view.step(step)?;
     let next = StepState { attempt: state.attempt + 1, ..state.into_owned() };
     let (definition, step) = (view.definition(step)?, step.clone());
-    let asked = failure.retry_after.map(|span| given.now.after(span));
-    let not_before = after.not_before.max(asked).filter(|due| *due > given.now);
+    let retry_at = failure.retry_after.map(|span| given.now.after(span));
+    let not_before = after.not_before.max(retry_at).filter(|due| *due > given.now);
     changes.push(match (after.hold, not_before) {
         (Some(hold), _) => Change::StepHeld { step, hold },
         (None, Some(due)) => Change::RetryScheduled { step, due },
@@ -111,14 +111,14 @@ pub(crate) fn expire(
     }
     let failure = if proven { silence(claim) } else { expiry(claim) };
     let definition = view.definition(step)?;
-    let cost = cost_unheard(definition, claim);
+    let cost = assumed_cost(definition, claim);
     let Decision { changes, payloads } = after_failure(view, step, claim, &failure, &cost, given)?;
     Ok(Decision { changes: mark_taken(view, changes)?, payloads })
 }
 
 /// Returns the cost of an attempt that was taken from its worker: the last reported cost, or else
 /// the estimate. A late report replaces it.
-pub(crate) fn cost_unheard(definition: &Definition, claim: &Claim) -> Amounts {
+pub(crate) fn assumed_cost(definition: &Definition, claim: &Claim) -> Amounts {
     let estimate = definition.plan.estimate.iter();
     claim
         .cost
@@ -206,7 +206,7 @@ pub(crate) fn after_failure(
 ) -> Result<Decision, DecideError> {
     let header = view.header()?;
     let (definition, state) = (view.definition(step)?, view.step(step)?);
-    if leases::is_over(view, definition, given.now)? {
+    if leases::has_expired(view, definition, given.now)? {
         // The expired lease forced the attempt to end, so the step is not charged for it.
         return end_without_charge(view, step, claim, failure, cost, given);
     }
@@ -274,11 +274,11 @@ pub(crate) fn fail_timed_out(
     if let Some(hold) = effects::uncertain_hold(view, step, state, given.now)? {
         return Ok(Change::StepHeld { step: step.clone(), hold }.into());
     }
-    fail_for_good(view, definition, state, FailureClass::Timeout, message, given)
+    fail_permanently(view, definition, state, FailureClass::Timeout, message, given)
 }
 
 /// Fails a step permanently without an attempt.
-pub(crate) fn fail_for_good(
+pub(crate) fn fail_permanently(
     view: &View,
     definition: &Definition,
     state: &StepState,
@@ -309,7 +309,7 @@ fn apply_failure_policy(
     definition: &Definition,
     state: &StepState,
     failure: &Failure,
-    told: FailureSource,
+    source: FailureSource,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
     let step = definition.plan.id.clone();
@@ -318,7 +318,7 @@ fn apply_failure_policy(
         step: step.clone(),
         class: failure.class,
         message: message.clone(),
-        unattempted: told == FailureSource::Step,
+        unattempted: source == FailureSource::Step,
     };
     match definition.step_group() {
         StepGroup::Main => {}

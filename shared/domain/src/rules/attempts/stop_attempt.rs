@@ -52,7 +52,7 @@ pub(crate) fn decide(
     }
     let retry_after = sends_until.map(|until| until.since(given.now));
     let failure = Failure { retry_after, ..Failure::new(FailureClass::Cancelled, message) };
-    let cost = end_attempt::cost_unheard(definition, claim);
+    let cost = end_attempt::assumed_cost(definition, claim);
     let ended = end_attempt::end_without_charge(view, step, claim, &failure, &cost, given)?;
     let changes = end_attempt::mark_taken(view, ended.changes)?;
     Ok(Decision { changes, payloads: ended.payloads })

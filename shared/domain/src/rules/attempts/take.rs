@@ -62,7 +62,7 @@ pub(crate) fn decide(
     hold.asked = vec![given.actor.clone()];
     if let Some(claim) = view.claim(step)? {
         let failure = Failure::new(FailureClass::Cancelled, message);
-        let cost = end_attempt::cost_unheard(definition, claim);
+        let cost = end_attempt::assumed_cost(definition, claim);
         let ended = end_attempt::end_uncharged(view, step, claim, &failure, &cost, given)?;
         changes = end_attempt::mark_taken(view, ended.changes)?;
         payloads = ended.payloads;
@@ -73,7 +73,7 @@ pub(crate) fn decide(
 }
 
 /// Returns true for holds that an operator can resolve by supplying the step's output.
-pub(crate) fn is_by_hand(reason: HoldReason) -> bool {
+pub(crate) fn accepts_manual_output(reason: HoldReason) -> bool {
     matches!(reason, HoldReason::Taken | HoldReason::Failures | HoldReason::WorkerDied)
 }
 

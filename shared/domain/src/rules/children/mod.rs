@@ -114,7 +114,7 @@ pub(super) fn release(
     view: &View,
     definition: &Definition,
     state: &StepState,
-    asked: &ChildrenRequest<'_>,
+    request: &ChildrenRequest<'_>,
     given: &DecisionContext,
 ) -> Result<Decision, DecideError> {
     let Uses::Task(plan) = &definition.plan.uses else { return Ok(Decision::unchanged()) };
@@ -127,14 +127,14 @@ pub(super) fn release(
         return Ok(wait_for_end(&definition.plan.id, before, given).into());
     }
     let adopted = before.filter(|_| rewound == Some(RewoundChildren::Adopted));
-    let count = asked.count.max(adopted.map_or(0, |children| children.total as usize));
-    let asked = &ChildrenRequest { count, ..*asked };
-    if let Some(message) = excess(view, plan, before, asked.count)? {
+    let count = request.count.max(adopted.map_or(0, |children| children.total as usize));
+    let request = &ChildrenRequest { count, ..*request };
+    if let Some(message) = excess(view, plan, before, request.count)? {
         let class = FailureClass::Permanent;
-        return end_attempt::fail_for_good(view, definition, state, class, &message, given);
+        return end_attempt::fail_permanently(view, definition, state, class, &message, given);
     }
     let (step, round) = (definition.plan.id.clone(), state.round);
-    let count = u32::try_from(asked.count).unwrap_or(u32::MAX);
+    let count = u32::try_from(request.count).unwrap_or(u32::MAX);
     let completed = match rewound {
         Some(RewoundChildren::Again) => 0,
         Some(RewoundChildren::Adopted) | None => before.map_or(0, |children| children.completed),
@@ -153,14 +153,14 @@ pub(super) fn release(
             round,
             count,
             share,
-            with_sha256: asked.with.map(digest),
+            with_sha256: request.with.map(digest),
             reached: adopted.is_some_and(|all| {
                 verdict(plan, &ChildrenState { total: count, ..all.clone() }) == Verdict::Reached
             }),
         },
     });
     if !is_retried {
-        let with = asked.with.cloned().map(Record::Value);
+        let with = request.with.cloned().map(Record::Value);
         decision.payloads.extend(with.map(|with| (Key::Resolution(step.clone(), round), with)));
     }
     if count == 0 {
@@ -192,7 +192,7 @@ fn wait_for_end(step: &StepId, before: &ChildrenState, given: &DecisionContext) 
 }
 
 /// Reopens a step that [`wait_for_end`] held, once none of those child tasks is open.
-fn go_on_after(
+fn reopen_after_children(
     view: &View,
     step: &StepId,
     after: &ChildrenState,
@@ -224,7 +224,7 @@ fn excess(
     }
     let parent = view.meta()?.parent.as_ref().filter(|_| view.header().is_ok_and(|it| it.is_child));
     let above = parent.map_or(0, |parent| parent.ancestors.len()) + 1;
-    let levels = plan.plan.levels_below() + if plan.join == Join::None { 0 } else { above };
+    let levels = plan.plan.descendant_depth() + if plan.join == Join::None { 0 } else { above };
     if levels > TREE_DEPTH_MAX {
         let message = format!("expected at most {TREE_DEPTH_MAX} levels of tasks, found {levels}");
         return Ok(Some(message));
@@ -279,7 +279,7 @@ fn detach(view: &View, step: &StepId) -> Result<Decision, DecideError> {
     }
     let mut changes = vec![Change::ChildrenDetached { step: step.clone() }];
     let after = ChildrenState { detached: children.detached + children.open(), ..children };
-    changes.extend(go_on_after(view, step, &after)?);
+    changes.extend(reopen_after_children(view, step, &after)?);
     Ok(changes.into())
 }
 
@@ -294,7 +294,7 @@ fn cut(view: &View, step: &StepId) -> Result<Decision, DecideError> {
         return Ok(Decision::unchanged());
     }
     let mut changes = vec![Change::ChildrenCut(ChildCount { step: step.clone(), count })];
-    changes.extend(go_on_after(view, step, &ChildrenState { total: count, ..children })?);
+    changes.extend(reopen_after_children(view, step, &ChildrenState { total: count, ..children })?);
     Ok(changes.into())
 }
 
@@ -342,7 +342,7 @@ fn end(
         }),
         reached: verdict == Verdict::Reached,
     });
-    decision.changes.extend(go_on_after(view, step, &after)?);
+    decision.changes.extend(reopen_after_children(view, step, &after)?);
     if let Verdict::Failed { stopped } = verdict {
         if after.open() > 0 {
             let on_stop = OnStop::Stop;
@@ -350,7 +350,8 @@ fn end(
         }
         let message = failure_message(view, &news, &after);
         let class = FailureClass::Permanent;
-        let failed = end_attempt::fail_for_good(view, definition, &state, class, &message, given)?;
+        let failed =
+            end_attempt::fail_permanently(view, definition, &state, class, &message, given)?;
         decision.changes.extend(failed.changes);
         decision.payloads.extend(failed.payloads);
     }

@@ -223,7 +223,7 @@ fn end_before_sending(
     }
     let why = if is_of_plan && end_attempt::are_attempts_cancelled_above(view)? {
         "an ancestor task is ending, so no more side effects can be sent"
-    } else if leases::is_over(view, view.definition(&at.step)?, given.now)? {
+    } else if leases::has_expired(view, view.definition(&at.step)?, given.now)? {
         "the task's lease has ended, so no more side effects can be sent"
     } else {
         return Ok(None);

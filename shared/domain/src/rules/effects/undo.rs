@@ -40,8 +40,8 @@ pub(crate) fn next_undo(
 ) -> Result<Option<Decision>, DecideError> {
     view.require([Key::Header, Key::Gate])?;
     let (header, gate) = (view.header()?, view.gate()?);
-    let asked = gate.stop.is_some_and(|stop| stop.mode == StopMode::Undo);
-    if !asked || ending != TaskOutcome::Cancelled || header.undo_top == 0 {
+    let is_undo_requested = gate.stop.is_some_and(|stop| stop.mode == StopMode::Undo);
+    if !is_undo_requested || ending != TaskOutcome::Cancelled || header.undo_top == 0 {
         return Ok(None);
     }
     if header.undo_open > 0 {

@@ -196,7 +196,7 @@ pub(super) fn forbidden(
 }
 
 /// Returns the changes that apply if a step's call would exceed the `repeats` limit.
-pub(super) fn repeated_too_often(
+pub(super) fn repeat_limit_changes(
     view: &View,
     definition: &Definition,
     call: &str,
@@ -314,7 +314,7 @@ pub(super) fn expire(view: &View, given: &DecisionContext) -> Result<Decision, D
 }
 
 /// Returns true if a step's attempts must end because one of its leases has expired.
-pub(super) fn is_over(
+pub(super) fn has_expired(
     view: &View,
     definition: &Definition,
     now: Time,

@@ -168,7 +168,7 @@ pub(crate) fn interrupt_attempts<'s>(
     let mut changes = Vec::new();
     for step in ready {
         if let Some(claim) = view.claim(step)? {
-            let cost = end_attempt::cost_unheard(view.definition(step)?, claim);
+            let cost = end_attempt::assumed_cost(view.definition(step)?, claim);
             changes.push(end_attempt::attempt_failed(step, claim, &failure, &cost, false));
         }
     }

@@ -21,7 +21,10 @@ pub(crate) struct RewindPart {
 }
 
 /// Applies the next part of a rewind that is under way.
-pub(crate) fn go_on(view: &View, given: &DecisionContext) -> Result<Decision, DecideError> {
+pub(crate) fn continue_rewind(
+    view: &View,
+    given: &DecisionContext,
+) -> Result<Decision, DecideError> {
     let header = view.header()?;
     if header.rewinding == 0 {
         return Ok(Decision::unchanged());
@@ -45,7 +48,7 @@ pub(crate) fn part(
     given: &DecisionContext,
 ) -> Result<RewindPart, DecideError> {
     // Each entry changes a record and some index entries.
-    let end = entries(round).min(done + (given.room / 2).max(1));
+    let end = entries(round).min(done + (given.changes_max / 2).max(1));
     let mut offset = 0;
     let mut next = |len: usize| {
         let range = done.saturating_sub(offset).min(len)..end.saturating_sub(offset).min(len);

@@ -136,12 +136,12 @@ pub(crate) fn release(
             Ok(Change::StepHeld { step, hold }.into())
         }
         Resolution::Children { with, count } => {
-            let asked = children::ChildrenRequest { with: with.as_ref(), count: *count };
-            children::release(view, definition, &state, &asked, given)
+            let children_request = children::ChildrenRequest { with: with.as_ref(), count: *count };
+            children::release(view, definition, &state, &children_request, given)
         }
         Resolution::Fault { message } => {
             let class = FailureClass::Permanent;
-            crate::rules::attempts::end_attempt::fail_for_good(
+            crate::rules::attempts::end_attempt::fail_permanently(
                 view, definition, &state, class, message, given,
             )
         }
@@ -193,7 +193,7 @@ fn required_request(
             }
             let (class, why) =
                 (FailureClass::Permanent, "its input changed after approval; rewind it");
-            return crate::rules::attempts::end_attempt::fail_for_good(
+            return crate::rules::attempts::end_attempt::fail_permanently(
                 view, definition, state, class, why, given,
             )
             .map(Some);
@@ -238,7 +238,7 @@ fn beyond_lease(
         None => digest(with.unwrap_or(&definition.plan.with)),
     };
     let call = call_digest(handler.as_str(), &input);
-    Ok(leases::repeated_too_often(view, definition, &call, given)?.map(Decision::from))
+    Ok(leases::repeat_limit_changes(view, definition, &call, given)?.map(Decision::from))
 }
 
 /// Why a step becomes ready.

@@ -5,7 +5,7 @@ use serde_json::Value;
 use crate::error::{CommandRejection, DecideError};
 use crate::ids::Principal;
 use crate::plan::ApprovalRequestPlan;
-use crate::rules::approvals::ask::{self, is_approver, stands_for};
+use crate::rules::approvals::ask::{self, is_approver, matches_actor};
 use crate::rules::permissions::Groups;
 use crate::rules::{Decision, DecisionContext, digest};
 use crate::state::event::{Change, ReceivedSignal, TakenSignal};
@@ -152,6 +152,6 @@ fn only_from(hold: &Hold) -> String {
 
 /// Returns the task's allowed senders that match the actor or one of its groups.
 fn names(meta: &Meta, sent: &Signal, given: &DecisionContext) -> Vec<Principal> {
-    let names = meta.senders.iter().filter(|name| stands_for(name, &sent.groups, given));
+    let names = meta.senders.iter().filter(|name| matches_actor(name, &sent.groups, given));
     names.cloned().collect()
 }

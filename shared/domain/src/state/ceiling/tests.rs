@@ -52,9 +52,9 @@ fn everything_beyond_a_ceiling_is_told_at_once_by_its_place() {
 
 #[test]
 fn an_unlimited_ceiling_restricts_only_the_owner() {
-    let told = under(Ceiling::default(), &plan());
+    let violations = under(Ceiling::default(), &plan());
     assert_eq!(
-        told,
+        violations,
         ["/owner: you cannot set `user:boss` as owner; omit `owner` to own the task yourself"]
     );
 }
@@ -62,9 +62,10 @@ fn an_unlimited_ceiling_restricts_only_the_owner() {
 #[test]
 fn default_values_are_checked_against_the_ceiling() {
     let bound = json!({"limits": {"max_attempts": 2, "attempt_timeout": "10m"}});
-    let told = under(ceiling(bound), &json!({"kind": "k", "steps": [{"id": "a", "uses": "http"}]}));
+    let violations =
+        under(ceiling(bound), &json!({"kind": "k", "steps": [{"id": "a", "uses": "http"}]}));
     assert_eq!(
-        told,
+        violations,
         [
             "/steps/0/retry/max_attempts: 3 attempts exceed your limit of 2",
             "/steps/0/timeout/attempt: 30m exceeds your limit of 10m",

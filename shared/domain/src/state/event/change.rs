@@ -299,7 +299,7 @@ pub enum Change {
         /// True if they are stopped.
         stopped: bool,
         /// What happens to them instead, if the task is ending and its plan sets `on_stop`.
-        #[serde(default, skip_serializing_if = "OnStop::is_usual")]
+        #[serde(default, skip_serializing_if = "OnStop::is_default")]
         on_stop: OnStop,
     },
     /// A step's open child tasks continue as independent tasks.

@@ -116,9 +116,9 @@ fn replace(
 ) -> Result<(), DecideError> {
     after.places_before = if before.places() > after.total { before.places() } else { 0 };
     if before.total > 0 {
-        lease::take_back(view, &before.share, before.open(), &Amounts::default())?;
+        lease::reclaim_shares(view, &before.share, before.open(), &Amounts::default())?;
     }
-    lease::share_out(view, &after.share, after.open())?;
+    lease::allocate_shares(view, &after.share, after.open())?;
     view.edit_header(|header| {
         header.children = (header.children + after.places()).saturating_sub(before.places());
         header.children_open = (header.children_open + after.open()).saturating_sub(before.open());
@@ -157,7 +157,7 @@ pub(super) fn started(view: &mut View, event: &Event) -> Result<(), DecideError>
     })?;
     if *detached {
         let tasks = through.saturating_sub(before.started);
-        lease::take_back(view, &before.share, tasks, &before.share.times(tasks))?;
+        lease::reclaim_shares(view, &before.share, tasks, &before.share.times(tasks))?;
     }
     count_closed(view, step, before.open())
 }
@@ -166,7 +166,7 @@ pub(super) fn started(view: &mut View, event: &Event) -> Result<(), DecideError>
 pub(super) fn detached(view: &mut View, step: &StepId) -> Result<(), DecideError> {
     let Some(before) = view.step(step)?.children.clone() else { return Ok(()) };
     edit(view, step, |children| children.detached += before.open())?;
-    lease::take_back(view, &before.share, before.open(), &before.share.times(before.open()))?;
+    lease::reclaim_shares(view, &before.share, before.open(), &before.share.times(before.open()))?;
     count_closed(view, step, before.open())
 }
 
@@ -183,7 +183,7 @@ pub(super) fn cut(view: &mut View, step: &StepId, count: u32) -> Result<(), Deci
     let total = before.as_ref().map_or(count, |children| children.total);
     let never = total.saturating_sub(count);
     if let Some(before) = &before {
-        lease::take_back(view, &before.share, never, &Amounts::default())?;
+        lease::reclaim_shares(view, &before.share, never, &Amounts::default())?;
     }
     let places = before.as_ref().map_or(never, |children| {
         let after = ChildrenState { total: count, ..(**children).clone() };
@@ -207,7 +207,7 @@ pub(super) fn ended(view: &mut View, event: &Event) -> Result<(), DecideError> {
     }
     let count: u32 = ended.iter().map(|run| run.count).sum();
     let share = view.step(step)?.children.as_ref().map(|all| all.share.clone()).unwrap_or_default();
-    lease::take_back(view, &share, count, &meters.with_usd(*cost))?;
+    lease::reclaim_shares(view, &share, count, &meters.with_usd(*cost))?;
     view.edit_header(|header| {
         header.children_open = header.children_open.saturating_sub(count);
         header.cost_usd_micros = header.cost_usd_micros.saturating_add(*cost);

@@ -66,7 +66,7 @@ pub(super) fn end(view: &mut View) -> Result<(), DecideError> {
 }
 
 /// Reactivates the lease of a reopened task.
-pub(super) fn go_on(view: &mut View) -> Result<(), DecideError> {
+pub(super) fn reactivate(view: &mut View) -> Result<(), DecideError> {
     view.edit_lease(|lease| lease.is_over = false)
 }
 
@@ -107,7 +107,7 @@ fn edit_budgets_above(view: &mut View, edit: impl Fn(&mut LeaseState)) -> Result
 
 /// Returns true if a step's attempt must end because an ancestor's lease has expired.
 pub(super) fn has_ended_above(view: &View, step: &StepId) -> Result<bool, DecideError> {
-    let has_ended = view.leased_ancestors()?.iter().any(|it| it.1.lease_over_since().is_some());
+    let has_ended = view.leased_ancestors()?.iter().any(|it| it.1.lease_expired_since().is_some());
     Ok(has_ended && view.definition(step)?.step_group() == StepGroup::Main)
 }
 
@@ -222,7 +222,11 @@ pub(super) fn count_call(
 }
 
 /// Reserves the fixed shares of a step's child tasks.
-pub(super) fn share_out(view: &mut View, share: &Amounts, tasks: u32) -> Result<(), DecideError> {
+pub(super) fn allocate_shares(
+    view: &mut View,
+    share: &Amounts,
+    tasks: u32,
+) -> Result<(), DecideError> {
     let all = share.times(tasks);
     if !all.is_empty() {
         edit_budgets_above(view, |lease| lease.below.reserved.add(&all))?;
@@ -231,7 +235,7 @@ pub(super) fn share_out(view: &mut View, share: &Amounts, tasks: u32) -> Result<
 }
 
 /// Child tasks have ended after spending this. The rest of a fixed share is free again.
-pub(super) fn take_back(
+pub(super) fn reclaim_shares(
     view: &mut View,
     share: &Amounts,
     tasks: u32,

@@ -89,7 +89,7 @@ fn reopen_task(view: &mut View) -> Result<(), DecideError> {
         header.failure = None;
         header.cleans_again = cleans_again;
     })?;
-    lease::go_on(view)
+    lease::reactivate(view)
 }
 
 /// Reopens the `finally` steps, which already ran when the task ended before the rewind.

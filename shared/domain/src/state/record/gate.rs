@@ -177,11 +177,11 @@ impl Gate {
     /// or its lease has expired.
     pub fn cancels_attempts(&self) -> bool {
         let drains = self.stop.as_ref().is_some_and(|stop| stop.mode == StopMode::Drain);
-        (self.closed && !drains) || self.lease_over_since().is_some()
+        (self.closed && !drains) || self.lease_expired_since().is_some()
     }
 
     /// Returns when the task was put on hold for an expired lease.
-    pub fn lease_over_since(&self) -> Option<Time> {
+    pub fn lease_expired_since(&self) -> Option<Time> {
         let hold = self.holds.iter().find(|hold| hold.reason == HoldReason::LeaseExpired);
         hold.map(|hold| hold.since)
     }

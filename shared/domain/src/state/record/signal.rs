@@ -47,7 +47,7 @@ pub struct KeptSignal {
 }
 
 impl KeptSignal {
-    /// True if a step that accepts signals from `asked` may consume it.
+    /// True if a step that accepts signals from `senders` may consume it.
     pub fn is_from(&self, senders: &[Principal]) -> bool {
         match senders.is_empty() {
             true => self.may_answer,

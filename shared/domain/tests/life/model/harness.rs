@@ -249,7 +249,7 @@ impl DomainHarness {
             Some(FollowUp::AdvanceEnding) => Command::AdvanceEnding { claimed: self.claimed() },
             Some(FollowUp::OpenRoots) => Command::OpenRoots,
             Some(FollowUp::ResumeTimers) => Command::ResumeTimers,
-            Some(FollowUp::Rewind) => Command::GoOnRewinding,
+            Some(FollowUp::Rewind) => Command::ContinueRewind,
             Some(FollowUp::VerifyCompletion) => {
                 Command::VerifyCompletion { fault: self.evaluator().fault(), output: None }
             }

@@ -7,7 +7,7 @@ use standfast_domain::rules::{Command, TreeCommand};
 use standfast_domain::state::record::Key;
 
 use super::buffered;
-use super::parting::TOLD_AT_ONCE;
+use super::detach::CONCURRENT_CHILDREN_MAX;
 use crate::dispatch::claims::view_error;
 use crate::{Engine, EngineError, ExecutionResult};
 
@@ -31,7 +31,7 @@ impl Engine {
         let sent = commands.into_iter().map(|(child, command)| async move {
             self.command_tree(&child, command).await.map(drop)
         });
-        buffered(sent, TOLD_AT_ONCE).await.into_iter().collect::<Result<(), _>>()?;
+        buffered(sent, CONCURRENT_CHILDREN_MAX).await.into_iter().collect::<Result<(), _>>()?;
         let finish = TreeCommand::FinishCascade { number: Some(cascade.number), owner };
         self.command_tree(task, finish).await.map(drop)
     }

@@ -72,7 +72,7 @@ pub(super) async fn start_children(
     }
     let places: Vec<_> = places.into_iter().filter(|it| it.index < through).collect();
     let command = own.fence(ChildrenCommand::Created(through, places.clone()));
-    let births = places.into_iter().map(|position| {
+    let creations = places.into_iter().map(|position| {
         let child = position.task(task);
         let submission = family.submission(position.clone());
         async move {
@@ -86,7 +86,7 @@ pub(super) async fn start_children(
     });
     let input_bytes: usize = family.input.input.values().map(json_bytes).sum();
     let at_once = COPIED_INPUT_BYTES_MAX.div_ceil(input_bytes.max(1));
-    for created in buffered(births, at_once).await {
+    for created in buffered(creations, at_once).await {
         match created {
             Ok(true) => {}
             Ok(false) => return Ok(false),

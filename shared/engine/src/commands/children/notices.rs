@@ -38,10 +38,10 @@ impl Engine {
                 from = last.index + 1;
                 let children = places.iter().map(|position| (position.task(parent), Key::Notice));
                 let wants: Vec<(TaskId, Key)> = children.collect();
-                let told = wants.iter().zip(self.read_each(&wants).await?);
-                let told = told.filter_map(|((child, _), notice)| notice.map(|_| child));
+                let pending = wants.iter().zip(self.read_each(&wants).await?);
+                let pending = pending.filter_map(|((child, _), notice)| notice.map(|_| child));
                 let entries =
-                    told.map(|child| IndexChange::add((INBOX, notice_member(parent, child))));
+                    pending.map(|child| IndexChange::add((INBOX, notice_member(parent, child))));
                 self.change_indexes(Scope::Task(parent.clone()), entries.collect()).await?;
             }
         }

@@ -12,8 +12,8 @@ use standfast_domain::state::view::View;
 use standfast_domain::time::Time;
 
 use super::buffered;
+use super::detach::CONCURRENT_CHILDREN_MAX;
 use super::drivers::Job;
-use super::parting::TOLD_AT_ONCE;
 use crate::dispatch::claims::view_error;
 use crate::{Engine, EngineError};
 
@@ -44,7 +44,7 @@ impl Engine {
             if is_done {
                 let children = self.children_of(task, &step).await?.into_iter();
                 let undone = children.map(|(child, header)| self.undo_child(child, header));
-                for child_is_done in buffered(undone, TOLD_AT_ONCE).await {
+                for child_is_done in buffered(undone, CONCURRENT_CHILDREN_MAX).await {
                     is_done &= child_is_done?;
                 }
             }
@@ -78,7 +78,7 @@ impl Engine {
     }
 
     /// Reads the effects of a task's descendants, for a stop plan or a settlement.
-    pub(crate) fn effects_below<'a>(
+    pub(crate) fn descendant_effects<'a>(
         &'a self,
         task: &'a TaskId,
         header: &'a Header,
@@ -93,11 +93,11 @@ impl Engine {
                 }
             }
             let reads = reads.into_iter().map(|(child, header, turn)| async move {
-                let below = self.effects_below(&child, &header).await?;
+                let below = self.descendant_effects(&child, &header).await?;
                 let read = |view: &View| child_effects(view, turn, &below);
                 Ok(self.read_consistent(&child, read).await?.0)
             });
-            futures::stream::iter(reads).buffered(TOLD_AT_ONCE).try_collect().await
+            futures::stream::iter(reads).buffered(CONCURRENT_CHILDREN_MAX).try_collect().await
         }
         .boxed()
     }

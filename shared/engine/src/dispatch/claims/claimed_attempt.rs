@@ -16,17 +16,17 @@ impl ClaimService {
     /// Assembles a claimed attempt with its full input.
     pub(super) async fn assemble_attempt(
         &self,
-        ask: &StepClaimRequest,
+        request: &StepClaimRequest,
         view: View,
     ) -> Result<ClaimedAttempt, EngineError> {
-        let step = &ask.step;
+        let step = &request.step;
         let call = &view.definition(step).map_err(view_error)?.call;
         let is_delta = call.as_ref().is_some_and(|call| call.deltas > 0)
             && view.step(step).map_err(view_error)?.input_key(step).is_none();
-        let mut claimed = self.assemble_as_stored(ask, view).await?;
+        let mut claimed = self.assemble_as_stored(request, view).await?;
         if is_delta {
             let expand = |view: &View| Ok(view.defined_input(view.definition(step)?)?.into_owned());
-            claimed.with = Box::pin(self.engine.query(&ask.task, expand)).await?;
+            claimed.with = Box::pin(self.engine.query(&request.task, expand)).await?;
         }
         Ok(claimed)
     }
@@ -34,27 +34,27 @@ impl ClaimService {
     /// Assembles an attempt without the arguments that a call shares with earlier ones.
     pub(super) async fn assemble_as_stored(
         &self,
-        ask: &StepClaimRequest,
+        request: &StepClaimRequest,
         mut view: View,
     ) -> Result<ClaimedAttempt, EngineError> {
-        let state = view.step(&ask.step).map_err(view_error)?;
-        let (round, input) = (state.round, state.input_key(&ask.step));
-        let needs_count = view.definition(&ask.step).map_err(view_error)?.needs_count;
-        let more = additional_keys(&ask.step, needs_count, round, input);
+        let state = view.step(&request.step).map_err(view_error)?;
+        let (round, input) = (state.round, state.input_key(&request.step));
+        let needs_count = view.definition(&request.step).map_err(view_error)?.needs_count;
+        let more = additional_keys(&request.step, needs_count, round, input);
         self.complete_view(&mut view, more).await?;
-        let inputs = self.read_input_artifacts(&mut view, &ask.step, needs_count).await?;
-        let mut claimed = build_claimed_attempt(&view, ask, inputs).map_err(view_error)?;
-        let span = SpanKey::Attempt(ask.step.clone(), claimed.attempt);
+        let inputs = self.read_input_artifacts(&mut view, &request.step, needs_count).await?;
+        let mut claimed = build_claimed_attempt(&view, request, inputs).map_err(view_error)?;
+        let span = SpanKey::Attempt(request.step.clone(), claimed.attempt);
         let meta = view.meta().map_err(view_error)?;
-        claimed.traceparent = self.engine.core.observers.traceparent(&ask.task, meta, &span);
-        let definition = view.definition(&ask.step).map_err(view_error)?;
+        claimed.traceparent = self.engine.core.observers.traceparent(&request.task, meta, &span);
+        let definition = view.definition(&request.step).map_err(view_error)?;
         if definition.plan.workspace {
             // A claim does not guard the header, so the view's may predate the last snapshot.
             let head = |view: &View| Ok(view.header()?.workspace.clone().unwrap_or_default());
-            claimed.workspace = Some(Box::pin(self.engine.query(&ask.task, head)).await?);
+            claimed.workspace = Some(Box::pin(self.engine.query(&request.task, head)).await?);
         }
         if definition.plan.effect.is_some() {
-            let declared = self.declared_effect(&ask.task, definition, round);
+            let declared = self.declared_effect(&request.task, definition, round);
             claimed.effect = Box::pin(declared).await?;
         }
         Ok(claimed)
@@ -108,16 +108,16 @@ fn additional_keys(step: &StepId, needs_count: u32, round: u32, input: Option<Ke
     keys
 }
 
-/// Builds the attempt that `ask` has claimed.
+/// Builds the attempt that `request` has claimed.
 fn build_claimed_attempt(
     view: &View,
-    ask: &StepClaimRequest,
+    request: &StepClaimRequest,
     inputs: Vec<(StepId, Artifact)>,
 ) -> Result<ClaimedAttempt, DecideError> {
-    let step = &ask.step;
+    let step = &request.step;
     let (definition, state) = (view.definition(step)?, view.step(step)?);
     // Another command in the same commit may have reassigned the step.
-    let claim = view.claim(step)?.filter(|claim| claim.worker == ask.worker).cloned();
+    let claim = view.claim(step)?.filter(|claim| claim.worker == request.worker).cloned();
     let fenced = CommandRejection::Fenced { step: step.clone(), attempt: state.attempt };
     let claim = claim.ok_or(fenced)?;
     let resolved = state.input_key(step).map(|key| view.get(&key)).transpose()?.flatten();

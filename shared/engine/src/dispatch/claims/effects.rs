@@ -118,30 +118,30 @@ impl ClaimService {
         &self,
         task: &TaskId,
         at: Attempt,
-        ask: EffectIntentRequest,
+        claim_request: EffectIntentRequest,
         actor: Principal,
     ) -> Result<EffectInstruction, EngineError> {
-        if ask.class.needs_durable_store()
+        if claim_request.class.needs_durable_store()
             && let Some(why) = self.engine().intent_refusal_reason().await?
         {
-            let (step, name) = (at.step.clone(), ask.name.clone());
+            let (step, name) = (at.step.clone(), claim_request.name.clone());
             return Err(CommandRejection::EffectRejected { step, name, why }.into());
         }
-        let (name, step) = (ask.name.clone(), at.step.clone());
-        let request_sha256 = ask.request.as_ref().map(digest_hex);
-        let request = match ask.request {
+        let (name, step) = (claim_request.name.clone(), at.step.clone());
+        let request_sha256 = claim_request.request.as_ref().map(digest_hex);
+        let request = match claim_request.request {
             Some(request) => Some(store_effect_payload(self, task, &step, &name, request).await?),
             None => None,
         };
         let intent = Intent {
-            name: ask.name,
-            class: ask.class,
+            name: claim_request.name,
+            class: claim_request.class,
             request,
             request_sha256: request_sha256.unwrap_or_default(),
-            window: ask.window,
-            request_timeout: ask.request_timeout,
-            target: ask.target,
-            says: ask.says,
+            window: claim_request.window,
+            request_timeout: claim_request.request_timeout,
+            target: claim_request.target,
+            says: claim_request.says,
         };
         let attempt = at.attempt;
         let command = Command::RecordIntent { at, intent: Box::new(intent) };
@@ -212,9 +212,9 @@ impl ClaimService {
     pub(crate) async fn effect_end(
         &self,
         task: &TaskId,
-        told: ReportedEffect,
+        reported: ReportedEffect,
     ) -> Result<EffectResult, EngineError> {
-        Ok(match told {
+        Ok(match reported {
             ReportedEffect::Unknown => EffectResult::Unknown,
             ReportedEffect::NotApplied(how) => EffectResult::NotApplied(how),
             ReportedEffect::Confirmed(receipt) => {

@@ -149,7 +149,7 @@ impl ClaimService {
     ) -> Option<View> {
         let (task, function) = (view.task().clone(), view.claim(&request.at.step).ok().flatten());
         if let Some(function) = function.filter(|_| request.awaits_permit(view, step)) {
-            let ask = StepClaimRequest {
+            let claim_request = StepClaimRequest {
                 task: task.clone(),
                 step: step.clone(),
                 attempt: None,
@@ -159,7 +159,7 @@ impl ClaimService {
                 handlers: None,
                 request: Some(request.claim_request()),
             };
-            match self.store_claim(&ask).await {
+            match self.store_claim(&claim_request).await {
                 Ok(records) => return Some(records),
                 Err(EngineError::Refused(CommandRejection::Throttled(_))) => return None,
                 Err(_) => {}
@@ -187,7 +187,7 @@ impl ClaimService {
         let has_input = call.map(|call| call.fingerprint.as_str()) == sent_fingerprint
             && view.step(&step).map_err(view_error)?.input_key(&step).is_none();
         let records = view.subset(claim_keys(&step));
-        let ask = StepClaimRequest {
+        let claim_request = StepClaimRequest {
             task: view.task().clone(),
             step,
             attempt: None,
@@ -200,9 +200,9 @@ impl ClaimService {
         Ok(Some(match has_input {
             true => ClaimedAttempt {
                 with: Value::Null,
-                ..self.assemble_as_stored(&ask, records).await?
+                ..self.assemble_as_stored(&claim_request, records).await?
             },
-            false => Box::pin(self.assemble_attempt(&ask, records)).await?,
+            false => Box::pin(self.assemble_attempt(&claim_request, records)).await?,
         }))
     }
 

@@ -94,15 +94,15 @@ impl ClaimService {
         at: Attempt,
         report: OutcomeReport,
         actor: Principal,
-        stay: Option<ChainedClaim>,
+        chained_claim: Option<ChainedClaim>,
     ) -> Result<Option<ClaimedAttempt>, EngineError> {
-        let ask = stay.clone().map(|stay| (stay, task.clone()));
-        let mut done = self.store_report(task, at, report, actor, stay).await?;
-        let (Some((stay, task)), Some(step)) = (ask, done.chained_step.take()) else {
+        let next = chained_claim.clone().map(|chained_claim| (chained_claim, task.clone()));
+        let mut done = self.store_report(task, at, report, actor, chained_claim).await?;
+        let (Some((chained_claim, task)), Some(step)) = (next, done.chained_step.take()) else {
             return Ok(None);
         };
-        let ChainedClaim { worker, principal, length, handlers, .. } = stay;
-        let ask = StepClaimRequest {
+        let ChainedClaim { worker, principal, length, handlers, .. } = chained_claim;
+        let request = StepClaimRequest {
             task,
             step,
             attempt: None,
@@ -112,13 +112,14 @@ impl ClaimService {
             handlers: Some(handlers),
             request: None,
         };
-        match Box::pin(self.assemble_attempt(&ask, done.records)).await {
+        match Box::pin(self.assemble_attempt(&request, done.records)).await {
             Ok(claimed) => Ok(Some(claimed)),
             // The lease deferred the start, so nothing was claimed.
             Err(EngineError::Refused(CommandRejection::Fenced { .. })) => Ok(None),
             Err(error) => {
                 // The outcome is stored, so failing to load the next step must not fail the call.
-                tracing::warn!(task = %ask.task, step = %ask.step, %error, "failed to load claim");
+                tracing::warn!(task = %request.task, step = %request.step, %error,
+                    "failed to load claim");
                 Ok(None)
             }
         }
@@ -130,7 +131,7 @@ impl ClaimService {
         at: Attempt,
         report: OutcomeReport,
         actor: Principal,
-        stay: Option<ChainedClaim>,
+        chained_claim: Option<ChainedClaim>,
     ) -> Result<ExecutionResult, EngineError> {
         // Before the failure is stored, so that no other step takes its slot in between.
         if let OutcomeReport::Failed {
@@ -146,8 +147,10 @@ impl ClaimService {
         let (step, attempt, worker) = (at.step.clone(), at.attempt, at.worker.clone());
         let command = Command::CompleteAttempt { at, outcome, added, cost };
         let wants = vec![Key::Step(step.clone())];
-        let done =
-            self.engine.execute_with_chained_claim(task, command, actor, wants, stay).await?;
+        let done = self
+            .engine
+            .execute_with_chained_claim(task, command, actor, wants, chained_claim)
+            .await?;
         if done.changed {
             self.engine.counters().count_cost(usd_micros);
         }

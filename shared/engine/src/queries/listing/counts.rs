@@ -47,10 +47,10 @@ pub async fn count_tasks(
     let mut by_size =
         Vec::from_iter(index_sizes(engine, states).await?.into_iter().zip(&mut totals));
     by_size.sort_by_key(|(all, _)| all.count);
-    let mut room = RARE_TASKS_MAX;
+    let mut remaining = RARE_TASKS_MAX;
     for (all, total) in by_size {
-        let Some(rest) = room.checked_sub(all.count) else { break };
-        room = rest;
+        let Some(rest) = remaining.checked_sub(all.count) else { break };
+        remaining = rest;
         if all.count == 0 {
             (total.count, total.is_exact) = (0, true);
         } else if filter.holds.is_none() {

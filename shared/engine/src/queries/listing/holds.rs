@@ -90,7 +90,7 @@ async fn matching_page(
     }
     let mut page = HeldTaskPage {
         limit,
-        room: CANDIDATES_MAX,
+        remaining: CANDIDATES_MAX,
         last_read: position,
         ..HeldTaskPage::default()
     };
@@ -165,7 +165,7 @@ struct HeldTaskPage {
     cost: usize,
     limit: usize,
     /// Entries that may still be examined.
-    room: usize,
+    remaining: usize,
     /// The last examined entry.
     last_read: String,
 }
@@ -180,7 +180,7 @@ impl HeldTaskPage {
         members: &[String],
     ) -> Result<bool, RequestError> {
         for members in members.chunks(CANDIDATES_PER_READ) {
-            let members = &members[..members.len().min(self.room)];
+            let members = &members[..members.len().min(self.remaining)];
             let mut found = self.read(engine, members).await?;
             for member in members {
                 if !self.try_add(caller, filter, member, &mut found) {
@@ -188,8 +188,8 @@ impl HeldTaskPage {
                 }
                 self.last_read.clone_from(member);
             }
-            self.room -= members.len();
-            if self.room == 0 {
+            self.remaining -= members.len();
+            if self.remaining == 0 {
                 return Ok(true);
             }
         }

@@ -16,7 +16,7 @@ use crate::ports::StoreError;
 use crate::{Engine, EngineError};
 
 /// Definitions read at a time. Their needs and dependents are read afterwards.
-const DEFINITIONS_AT_A_TIME: usize = 100;
+const DEFINITIONS_PER_READ: usize = 100;
 
 /// A record that does not match the digest in an event.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -259,7 +259,7 @@ impl PlanDigest {
         task: &TaskId,
         names: &[StepId],
     ) -> Result<(), EngineError> {
-        for names in names.chunks(DEFINITIONS_AT_A_TIME) {
+        for names in names.chunks(DEFINITIONS_PER_READ) {
             let keys: Vec<Key> = names.iter().cloned().map(Key::Definition).collect();
             let definitions = read_found(engine, task, &keys).await?;
             let mut all = Vec::new();

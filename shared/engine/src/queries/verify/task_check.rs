@@ -115,14 +115,14 @@ impl<'e> TaskCheck<'e> {
     /// Compares the artifact lists with the success events. Older events do not say which artifacts
     /// are directory archives, so the lists cannot be repaired.
     async fn check_artifacts(&mut self) -> Result<(), EngineError> {
-        let told: Vec<StepId> = self.log.artifacts.keys().cloned().collect();
-        for steps in told.chunks(BATCH_MAX - 1) {
+        let logged: Vec<StepId> = self.log.artifacts.keys().cloned().collect();
+        for steps in logged.chunks(BATCH_MAX - 1) {
             let keys: Vec<Key> = steps.iter().cloned().map(Key::Artifacts).collect();
             let found = self.read(&keys).await?.records;
             for ((step, key), found) in steps.iter().zip(&keys).zip(found) {
-                let told = self.log.artifacts.get(step).map_or(&[][..], Vec::as_slice);
+                let logged = self.log.artifacts.get(step).map_or(&[][..], Vec::as_slice);
                 let message = match &found.content {
-                    Ok(Some(Record::Artifacts(kept))) if self.are_told(kept, told) => continue,
+                    Ok(Some(Record::Artifacts(kept))) if self.matches_log(kept, logged) => continue,
                     Ok(Some(_)) => "does not match the event log".to_owned(),
                     Ok(None) => "is missing".to_owned(),
                     Err(damage) => damage.reason.clone(),
@@ -133,13 +133,13 @@ impl<'e> TaskCheck<'e> {
         Ok(())
     }
 
-    fn are_told(&self, kept: &[Artifact], told: &[ArtifactSummary]) -> bool {
-        let is_told = |(kept, told): (&Artifact, &ArtifactSummary)| {
-            let same =
-                (&kept.name, kept.bytes, &kept.sha256) == (&told.name, told.bytes, &told.sha256);
-            same && kept.blob == format!("{}/{}", self.task, told.sha256)
+    fn matches_log(&self, kept: &[Artifact], logged: &[ArtifactSummary]) -> bool {
+        let is_logged = |(kept, logged): (&Artifact, &ArtifactSummary)| {
+            let same = (&kept.name, kept.bytes, &kept.sha256)
+                == (&logged.name, logged.bytes, &logged.sha256);
+            same && kept.blob == format!("{}/{}", self.task, logged.sha256)
         };
-        kept.len() == told.len() && kept.iter().zip(told).all(is_told)
+        kept.len() == logged.len() && kept.iter().zip(logged).all(is_logged)
     }
 
     /// Checks for unreadable records. Used when the log cannot be replayed.

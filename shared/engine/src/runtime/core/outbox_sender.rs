@@ -17,7 +17,7 @@ use super::EngineCore;
 use crate::ports::crash;
 use crate::ports::{BrokerError, BrokerMessage, LoadRequest, StoreError};
 use crate::runtime::outbox::{
-    OUTBOX_MAX, OutboxEntry, OutboxSummary, OutgoingMessage, StoredPromise,
+    OUTBOX_MAX, OutboxEntry, OutboxSummary, OutgoingMessage, StoredOutgoing,
 };
 use crate::{Engine, EngineError};
 
@@ -44,31 +44,31 @@ impl EngineCore {
     ) {
         for (id, outgoing) in promised {
             self.outbox.in_flight.send_modify(|count| *count += 1);
-            let promise = OutboxEntry { task: task.clone(), id, version, outgoing };
-            let _ = self.outbox.sending.send(promise); // the process is ending; the entry remains
+            let entry = OutboxEntry { task: task.clone(), id, version, outgoing };
+            let _ = self.outbox.sending.send(entry); // the process is ending; the entry remains
         }
     }
 
     /// Publishes entries, and queues clears for those that need not be sent again.
-    async fn send(&self, promises: &[OutboxEntry]) -> OutboxSummary {
+    async fn send(&self, entries: &[OutboxEntry]) -> OutboxSummary {
         let mut sent = OutboxSummary::default();
         let mut messages = Vec::new();
         let mut of = Vec::new();
-        let prepared = join_all(promises.iter().map(|entry| self.prepare_entry(entry))).await;
-        for (promise, prepared) in promises.iter().zip(prepared) {
+        let prepared = join_all(entries.iter().map(|entry| self.prepare_entry(entry))).await;
+        for (entry, prepared) in entries.iter().zip(prepared) {
             match prepared {
                 Ok((stored, Some(message))) => {
                     messages.push(message);
-                    of.push((promise, stored));
+                    of.push((entry, stored));
                 }
                 // A rejection means that the task has been removed.
                 Ok((_, None)) | Err(EngineError::Refused(_)) => {
-                    let commit = clear_commit(self.commit_id(), promise);
+                    let commit = clear_commit(self.commit_id(), entry);
                     self.outbox.pending_clears.lock().expect("no panic while held").push(commit);
                 }
                 Err(error) => {
                     if !error.is_outage() {
-                        tracing::error!(task = %promise.task, id = promise.id, %error,
+                        tracing::error!(task = %entry.task, id = entry.id, %error,
                             "failed to parse an outgoing message; it remains in the outbox");
                     }
                     sent.unconfirmed += 1;
@@ -79,21 +79,21 @@ impl EngineCore {
         let results = self.broker.publish(messages, SEND_TIMEOUT).await;
         crash::point("outbox.confirmed");
         let mut published = Vec::with_capacity(of.len());
-        for ((promise, stored), result) in of.iter().zip(results) {
+        for ((entry, stored), result) in of.iter().zip(results) {
             match result {
                 Ok(()) => sent.confirmed += 1,
                 Err(BrokerError::Refused(reason)) => {
-                    tracing::info!(task = %promise.task, reason,
+                    tracing::info!(task = %entry.task, reason,
                         "outgoing message dropped: the broker rejected it");
                     sent.dropped += 1;
                 }
                 Err(error) => {
-                    tracing::debug!(task = %promise.task, %error, "outgoing message not confirmed");
+                    tracing::debug!(task = %entry.task, %error, "outgoing message not confirmed");
                     sent.unconfirmed += 1;
                     continue;
                 }
             }
-            published.push((*promise, stored.notification()));
+            published.push((*entry, stored.notification()));
         }
         self.counters.count_outgoing(sent);
         self.clear_published(published).await;
@@ -121,8 +121,8 @@ impl EngineCore {
     async fn prepare_entry(
         &self,
         entry: &OutboxEntry,
-    ) -> Result<(StoredPromise, Option<BrokerMessage>), EngineError> {
-        let stored = StoredPromise::deserialize(&entry.outgoing.message)
+    ) -> Result<(StoredOutgoing, Option<BrokerMessage>), EngineError> {
+        let stored = StoredOutgoing::deserialize(&entry.outgoing.message)
             .map_err(|error| StoreError::Corrupt(error.to_string()))?;
         let message = stored.message(&entry.task, &self.outbox).await?;
         Ok((stored, message))
@@ -131,11 +131,11 @@ impl EngineCore {
     /// Commits the pending clears that no other write has picked up.
     pub async fn clear_sent(&self) -> Result<(), StoreError> {
         loop {
-            let riders = self.outbox.take_clears(&[]);
-            if riders.is_empty() {
+            let clears = self.outbox.take_clears(&[]);
+            if clears.is_empty() {
                 return Ok(());
             }
-            self.commit_with_clears(&[], riders, STORE_RETRY_TIMEOUT).await?;
+            self.commit_with_clears(&[], clears, STORE_RETRY_TIMEOUT).await?;
         }
     }
 
@@ -220,11 +220,11 @@ impl Engine {
         };
         let (members, of): (Vec<String>, Vec<(TaskId, String)>) =
             members.iter().filter_map(parse).unzip();
-        let mut promises = Vec::new();
+        let mut entries = Vec::new();
         let (mut sent, mut stale) = (OutboxSummary::default(), Vec::new());
         for (member, found) in members.into_iter().zip(self.core.read_outbox_entries(&of).await?) {
             match found {
-                OutboxLookup::Entry(promise) => promises.push(promise),
+                OutboxLookup::Entry(entry) => entries.push(entry),
                 OutboxLookup::Unreadable => sent.unconfirmed += 1,
                 OutboxLookup::Missing => stale.push(member),
             }
@@ -234,7 +234,7 @@ impl Engine {
             let gone = IndexChange::remove((OUTBOX, member));
             self.change_indexes(Scope::Task(task), vec![gone]).await?;
         }
-        let now = self.core.send(&promises).await;
+        let now = self.core.send(&entries).await;
         self.core.clear_sent().await?;
         sent.confirmed += now.confirmed;
         sent.dropped += now.dropped;
@@ -250,13 +250,13 @@ impl Engine {
         message: &OutgoingMessage,
     ) -> Result<bool, EngineError> {
         let found = self.core.read_outbox_entries(&[(task.clone(), message.id())]).await?;
-        let Some(OutboxLookup::Entry(promise)) = found.into_iter().next() else { return Ok(false) };
-        let stored = OutgoingMessage::deserialize(&promise.outgoing.message);
+        let Some(OutboxLookup::Entry(entry)) = found.into_iter().next() else { return Ok(false) };
+        let stored = OutgoingMessage::deserialize(&entry.outgoing.message);
         let same = stored.is_ok_and(|stored| {
             stored.to == message.to && stored.correlation_id == message.correlation_id
         });
         if same {
-            self.core.queue_outgoing(task, promise.version, vec![(promise.id, promise.outgoing)]);
+            self.core.queue_outgoing(task, entry.version, vec![(entry.id, entry.outgoing)]);
         }
         Ok(same)
     }
@@ -282,12 +282,12 @@ impl Engine {
 }
 
 /// Builds the commit that clears an entry.
-fn clear_commit(id: CommitId, promise: &OutboxEntry) -> Commit {
-    let key = Key::Outgoing(promise.id.clone());
-    let record = Record::Outgoing(promise.outgoing.clone());
-    let entries = entries(&promise.task, &key, &record);
-    Commit::new(id, Scope::Task(promise.task.clone()))
-        .guard(key.field(), Some(promise.version))
+fn clear_commit(id: CommitId, entry: &OutboxEntry) -> Commit {
+    let key = Key::Outgoing(entry.id.clone());
+    let record = Record::Outgoing(entry.outgoing.clone());
+    let entries = entries(&entry.task, &key, &record);
+    Commit::new(id, Scope::Task(entry.task.clone()))
+        .guard(key.field(), Some(entry.version))
         .remove(key.field())
         .change_indexes(entries.into_iter().map(IndexChange::remove))
 }
@@ -297,10 +297,10 @@ pub(crate) async fn run_outbox_sender(
     core: Weak<EngineCore>,
     mut receiver: mpsc::UnboundedReceiver<OutboxEntry>,
 ) {
-    let (mut promises, clear_is_due) = (Vec::new(), Arc::new(AtomicBool::new(false)));
-    while receiver.recv_many(&mut promises, SEND_BATCH_MAX).await > 0 {
+    let (mut entries, clear_is_due) = (Vec::new(), Arc::new(AtomicBool::new(false)));
+    while receiver.recv_many(&mut entries, SEND_BATCH_MAX).await > 0 {
         let Some(core) = core.upgrade() else { return };
-        let taken = std::mem::take(&mut promises);
+        let taken = std::mem::take(&mut entries);
         let (is_busy, clear_is_due) =
             ((2..SEND_BATCH_MAX).contains(&taken.len()), clear_is_due.clone());
         tokio::spawn(async move {

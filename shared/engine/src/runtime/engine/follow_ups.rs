@@ -212,7 +212,7 @@ pub(super) async fn run_deferred_work(
                 DeferredWork::MoveAllChildren(task) => engine.move_all_children(task).await,
                 DeferredWork::TakeNotices(task) => engine.take_notices(task).await,
                 DeferredWork::WakeOverflow(task, queue) => engine.wake_overflow(task, queue).await,
-                DeferredWork::Tell(task, command) => {
+                DeferredWork::SendTreeCommand(task, command) => {
                     engine.command_tree(task, command.clone()).await.map(drop)
                 }
                 DeferredWork::WakeWaiter(limit, ticket) => engine.wake_waiter(limit, ticket).await,

@@ -143,7 +143,7 @@ impl Engine {
     }
 
     /// Rejects a new task if the store, or the queue of one of its first steps, is full.
-    pub(super) async fn require_room(
+    pub(super) async fn require_queue_capacity(
         &self,
         task: &TaskId,
         submission: &Submission,
@@ -158,7 +158,7 @@ impl Engine {
         let queues: BTreeSet<&Queue> = first.map(|step| &step.queue).collect();
         for queue in queues {
             if let Some(max) = settings.of(queue).max_depth
-                && !Box::pin(self.take_place(queue, max)).await?
+                && !Box::pin(self.reserve_queue_slot(queue, max)).await?
                 && !self.task_exists(task).await?
             {
                 return Err(CommandRejection::QueueFull(queue.clone(), max).into());
@@ -172,7 +172,7 @@ impl Engine {
         Ok(header.is_some())
     }
 
-    async fn take_place(&self, queue: &Queue, max: u64) -> Result<bool, EngineError> {
+    async fn reserve_queue_slot(&self, queue: &Queue, max: u64) -> Result<bool, EngineError> {
         let now = self.clock().monotonic();
         let is_fresh =
             |depth: Option<&(Duration, u64)>| depth.is_some_and(|it| now < it.0 + DEPTH_TTL);

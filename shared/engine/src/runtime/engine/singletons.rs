@@ -76,7 +76,7 @@ impl Engine {
             return self.yield_to(&key, &state.owner.task, wants).await;
         }
         submission.plan.flow.debounce(open.map_or(now, |state| state.since), now);
-        self.require_room(task, &submission).await?;
+        self.require_queue_capacity(task, &submission).await?;
         let created = self.create(task, submission, by, wants.clone()).await?;
         crash::point("singleton.created");
         match self.start_task(task).await? {
@@ -109,7 +109,7 @@ impl Engine {
         if let Some(key) = &meta.flow.singleton {
             let key = KeyRecord::new(&meta.submitted_by, &meta.kind, key);
             let own = Contender { task: task.clone(), created_at: header.created_at };
-            match self.ask_for_key(&key, &own).await? {
+            match self.acquire_key(&key, &own).await? {
                 Admission::Lost(owner) => {
                     self.execute_flow(task, FlowCommand::Withdraw(owner.clone()), Vec::new())
                         .await?;
@@ -125,7 +125,7 @@ impl Engine {
         Ok(None)
     }
 
-    async fn ask_for_key(
+    async fn acquire_key(
         &self,
         key: &KeyRecord,
         own: &Contender,

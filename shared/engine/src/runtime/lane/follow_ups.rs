@@ -56,7 +56,7 @@ fn withdraw_shortfalls(core: &EngineCore, view: &View, step: &StepId) {
         let mut limits = gate.holds.iter().filter_map(|hold| hold.limit.as_ref());
         if limits.any(|limit| limit.asked_in.as_ref() == Some(view.task())) {
             let command = TreeCommand::WithdrawShortfall(view.task().clone(), step.clone());
-            core.defer(DeferredWork::Tell(ancestor.clone(), command));
+            core.defer(DeferredWork::SendTreeCommand(ancestor.clone(), command));
         }
     }
 }

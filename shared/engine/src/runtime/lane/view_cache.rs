@@ -52,23 +52,29 @@ impl ViewCache {
     }
 
     /// Caches a view, unless it alone exceeds the limits.
-    pub fn insert(&mut self, view: Box<View>, heat: Contention, bulk: usize, generation: u64) {
+    pub fn insert(
+        &mut self,
+        view: Box<View>,
+        contention: Contention,
+        large_bytes: usize,
+        generation: u64,
+    ) {
         let len = view.len();
-        if len > RECORDS_MAX || bulk > LARGE_BYTES_MAX {
+        if len > RECORDS_MAX || large_bytes > LARGE_BYTES_MAX {
             return;
         }
         while self.views.len() >= VIEWS_MAX
             || self.records + len > RECORDS_MAX
-            || self.large_bytes + bulk > LARGE_BYTES_MAX
+            || self.large_bytes + large_bytes > LARGE_BYTES_MAX
         {
             self.evict_older_half();
         }
         self.age += 1;
         self.records += len;
-        self.large_bytes += bulk;
+        self.large_bytes += large_bytes;
         self.views.insert(
             view.task().clone(),
-            CachedView { view, contention: heat, large_bytes: bulk, generation, age: self.age },
+            CachedView { view, contention, large_bytes, generation, age: self.age },
         );
     }
 
@@ -91,11 +97,11 @@ mod tests {
         TaskId::random([number; 16])
     }
 
-    fn keep(views: &mut ViewCache, number: u8, bulk: usize) {
+    fn keep(views: &mut ViewCache, number: u8, large_bytes: usize) {
         views.insert(
             Box::new(View::for_missing_task(task(number))),
             Contention::default(),
-            bulk,
+            large_bytes,
             0,
         );
     }

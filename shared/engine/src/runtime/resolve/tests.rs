@@ -80,7 +80,7 @@ fn a_late_result_gets_no_chained_claim() {
     let steps = [step("late", &[]), step("good", &[]), step("next", &["good"])];
     let mut view = submitted_view(json!({"kind": "test", "steps": steps}));
     let worker = WorkerId::new("w").expect("a valid name");
-    let stay = ChainedClaim {
+    let chained_claim = ChainedClaim {
         queue: Queue::new("default").expect("a valid name"),
         worker: worker.clone(),
         principal: Principal::local(),
@@ -88,7 +88,8 @@ fn a_late_result_gets_no_chained_claim() {
         handlers: Arc::new([HandlerName::new("exec").expect("a valid name")].into()),
         request: None,
     };
-    let claims = ["late", "good"].map(|id| stay.claim(StepId::new(id).expect("a valid name"), 1));
+    let claims =
+        ["late", "good"].map(|id| chained_claim.claim(StepId::new(id).expect("a valid name"), 1));
     for (id, command) in (2..).zip(&claims) {
         assert_eq!(decided(&mut view, command, id).changed, [true]);
         view.commit_applied(CommitId(id));
@@ -107,7 +108,7 @@ fn a_late_result_gets_no_chained_claim() {
         command,
         actor: &actor,
         wanted_keys: &[],
-        chained_claim: Some(&stay),
+        chained_claim: Some(&chained_claim),
     });
     let decided = decide_batch(&mut view, &asked, &[], &CONTEXT);
     let Ok(decided) = decided else { panic!("a new task's view is fully loaded") };

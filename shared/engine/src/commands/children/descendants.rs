@@ -14,7 +14,7 @@ use crate::{Engine, EngineError};
 
 /// Totals of the activity and side effects of a task's descendants.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct TasksBelow {
+pub struct DescendantSummary {
     /// The number of descendants, including replaced ones.
     pub tasks: u64,
     /// Descendants that have not ended.
@@ -36,13 +36,13 @@ pub(super) struct ParentStep {
 
 impl Engine {
     /// Aggregates a task's descendants. Reads the header of each one.
-    pub async fn sum_up_below(
+    pub async fn summarize_descendants(
         &self,
         root: &TaskId,
         header: &Header,
-    ) -> Result<TasksBelow, EngineError> {
-        let attempts = self.attempts_below(root).await?;
-        let mut below = TasksBelow { attempts, ..TasksBelow::default() };
+    ) -> Result<DescendantSummary, EngineError> {
+        let attempts = self.descendant_attempts(root).await?;
+        let mut below = DescendantSummary { attempts, ..DescendantSummary::default() };
         for (_, header) in self.descendants(root, header).await? {
             below.tasks += 1;
             below.open += u64::from(!header.state.is_final());
@@ -92,7 +92,7 @@ impl Engine {
     }
 
     /// Counts the running attempts of a task's descendants by scanning all claims in its partition.
-    pub async fn attempts_below(&self, root: &TaskId) -> Result<u64, EngineError> {
+    pub async fn descendant_attempts(&self, root: &TaskId) -> Result<u64, EngineError> {
         let mut running: BTreeMap<TaskId, u64> = BTreeMap::new();
         let mut after = String::new();
         loop {

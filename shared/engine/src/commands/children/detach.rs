@@ -13,11 +13,11 @@ use crate::ports::BATCH_MAX;
 use crate::{Engine, EngineError};
 
 /// The maximum number of child tasks that are processed concurrently.
-pub(super) const TOLD_AT_ONCE: usize = 64;
+pub(super) const CONCURRENT_CHILDREN_MAX: usize = 64;
 
 /// The result of sending a command to a child task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Told {
+enum ChildCommandResult {
     Done,
     /// The child task had already ended, which its notice will report.
     HasEnded,
@@ -27,7 +27,7 @@ enum Told {
 
 /// Stops, awaits or detaches a step's open child tasks, according to its join status. If the parent
 /// is ending, its gate is closed, so children that do not exist yet will never be created.
-pub(super) async fn part_with_children(
+pub(super) async fn stop_or_detach_children(
     engine: &Engine,
     task: &TaskId,
     step: &StepId,
@@ -56,18 +56,18 @@ pub(super) async fn part_with_children(
             return Ok(());
         }
         from = last.index + 1;
-        let told = places.into_iter().map(|position| {
+        let commands = places.into_iter().map(|position| {
             let child = position.task(task);
             let command = command.clone();
-            async move { (position, tell_child(engine, &child, command).await) }
+            async move { (position, command_child(engine, &child, command).await) }
         });
         let mut never = Vec::new();
-        for (position, told) in buffered(told, TOLD_AT_ONCE).await {
-            match told? {
-                Told::Done => {}
-                Told::HasEnded => have_ended = true,
-                Told::Absent if is_ending => never.push(never_created(position)),
-                Told::Absent => return Ok(()), // it is about to be created
+        for (position, result) in buffered(commands, CONCURRENT_CHILDREN_MAX).await {
+            match result? {
+                ChildCommandResult::Done => {}
+                ChildCommandResult::HasEnded => have_ended = true,
+                ChildCommandResult::Absent if is_ending => never.push(never_created(position)),
+                ChildCommandResult::Absent => return Ok(()), // it is about to be created
             }
         }
         if !never.is_empty() {
@@ -89,21 +89,23 @@ pub(super) async fn part_with_children(
 }
 
 /// Sends a command to a child task or, without a command, only checks that it exists.
-async fn tell_child(
+async fn command_child(
     engine: &Engine,
     child: &TaskId,
     command: Option<Command>,
-) -> Result<Told, EngineError> {
+) -> Result<ChildCommandResult, EngineError> {
     let Some(command) = command else {
         let found = engine.read(child, &[Key::Header]).await?.into_values().flatten().next();
-        return Ok(found.map_or(Told::Absent, |_| Told::Done));
+        return Ok(found.map_or(ChildCommandResult::Absent, |_| ChildCommandResult::Done));
     };
     match engine.execute(child, command, Principal::system(), Vec::new()).await {
-        Ok(_) => Ok(Told::Done),
+        Ok(_) => Ok(ChildCommandResult::Done),
         Err(EngineError::Refused(
             CommandRejection::TaskEnded(_) | CommandRejection::OutcomeDecided(_),
-        )) => Ok(Told::HasEnded),
-        Err(EngineError::Refused(CommandRejection::TaskNotFound(_))) => Ok(Told::Absent),
+        )) => Ok(ChildCommandResult::HasEnded),
+        Err(EngineError::Refused(CommandRejection::TaskNotFound(_))) => {
+            Ok(ChildCommandResult::Absent)
+        }
         Err(error) => Err(error),
     }
 }
