@@ -145,7 +145,7 @@ fn is_renewal(commit: &Commit) -> bool {
 }
 
 #[test]
-fn outages_between_looks_that_cost_each_heartbeat_fence_nobody() {
+fn outages_between_polls_that_drop_every_heartbeat_expire_no_claim() {
     let acts = step(120_000, "succeeds", json!({ "class": "none" }));
     let (_, changes) = run_scenario_in(start_embedded, acts, async |world| {
         first_start(world).await;

@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_scheduler_wakes_again_for_a_step_whose_message_was_lost() {
+    async fn a_scheduler_republishes_a_lost_step_message() {
         let dir = tempfile::tempdir().unwrap();
         let store = Arc::new(RedbStore::open(dir.path()).unwrap());
         let (broker, clock) = (Arc::new(InProcessBroker::new()), Arc::new(SystemClock::default()));

@@ -59,7 +59,7 @@ fn run(case: &Case) -> Result<(), String> {
 }
 
 #[test]
-fn the_machine_does_what_the_vectors_say() {
+fn the_machine_matches_the_test_vectors() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("vectors");
     let (mut run_cases, mut faults) = (0, Vec::new());
     for entry in std::fs::read_dir(folder).unwrap() {

@@ -385,7 +385,7 @@ async fn a_full_outbox_keeps_those_waiting_who_have_something_to_send() {
 }
 
 #[tokio::test]
-async fn a_message_is_acknowledged_once_its_task_is_stored_and_not_before() {
+async fn a_message_is_acknowledged_only_after_its_task_is_stored() {
     let world = world();
     let (acked, ending) = (Arc::new(AtomicBool::new(false)), CancellationToken::new());
     ending.cancel(); // so that it is tried once
@@ -416,7 +416,7 @@ async fn promise_of_long_ago(engine: &Engine) {
 }
 
 #[tokio::test]
-async fn a_scheduler_sends_what_a_process_that_died_had_promised() {
+async fn a_scheduler_sends_the_outbox_messages_of_a_dead_process() {
     let world = world();
     let engine = world.intake.engine.clone();
     promise_of_long_ago(&engine).await;

@@ -223,7 +223,7 @@ fn a_heartbeat_timeout_expires_the_claim_despite_renewals() {
 }
 
 #[test]
-fn a_renewal_is_seen_though_the_clock_stands_still() {
+fn a_renewal_advances_the_expiry_even_if_the_clock_has_not_moved() {
     let mut world = start_task(vec![step("a", &[])]);
     assert_eq!(world.claim(0, "a", "w1"), Ok(true));
     let at = world.attempt_of("a");

@@ -248,7 +248,7 @@ fn a_deadline_does_not_overtake_the_pause_of_an_ancestor() {
 }
 
 #[test]
-fn nothing_starts_below_a_stopped_task() {
+fn no_step_starts_in_the_descendants_of_a_cancelled_task() {
     let (root, mut world) = grandchild();
     assert_eq!(world.claim(0, "a", "w1"), Ok(true));
     world.store.set_gate_above(&root, Gate { closed: true, ..Gate::default() });

@@ -52,7 +52,7 @@ fn not_applied(how: NotAppliedReason) -> Outcome {
 }
 
 #[test]
-fn a_lost_irreversible_effect_is_never_sent_again_by_itself() {
+fn a_lost_irreversible_effect_is_never_resent_automatically() {
     let mut world = start_task(EffectClass::Irreversible);
     let at = sending(&mut world, EffectClass::Irreversible);
     fall_silent(&mut world, &at);
@@ -293,7 +293,7 @@ fn a_stopped_attempts_in_flight_effect_becomes_uncertain() {
 }
 
 #[test]
-fn nobody_follows_a_stopped_attempt_while_its_claim_lets_it_send() {
+fn a_stopped_attempt_that_may_send_is_retried_only_after_its_claim_expires() {
     let mut world = start_task(EffectClass::Idempotent);
     world.claim(0, "pay", "w1").expect("the step is ready");
     let at = world.attempt_of("pay");
@@ -311,7 +311,7 @@ fn nobody_follows_a_stopped_attempt_while_its_claim_lets_it_send() {
 }
 
 #[test]
-fn an_attempt_that_may_send_is_not_stopped_by_itself_while_its_task_ends() {
+fn an_attempt_that_may_send_cannot_be_stopped_while_its_task_is_ending() {
     for class in [EffectClass::Idempotent, EffectClass::Irreversible] {
         let mut world = start_task(class);
         world.claim(0, "pay", "w1").expect("the step is ready");
@@ -390,7 +390,7 @@ fn a_checkable_effect_is_checked_before_it_is_resent() {
 }
 
 #[test]
-fn who_has_sent_nothing_says_nothing_of_an_earlier_request() {
+fn an_attempt_cannot_retract_the_request_of_an_earlier_one() {
     let mut world = start_task(EffectClass::Checkable);
     let at = sending(&mut world, EffectClass::Checkable);
     fall_silent(&mut world, &at);

@@ -34,7 +34,7 @@ fn total() -> DomainHarness {
 }
 
 #[test]
-fn nothing_starts_while_paused_and_what_runs_goes_on() {
+fn a_pause_blocks_new_attempts_and_lets_running_ones_continue() {
     let mut world = start_task(vec![step("a", &[]), step("b", &["a"])]);
     assert_eq!(world.claim(0, "a", "w1"), Ok(true));
     assert_eq!(world.pause(), Ok(true));

@@ -348,7 +348,7 @@ fn a_chain_of_skips_continues_across_commits() {
 }
 
 #[test]
-fn a_result_after_a_take_over_is_fenced() {
+fn a_result_after_a_takeover_is_fenced() {
     let mut world = start_task(vec![step("a", &[])]);
     assert_eq!(world.claim(0, "a", "w1"), Ok(true));
     let at = world.attempt_of("a");
@@ -506,7 +506,7 @@ fn an_idempotency_key_accepts_only_the_same_body() {
 }
 
 #[test]
-fn a_claim_on_records_from_before_a_stop_is_refused() {
+fn a_claim_decided_before_a_cancellation_is_rejected() {
     let mut world = start_task(vec![step("a", &[]), step("b", &[])]);
     assert_eq!(world.claim(1, "a", "w1"), Ok(true));
     let at = world.attempt_of("a");

@@ -122,7 +122,7 @@ fn a_halt_rejects_an_intent_and_ends_the_attempt_immediately() {
 }
 
 #[test]
-fn what_has_landed_is_undone_in_reverse_one_after_the_other() {
+fn confirmed_effects_are_undone_sequentially_in_reverse_order() {
     let mut world = task_with_confirmed(&["a", "b", "c"]);
     stop(&mut world, StopMode::Undo);
     for (run, others) in [("c~undo-3", 0), ("b~undo-2", 1), ("a~undo-1", 2)] {
