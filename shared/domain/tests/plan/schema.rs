@@ -94,7 +94,7 @@ fn the_published_schema_is_current() {
     assert!(
         stored == current,
         "docs/plan.schema.json is not current: run \
-         `{UPDATE}=1 cargo test -p standfast-domain --test plan_schema` and commit the file"
+         `{UPDATE}=1 cargo test -p standfast-domain --test plan` and commit the file"
     );
 }
 

@@ -1,0 +1,4 @@
+//! Tests of the plan format, in one executable.
+
+mod schema;
+mod shorthands;
