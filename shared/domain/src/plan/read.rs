@@ -126,7 +126,7 @@ fn plan(fields: &ObjectFields<'_>, faults: &mut FaultCollector) -> Plan {
             format!("expected at most {STEPS_MAX} steps including `finally`, found {count}");
         faults.push(fields.field_pointer("steps"), message);
     } else {
-        rules::check(&steps, &finally, faults);
+        rules::check(&steps, &finally, fields.field_pointer("steps"), faults);
         rules::check_artifacts(&artifacts, fields, &steps, faults);
     }
     let bare = |steps: Vec<ParsedStep>| steps.into_iter().map(|read| read.step).collect();

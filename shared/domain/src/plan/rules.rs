@@ -35,7 +35,12 @@ impl StepList {
 type StepPositions<'a> = BTreeMap<&'a str, (StepList, usize)>;
 
 /// Checks a whole plan's steps against each other.
-pub(super) fn check(steps: &[ParsedStep], finally: &[ParsedStep], faults: &mut FaultCollector) {
+pub(super) fn check(
+    steps: &[ParsedStep],
+    finally: &[ParsedStep],
+    steps_pointer: String,
+    faults: &mut FaultCollector,
+) {
     let mut names = StepPositions::new();
     for (list, section) in [(StepList::Steps, steps), (StepList::Finally, finally)] {
         check_ids(list, section, &mut names, faults);
@@ -57,7 +62,7 @@ pub(super) fn check(steps: &[ParsedStep], finally: &[ParsedStep], faults: &mut F
         let message = format!(
             "expected at most {PRINCIPAL_LIST_MAX} approvers across all steps, found {found}"
         );
-        faults.push("/steps", format!("{message}; use a group"));
+        faults.push(steps_pointer, format!("{message}; use a group"));
     }
     for read in finally.iter().filter(|read| read.step.approval_request().is_some()) {
         let message = "a `finally` step cannot wait for approval, input or a signal";

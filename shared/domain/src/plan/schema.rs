@@ -19,7 +19,7 @@ use super::grammar::{
     REDO, RETRY, RETRY_UNDO, SIGNAL_STEP, STEP, TASK, TIMEOUT, TIMER, UNDO, args_of_wait,
 };
 use super::read::{
-    ARTIFACT_BYTES_MAX, ATTEMPTS_MAX, EXPRESSION_BYTES_MAX, GOAL_BYTES_MAX,
+    ARTIFACT_BYTES_MAX, ATTEMPTS_MAX, EXPRESSION_BYTES_MAX, FINALLY_MAX, GOAL_BYTES_MAX,
     IDEMPOTENCY_KEY_BYTES_MAX, LABEL_BYTES_MAX, LABELS_MAX, METERS_MAX, PRINCIPAL_LIST_MAX,
     SOURCE_BYTES_MAX, STEPS_MAX, TOOLS_MAX, WORDS_BYTES_MAX,
 };
@@ -262,7 +262,7 @@ pub(super) fn steps() -> Value {
 }
 
 pub(super) fn finally() -> Value {
-    json!({ "type": "array", "maxItems": STEPS_MAX, "items": { "$ref": "#/$defs/step" } })
+    json!({ "type": "array", "maxItems": FINALLY_MAX, "items": { "$ref": "#/$defs/step" } })
 }
 
 pub(super) fn uses() -> Value {

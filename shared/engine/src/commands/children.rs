@@ -193,8 +193,32 @@ impl Engine {
     }
 }
 
-/// Awaits all of `futures`, at most `at_once` at a time. Outputs are in completion order.
+/// Awaits all of `futures`, at most `at_once` at a time, and returns their outputs in the same
+/// order. Unlike with `StreamExt::buffered`, a slow future does not delay the start of others.
 async fn buffered<F: Future>(futures: impl Iterator<Item = F>, at_once: usize) -> Vec<F::Output> {
-    use futures::StreamExt;
-    futures::stream::iter(futures).buffer_unordered(at_once).collect().await
+    use futures::{FutureExt, StreamExt};
+    let numbered = futures.enumerate().map(|(index, future)| future.map(move |it| (index, it)));
+    let numbered = Vec::from_iter(numbered);
+    let mut outputs = Vec::from_iter(numbered.iter().map(|_| None));
+    let mut finished = futures::stream::iter(numbered).buffer_unordered(at_once);
+    while let Some((index, output)) = finished.next().await {
+        outputs[index] = Some(output);
+    }
+    outputs.into_iter().flatten().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn outputs_keep_the_order_of_their_futures() {
+        let futures = [3, 0, 1].into_iter().map(|polls| async move {
+            for _ in 0..polls {
+                tokio::task::yield_now().await;
+            }
+            polls
+        });
+        assert_eq!(buffered(futures, 3).await, [3, 0, 1]);
+    }
 }
